@@ -1,5 +1,5 @@
-//! Trouble that an agent's program can meet at each of its points, and the lives in which it does. Programs of the tier `real-node`
-//! have such points (`agent/drive/src/crash.rs`).
+//! Fault injection for lifecycle tests of the agent binaries. Builds for the `real-node` tier
+//! contain the injection points (`agent/drive/src/crash.rs`).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,62 +9,69 @@ use std::process::Command;
 
 use serde_json::json;
 
-/// What happens to an agent wherever it can.
+/// The fault to inject at every point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trouble {
-    /// It dies.
-    Dies,
+pub(crate) enum FaultKind {
+    /// The process is killed.
+    Crash,
     /// A step of replacing a file fails.
-    DiskFails,
+    DiskFailure,
 }
 
-/// The trouble of one life.
+/// The fault injection of one lifecycle run.
 #[derive(Debug)]
-pub(crate) struct Troubles {
-    pub(crate) kind: Trouble,
-    /// Which visits of a point meet it; the first ones without.
+pub(crate) struct FaultInjector {
+    pub(crate) kind: FaultKind,
+    /// Selects the visits of a point that trigger. Without a seed, the first visit does.
     seed: Option<u64>,
-    /// A file for each point at which it could strike.
-    marks: PathBuf,
+    /// A directory with one file per visited point.
+    visit_dir: PathBuf,
 }
 
-impl Troubles {
-    /// Keeps account of them in a folder that is made for it.
-    pub(crate) fn new(kind: Trouble, seed: Option<u64>, marks: PathBuf) -> Self {
-        fs::create_dir(&marks).unwrap();
-        Self { kind, seed, marks }
-    }
-
-    /// Has a program meet them.
-    pub(crate) fn befall(&self, program: &mut Command) {
-        let variable = match self.kind {
-            Trouble::Dies => "PBX_CRASH_ONCE",
-            Trouble::DiskFails => "PBX_FAIL_ONCE",
-        };
-        program.env(variable, &self.marks);
-        if let Some(seed) = self.seed {
-            program.env("PBX_TROUBLE_SEED", seed.to_string());
+impl FaultInjector {
+    /// Creates `visit_dir`, in which visits are counted.
+    pub(crate) fn new(kind: FaultKind, seed: Option<u64>, visit_dir: PathBuf) -> Self {
+        fs::create_dir(&visit_dir).unwrap();
+        Self {
+            kind,
+            seed,
+            visit_dir,
         }
     }
 
-    /// The points that the life has come to.
+    /// Enables the injection for a command.
+    pub(crate) fn apply_to(&self, command: &mut Command) {
+        let variable = match self.kind {
+            FaultKind::Crash => "PBX_CRASH_ONCE",
+            FaultKind::DiskFailure => "PBX_FAIL_ONCE",
+        };
+        command.env(variable, &self.visit_dir);
+        if let Some(seed) = self.seed {
+            command.env("PBX_TROUBLE_SEED", seed.to_string());
+        }
+    }
+
+    /// The points visited so far.
     pub(crate) fn visited(&self) -> BTreeSet<String> {
-        let marks = fs::read_dir(&self.marks).unwrap();
-        marks
-            .map(|mark| mark.unwrap().file_name().into_string().unwrap())
+        let entries = fs::read_dir(&self.visit_dir).unwrap();
+        entries
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect()
     }
 
-    /// The last one.
+    /// The most recently visited point.
     pub(crate) fn visited_last(&self) -> Option<String> {
-        let marks = fs::read_dir(&self.marks).unwrap().map(Result::unwrap);
-        let last = marks.max_by_key(|mark| mark.metadata().unwrap().modified().unwrap())?;
+        let entries = fs::read_dir(&self.visit_dir).unwrap().map(Result::unwrap);
+        let last = entries.max_by_key(|entry| entry.metadata().unwrap().modified().unwrap())?;
         last.file_name().into_string().ok()
     }
 }
 
-/// The seeds of the lives that a test goes through: one without by itself, as many as `cargo xtask prove` says.
-#[expect(clippy::disallowed_methods, reason = "how much a proof goes through")]
+/// The seeds to run: those set by `cargo xtask prove`, or a single unseeded run by default.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "`cargo xtask prove` sets the seeds"
+)]
 pub(crate) fn seeds() -> Vec<Option<u64>> {
     let number = |name| {
         std::env::var(name)
@@ -77,18 +84,18 @@ pub(crate) fn seeds() -> Vec<Option<u64>> {
     }
 }
 
-/// Goes through a life for each seed, which says to which points it came and how often its agent was started, and tells how much
-/// that was.
-pub(crate) fn lives(
-    life: impl Fn(Option<u64>) -> (BTreeSet<String>, usize),
+/// Runs `lifecycle` for each seed and prints the totals. It returns the points visited and the
+/// number of agent starts.
+pub(crate) fn run_lifecycles(
+    lifecycle: impl Fn(Option<u64>) -> (BTreeSet<String>, usize),
 ) -> Vec<BTreeSet<String>> {
     let mut visited = Vec::new();
     let mut starts = 0;
     for seed in seeds() {
         eprintln!("seed {seed:?}");
-        let (points, started) = life(seed);
+        let (points, start_count) = lifecycle(seed);
         visited.push(points);
-        starts += started;
+        starts += start_count;
     }
     let points: usize = visited.iter().map(BTreeSet::len).sum();
     let counts = json!({"counts": {"lives": visited.len(), "points": points, "starts": starts}});

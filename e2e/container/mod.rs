@@ -1,6 +1,7 @@
-//! A node with systemd that is a container, made of Debian's packages alone: for tests of programs that systemd starts.
+//! A container with systemd, built only from Debian packages, for testing binaries that run as
+//! units.
 //!
-//! The machine that runs the test is at [`Container::gateway`], and is named `lab.test`.
+//! The test's host is reachable at [`Container::gateway`] and as `lab.test`.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -9,46 +10,52 @@ use testcontainers::core::{CgroupnsMode, ExecCommand, Host, Mount};
 use testcontainers::runners::SyncRunner as _;
 use testcontainers::{ContainerRequest, GenericImage, ImageExt as _};
 
-/// A container; it goes with the test.
+/// A container that is removed on drop.
 pub(crate) struct Container {
     pub(crate) id: String,
     running: testcontainers::Container<GenericImage>,
 }
 
-pub(crate) fn docker(words: &[&str]) -> Output {
-    let output = Command::new("docker").args(words).output();
+pub(crate) fn docker(args: &[&str]) -> Output {
+    let output = Command::new("docker").args(args).output();
     output.expect("containers need docker: install docker.io")
 }
 
-/// What docker answers.
-pub(crate) fn told(words: &[&str]) -> String {
-    let output = docker(words);
-    assert!(output.status.success(), "docker {words:?}: {output:?}");
+/// Runs docker and returns its trimmed stdout. Panics on failure.
+pub(crate) fn docker_stdout(args: &[&str]) -> String {
+    let output = docker(args);
+    assert!(output.status.success(), "docker {args:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
-/// The image of a node; made first, where it is not there. `project` is the folder of a crate two levels below the root.
-pub(crate) fn image(project: &str, about: &[&str]) -> String {
-    let script = Path::new(project).join("../../e2e/container/image.sh");
-    let image = Command::new("sh").arg(script).args(about).output().unwrap();
+/// Builds a node image if necessary and returns its name. `crate_dir` is a crate two levels below
+/// the workspace root.
+pub(crate) fn image(crate_dir: &str, script_args: &[&str]) -> String {
+    let script = Path::new(crate_dir).join("../../e2e/container/image.sh");
+    let image = Command::new("sh")
+        .arg(script)
+        .args(script_args)
+        .output()
+        .unwrap();
     assert!(image.status.success(), "no image: {image:?}");
     String::from_utf8(image.stdout).unwrap().trim().to_owned()
 }
 
-/// The program that is given away is static, so this one is, too: a container has other libraries than this machine.
-pub(crate) fn is_static(program: &'static str) -> &'static str {
-    let linked = Command::new("ldd").arg(program).output().unwrap();
+/// Asserts that `binary` is static and returns it. Releases are static, and the container's
+/// libraries differ from the host's.
+pub(crate) fn require_static(binary: &'static str) -> &'static str {
+    let linked = Command::new("ldd").arg(binary).output().unwrap();
     let linked = [linked.stdout, linked.stderr].concat();
     let is_static = String::from_utf8_lossy(&linked).contains("statically linked");
     assert!(
         is_static,
-        "{program} is not static; `cargo xtask test real-node` builds one that is"
+        "{binary} is not static; `cargo xtask test real-node` builds one that is"
     );
-    program
+    binary
 }
 
 impl Container {
-    /// Starts a container. systemd needs a moment more to come up.
+    /// Starts a container. systemd takes slightly longer to come up.
     pub(crate) fn start(
         image: &str,
         configure: impl FnOnce(ContainerRequest<GenericImage>) -> ContainerRequest<GenericImage>,
@@ -74,25 +81,25 @@ impl Container {
         self.exec(&["sh", "-c", script]);
     }
 
-    /// Where its machine is.
+    /// The host's address as seen from the container.
     pub(crate) fn gateway(&self) -> std::net::IpAddr {
         let gateway = "{{.NetworkSettings.Gateway}}";
-        told(&["inspect", "--format", gateway, &self.id])
+        docker_stdout(&["inspect", "--format", gateway, &self.id])
             .parse()
             .unwrap()
     }
 
     pub(crate) fn copy(&self, from: &str, to: &str) {
-        told(&["cp", from, &format!("{}:{to}", self.id)]);
+        docker_stdout(&["cp", from, &format!("{}:{to}", self.id)]);
     }
 
-    /// What a command on the node says.
-    pub(crate) fn exec(&self, words: &[&str]) -> String {
-        told(&[&["exec", &self.id], words].concat())
+    /// Runs a command in the container and returns its stdout.
+    pub(crate) fn exec(&self, args: &[&str]) -> String {
+        docker_stdout(&[&["exec", &self.id], args].concat())
     }
 
-    pub(crate) fn status_of(&self, words: &[&str]) -> Option<i32> {
-        docker(&[&["exec", &self.id], words].concat()).status.code()
+    pub(crate) fn status_of(&self, args: &[&str]) -> Option<i32> {
+        docker(&[&["exec", &self.id], args].concat()).status.code()
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -100,9 +107,9 @@ impl Container {
         ["running\n", "degraded\n"].contains(&&*String::from_utf8_lossy(&state.stdout))
     }
 
-    /// The power goes, and comes back.
+    /// Kills the container and starts it again.
     pub(crate) fn cut_power(&self) {
-        told(&["kill", &self.id]);
+        docker_stdout(&["kill", &self.id]);
         self.running.start().unwrap();
     }
 

@@ -12,7 +12,7 @@ use agent_node::checkin;
 use agent_node::config::{Config, without_token};
 use agent_node::records::Records;
 use agent_node::state::StateDir;
-// Linked wherever our crates are built so that it sees where an input comes.
+// Must be linked whenever the workspace crates are built with coverage instrumentation.
 #[cfg(feature = "libfuzzer")]
 use libfuzzer_sys as _;
 use protocol::checkin::snapshot::Volume;
@@ -27,12 +27,12 @@ use protocol::time::Timestamp;
 use protocol::verified::{ReleaseKeys, sign_manifest};
 use serde_json::value::RawValue;
 
-/// What reads something, by the name of its folder in `corpus/`.
+/// A fuzz target and the name of its directory in `corpus/`.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All there are.
+/// All fuzz targets.
 pub const TARGETS: &[Target] = &[
-    ("sync-answer", sync_answer),
+    ("sync-answer", sync_response),
     ("manifest", manifest),
     ("config", config),
     ("state", |text| start_with("state.json", text)),
@@ -43,22 +43,25 @@ pub const TARGETS: &[Target] = &[
     ("mountinfo", mountinfo),
 ];
 
-/// What a portal answers to a sync, and the document in it.
-fn sync_answer(body: &[u8]) {
+/// A sync response and the document in it.
+fn sync_response(body: &[u8]) {
     translation(body);
     let headers = [("content-type", &b"application/json"[..])];
     let reply = read_reply(&Dialect::default(), Endpoint::Sync, 200, &headers, body);
     let mut reader = ReplyReader::default();
     for _ in 0..2 {
         let again = reader.read(&Dialect::default(), Endpoint::Sync, 200, &headers, body);
-        assert_eq!(again, reply, "whatever came before");
+        assert_eq!(
+            again, reply,
+            "the result does not depend on earlier responses"
+        );
     }
-    if let Reply::Done(ResponseBody::Sync(answer)) = reply
-        && let Some(raw) = &answer.desired
+    if let Reply::Done(ResponseBody::Sync(response)) = reply
+        && let Some(raw) = &response.desired
         && let Ok(document) = DesiredState::read(raw)
     {
         let again = DesiredState::read(&document.to_raw());
-        assert_eq!(again.ok(), Some(document), "it is written as it was read");
+        assert_eq!(again.ok(), Some(document), "the document round-trips");
     }
 }
 
@@ -86,11 +89,11 @@ fn translation(body: &[u8]) {
     }
 }
 
-/// A manifest: its envelope as anybody could send it, and a payload that a release key has signed.
+/// A manifest, both as an untrusted envelope and as a payload signed with a release key.
 fn manifest(text: &[u8]) {
     let key = SigningKey::from_seed([7; 32]);
-    let known = VerifyingKey::parse(&key.public()).expect("it is not weak");
-    let keys = ReleaseKeys::new([known]).expect("one is not too many");
+    let verifying_key = VerifyingKey::parse(&key.public()).expect("the key is not weak");
+    let keys = ReleaseKeys::new([verifying_key]).expect("one key is within the limit");
     let release = "2026.12.1".parse().expect("a version");
 
     let headers = [("content-type", &b"application/json"[..])];
@@ -98,65 +101,66 @@ fn manifest(text: &[u8]) {
     if let Reply::Done(ResponseBody::Manifest(signed)) = reply {
         assert!(
             keys.verify(&signed, &release).is_err(),
-            "nobody has signed it"
+            "an unsigned manifest must not verify"
         );
     }
     let _ = keys.verify(&sign_manifest(&key, text), &release);
 }
 
-/// `config.yaml`, which people write.
+/// A user-written `config.yaml`.
 fn config(text: &[u8]) {
     let Ok(text) = std::str::from_utf8(text) else {
         return;
     };
     if Config::parse(text).is_ok_and(|config| config.agent.token.is_some()) {
-        let without = without_token(text).expect("it was read just now");
-        let config = Config::parse(&without).expect("it can be read without its token");
+        let without = without_token(text).expect("the text was just parsed");
+        let config = Config::parse(&without).expect("the text still parses without its token");
         assert_eq!(config.agent.token, None);
     }
 }
 
-/// Starts an agent with this text as one of its records, as a disk, an older program or somebody with root may leave it: as the
-/// whole file, or as a record whose hash is right.
+/// Opens an agent's state with this text in one of its files, as left by disk corruption, an older
+/// binary or an administrator. Valid JSON is written as a record with a correct hash, and anything
+/// else as the whole file.
 fn start_with(name: &str, text: &[u8]) {
-    let place = tempfile::tempdir().expect("a place for files");
-    let root = Root::new(resolve_directory.path());
-    let folder = StateDir::open(&root).expect("an empty one can be had");
+    let temp_dir = tempfile::tempdir().expect("create a temporary directory");
+    let root = Root::new(temp_dir.path());
+    let state_dir = StateDir::open(&root).expect("open an empty state directory");
     match serde_json::from_slice::<&RawValue>(text) {
         Ok(record) => {
-            let (mut file, _) = folder.record(name).expect("there is none yet");
-            file.write(record).expect("there is room");
+            let (mut file, _) = state_dir.record(name).expect("open a new record");
+            file.write(record).expect("write the record");
         }
-        Err(_) => fs::write(folder.path().join(name), text).expect("there is room"),
+        Err(_) => fs::write(state_dir.path().join(name), text).expect("write the file"),
     }
-    // Whatever it says: the agent starts, or says why it does not.
-    if let Ok((mut records, remembered)) = Records::open(&folder) {
-        records.store(&remembered.durable).expect("there is room");
+    // For any content, the agent either starts or returns an error.
+    if let Ok((mut records, loaded)) = Records::open(&state_dir) {
+        records.store(&loaded.durable).expect("store the state");
         assert!(
-            Records::open(&folder).is_ok(),
-            "it starts with what it has written"
+            Records::open(&state_dir).is_ok(),
+            "the stored state can be opened again"
         );
     }
 }
 
-/// `Retry-After`, `Date` and the other headers of a refusal: each line of the text is one.
+/// The `Retry-After`, `Date` and `Age` headers of an error response, one per line of the input.
 fn retry_after(text: &[u8]) {
     let names = ["retry-after", "retry-after", "date", "age"];
     let lines = text.split(|byte| *byte == b'\n');
     let headers: Vec<(&str, &[u8])> = names.into_iter().zip(lines).collect();
     let reply = read_reply(&Dialect::default(), Endpoint::Sync, 429, &headers, b"");
-    let Reply::Refused(refusal) = reply else {
-        panic!("a 429 is a refusal: {reply:?}");
+    let Reply::Refused(error_response) = reply else {
+        panic!("a 429 is an error response: {reply:?}");
     };
     let now = Timestamp::from_unix_ms(1_797_000_000_000);
     assert_ne!(
-        refusal.retry_after.wait_seconds(now),
+        error_response.retry_after.wait_seconds(now),
         Some(0),
-        "there is always a wait"
+        "the delay is never zero"
     );
 }
 
-/// What a Manager answers to a check-in, and the files that become of it: whatever it says, no value opens or closes a block.
+/// A check-in response and the files rendered from it. No value may open or close a block.
 fn snapshot(body: &[u8]) {
     let site::Reply::Snapshot { snapshot, .. } = site::read_reply(200, &[], body) else {
         return;
@@ -168,8 +172,8 @@ fn snapshot(body: &[u8]) {
         mail: MailSettings::default(),
     };
     for service in MANAGED {
-        if let Ok(wanted) = (service.wants)(&snapshot, &facts, &HostState::default()) {
-            for file in wanted
+        if let Ok(desired) = (service.wants)(&snapshot, &facts, &HostState::default()) {
+            for file in desired
                 .files
                 .iter()
                 .filter(|file| file.path.ends_with(".conf"))
@@ -181,30 +185,26 @@ fn snapshot(body: &[u8]) {
     }
 }
 
-/// `state.json` and `snapshot.json` of a site's host, as a disk may leave them.
+/// A site host's `state.json` and `snapshot.json` with arbitrary content.
 fn site_state(text: &[u8]) {
-    let place = tempfile::tempdir().expect("a place for files");
-    let folder = StateDir::of(
-        "opensource-agent",
-        resolve_directory.path().to_owned(),
-        0o711,
-    );
-    let folder = folder.expect("an empty one can be had");
+    let temp_dir = tempfile::tempdir().expect("create a temporary directory");
+    let state_dir = StateDir::of("opensource-agent", temp_dir.path().to_owned(), 0o711);
+    let state_dir = state_dir.expect("open an empty state directory");
     for name in ["state.json", "snapshot.json"] {
         match serde_json::from_slice::<&RawValue>(text) {
             Ok(record) => {
-                let (mut file, _) = folder.record(name).expect("there is none yet");
-                file.write(record).expect("there is room");
+                let (mut file, _) = state_dir.record(name).expect("open a new record");
+                file.write(record).expect("write the record");
             }
-            Err(_) => fs::write(folder.path().join(name), text).expect("there is room"),
+            Err(_) => fs::write(state_dir.path().join(name), text).expect("write the file"),
         }
     }
-    let (mut records, durable, _) = checkin::records::Records::open(&folder)
-        .expect("nothing that is lost keeps it from beginning");
-    records.store(&durable).expect("there is room");
+    let (mut records, durable, _) =
+        checkin::records::Records::open(&state_dir).expect("damaged state never prevents a start");
+    records.store(&durable).expect("store the state");
 }
 
-/// The first line is a volume's path, the rest what the kernel says of mounts.
+/// The first line is a volume's path, and the rest is the mount table.
 fn mountinfo(text: &[u8]) {
     let text = String::from_utf8_lossy(text);
     let (path, mounts) = text.split_once('\n').unwrap_or((&text, ""));
@@ -216,8 +216,8 @@ fn mountinfo(text: &[u8]) {
         gid: None,
     };
     if let Ok(directory) = resolve_directory(mounts, &volume) {
-        let leads_out = |name: &String| matches!(&**name, "" | "." | "..") || name.contains('/');
-        assert!(!directory.names.iter().any(leads_out), "{directory:?}");
+        let escapes = |name: &String| matches!(&**name, "" | "." | "..") || name.contains('/');
+        assert!(!directory.names.iter().any(escapes), "{directory:?}");
         assert!(!directory.names.is_empty(), "{directory:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! Gives one target anything, as libFuzzer finds it; `FUZZ_TARGET` names which, since libFuzzer has the command line.
+//! Runs one target under libFuzzer. `FUZZ_TARGET` selects it, because libFuzzer owns the command
+//! line.
 
 #![no_main]
 
@@ -6,11 +7,11 @@ use std::sync::LazyLock;
 
 use fuzz::{TARGETS, Target};
 
-#[expect(clippy::disallowed_methods, reason = "the command line is not ours")]
+#[expect(clippy::disallowed_methods, reason = "libFuzzer owns the command line")]
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
     let name = std::env::var("FUZZ_TARGET").unwrap_or_default();
     let target = TARGETS.iter().find(|(it, _)| *it == name);
-    *target.unwrap_or_else(|| panic!("FUZZ_TARGET={name:?} is none of fuzz::TARGETS"))
+    *target.unwrap_or_else(|| panic!("FUZZ_TARGET={name:?} is not in fuzz::TARGETS"))
 });
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {

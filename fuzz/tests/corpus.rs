@@ -1,8 +1,8 @@
-//! What the targets begin with is borne by them, whoever is looking.
+//! Runs each fuzz target on its seed corpus, without libFuzzer.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "a failed unwrap shows the line at which the test failed"
 )]
 
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use std::path::Path;
 use fuzz::TARGETS;
 
 #[test]
-fn each_target_bears_its_corpus() {
+fn each_target_passes_on_its_corpus() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
     let mut unused: BTreeSet<_> = names(&corpus);
     for (name, target) in TARGETS {
@@ -24,11 +24,14 @@ fn each_target_bears_its_corpus() {
             target(&fs::read(corpus.join(name).join(input)).unwrap());
         }
     }
-    assert!(unused.is_empty(), "of no target: {unused:?}");
+    assert!(
+        unused.is_empty(),
+        "corpus directories without a target: {unused:?}"
+    );
 }
 
-fn names(folder: &Path) -> BTreeSet<String> {
-    let files = fs::read_dir(folder).unwrap();
+fn names(directory: &Path) -> BTreeSet<String> {
+    let files = fs::read_dir(directory).unwrap();
     files
         .map(|file| file.unwrap().file_name().into_string().unwrap())
         .collect()

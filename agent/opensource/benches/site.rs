@@ -1,12 +1,12 @@
-//! What the program of a site's host takes, as it is given away: a run that ends in 304, on a host with systemd.
-//! `cargo xtask bench site` calls this with that program, and knows the bounds.
+//! Benchmarks the release binary of `opensource-agent` on a host with systemd, mainly for a run
+//! that ends in 304. `cargo xtask bench site` passes the binary's path and checks the limits.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a measurement that unwraps fails with the line that was wrong"
+    reason = "a failed unwrap shows the line at which the benchmark failed"
 )]
 
-#[expect(dead_code, reason = "tests of a host need more of it")]
+#[expect(dead_code, reason = "the host tests use the rest of this module")]
 #[path = "../../../e2e/container/mod.rs"]
 mod container;
 
@@ -22,14 +22,12 @@ use protocol::checkin::SiteId;
 use serde_json::json;
 use tokio::time::Instant;
 
-const PROGRAM: &str = "/usr/bin/opensource-agent";
+const BINARY: &str = "/usr/bin/opensource-agent";
 const RUNS: usize = 51;
 
 fn main() {
-    let program = std::env::args()
-        .skip(1)
-        .find(|word| !word.starts_with("--"));
-    measure(&program.expect("the program of a host, static"));
+    let binary = std::env::args().skip(1).find(|arg| !arg.starts_with("--"));
+    measure(&binary.expect("the path of a static opensource-agent binary"));
 }
 
 fn median(mut times: Vec<f64>) -> f64 {
@@ -37,17 +35,17 @@ fn median(mut times: Vec<f64>) -> f64 {
     times[times.len() / 2]
 }
 
-/// How long something takes, half of the times, in milliseconds.
-fn ms(runs: usize, mut once: impl FnMut()) -> f64 {
+/// The median duration of `once` over `runs` calls, in milliseconds.
+fn median_ms(runs: usize, mut once: impl FnMut()) -> f64 {
     let times = (0..runs).map(|_| {
-        let begun = Instant::now();
+        let start = Instant::now();
         once();
-        begun.elapsed().as_secs_f64() * 1e3
+        start.elapsed().as_secs_f64() * 1e3
     });
     median(times.collect())
 }
 
-fn measure(program: &str) {
+fn measure(binary: &str) {
     let packages = "nginx,libnginx-mod-stream,dnsmasq,ssl-cert,openssl,curl";
     let image = container::image(
         env!("CARGO_MANIFEST_DIR"),
@@ -68,18 +66,18 @@ fn measure(program: &str) {
     while !host.is_up() {
         std::thread::yield_now();
     }
-    host.copy(program, PROGRAM);
+    host.copy(binary, BINARY);
     host.copy(
         concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/opensource/share"),
         "/usr/share/opensource-agent",
     );
 
-    let pid = container::told(&["inspect", "--format", "{{.State.Pid}}", &host.id]);
-    // In the host's place, and with nothing between this process and the program.
+    let pid = container::docker_stdout(&["inspect", "--format", "{{.State.Pid}}", &host.id]);
+    // Run in the host's namespaces, without the overhead of `docker exec`.
     let start = |manager: &str| {
         let mut run = Command::new("nsenter");
         run.args([
-            "--target", &pid, "--mount", "--net", "--ipc", "--uts", PROGRAM,
+            "--target", &pid, "--mount", "--net", "--ipc", "--uts", BINARY,
         ])
         .env("SITE_ID", "1")
         .env("MANAGER_URL", manager)
@@ -89,12 +87,12 @@ fn measure(program: &str) {
     };
     let pass = || assert!(start(&portal.manager_url).status().unwrap().success());
     pass();
-    let asked = || portal.manager.site(SiteId(1)).unwrap().agents.len();
-    assert_eq!(asked(), 1, "the site has one host");
-    let pass_ms = ms(RUNS, pass);
-    let node_ms = ms(RUNS, || {
+    let agent_count = || portal.manager.site(SiteId(1)).unwrap().agents.len();
+    assert_eq!(agent_count(), 1, "the site has one host");
+    let pass_ms = median_ms(RUNS, pass);
+    let node_ms = median_ms(RUNS, || {
         let node = Command::new("node").args(["-e", "0"]).status();
-        assert!(node.expect("node is what it is held against").success());
+        assert!(node.expect("node is needed as the baseline").success());
     });
 
     let resident_mib = resident_mib(gateway, start);
@@ -105,19 +103,23 @@ fn measure(program: &str) {
             .manager
             .put_site(SiteId(1), serde_json::from_value(site_with(count)).unwrap())
             .unwrap();
-        let apply_ms = ms(1, pass);
+        let apply_ms = median_ms(1, pass);
         let report = &portal.manager.site(SiteId(1)).unwrap().agents[0].services;
         assert_eq!(report["nginx"]["lastApply"], "success", "{report}");
-        (apply_ms, ms(1, || drop(host.exec(&["nginx", "-q", "-t"]))))
+        (
+            apply_ms,
+            median_ms(1, || drop(host.exec(&["nginx", "-q", "-t"]))),
+        )
     });
-    let figures = json!({
+    let results = json!({
         "pass_ms": pass_ms, "node_ms": node_ms, "resident_mib": resident_mib,
         "apply_1000_ms": small.0, "test_1000_ms": small.1, "apply_10000_ms": large.0, "test_10000_ms": large.1,
     });
-    writeln!(std::io::stdout().lock(), "{figures}").unwrap();
+    writeln!(std::io::stdout().lock(), "{results}").unwrap();
 }
 
-/// The most that a run has of memory, looked at while it waits for its answer: it has opened everything by then.
+/// The peak resident memory of a run, sampled while it waits for the response. It has opened
+/// everything by then.
 fn resident_mib(gateway: IpAddr, start: impl Fn(&str) -> Command) -> f64 {
     let manager = TcpListener::bind((gateway, 0)).unwrap();
     let url = format!("http://{}", manager.local_addr().unwrap());
@@ -125,14 +127,14 @@ fn resident_mib(gateway: IpAddr, start: impl Fn(&str) -> Command) -> f64 {
     let (mut connection, _) = manager.accept().unwrap();
     assert!(connection.read(&mut [0; 4096]).unwrap() > 0);
     let status = fs::read_to_string(format!("/proc/{}/status", run.id())).unwrap();
-    let highest = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let highest = highest.unwrap().trim().trim_end_matches(" kB");
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let peak = peak.unwrap().trim().trim_end_matches(" kB");
     connection
         .write_all(b"HTTP/1.1 304 Not Modified\r\n\r\n")
         .unwrap();
     drop(connection);
     assert!(run.wait().unwrap().success());
-    highest.parse::<f64>().unwrap() / 1024.0
+    peak.parse::<f64>().unwrap() / 1024.0
 }
 
 /// A site with `count` HTTP services.

@@ -21,7 +21,7 @@ use agent_drive::driver::{Driver, ExitReason, World};
 use agent_drive::files::Root;
 use agent_drive::http_manager::HttpManager;
 use agent_drive::tls::{Trust, client_config};
-use agent_drive::transport::{Settings as Ways, Transport};
+use agent_drive::transport::{Settings as TransportSettings, Transport};
 use agent_node::checkin::host::Host;
 use agent_node::checkin::preview::{self, Preview};
 use agent_node::checkin::records::Records;
@@ -39,11 +39,12 @@ use cli::{Cli, Command};
 const FAILED: u8 = 1;
 const USAGE: u8 = 2;
 
-/// OpenDKIM's tables and keys are in there as well; whoever does not know a name sees nothing.
+/// The state directory also contains OpenDKIM's tables and keys, so other users may traverse it but
+/// not list it.
 const STATE_MODE: u32 = 0o711;
 
-/// The longest that a run may take; the next one goes on with what is left (CHK-5).
-const RUN: Duration = Duration::from_mins(10);
+/// The timeout of a run. The next run continues the remaining work (CHK-5).
+const RUN_TIMEOUT: Duration = Duration::from_mins(10);
 
 fn main() -> ExitCode {
     let cli: Cli = match command_line::parse(FAILED) {
@@ -51,7 +52,7 @@ fn main() -> ExitCode {
         Err(exit) => return exit,
     };
     let root = Root::new(&cli.root);
-    let done = match cli.command {
+    let result = match cli.command {
         Some(Command::Completions { shell }) => {
             print(&command_line::completions(shell, Cli::command()))
         }
@@ -59,37 +60,37 @@ fn main() -> ExitCode {
         Some(Command::Check { json }) => return with_settings(&root, |it| check(&root, it, json)),
         None => return with_settings(&root, |settings| run(&root, settings)),
     };
-    ended(done)
+    exit_code(result)
 }
 
 fn with_settings(root: &Root, work: impl FnOnce(Settings) -> anyhow::Result<()>) -> ExitCode {
     #[expect(
         clippy::disallowed_methods,
-        reason = "the settings are there and nowhere else"
+        reason = "the settings come from the environment"
     )]
-    let own = |name: &str| std::env::var(name).ok();
-    let of_host = settings::of_host(root);
-    let variable = |name: &str| own(name).or_else(|| of_host.get(name).cloned());
+    let from_env = |name: &str| std::env::var(name).ok();
+    let host_variables = settings::of_host(root);
+    let variable = |name: &str| from_env(name).or_else(|| host_variables.get(name).cloned());
     match Settings::read(variable) {
         Ok(settings) => {
-            log(settings.level);
+            init_logging(settings.level);
             if let Some(level) =
                 variable("LOG_LEVEL").filter(|it| settings::log_level(it).is_none())
             {
                 tracing::warn!("LOG_LEVEL {level:?} is not error, warn, info or debug; using info");
             }
-            ended(work(settings))
+            exit_code(work(settings))
         }
-        Err(mistakes) => {
-            // Nothing is left to tell when stderr is gone.
-            let _ = writeln!(io::stderr(), "{mistakes}");
+        Err(errors) => {
+            // A failure to write to stderr cannot be reported.
+            let _ = writeln!(io::stderr(), "{errors}");
             ExitCode::from(USAGE)
         }
     }
 }
 
-fn ended(done: anyhow::Result<()>) -> ExitCode {
-    match done {
+fn exit_code(result: anyhow::Result<()>) -> ExitCode {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let text = escape_controls_in_lines(&mask_urls(&format!("{error:#}")));
@@ -99,18 +100,18 @@ fn ended(done: anyhow::Result<()>) -> ExitCode {
     }
 }
 
-/// One run.
+/// Performs one run.
 fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
-    // Folders that it makes are for its services, whoever calls it.
+    // The services must be able to read the created directories, regardless of the caller's umask.
     rustix::process::umask(Mode::from_raw_mode(0o022));
-    let folder = StateDir::of("opensource-agent", root.path(&settings.state), STATE_MODE)?;
-    let (records, durable, problems) = Records::open(&folder)?;
+    let state_dir = StateDir::of("opensource-agent", root.path(&settings.state), STATE_MODE)?;
+    let (records, durable, problems) = Records::open(&state_dir)?;
     for problem in problems {
         tracing::warn!("{problem}");
     }
     let facts = settings.facts.clone();
     let seed = random_bytes().context("cannot read the system's random source")?;
-    let ending = Watched::default();
+    let recorder = OutcomeRecorder::default();
     runtime()?.block_on(async {
         let host = Host::open(root, records, settings.facts.clone()).await;
         let world = World {
@@ -118,7 +119,7 @@ fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
             host: host.clone(),
             store: host,
             clock: NodeClock::start(),
-            watch: ending.clone(),
+            watch: recorder.clone(),
         };
         let driver = Driver::<Agent, _, _, _, _, _>::boot(
             Arc::new(durable),
@@ -126,39 +127,40 @@ fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
             Seed(u64::from_ne_bytes(seed)),
             world,
         );
-        let mut told = signal(SignalKind::terminate())?;
+        let mut sigterm = signal(SignalKind::terminate())?;
         let stop = async {
             tokio::select! {
-                _ = told.recv() => {}
-                () = tokio::time::sleep_until(tokio::time::Instant::now() + RUN) => {}
+                _ = sigterm.recv() => {}
+                () = tokio::time::sleep_until(tokio::time::Instant::now() + RUN_TIMEOUT) => {}
             }
         };
         match driver.run_until(stop).await {
             ExitReason::Exited => Ok(()),
             ExitReason::Stopped => {
-                bail!("the run was interrupted or took longer than {RUN:?}; the next run continues")
+                bail!("the run was interrupted or took longer than {RUN_TIMEOUT:?}; the next run continues")
             }
         }
     })?;
-    match ending.take() {
+    match recorder.take() {
         None | Some(RunOutcome::Finished) => Ok(()),
-        // The log has told why.
+        // The cause has already been logged.
         Some(RunOutcome::Unreachable(_)) => bail!("the host's status could not be reported"),
         Some(RunOutcome::Refused(_)) => bail!("the check-in was rejected"),
     }
 }
 
-/// What a run would change.
+/// Prints the changes that a run would make.
 fn check(root: &Root, settings: Settings, json: bool) -> anyhow::Result<()> {
-    // It records nothing, but two at once would see each other's files.
+    // A check persists nothing, but still takes the lock, because concurrent runs would see each
+    // other's files.
     let path = root.path(&settings.state);
-    let missing = path.ancestors().take_while(|folder| !folder.exists());
-    let made = missing.last().map(Path::to_owned);
-    let folder = StateDir::of("opensource-agent", path.clone(), STATE_MODE)?;
-    let previews = previews(root, &settings, &folder);
-    if let Some(made) = made {
-        // The reserve is in it, and nothing else.
-        fs::remove_dir_all(&made).with_context(|| format!("remove {}", made.display()))?;
+    let missing = path.ancestors().take_while(|dir| !dir.exists());
+    let created = missing.last().map(Path::to_owned);
+    let state_dir = StateDir::of("opensource-agent", path.clone(), STATE_MODE)?;
+    let previews = previews(root, &settings, &state_dir);
+    if let Some(created) = created {
+        // The directory contains only the disk space reserve.
+        fs::remove_dir_all(&created).with_context(|| format!("remove {}", created.display()))?;
     }
     let previews = previews?;
     let text = match json {
@@ -168,58 +170,66 @@ fn check(root: &Root, settings: Settings, json: bool) -> anyhow::Result<()> {
     print(escape_controls_in_lines(&text).as_bytes())
 }
 
-fn previews(root: &Root, settings: &Settings, folder: &StateDir) -> anyhow::Result<Vec<Preview>> {
-    let (records, durable, lost) = Records::open_read_only(folder)?;
-    let told = preview::reported_facts(&settings.facts, &durable, &lost)
-        .map_err(|why| anyhow!("{why}"))?;
+fn previews(
+    root: &Root,
+    settings: &Settings,
+    state_dir: &StateDir,
+) -> anyhow::Result<Vec<Preview>> {
+    let (records, durable, lost) = Records::open_read_only(state_dir)?;
+    let facts = preview::reported_facts(&settings.facts, &durable, &lost)
+        .map_err(|error| anyhow!("{error}"))?;
     runtime()?.block_on(async {
-        let host = Host::open(root, records, told.clone()).await;
+        let host = Host::open(root, records, facts.clone()).await;
         let mut manager = manager(settings)?;
         let snapshot = preview::fetch_snapshot(
             &mut manager,
             &host,
-            &told,
+            &facts,
             &durable,
             NodeClock::start().now(),
         )
         .await;
-        let snapshot = snapshot.map_err(|why| anyhow!("{why}"))?;
+        let snapshot = snapshot.map_err(|error| anyhow!("{error}"))?;
         Ok(preview::of(&host, &snapshot, &settings.facts, &durable).await)
     })
 }
 
 fn manager(settings: &Settings) -> anyhow::Result<HttpManager> {
-    // A host without authorities of its own reaches a Manager without TLS all the same.
+    // A host without CA certificates must still be able to reach a Manager over plain HTTP.
     let trust = match settings.manager.is_secure() {
         true => Trust::Platform,
         false => Trust::Only(Vec::new()),
     };
-    let ways = Ways {
+    let transport_settings = TransportSettings {
         answer_bytes_max: preview::RESPONSE_BYTES_MAX,
-        ..Ways::default()
+        ..TransportSettings::default()
     };
-    let transport = Transport::new(settings.manager.clone(), &client_config(&trust)?, ways)?;
+    let transport = Transport::new(
+        settings.manager.clone(),
+        &client_config(&trust)?,
+        transport_settings,
+    )?;
     let key = settings.api_key.as_ref().and_then(|key| key.expose_text());
     Ok(HttpManager::new(&transport, key, ())?)
 }
 
-/// How the run has ended, as the engine told it.
+/// Captures the run's outcome from the engine's log events.
 #[derive(Debug, Clone, Default)]
-struct Watched(Arc<Mutex<Option<RunOutcome>>>);
+struct OutcomeRecorder(Arc<Mutex<Option<RunOutcome>>>);
 
-impl Watched {
+impl OutcomeRecorder {
     fn take(&self) -> Option<RunOutcome> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
-impl Watch<Agent> for Watched {
+impl Watch<Agent> for OutcomeRecorder {
     fn action(&mut self, _: Now, action: &Action<Agent>) {
-        if let Action::Note(agent_core::log_event::LogEvent::CheckIn(LogEvent::Leaves(ending))) =
+        if let Action::Note(agent_core::log_event::LogEvent::CheckIn(LogEvent::Leaves(outcome))) =
             action
         {
-            let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            *told = Some(ending.clone());
+            let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            *slot = Some(outcome.clone());
         }
     }
 }
@@ -231,21 +241,22 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     runtime.context("cannot start the async runtime")
 }
 
-/// Standard output holds answers only.
+/// Writes to standard output, which is reserved for command results.
 fn print(bytes: &[u8]) -> anyhow::Result<()> {
     command_line::print(bytes).map_err(|error| anyhow!("{}", command_line::StdoutError(&error)))
 }
 
-/// Logs go to stderr. systemd's journal has its own time, so only a terminal is told one.
-fn log(level: &str) {
-    let log = tracing_subscriber::fmt()
-        // It would panic where nobody can be told.
+/// Sets up logging to stderr. Timestamps are added only on a terminal, because the systemd journal
+/// adds its own.
+fn init_logging(level: &str) {
+    let builder = tracing_subscriber::fmt()
+        // Reporting an internal error would panic if stderr is not writable.
         .log_internal_errors(false)
         .with_env_filter(level)
         .with_writer(io::stderr)
         .with_target(false);
     match io::stderr().is_terminal() {
-        true => log.init(),
-        false => log.without_time().with_ansi(false).init(),
+        true => builder.init(),
+        false => builder.without_time().with_ansi(false).init(),
     }
 }

@@ -1,19 +1,16 @@
-//! What the program of a node takes, as it is given away: its start, its memory, its processor time while there is nothing to do.
-//! `cargo xtask bench node` calls this with that program, and knows the bounds.
+//! Measures the release build of `pbx-agent`: startup time, memory and idle CPU use.
+//! `cargo xtask bench node` passes the binary's path and checks the limits.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a measurement that unwraps fails with the line that was wrong"
-)]
+#![expect(clippy::unwrap_used, reason = "a panic is how a benchmark fails")]
 
-#[expect(dead_code, reason = "tests of a node need more of it")]
+#[expect(dead_code, reason = "only the node tests use all of this module")]
 #[path = "../tests/node/kubernetes.rs"]
 mod kubernetes;
-#[expect(dead_code, reason = "tests of a node need more of it")]
+#[expect(dead_code, reason = "only the node tests use all of this module")]
 #[path = "../tests/node/lab.rs"]
 mod lab;
 #[cfg(feature = "lab")]
-#[expect(dead_code, reason = "tests of a node need more of it")]
+#[expect(dead_code, reason = "only the node tests use all of this module")]
 #[path = "../tests/node/machine.rs"]
 mod machine;
 
@@ -26,34 +23,36 @@ use protocol::endpoint::Endpoint;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
-/// What comes after the enrollment is over then.
-const SETTLES: Duration = Duration::from_secs(60);
-/// How long it has nothing to do, and syncs every 30 s.
-const IDLE: Duration = Duration::from_secs(600);
-/// What the kernel counts processor time in, on every Linux (`USER_HZ`).
-const TICKS_A_SECOND: f64 = 100.0;
+/// The time allowed for the work that follows enrollment.
+const SETTLE_TIME: Duration = Duration::from_secs(60);
+/// The length of the idle measurement, during which the agent syncs every 30 s.
+const IDLE_TIME: Duration = Duration::from_secs(600);
+/// The unit of CPU times in `/proc` (`USER_HZ`), which is the same on every Linux.
+const TICKS_PER_SECOND: f64 = 100.0;
 
 fn main() {
-    let program = std::env::args().skip(1).find(|it| !it.starts_with("--"));
-    let program = PathBuf::from(program.expect("the program of a node, static and without a lab"));
+    let binary = std::env::args().skip(1).find(|it| !it.starts_with("--"));
+    let binary = PathBuf::from(
+        binary.expect("expected the path of a static pbx-agent built without the lab feature"),
+    );
     let lab = lab::Lab::new();
-    let begun = Instant::now();
-    let agent = lab.start_as(&program);
+    let started = Instant::now();
+    let agent = lab.start_as(&binary);
     while lab.portal.counters().received[Endpoint::Enroll] == 0 {
-        assert!(begun.elapsed() < SETTLES, "{}", lab.read("agent.log"));
+        assert!(started.elapsed() < SETTLE_TIME, "{}", lab.read("agent.log"));
         std::thread::yield_now();
     }
-    let to_enrollment = begun.elapsed();
+    let to_enrollment = started.elapsed();
 
     let wait = |duration| {
-        let passed = async { sleep_until(Instant::now() + duration).await };
-        lab.runtime.block_on(passed);
+        let sleep = async { sleep_until(Instant::now() + duration).await };
+        lab.runtime.block_on(sleep);
     };
-    wait(SETTLES);
+    wait(SETTLE_TIME);
     let process = format!("/proc/{}", agent.0.id());
-    let processor_seconds = || {
+    let cpu_seconds = || {
         let stat = fs::read_to_string(format!("{process}/stat")).unwrap();
-        // The second field is a name in parentheses, which may hold anything.
+        // The second field is a name in parentheses, which may contain any character.
         let fields: Vec<&str> = stat
             .rsplit_once(')')
             .unwrap()
@@ -61,14 +60,14 @@ fn main() {
             .split_whitespace()
             .collect();
         let ticks = fields[11..13].iter().map(|it| it.parse::<f64>().unwrap());
-        ticks.sum::<f64>() / TICKS_A_SECOND
+        ticks.sum::<f64>() / TICKS_PER_SECOND
     };
     let (syncs, before) = (
         lab.portal.counters().received[Endpoint::Sync],
-        processor_seconds(),
+        cpu_seconds(),
     );
-    wait(IDLE);
-    let taken = processor_seconds() - before;
+    wait(IDLE_TIME);
+    let cpu_used = cpu_seconds() - before;
     let syncs = lab.portal.counters().received[Endpoint::Sync] - syncs;
     assert!(syncs >= 17, "only {syncs} syncs: {}", lab.read("agent.log"));
     let status = fs::read_to_string(format!("{process}/status")).unwrap();
@@ -80,10 +79,10 @@ fn main() {
         .parse()
         .unwrap();
 
-    let figures = json!({
+    let measurements = json!({
         "enrollment_ms": to_enrollment.as_secs_f64() * 1e3,
         "resident_mib": resident_kib / 1024.0,
-        "core_percent": 100.0 * taken / IDLE.as_secs_f64(),
+        "core_percent": 100.0 * cpu_used / IDLE_TIME.as_secs_f64(),
     });
-    writeln!(std::io::stdout().lock(), "{figures}").unwrap();
+    writeln!(std::io::stdout().lock(), "{measurements}").unwrap();
 }

@@ -1,13 +1,15 @@
-//! Plays the API of a node's k3s, and its provider's metadata service, for whoever tries the agent where there is neither:
-//! `cargo run --example k3s -- NODE ADDRESS:PORT > k3s.yaml`. What it prints is the node's `/etc/rancher/k3s/k3s.yaml`; the server's
-//! number is at `http://ADDRESS:PORT/number`. It forgets everything when it ends.
+//! A mock of the k3s API and the cloud metadata service, for trying the agent without either.
+//!
+//! Run `cargo run --example k3s -- NODE ADDRESS:PORT >
+//! k3s.yaml`. The output is the node's `/etc/rancher/k3s/k3s.yaml`, and the server ID is served at `http://ADDRESS:PORT/number`.
+//! All state is in memory.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a part of the tests of a node, which unwrap"
+    reason = "includes a module of the node tests, which unwrap"
 )]
 
-#[expect(dead_code, reason = "tests of a node need more of it")]
+#[expect(dead_code, reason = "only the node tests use all of this module")]
 #[path = "../tests/node/kubernetes.rs"]
 mod kubernetes;
 
@@ -20,8 +22,8 @@ use tokio::net::TcpListener;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    let mut words = std::env::args().skip(1);
-    let (Some(node), Some(address)) = (words.next(), words.next()) else {
+    let mut args = std::env::args().skip(1);
+    let (Some(node), Some(address)) = (args.next(), args.next()) else {
         anyhow::bail!(
             "expected the node's name and an address that the node can reach, such as: n1 10.0.0.1:6443"
         );
@@ -33,7 +35,7 @@ async fn main() -> anyhow::Result<()> {
         "apiVersion: v1\nkind: Config\ncurrent-context: it\nclusters:\n- name: it\n  cluster: {{server: 'http://{server}'}}\n\
          contexts:\n- name: it\n  context: {{cluster: it, user: it}}\nusers:\n- name: it\n  user: {{}}"
     )?;
-    let number = get(async || "1");
-    let router = Kubernetes::of(&node).router().route("/number", number);
+    let server_id = get(async || "1");
+    let router = Kubernetes::of(&node).router().route("/number", server_id);
     Ok(axum::serve(listener, router).await?)
 }

@@ -1,7 +1,7 @@
-//! What is fixed when the program is built: its version, and the release keys that it believes (UPD-4). Nothing changes them
-//! afterwards.
+//! Values that are fixed at compile time: the version and the trusted release keys (UPD-4).
 //!
-//! A lab's program (feature `lab`) is told both when it starts, and its tempo besides, so that one build serves every test.
+//! With the `lab` feature, the environment can override both and set a time scale, so that one
+//! build serves every test.
 
 use std::borrow::Cow;
 
@@ -12,35 +12,40 @@ use protocol::sign::{SigningPublicKey, VerifyingKey};
 use protocol::verified::ReleaseKeys;
 use serde_json::json;
 
-/// One or two Ed25519 public keys in base64, with a comma between them.
+/// One or two comma-separated Ed25519 public keys in base64.
 fn keys() -> Option<Cow<'static, str>> {
-    fixed("PBX_RELEASE_KEYS", option_env!("PBX_RELEASE_KEYS"))
+    build_setting("PBX_RELEASE_KEYS", option_env!("PBX_RELEASE_KEYS"))
 }
 
 #[cfg(not(feature = "lab"))]
-fn fixed(_: &str, built: Option<&'static str>) -> Option<Cow<'static, str>> {
-    built.map(Cow::Borrowed)
+fn build_setting(_: &str, compiled: Option<&'static str>) -> Option<Cow<'static, str>> {
+    compiled.map(Cow::Borrowed)
 }
 
 #[cfg(feature = "lab")]
-#[expect(clippy::disallowed_methods, reason = "knobs of a lab's program only")]
-fn fixed(name: &str, built: Option<&'static str>) -> Option<Cow<'static, str>> {
-    let told = std::env::var(name).ok().map(Cow::Owned);
-    told.or(built.map(Cow::Borrowed))
+#[expect(
+    clippy::disallowed_methods,
+    reason = "these variables are read only in test builds"
+)]
+fn build_setting(name: &str, compiled: Option<&'static str>) -> Option<Cow<'static, str>> {
+    let from_env = std::env::var(name).ok().map(Cow::Owned);
+    from_env.or(compiled.map(Cow::Borrowed))
 }
 
-/// What the program runs on.
+/// The target architecture.
 pub(crate) const ARCH: Arch = match cfg!(target_arch = "aarch64") {
     true => Arch::Arm64,
     false => Arch::Amd64,
 };
 
-/// The running program's version.
+/// The version of this binary.
 pub(crate) fn version() -> AgentVersion {
-    // The version of the release that it is of.
-    let version = fixed("PBX_AGENT_VERSION", option_env!("PBX_AGENT_VERSION"));
+    // A release build sets the version of its release.
+    let version = build_setting("PBX_AGENT_VERSION", option_env!("PBX_AGENT_VERSION"));
     let version = version.unwrap_or(Cow::Borrowed(env!("CARGO_PKG_VERSION")));
-    version.parse().expect("a test reads it as a version")
+    version
+        .parse()
+        .expect("a unit test checks that the version parses")
 }
 
 fn public_keys() -> anyhow::Result<Vec<SigningPublicKey>> {
@@ -54,7 +59,7 @@ fn public_keys() -> anyhow::Result<Vec<SigningPublicKey>> {
     texts.map(key).collect()
 }
 
-/// The release keys built in: none, one or two.
+/// The built-in release keys: none, one or two.
 pub(crate) fn release_keys() -> anyhow::Result<ReleaseKeys> {
     let keys: Result<Vec<VerifyingKey>, _> =
         public_keys()?.iter().map(VerifyingKey::parse).collect();
@@ -62,12 +67,12 @@ pub(crate) fn release_keys() -> anyhow::Result<ReleaseKeys> {
     ReleaseKeys::new(keys).context("PBX_RELEASE_KEYS")
 }
 
-/// How long the agent waits for what.
+/// The agent's intervals and timeouts.
 pub(crate) fn limits() -> Limits {
     #[cfg(feature = "lab")]
-    if let Some(tempo) = fixed("PBX_AGENT_TEMPO", None) {
-        let tempo = tempo.parse().expect("PBX_AGENT_TEMPO is a number");
-        return Limits::REAL.scaled(tempo);
+    if let Some(time_scale) = build_setting("PBX_AGENT_TEMPO", None) {
+        let time_scale = time_scale.parse().expect("PBX_AGENT_TEMPO is a number");
+        return Limits::REAL.scaled(time_scale);
     }
     Limits::REAL
 }
@@ -77,13 +82,13 @@ fn key_ids() -> anyhow::Result<Vec<String>> {
     Ok(keys.iter().map(|key| key.key_id().to_string()).collect())
 }
 
-/// What `version --json` says.
-pub(crate) fn told_as_json() -> anyhow::Result<serde_json::Value> {
+/// The output of `version --json`.
+pub(crate) fn version_json() -> anyhow::Result<serde_json::Value> {
     Ok(json!({"version": version(), "release_keys": key_ids()?}))
 }
 
-/// What `version` says.
-pub(crate) fn told() -> anyhow::Result<String> {
+/// The output of `version`.
+pub(crate) fn version_text() -> anyhow::Result<String> {
     let keys = key_ids()?;
     let keys = match keys.is_empty() {
         true => "none; this build rejects every release, and never updates itself or the node"
@@ -99,11 +104,11 @@ mod tests {
 
     // rules CMD-4, UPD-4
     #[test]
-    fn cmd_4_a_program_without_release_keys_says_so() {
-        let told = told().unwrap();
-        assert!(told.starts_with(&format!("pbx-agent {}\n", version())));
-        assert_eq!(told.contains("release keys: none"), keys().is_none());
-        let as_json = told_as_json().unwrap();
+    fn cmd_4_version_reports_missing_release_keys() {
+        let text = version_text().unwrap();
+        assert!(text.starts_with(&format!("pbx-agent {}\n", version())));
+        assert_eq!(text.contains("release keys: none"), keys().is_none());
+        let as_json = version_json().unwrap();
         assert_eq!(as_json["version"], version().as_str());
         let ids = as_json["release_keys"].as_array().unwrap();
         assert_eq!(ids.is_empty(), keys().is_none());

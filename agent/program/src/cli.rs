@@ -1,4 +1,5 @@
-//! The command line of `pbx-agent`. Every option is also an environment variable, but for the one that removes the agent.
+//! The command line of `pbx-agent`. Every option except `uninstall --yes` also has an environment
+//! variable.
 
 use std::path::PathBuf;
 
@@ -33,7 +34,7 @@ portal's state need --control, and agents reject every document without
 #[derive(Debug, Parser)]
 #[command(name = "pbx-agent", after_help = EXAMPLES)]
 pub(crate) struct Cli {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: Command,
     /// Log filter: a level, or target=level,… [default: info; error for simulated agents]
@@ -82,7 +83,7 @@ pub(crate) enum Command {
 /// Subcommands that act on this node.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AgentCommand {
-    /// Run the agent. This is what the systemd unit starts.
+    /// Run the agent. The systemd unit uses this command.
     Run {
         /// TOML file that describes how the portal's wire format differs from the default (docs/dialect.md).
         #[arg(long, value_name = "FILE", env = "PBX_AGENT_DIALECT")]

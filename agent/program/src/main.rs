@@ -26,7 +26,7 @@ use protocol::text::{escape_controls_in_lines, mask_urls};
 
 use cli::{AgentCommand, Cli, Command};
 
-/// How a command can end badly.
+/// A failed command, by exit code.
 enum Failure {
     /// Exit code 1.
     Failed(anyhow::Error),
@@ -47,10 +47,10 @@ impl From<anyhow::Error> for Failure {
 }
 
 impl From<StateError> for Failure {
-    fn from(unusable: StateError) -> Self {
-        match unusable {
-            StateError::AnotherRuns { .. } => Self::Unsafe(unusable.into()),
-            StateError::NotAllowed { .. } | StateError::Io { .. } => Self::Failed(unusable.into()),
+    fn from(error: StateError) -> Self {
+        match error {
+            StateError::AnotherRuns { .. } => Self::Unsafe(error.into()),
+            StateError::NotAllowed { .. } | StateError::Io { .. } => Self::Failed(error.into()),
         }
     }
 }
@@ -65,18 +65,20 @@ fn main() -> ExitCode {
         (None, Command::Agent(_)) => "info",
         (None, Command::Simulate(_) | Command::Worker(_)) => console::options::LOG,
     };
-    let ended = log(filter, cli.log_format).and_then(|()| match cli.command {
+    let result = init_logging(filter, cli.log_format).and_then(|()| match cli.command {
         Command::Simulate(options) => Ok(simulate::simulate(*options, filter, cli.log_format)),
-        Command::Worker(options) => Ok(simulate::work(options)),
-        Command::Agent(command) => done(command, &Root::new(&cli.root)).map(|()| ExitCode::SUCCESS),
+        Command::Worker(options) => Ok(simulate::run_worker(options)),
+        Command::Agent(command) => {
+            run_command(command, &Root::new(&cli.root)).map(|()| ExitCode::SUCCESS)
+        }
     });
-    let (error, exit) = match ended {
+    let (error, exit) = match result {
         Ok(exit) => return exit,
         Err(Failure::Failed(error)) => (error, FAILED),
         Err(Failure::Usage(error)) => (error, USAGE),
         Err(Failure::Unsafe(error)) => (error, UNSAFE),
     };
-    // Nothing is left to tell when stderr is gone.
+    // A failure to write to stderr cannot be reported.
     let _ = writeln!(
         io::stderr(),
         "pbx-agent: {}",
@@ -85,41 +87,43 @@ fn main() -> ExitCode {
     ExitCode::from(exit)
 }
 
-fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
-    // Whatever is made from here on is root's alone, unless it says otherwise.
+fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
+    // Make new files private to their owner by default.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     match command {
         AgentCommand::Run { dialect } => {
-            needs_root("run", root)?;
+            require_root("run", root)?;
             run::run(root, dialect.as_deref())
         }
         AgentCommand::Status => {
-            needs_root("status", root)?;
+            require_root("status", root)?;
             let config = read_config(root, &Dialect::default());
             let trust = (config.as_ref().ok()).and_then(|config| run::trust(root, config).err());
             let config = config.map_err(|error| format!("{error:#}"));
             let mut status = Status::of(root, build::version(), config)?;
-            // It would not start.
-            status.problems.extend(trust.map(|why| format!("{why:#}")));
+            // An unusable CA file would prevent the agent from starting.
+            status
+                .problems
+                .extend(trust.map(|error| format!("{error:#}")));
             let text =
                 serde_json::to_string_pretty(&status).context("cannot serialize the status")?;
             // JSON itself escapes only the ASCII control characters.
-            answer(&escape_controls_in_lines(&text))
+            print_line(&escape_controls_in_lines(&text))
         }
         AgentCommand::Uninstall { yes } => {
-            needs_root("uninstall", root)?;
+            require_root("uninstall", root)?;
             uninstall(root, yes)
         }
-        AgentCommand::Version { json: false } => answer(&build::told()?),
-        AgentCommand::Version { json: true } => answer(&build::told_as_json()?.to_string()),
+        AgentCommand::Version { json: false } => print_line(&build::version_text()?),
+        AgentCommand::Version { json: true } => print_line(&build::version_json()?.to_string()),
         AgentCommand::Rollback => {
-            needs_root("rollback", root)?;
-            let done = runtime()?.block_on(async {
+            require_root("rollback", root)?;
+            let was_rolled_back = runtime()?.block_on(async {
                 let units = Units::of(root).await.map_err(anyhow::Error::from)?;
                 let rolled_back = AgentBinaries::of(root).roll_back(root, &units).await;
                 rolled_back.map_err(anyhow::Error::from)
             })?;
-            match done {
+            match was_rolled_back {
                 true => {
                     tracing::warn!(
                         "the new pbx-agent did not sync in time; restored the previous version"
@@ -130,17 +134,17 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
             Ok(())
         }
         AgentCommand::Return => {
-            needs_root("return", root)?;
-            let goes = runtime()?.block_on(async {
+            require_root("return", root)?;
+            let is_rebooting = runtime()?.block_on(async {
                 // Before connecting to D-Bus, which does not run in emergency mode.
                 if slots::reboot_if_uncommitted(root).await? {
                     return Ok(true);
                 }
                 let units = Units::of(root).await.map_err(anyhow::Error::from)?;
-                let goes = slots::handle_trial_deadline(root, &units).await;
-                goes.map_err(anyhow::Error::from)
+                let is_rebooting = slots::handle_trial_deadline(root, &units).await;
+                is_rebooting.map_err(anyhow::Error::from)
             })?;
-            match goes {
+            match is_rebooting {
                 true => tracing::warn!(
                     "new image was not committed in time; rebooting into the previous image"
                 ),
@@ -150,27 +154,27 @@ fn done(command: AgentCommand, root: &Root) -> Result<(), Failure> {
         }
         AgentCommand::Completions { shell } => {
             let script = command_line::completions(shell, Cli::command());
-            answer(String::from_utf8_lossy(&script).trim_end())
+            print_line(String::from_utf8_lossy(&script).trim_end())
         }
         AgentCommand::Man => {
             let page = command_line::page(Cli::command());
-            answer(String::from_utf8_lossy(&page).trim_end())
+            print_line(String::from_utf8_lossy(&page).trim_end())
         }
     }
 }
 
-/// The configuration of a node.
+/// Reads the node's configuration file.
 fn read_config(root: &Root, dialect: &Dialect) -> anyhow::Result<Config> {
     let path = root.path(config::PATH);
-    let told = || path.display().to_string();
-    let about = fs::metadata(&path).with_context(|| match path.try_exists() {
-        Ok(false) => format!("{}: no configuration; cloud-init writes it", told()),
-        _ => told(),
+    let display_path = || path.display().to_string();
+    let metadata = fs::metadata(&path).with_context(|| match path.try_exists() {
+        Ok(false) => format!("{}: no configuration; cloud-init writes it", display_path()),
+        _ => display_path(),
     })?;
-    // Anything else may have no end.
-    anyhow::ensure!(about.is_file(), "{}: not a regular file", told());
-    let text = fs::read_to_string(&path).with_context(told)?;
-    Config::parse_for(&text, dialect).with_context(told)
+    // A FIFO or device could be read forever.
+    anyhow::ensure!(metadata.is_file(), "{}: not a regular file", display_path());
+    let text = fs::read_to_string(&path).with_context(display_path)?;
+    Config::parse_for(&text, dialect).with_context(display_path)
 }
 
 fn uninstall(root: &Root, yes: bool) -> Result<(), Failure> {
@@ -178,29 +182,30 @@ fn uninstall(root: &Root, yes: bool) -> Result<(), Failure> {
         false => uninstall::leftovers(root),
         true => runtime()?.block_on(async {
             let units = Units::of(root).await.map_err(anyhow::Error::from)?;
-            let gone = uninstall::uninstall(root, &units).await;
-            gone.map_err(|refused| match refused {
-                UninstallError::Operates(_) => Failure::Unsafe(refused.into()),
-                UninstallError::State(unusable) => unusable.into(),
+            let removed = uninstall::uninstall(root, &units).await;
+            removed.map_err(|uninstall_error| match uninstall_error {
+                UninstallError::Operates(_) => Failure::Unsafe(uninstall_error.into()),
+                UninstallError::State(error) => error.into(),
                 UninstallError::Unit(_) | UninstallError::Io { .. } => {
-                    Failure::Failed(refused.into())
+                    Failure::Failed(uninstall_error.into())
                 }
             })
         })?,
     };
-    let listed: Vec<String> = leftovers.iter().map(ToString::to_string).collect();
-    if listed.is_empty() {
-        return answer("pbx-agent is not installed on this node");
+    let paths: Vec<String> = leftovers.iter().map(ToString::to_string).collect();
+    if paths.is_empty() {
+        return print_line("pbx-agent is not installed on this node");
     }
-    let told = match yes {
+    let heading = match yes {
         true => "removed:",
         false => "to be removed with `pbx-agent uninstall --yes`; k3s and its cluster stay:",
     };
-    answer(&format!("{told}\n{}", listed.join("\n")))
+    print_line(&format!("{heading}\n{}", paths.join("\n")))
 }
 
-/// What changes a node, or reads its secrets, needs its root (CMD-8). A directory in a node's place is its owner's.
-fn needs_root(command: &str, root: &Root) -> Result<(), Failure> {
+/// Commands that change a node or read its secrets require root (CMD-8). With `--root DIR`, file
+/// permissions apply instead.
+fn require_root(command: &str, root: &Root) -> Result<(), Failure> {
     match root.is_system_root() && !rustix::process::geteuid().is_root() {
         true => Err(Failure::Failed(anyhow!(
             "`{command}` needs root; run it with sudo"
@@ -216,30 +221,31 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     runtime.context("cannot start the async runtime")
 }
 
-/// Standard output holds answers only.
-fn answer(text: &str) -> Result<(), Failure> {
+/// Prints a command's result. Nothing else goes to standard output.
+fn print_line(text: &str) -> Result<(), Failure> {
     command_line::print(format!("{text}\n").as_bytes())
         .map_err(|error| Failure::Failed(anyhow!("{}", command_line::StdoutError(&error))))
 }
 
-/// Logs go to stderr. systemd's journal has its own time, so only a terminal is told one.
-fn log(filter: &str, format: LogFormat) -> Result<(), Failure> {
-    // What the Kubernetes API does not answer is told by whoever has asked, once.
-    let all = format!("kube_client=off,{filter}");
-    let filter = command_line::log_filter(&all).map_err(|error| {
-        let why = format!("invalid --log {filter:?}: {error}; use a level such as info");
-        Failure::Usage(anyhow!(why))
+/// Sets up logging to stderr. Text logs have timestamps only on a terminal, because systemd's
+/// journal adds its own.
+fn init_logging(filter: &str, format: LogFormat) -> Result<(), Failure> {
+    // Callers log Kubernetes API errors, so silence the client's duplicates.
+    let directives = format!("kube_client=off,{filter}");
+    let filter = command_line::log_filter(&directives).map_err(|error| {
+        let message = format!("invalid --log {filter:?}: {error}; use a level such as info");
+        Failure::Usage(anyhow!(message))
     })?;
-    let log = tracing_subscriber::fmt()
-        // It would panic where nobody can be told.
+    let subscriber = tracing_subscriber::fmt()
+        // Reporting an internal error would panic if stderr is closed.
         .log_internal_errors(false)
         .with_env_filter(filter)
         .with_writer(io::stderr)
         .with_target(false);
     match (format, io::stderr().is_terminal()) {
-        (LogFormat::Json, _) => log.json().init(),
-        (LogFormat::Text, true) => log.init(),
-        (LogFormat::Text, false) => log.without_time().with_ansi(false).init(),
+        (LogFormat::Json, _) => subscriber.json().init(),
+        (LogFormat::Text, true) => subscriber.init(),
+        (LogFormat::Text, false) => subscriber.without_time().with_ansi(false).init(),
     }
     Ok(())
 }

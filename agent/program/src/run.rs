@@ -1,4 +1,4 @@
-//! `pbx-agent run`: puts the engine into the world of this node, until somebody ends it (CMD-1).
+//! `pbx-agent run`: drives the agent on this node until it receives a signal (CMD-1).
 
 use std::fs;
 use std::path::Path;
@@ -35,12 +35,12 @@ pub(crate) fn run(root: &Root, dialect: Option<&Path>) -> Result<(), Failure> {
         .map_err(anyhow::Error::msg)?
         .unwrap_or_default();
     let config = read_config(root, &dialect)?;
-    let folder = StateDir::open(root)?;
-    let (records, remembered) = Records::open(&folder).map_err(anyhow::Error::from)?;
+    let state_dir = StateDir::open(root)?;
+    let (records, stored_state) = Records::open(&state_dir).map_err(anyhow::Error::from)?;
     let facts = BootFacts {
         config: config.agent.clone(),
         agent_version: build::version(),
-        rolled_back_from: binaries::rolled_back_from(&folder)?,
+        rolled_back_from: binaries::rolled_back_from(&state_dir)?,
         arch: build::ARCH,
         limits: Arc::new(build::limits()),
         release_keys: Arc::new(build::release_keys()?.with_dialect(&dialect)),
@@ -48,17 +48,17 @@ pub(crate) fn run(root: &Root, dialect: Option<&Path>) -> Result<(), Failure> {
 
     runtime()?.block_on(drive(
         root,
-        &folder,
+        &state_dir,
         config,
         facts,
         DialectHeaders::new(dialect),
         records,
-        remembered,
+        stored_state,
     ))?;
     Ok(())
 }
 
-/// The node's authorities, and those of the configuration with them.
+/// The platform's certificate authorities, plus those in the configured `ca_file`.
 pub(crate) fn trust(root: &Root, config: &Config) -> anyhow::Result<Trust> {
     let Some(file) = &config.ca_file else {
         return Ok(Trust::Platform);
@@ -70,21 +70,24 @@ pub(crate) fn trust(root: &Root, config: &Config) -> anyhow::Result<Trust> {
 
 async fn drive<'a>(
     root: &Root,
-    folder: &'a StateDir,
+    state_dir: &'a StateDir,
     config: Config,
     facts: BootFacts,
-    spoken: DialectHeaders,
+    dialect_headers: DialectHeaders,
     records: Records<'a>,
-    remembered: RecoveredState,
+    stored_state: RecoveredState,
 ) -> anyhow::Result<()> {
     let trust = trust(root, &config)?;
-    let RecoveredState { durable, problems } = remembered;
+    let RecoveredState { durable, problems } = stored_state;
     for problem in &problems {
         tracing::warn!("{problem}");
     }
     let downloads = Downloads::new(&trust, config.proxy.as_deref())?;
     let version = facts.agent_version.clone();
-    let node = Node::open(root, folder, records, problems, &config, version, downloads).await?;
+    let node = Node::open(
+        root, state_dir, records, problems, &config, version, downloads,
+    )
+    .await?;
     let tls = client_config(&trust)?;
     let settings = Settings {
         proxy: config
@@ -101,7 +104,7 @@ async fn drive<'a>(
         .collect();
     let transport = Transport::customized(config.portal, &tls, settings, headers, Vec::new())?;
     let world = World {
-        portal: HttpPortal::new(&transport, spoken, node.clone(), ()),
+        portal: HttpPortal::new(&transport, dialect_headers, node.clone(), ()),
         host: node.clone(),
         store: node.clone(),
         clock: NodeClock::start(),
@@ -109,11 +112,11 @@ async fn drive<'a>(
     };
     let seed = random_bytes().context("cannot read the system's random source")?;
     let seed = Seed(u64::from_ne_bytes(seed));
-    let mut ended = signal(SignalKind::terminate())?;
+    let mut terminated = signal(SignalKind::terminate())?;
     let mut interrupted = signal(SignalKind::interrupt())?;
     let stop = async {
         tokio::select! {
-            _ = ended.recv() => {}
+            _ = terminated.recv() => {}
             _ = interrupted.recv() => {}
         }
     };

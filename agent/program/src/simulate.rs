@@ -1,5 +1,5 @@
-//! `pbx-agent simulate`: agents that load a portal, each this program's engine over a simulated node (CMD-5). It needs no root,
-//! has no portal of its own, and writes to no file that is not named.
+//! `pbx-agent simulate`: load-tests a portal with this binary's engine on simulated nodes (CMD-5).
+//! It needs no root, has no embedded portal and writes only the files that the user names.
 
 use std::process::ExitCode;
 
@@ -11,18 +11,18 @@ use console::{exit_code, worker};
 const NAME: &str = env!("CARGO_PKG_NAME");
 
 pub(crate) fn simulate(options: RunOptions, log: &str, format: LogFormat) -> ExitCode {
-    let words = ["--log", log, "--log-format", format.as_str(), "worker"];
-    let face = Frontend {
+    let args = ["--log", log, "--log-format", format.as_str(), "worker"];
+    let frontend = Frontend {
         version: (NAME, env!("CARGO_PKG_VERSION")),
         commit: None,
-        program: worker::program(NAME, &words),
+        program: worker::program(NAME, &args),
         keeps_results: false,
         show: |_: &_, _: &_| None,
     };
-    exit_code(run(options, face))
+    exit_code(run(options, frontend))
 }
 
-/// Is a part of a simulation.
-pub(crate) fn work(options: WorkerOptions) -> ExitCode {
+/// Runs one shard of a simulation.
+pub(crate) fn run_worker(options: WorkerOptions) -> ExitCode {
     exit_code(worker::work(options))
 }

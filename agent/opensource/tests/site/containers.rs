@@ -1,6 +1,7 @@
-//! The host of a site as it is: Debian 13 with systemd, nginx and dnsmasq, and the program as its timer starts it.
+//! Tests on a real site host: Debian 13 with systemd, nginx and dnsmasq, and the agent started by
+//! its timer.
 //!
-//! The site's containers are this process, on the address that the host has its machine at.
+//! The test process acts as the site's containers, listening on the host's gateway address.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -14,8 +15,8 @@ use testcontainers::ImageExt as _;
 use testcontainers::core::Mount;
 use tokio::runtime::Runtime;
 
-use crate::container::{Container, image, is_static};
-use crate::lab::{PATIENCE, PROGRAM, SITE, rest};
+use crate::container::{Container, image, require_static};
+use crate::lab::{BINARY, SITE, TIMEOUT, poll_delay};
 
 pub(crate) const IMAGE: [&str; 3] = [
     "site-host",
@@ -28,11 +29,11 @@ pub(crate) struct Host {
     pub(crate) container: Container,
     pub(crate) runtime: Runtime,
     pub(crate) portal: RunningServer,
-    /// Where the site's containers are.
+    /// The address of the site's containers.
     pub(crate) backend: SocketAddr,
 }
 
-/// Answers with what it was asked.
+/// Responds with the request's path and headers.
 async fn echo(request: Request) -> axum::Json<Value> {
     let headers = request.headers().iter();
     let headers = headers.map(|(name, value)| (name.to_string(), value.to_str().unwrap_or("?")));
@@ -42,10 +43,11 @@ async fn echo(request: Request) -> axum::Json<Value> {
 }
 
 impl Host {
-    /// A host that has started, with the agent installed and its settings; nobody has described its site yet.
-    pub(crate) fn new(about: &[&str], settings: &str) -> Self {
-        let image = image(env!("CARGO_MANIFEST_DIR"), about);
-        // dnsmasq hands out addresses, which takes this right.
+    /// Starts a host with the agent installed and configured. Its site does not exist in the
+    /// Manager yet.
+    pub(crate) fn new(image_spec: &[&str], settings: &str) -> Self {
+        let image = image(env!("CARGO_MANIFEST_DIR"), image_spec);
+        // dnsmasq needs this capability for DHCP.
         let container = Container::start(&image, |it| {
             it.with_cap_add("NET_ADMIN")
                 .with_mount(Mount::volume_mount("", "/mnt/volumes"))
@@ -67,10 +69,10 @@ impl Host {
             portal,
             backend,
         };
-        host.until("systemd is up", |host| host.container.is_up());
+        host.wait_until("systemd is up", |host| host.container.is_up());
         let packaging = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/opensource");
         host.container
-            .copy(is_static(PROGRAM), "/usr/bin/opensource-agent");
+            .copy(require_static(BINARY), "/usr/bin/opensource-agent");
         for unit in [AGENT, "opensource-agent.timer"] {
             host.container
                 .copy(&format!("{packaging}/{unit}"), "/etc/systemd/system/");
@@ -87,7 +89,7 @@ impl Host {
             "/etc/environment",
             &format!("SITE_ID=1\nMANAGER_URL={manager}\nAPI_KEY={key}\n{settings}"),
         );
-        host.certify("example.com");
+        host.create_certificate("example.com");
         host
     }
 
@@ -97,26 +99,26 @@ impl Host {
         self.container.copy(file.path().to_str().unwrap(), path);
     }
 
-    /// Makes a certificate for a domain and its names, as a certificate authority's client would leave it there.
-    pub(crate) fn certify(&self, domain: &str) {
-        let make = format!(
+    /// Creates a certificate for a domain at the paths that an ACME client would use.
+    pub(crate) fn create_certificate(&self, domain: &str) {
+        let script = format!(
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN={domain} \
              -keyout /etc/ssl/private/{domain}.key -out /etc/ssl/certs/{domain}.crt 2> /dev/null"
         );
-        self.sh(&make);
+        self.sh(&script);
     }
 
     pub(crate) fn sh(&self, script: &str) -> String {
         self.container.exec(&["sh", "-c", script])
     }
 
-    /// The site: a network, two domains, and a service for each name.
-    pub(crate) fn describe(&self, names: &[&str], more: &[Value]) {
+    /// Configures the site in the Manager, with a network, two domains and one service per name.
+    pub(crate) fn configure_site(&self, names: &[&str], extra_services: &[Value]) {
         let http = names.iter().map(|name| {
             let (host, domain) = name.split_once('.').unwrap();
             json!({"type": "http", "port": self.backend.port(), "host": host, "domain": domain})
         });
-        let services: Vec<Value> = http.chain(more.iter().cloned()).collect();
+        let services: Vec<Value> = http.chain(extra_services.iter().cloned()).collect();
         let volumes = json!([
             {"id": 42, "host_path": "/mnt/volumes/site/web"},
             {"id": 43, "host_path": "/srv/web"},
@@ -131,125 +133,137 @@ impl Host {
         self.portal.manager.put_site(SITE, site).unwrap();
     }
 
-    /// What the Manager has heard last of a service.
-    pub(crate) fn told(&self, service: &str) -> String {
+    /// The last status and detail that the Manager received for a service.
+    pub(crate) fn reported_status(&self, service: &str) -> String {
         let site = self.portal.manager.site(SITE);
         let host = site.and_then(|site| site.agents.first().cloned());
         let Some(host) = host else {
             return "nothing".to_owned();
         };
-        let told = &host.services[service];
-        let detail = told["detail"].as_str().unwrap_or_default();
+        let report = &host.services[service];
+        let detail = report["detail"].as_str().unwrap_or_default();
         format!(
             "{} {detail}",
-            told["lastApply"].as_str().unwrap_or_default()
+            report["lastApply"].as_str().unwrap_or_default()
         )
         .trim()
         .to_owned()
     }
 
-    /// A run, as the timer starts one; it has ended. One that is on its way may know an older description.
+    /// Runs the agent's unit to completion. It first waits for a run in progress, which may use an
+    /// older configuration.
     pub(crate) fn run(&self) {
-        self.until("no run is on its way", Self::rests);
+        self.wait_until("no run is in progress", Self::is_idle);
         self.container.exec(&["systemctl", "start", AGENT]);
     }
 
-    /// Whether no run is on its way.
-    fn rests(&self) -> bool {
-        let asks = ["systemctl", "is-active", AGENT];
-        self.container.status_of(&asks) == Some(3)
+    /// Whether no run is in progress.
+    fn is_idle(&self) -> bool {
+        let command = ["systemctl", "is-active", AGENT];
+        self.container.status_of(&command) == Some(3)
     }
 
-    /// What the host's nginx answers: the status, and what the container behind it was asked.
-    pub(crate) fn asks(&self, url: &str) -> (u16, Value) {
+    /// Sends a request to the host's nginx, and returns the status and the request that the backend
+    /// received.
+    pub(crate) fn request(&self, url: &str) -> (u16, Value) {
         let host = url.split('/').nth(2).unwrap();
         let script = format!(
             "curl -sk --max-time 10 --resolve '{host}:443:127.0.0.1' --resolve '{host}:80:127.0.0.1' -w '\\n%{{http_code}}' '{url}' || true"
         );
-        let said = self.sh(&script);
-        let (body, status) = said.rsplit_once('\n').unwrap_or(("", &said));
+        let output = self.sh(&script);
+        let (body, status) = output.rsplit_once('\n').unwrap_or(("", &output));
         let body = serde_json::from_str(body).unwrap_or_else(|_| body.into());
         (status.parse().unwrap(), body)
     }
 
     pub(crate) fn status(&self, url: &str) -> u16 {
-        self.asks(url).0
+        self.request(url).0
     }
 
-    /// What is new is served once nginx has taken it: a process of before may still take a request right after its reload.
-    pub(crate) fn serves(&self, url: &str) {
-        self.until(url, |host| host.status(url) == 200);
+    /// Waits until the URL is served. An old nginx worker may still handle a request right after a
+    /// reload.
+    pub(crate) fn wait_until_served(&self, url: &str) {
+        self.wait_until(url, |host| host.status(url) == 200);
     }
 
-    /// Asks the host's dnsmasq for the address of a name (RFC 1035).
-    pub(crate) fn resolves(&self, name: &str) -> Option<Ipv4Addr> {
+    /// Queries the host's dnsmasq for a name's address (RFC 1035).
+    pub(crate) fn resolve(&self, name: &str) -> Option<Ipv4Addr> {
         let format = "{{.NetworkSettings.IPAddress}}";
-        let address = crate::container::told(&["inspect", "--format", format, &self.container.id]);
+        let address =
+            crate::container::docker_stdout(&["inspect", "--format", format, &self.container.id]);
         let address: IpAddr = address.parse().unwrap();
-        let mut question = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+        let mut query = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
         for label in name.split('.') {
-            question.push(u8::try_from(label.len()).unwrap());
-            question.extend(label.as_bytes());
+            query.push(u8::try_from(label.len()).unwrap());
+            query.extend(label.as_bytes());
         }
-        question.extend([0, 0, 1, 0, 1]);
+        query.extend([0, 0, 1, 0, 1]);
         let socket = std::net::UdpSocket::bind((self.backend.ip(), 0)).unwrap();
         socket
             .set_read_timeout(Some(std::time::Duration::from_secs(5)))
             .unwrap();
-        socket.send_to(&question, (address, 53)).unwrap();
-        let mut answer = [0; 512];
-        let length = socket.recv(&mut answer).ok()?;
-        let has_answer = answer[7] > 0;
-        // The address is what an answer ends with.
-        let last: [u8; 4] = answer[length - 4..length].try_into().unwrap();
+        socket.send_to(&query, (address, 53)).unwrap();
+        let mut response = [0; 512];
+        let length = socket.recv(&mut response).ok()?;
+        let has_answer = response[7] > 0;
+        // The address is in the last four bytes of the response.
+        let last: [u8; 4] = response[length - 4..length].try_into().unwrap();
         has_answer.then(|| last.into())
     }
 
-    pub(crate) fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
-        let begun = tokio::time::Instant::now();
-        while !holds(self) {
+    pub(crate) fn wait_until(&self, description: &str, condition: impl Fn(&Self) -> bool) {
+        let start = tokio::time::Instant::now();
+        while !condition(self) {
             assert!(
-                begun.elapsed() < PATIENCE,
-                "{what}: not within two minutes; the host says:\n{}",
+                start.elapsed() < TIMEOUT,
+                "{description}: timed out after two minutes; host journal:\n{}",
                 self.container.journal()
             );
-            self.runtime.block_on(rest());
+            self.runtime.block_on(poll_delay());
         }
     }
 }
 
 // rules CHK-1, CHK-5, CHK-8, SVC-3, SVC-4, SVC-6, SVC-8, SVC-10, VOL-1, VOL-3, VOL-4
 #[test]
-fn a_host_with_systemd_serves_its_site() {
+fn systemd_host_serves_its_site() {
     let host = Host::new(&IMAGE, "");
     host.sh("mkdir -p /srv && ln -s /etc /mnt/volumes/out");
-    host.describe(&["web.example.com"], &[]);
+    host.configure_site(&["web.example.com"], &[]);
     host.container.exec(&["systemctl", "daemon-reload"]);
     host.container
         .exec(&["systemctl", "enable", "--now", "opensource-agent.timer"]);
-    host.until("the timer fires", |host| host.told("nginx") != "nothing");
-    host.until("the run ends", |host| host.told("nginx") != "unknown");
+    host.wait_until("the timer fires", |host| {
+        host.reported_status("nginx") != "nothing"
+    });
+    host.wait_until("the run ends", |host| {
+        host.reported_status("nginx") != "unknown"
+    });
 
-    // One of the two domains has no certificate: the other one is served.
-    let told = host.told("nginx");
+    // One of the two domains has no certificate. The other is still served.
+    let nginx_status = host.reported_status("nginx");
     assert!(
-        told.starts_with("failure no certificate for example.org"),
-        "{told}\n{}",
+        nginx_status.starts_with("failure no certificate for example.org"),
+        "{nginx_status}\n{}",
         host.container.journal()
     );
-    assert_eq!(host.told("dnsmasq"), "success");
-    let (status, asked) = host.asks("https://web.example.com/a?b=1");
-    assert_eq!((status, &asked["path"]), (200, &"/a?b=1".into()), "{asked}");
-    assert_eq!(asked["headers"]["x-forwarded-proto"], "https");
+    assert_eq!(host.reported_status("dnsmasq"), "success");
+    let (status, request) = host.request("https://web.example.com/a?b=1");
+    assert_eq!(
+        (status, &request["path"]),
+        (200, &"/a?b=1".into()),
+        "{request}"
+    );
+    assert_eq!(request["headers"]["x-forwarded-proto"], "https");
     assert_eq!(host.status("http://web.example.com/a"), 301);
     assert_eq!(
-        host.resolves("web.one.internal"),
+        host.resolve("web.one.internal"),
         Some(match host.backend.ip() {
             IpAddr::V4(address) => address,
             IpAddr::V6(_) => unreachable!("docker's own network has IPv4"),
         })
     );
-    let unknown = host.asks("https://nobody.example.com/");
+    let unknown = host.request("https://nobody.example.com/");
     assert!(
         unknown.0 == 404 && unknown.1.to_string().contains("<b>nobody.example.com</b>"),
         "{unknown:?}"
@@ -272,68 +286,75 @@ fn a_host_with_systemd_serves_its_site() {
     assert_eq!(host.sh("stat -c %u:%a /mnt/volumes/site/web"), "100000:755");
     assert_ne!(host.container.status_of(&["ls", "/etc/x"]), Some(0));
 
-    // It came later, and nothing else has changed.
-    host.certify("example.org");
+    // The certificate arrives later, without any other change.
+    host.create_certificate("example.org");
     host.run();
-    assert_eq!(host.told("nginx"), "success");
-    host.serves("https://example.org/");
+    assert_eq!(host.reported_status("nginx"), "success");
+    host.wait_until_served("https://example.org/");
 
-    a_bad_certificate_takes_no_other_domain_with_it(&host);
-    a_run_may_take_longer_than_its_timer(&host);
-    a_service_that_does_not_run_is_started(&host);
-    what_nginx_cannot_use_leaves_the_old_configuration(&host);
-    an_agent_that_dies_leaves_a_host_that_serves(&host);
+    bad_certificate_does_not_affect_other_domains(&host);
+    run_may_outlast_timer_interval(&host);
+    stopped_service_is_started(&host);
+    failed_reload_keeps_old_configuration(&host);
+    host_keeps_serving_through_agent_crashes(&host);
 }
 
-fn a_bad_certificate_takes_no_other_domain_with_it(host: &Host) {
+fn bad_certificate_does_not_affect_other_domains(host: &Host) {
     host.sh("cp /etc/ssl/private/example.com.key /etc/ssl/private/example.org.key");
-    host.describe(&["web.example.com", "more.example.com"], &[]);
+    host.configure_site(&["web.example.com", "more.example.com"], &[]);
     host.run();
-    let told = host.told("nginx");
+    let nginx_status = host.reported_status("nginx");
     assert!(
-        told.contains("no certificate for example.org: the key does not match the certificate"),
-        "{told}"
+        nginx_status
+            .contains("no certificate for example.org: the key does not match the certificate"),
+        "{nginx_status}"
     );
-    host.serves("https://more.example.com/");
-    host.certify("example.org");
+    host.wait_until_served("https://more.example.com/");
+    host.create_certificate("example.org");
     host.run();
-    assert_eq!(host.told("nginx"), "success");
-    host.serves("https://example.org/");
+    assert_eq!(host.reported_status("nginx"), "success");
+    host.wait_until_served("https://example.org/");
 }
 
-/// Its Manager takes 16 s for an answer, and a run that has something to tell asks it twice: the timer fires in the middle of
-/// that one, which goes on, and the next one begins when it is over.
-fn a_run_may_take_longer_than_its_timer(host: &Host) {
-    let asked = |host: &Host| host.portal.manager.site(SITE).unwrap().agents[0].last_checkin_at;
+/// The Manager takes 16 s per response, and a run with changes checks in twice. The timer fires
+/// during that run, which continues, and the next run starts afterwards.
+fn run_may_outlast_timer_interval(host: &Host) {
+    let last_check_in =
+        |host: &Host| host.portal.manager.site(SITE).unwrap().agents[0].last_checkin_at;
     let slow = json!({"name": "slow", "fault": {"delay": "16s"}, "when": {"endpoint": "check-in"}});
     host.portal.control().add_fault(&slow).unwrap();
-    host.until("no run is on its way", Host::rests);
-    host.describe(&["web.example.com", "slow.example.com"], &[]);
+    host.wait_until("no run is in progress", Host::is_idle);
+    host.configure_site(&["web.example.com", "slow.example.com"], &[]);
     host.run();
     host.portal.control().clear_faults();
-    assert_eq!(host.told("nginx"), "success");
-    host.serves("https://slow.example.com/");
-    let last = asked(host);
-    host.until("the timer starts the next one", |host| asked(host) > last);
+    assert_eq!(host.reported_status("nginx"), "success");
+    host.wait_until_served("https://slow.example.com/");
+    let last = last_check_in(host);
+    host.wait_until("the timer starts the next one", |host| {
+        last_check_in(host) > last
+    });
 }
 
-fn a_service_that_does_not_run_is_started(host: &Host) {
+fn stopped_service_is_started(host: &Host) {
     host.container
         .exec(&["systemctl", "stop", "dnsmasq", "nginx"]);
-    host.describe(&["web.example.com", "shop.example.org"], &[]);
+    host.configure_site(&["web.example.com", "shop.example.org"], &[]);
     host.run();
     assert_eq!(
-        (host.told("nginx"), host.told("dnsmasq")),
+        (
+            host.reported_status("nginx"),
+            host.reported_status("dnsmasq")
+        ),
         ("success".into(), "success".into())
     );
-    host.serves("https://shop.example.org/");
-    // The power of nginx alone: what it has left behind keeps nobody from starting it.
+    host.wait_until_served("https://shop.example.org/");
+    // Kill only nginx. Its leftover files must not prevent a restart.
     host.container
         .exec(&["systemctl", "kill", "--signal=KILL", "nginx"]);
-    host.describe(&["web.example.com"], &[]);
+    host.configure_site(&["web.example.com"], &[]);
     host.run();
     assert_eq!(
-        host.told("nginx"),
+        host.reported_status("nginx"),
         "success",
         "{}",
         host.container.journal()
@@ -341,74 +362,79 @@ fn a_service_that_does_not_run_is_started(host: &Host) {
     assert_eq!(host.status("https://web.example.com/"), 200);
 }
 
-fn what_nginx_cannot_use_leaves_the_old_configuration(host: &Host) {
-    let taken = "systemd-run --unit=taken systemd-socket-activate --listen=8099 sleep infinity 2> /dev/null";
-    host.sh(taken);
-    host.until("the port is taken", |host| {
+fn failed_reload_keeps_old_configuration(host: &Host) {
+    let occupy_port = "systemd-run --unit=taken systemd-socket-activate --listen=8099 sleep infinity 2> /dev/null";
+    host.sh(occupy_port);
+    host.wait_until("the port is taken", |host| {
         host.sh("ss -Hltn").contains(":8099 ")
     });
     host.write("/etc/nginx/conf.d/own.conf", "server { listen 8099; }");
-    host.describe(&["web.example.com", "new.example.com"], &[]);
+    host.configure_site(&["web.example.com", "new.example.com"], &[]);
     host.run();
-    let told = host.told("nginx");
+    let nginx_status = host.reported_status("nginx");
     assert!(
-        told.contains("rejected its new configuration") && told.contains("Address already in use"),
-        "{told}"
+        nginx_status.contains("rejected its new configuration")
+            && nginx_status.contains("Address already in use"),
+        "{nginx_status}"
     );
     assert_eq!(host.status("https://web.example.com/"), 200);
     assert_eq!(host.status("https://new.example.com/"), 404);
     host.container.exec(&["systemctl", "stop", "taken"]);
-    host.until("it is tried again", |host| host.told("nginx") == "success");
-    host.serves("https://new.example.com/");
+    host.wait_until("the apply is retried", |host| {
+        host.reported_status("nginx") == "success"
+    });
+    host.wait_until_served("https://new.example.com/");
 
-    // Without systemd nothing can be loaded, and everybody is told so.
-    host.describe(&["web.example.com"], &[]);
+    // Without systemd nothing can be reloaded, and the failure is reported.
+    host.configure_site(&["web.example.com"], &[]);
     let run = "set -a; . /etc/environment; DBUS_SYSTEM_BUS_ADDRESS=unix:path=/nowhere opensource-agent 2>&1";
-    host.until("no other run is on its way", |host| {
-        let said = host.container.status_of(&["sh", "-c", run]);
-        said == Some(0)
+    host.wait_until("no other run is in progress", |host| {
+        let exit_code = host.container.status_of(&["sh", "-c", run]);
+        exit_code == Some(0)
     });
     assert!(
-        host.told("nginx").contains("cannot reload"),
+        host.reported_status("nginx").contains("cannot reload"),
         "{}",
-        host.told("nginx")
+        host.reported_status("nginx")
     );
-    host.serves("https://new.example.com/");
-    host.until("it is tried again", |host| host.told("nginx") == "success");
+    host.wait_until_served("https://new.example.com/");
+    host.wait_until("the apply is retried", |host| {
+        host.reported_status("nginx") == "success"
+    });
 }
 
-fn an_agent_that_dies_leaves_a_host_that_serves(host: &Host) {
+fn host_keeps_serving_through_agent_crashes(host: &Host) {
     host.container
         .exec(&["systemctl", "stop", "opensource-agent.timer"]);
-    host.until("no run is on its way", Host::rests);
-    host.describe(&["web.example.com", "last.example.com"], &[]);
+    host.wait_until("no run is in progress", Host::is_idle);
+    host.configure_site(&["web.example.com", "last.example.com"], &[]);
     host.sh("mkdir -p /var/lib/deaths");
     let run = "set -a; . /etc/environment; PBX_CRASH_ONCE=/var/lib/deaths opensource-agent";
-    let mut deaths = 0;
+    let mut crashes = 0;
     while host.container.status_of(&["sh", "-c", run]) != Some(0) {
-        deaths += 1;
-        assert!(deaths < 100, "{}", host.container.journal());
+        crashes += 1;
+        assert!(crashes < 100, "{}", host.container.journal());
         assert_eq!(
             host.status("https://web.example.com/"),
             200,
-            "after {deaths} deaths"
+            "after {crashes} crashes"
         );
-        if deaths == 20 {
+        if crashes == 20 {
             host.container.cut_power();
-            host.until("systemd is up again", |host| host.container.is_up());
-            host.until("it serves again", |host| {
+            host.wait_until("systemd is up again", |host| host.container.is_up());
+            host.wait_until("the site is served again", |host| {
                 host.status("https://web.example.com/") == 200
             });
             host.container
                 .exec(&["systemctl", "stop", "opensource-agent.timer"]);
-            host.until("no run is on its way", Host::rests);
+            host.wait_until("no run is in progress", Host::is_idle);
         }
     }
-    assert!(deaths > 10, "{deaths} deaths");
+    assert!(crashes > 10, "{crashes} crashes");
     host.container
         .exec(&["systemctl", "start", "opensource-agent.timer"]);
-    host.until("it is in force", |host| {
+    host.wait_until("the change is applied", |host| {
         host.status("https://last.example.com/") == 200
     });
-    assert_eq!(host.told("nginx"), "success");
+    assert_eq!(host.reported_status("nginx"), "success");
 }

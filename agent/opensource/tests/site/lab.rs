@@ -1,4 +1,5 @@
-//! A host in a directory, whose nginx and dnsmasq are scripts that take every file unless they are told not to, and its Manager.
+//! A test fixture with a mock Manager and a host in a temporary directory. Its nginx and dnsmasq
+//! are scripts that accept every file unless a marker file makes them fail.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,13 +14,13 @@ use protocol::checkin::SiteId;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_opensource-agent");
+pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_opensource-agent");
 pub(crate) const SITE: SiteId = SiteId(1);
 
-/// Nothing that is waited for takes longer; a deadline of a test that hangs, and no measure.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+/// The timeout that ends a hanging test. It is not a performance limit.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// nginx as the agent asks it; it waits, and counts how often it is asked for its build, while somebody wants it to.
+/// A fake nginx. Marker files make it block, fail, or count the queries for its build information.
 const NGINX: &str = r#"#!/bin/sh
 here=$(dirname "$0")/../..
 if [ "$1" = -V ]; then
@@ -43,14 +44,14 @@ pub(crate) struct Lab {
     root: tempfile::TempDir,
 }
 
-/// How a run has ended, and what it told.
+/// The exit code and stderr of a run.
 #[derive(Debug)]
-pub(crate) struct Run {
+pub(crate) struct RunOutput {
     pub code: i32,
-    pub told: String,
+    pub stderr: String,
 }
 
-/// A site whose network is known.
+/// A site with complete network settings.
 pub(crate) fn site() -> Value {
     json!({
         "name": "One", "internal_domain": "one.internal", "dhcp_range": "10.0.0.100,10.0.0.200",
@@ -60,7 +61,7 @@ pub(crate) fn site() -> Value {
 }
 
 impl Lab {
-    /// A host that was just installed, and a Manager that knows its site.
+    /// Creates a freshly installed host, and a Manager that knows its site.
     pub(crate) fn new() -> Self {
         let runtime = Runtime::new().unwrap();
         let config = Config::new(Settings::of_seed(1));
@@ -72,19 +73,19 @@ impl Lab {
         for (name, text) in [("nginx", NGINX), ("dnsmasq", DNSMASQ)] {
             lab.install(name, text);
         }
-        lab.describe(|_| {});
+        lab.configure_site(|_| {});
         lab
     }
 
-    /// Describes the site to the Manager, with a change.
-    pub(crate) fn describe(&self, change: impl FnOnce(&mut Value)) {
+    /// Stores the default site in the Manager, after applying `change` to it.
+    pub(crate) fn configure_site(&self, change: impl FnOnce(&mut Value)) {
         let mut site = site();
         change(&mut site);
         let site = serde_json::from_value(site).unwrap();
         self.portal.manager.put_site(SITE, site).unwrap();
     }
 
-    /// What the Manager has heard last of the services of its one host.
+    /// The last service states that the Manager received from the only host.
     pub(crate) fn report(&self) -> Value {
         let view = self.portal.manager.site(SITE).unwrap();
         assert_eq!(view.agents.len(), 1);
@@ -102,25 +103,25 @@ impl Lab {
     }
 
     pub(crate) fn install(&self, name: &str, text: &str) {
-        let program = format!("usr/sbin/{name}");
-        self.write(&program, text);
-        let started = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(self.path(&program), started).unwrap();
+        let path = format!("usr/sbin/{name}");
+        self.write(&path, text);
+        let executable = fs::Permissions::from_mode(0o755);
+        fs::set_permissions(self.path(&path), executable).unwrap();
     }
 
     pub(crate) fn read(&self, path: &str) -> String {
         fs::read_to_string(self.path(path)).unwrap()
     }
 
-    /// All files of the host, with what is in them.
+    /// All files of the host and their content.
     pub(crate) fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
         let mut files = BTreeMap::new();
-        let mut folders = vec![self.root.path().to_owned()];
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(folder).unwrap() {
+        let mut directories = vec![self.root.path().to_owned()];
+        while let Some(directory) = directories.pop() {
+            for entry in fs::read_dir(directory).unwrap() {
                 let path = entry.unwrap().path();
                 match path.is_dir() {
-                    true => folders.push(path),
+                    true => directories.push(path),
                     false => _ = files.insert(path.clone(), fs::read(path).unwrap()),
                 }
             }
@@ -129,7 +130,7 @@ impl Lab {
     }
 
     pub(crate) fn command(&self) -> Command {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(BINARY);
         command
             .arg("--root")
             .arg(self.root.path())
@@ -144,54 +145,57 @@ impl Lab {
         self.command().spawn().unwrap()
     }
 
-    pub(crate) fn run(&self) -> Run {
+    pub(crate) fn run(&self) -> RunOutput {
         self.run_with(&[])
     }
 
-    pub(crate) fn run_with(&self, settings: &[(&str, &str)]) -> Run {
-        Self::ended(self.command().envs(settings.iter().copied()))
+    pub(crate) fn run_with(&self, settings: &[(&str, &str)]) -> RunOutput {
+        Self::run_to_completion(self.command().envs(settings.iter().copied()))
     }
 
-    /// A run that meets troubles.
+    /// Runs the agent with injected faults.
     #[cfg(feature = "lab")]
-    pub(crate) fn run_in(&self, troubles: &crate::trouble::Troubles) -> Run {
+    pub(crate) fn run_with_faults(&self, faults: &crate::trouble::FaultInjector) -> RunOutput {
         let mut command = self.command();
-        troubles.befall(&mut command);
-        Self::ended(&mut command)
+        faults.apply_to(&mut command);
+        Self::run_to_completion(&mut command)
     }
 
-    fn ended(command: &mut Command) -> Run {
+    fn run_to_completion(command: &mut Command) -> RunOutput {
         let output = command.output().unwrap();
         assert!(
             output.stdout.is_empty(),
-            "standard output is for answers: {output:?}"
+            "a run must not write to standard output: {output:?}"
         );
-        Run {
-            // None of a program that was killed.
+        RunOutput {
+            // A killed process has no exit code.
             code: output.status.code().unwrap_or(-1),
-            told: String::from_utf8(output.stderr).unwrap(),
+            stderr: String::from_utf8(output.stderr).unwrap(),
         }
     }
 
-    /// What a command answers.
-    pub(crate) fn answer(&self, words: &[&str]) -> String {
-        let output = self.command().args(words).output().unwrap();
+    /// Runs a subcommand and returns its standard output.
+    pub(crate) fn stdout_of(&self, args: &[&str]) -> String {
+        let output = self.command().args(args).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Waits until something holds.
-    pub(crate) fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
-        let begun = tokio::time::Instant::now();
-        while !holds(self) {
-            assert!(begun.elapsed() < PATIENCE, "{what}: not within two minutes");
-            self.runtime.block_on(rest());
+    /// Polls until the condition holds.
+    pub(crate) fn wait_until(&self, description: &str, condition: impl Fn(&Self) -> bool) {
+        let start = tokio::time::Instant::now();
+        while !condition(self) {
+            assert!(
+                start.elapsed() < TIMEOUT,
+                "{description}: timed out after two minutes"
+            );
+            self.runtime.block_on(poll_delay());
         }
     }
 }
 
-/// Between two looks at something.
-pub(crate) async fn rest() {
-    let between = tokio::time::Instant::now() + Duration::from_millis(20);
-    tokio::time::sleep_until(between).await;
+/// Sleeps for one polling interval.
+pub(crate) async fn poll_delay() {
+    let deadline = tokio::time::Instant::now() + Duration::from_millis(20);
+    tokio::time::sleep_until(deadline).await;
 }

@@ -1,4 +1,5 @@
-//! The mail host as it is: Debian 13 with Postfix, Dovecot, OpenDKIM and the database of the accounts. Only the helper is a stand-in.
+//! Tests on a real mail host: Debian 13 with Postfix, Dovecot, OpenDKIM and the account database.
+//! Only the helper is a stub.
 
 use serde_json::json;
 
@@ -6,7 +7,7 @@ use crate::containers::{AGENT, Host};
 use crate::lab::SITE;
 
 const PACKAGES: &str = "ssl-cert,openssl,curl,postfix,postfix-pgsql,dovecot-imapd,dovecot-lmtpd,dovecot-pgsql,opendkim,opendkim-tools,postgresql,python3-milter";
-/// A mailbox without an account goes after a second, and not after a month.
+/// Mailboxes without an account are removed after a second instead of a month.
 const SETTINGS: &str = "AGENT_SERVICES=mail
 MAIL_POSTFIX_DB_PASSWORD=postfixes
 MAIL_DOVECOT_DB_PASSWORD=dovecots
@@ -15,7 +16,7 @@ GC_RETENTION_MS=1000
 const SERVICES: [&str; 4] = ["opendkim", "dovecot", "postfix", "opensource-mail-helper"];
 const HELPER: &str = "/opt/opensource-server/mail-helper";
 
-/// A host with everything that the packages of a mail host bring along.
+/// Starts a host with everything that the mail packages install.
 pub(crate) fn mail_host() -> Host {
     let host = Host::new(&["mail-host", "trixie", PACKAGES], SETTINGS);
     let here = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/site/mail");
@@ -28,7 +29,7 @@ pub(crate) fn mail_host() -> Host {
         .copy(&format!("{here}/{unit}"), "/etc/systemd/system/");
     host.container
         .copy(&format!("{here}/accounts.sql"), "/srv/accounts.sql");
-    host.until("the database is up", |host| {
+    host.wait_until("the database is up", |host| {
         host.container
             .status_of(&["su", "postgres", "-c", "psql -c 'SELECT 1'"])
             == Some(0)
@@ -38,7 +39,7 @@ pub(crate) fn mail_host() -> Host {
     host
 }
 
-fn describe(host: &Host, accounts: &[&str]) {
+fn configure_mail(host: &Host, accounts: &[&str]) {
     let key =
         host.sh("test -e /srv/key || openssl genrsa 2048 > /srv/key 2> /dev/null; cat /srv/key");
     let mail = json!({
@@ -51,42 +52,49 @@ fn describe(host: &Host, accounts: &[&str]) {
     host.portal.manager.put_mail(mail);
 }
 
-/// Sends a message from one account to an address; what the server says to that: a status of SMTP.
+/// Sends a message and returns the server's SMTP status code.
 fn send(host: &Host, port: u16, from: &str, to: &str) -> String {
-    let who = match port {
+    let auth_options = match port {
         587 => "--ssl-reqd --insecure --user ann@example.com:secret",
         _ => "",
     };
     let script = format!(
         "printf 'From: {from}\\r\\nTo: {to}\\r\\nSubject: hello\\r\\n\\r\\nhello\\r\\n' > /tmp/sent; \
-         curl --silent --max-time 30 {who} --url smtp://127.0.0.1:{port} --mail-from {from} --mail-rcpt {to} \
+         curl --silent --max-time 30 {auth_options} --url smtp://127.0.0.1:{port} --mail-from {from} --mail-rcpt {to} \
          --upload-file /tmp/sent --write-out '%{{response_code}}' || true"
     );
     host.sh(&script)
 }
 
-fn told(host: &Host) -> Vec<String> {
-    SERVICES.map(|service| host.told(service)).into()
+fn reported_statuses(host: &Host) -> Vec<String> {
+    SERVICES.map(|service| host.reported_status(service)).into()
 }
 
 // rules SVC-1, MAIL-1, MAIL-2, MAIL-3, MAIL-4, MAIL-5, MAIL-6
 #[test]
-fn a_mail_host_moves_signs_and_keeps_mail() {
+fn mail_host_delivers_signs_and_stores_mail() {
     let host = mail_host();
-    host.describe(&[], &[]);
-    describe(&host, &["a1", "b2"]);
+    host.configure_site(&[], &[]);
+    configure_mail(&host, &["a1", "b2"]);
     host.run();
-    assert_eq!(told(&host), ["success"; 4], "{}", host.container.journal());
+    assert_eq!(
+        reported_statuses(&host),
+        ["success"; 4],
+        "{}",
+        host.container.journal()
+    );
 
-    let said = send(&host, 587, "ann@example.com", "bob@example.com");
-    assert_eq!(said, "250", "{}", host.container.journal());
-    let arrived = "cat /var/vmail/b2/Maildir/new/* 2> /dev/null || true";
-    host.until("it arrives", |host| !host.sh(arrived).is_empty());
-    let message = host.sh(arrived);
+    let status = send(&host, 587, "ann@example.com", "bob@example.com");
+    assert_eq!(status, "250", "{}", host.container.journal());
+    let read_mailbox = "cat /var/vmail/b2/Maildir/new/* 2> /dev/null || true";
+    host.wait_until("the message arrives", |host| {
+        !host.sh(read_mailbox).is_empty()
+    });
+    let message = host.sh(read_mailbox);
     let port = host.portal.manager_url.rsplit(':').next().unwrap();
     let link = format!("List-Unsubscribe: <http://lab.test:{port}/u/k1>");
     assert!(message.contains(&link), "{message}");
-    // The signature is the domain's, and covers what the helper has added.
+    // The signature is valid for the domain and covers the header that the helper added.
     let verify = "cat /var/vmail/b2/Maildir/new/* > /tmp/message
         echo \"s1._domainkey.example.com v=DKIM1; k=rsa; p=$(openssl rsa -in /srv/key -pubout 2> /dev/null | grep -v ^- | tr -d '\\n')\" > /tmp/dns
         printf 'Mode v\\nTestDNSData /tmp/dns\\n' > /tmp/verify.conf
@@ -99,7 +107,7 @@ fn a_mail_host_moves_signs_and_keeps_mail() {
         "{verified:?}"
     );
 
-    // Nobody sends as somebody else, and nobody has a mailbox without an account.
+    // A forged sender and a recipient without an account are rejected.
     assert_eq!(
         send(&host, 587, "bob@example.com", "ann@example.com"),
         "553"
@@ -110,11 +118,11 @@ fn a_mail_host_moves_signs_and_keeps_mail() {
     );
     assert_eq!(send(&host, 25, "x@example.net", "ann@example.com"), "250");
 
-    the_mail_comes_and_goes_with_the_claim(&host);
-    a_deleted_account_leaves_no_mailbox(&host);
+    mail_services_follow_the_claim(&host);
+    deleted_account_mailbox_is_removed(&host);
 }
 
-fn the_mail_comes_and_goes_with_the_claim(host: &Host) {
+fn mail_services_follow_the_claim(host: &Host) {
     let other = r#"{"siteId": 1, "hostname": "other", "services": {}, "enabledServices": ["mail"], "missingBinaries": []}"#;
     let other = format!(
         ". /etc/environment; curl --silent --fail --header \"Authorization: Bearer $API_KEY\" --json '{other}' $MANAGER_URL/api/v1/agents"
@@ -131,7 +139,7 @@ fn the_mail_comes_and_goes_with_the_claim(host: &Host) {
         SERVICES.iter().map(unit).collect::<Vec<_>>()
     };
     assert_eq!(states(host), ["inactive\ndisabled"; 4]);
-    assert_eq!(told(host), ["success"; 4]);
+    assert_eq!(reported_statuses(host), ["success"; 4]);
 
     host.portal.manager.release_mail();
     host.run();
@@ -139,13 +147,13 @@ fn the_mail_comes_and_goes_with_the_claim(host: &Host) {
     let read = "curl --silent --insecure --user bob@example.com:secret 'imaps://127.0.0.1/INBOX;MAILINDEX=1'";
     assert!(
         host.sh(read).contains("Subject: hello"),
-        "his mail is still there"
+        "the mailbox is intact"
     );
 }
 
-fn a_deleted_account_leaves_no_mailbox(host: &Host) {
-    describe(host, &["a1"]);
-    host.until("its mailbox goes", |host| {
+fn deleted_account_mailbox_is_removed(host: &Host) {
+    configure_mail(host, &["a1"]);
+    host.wait_until("the mailbox is removed", |host| {
         host.container.exec(&["systemctl", "start", AGENT]);
         host.sh("ls /var/vmail") == "a1"
     });

@@ -1,8 +1,9 @@
-//! The real program on the host of a site: a directory whose programs are scripts, or a container with systemd, nginx and dnsmasq.
+//! Tests of the real binary on a site host, which is either a directory with fake services or a
+//! container with systemd, nginx and dnsmasq.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
+    reason = "a failed unwrap shows the line at which the test failed"
 )]
 
 #[cfg(feature = "lab")]
@@ -10,16 +11,16 @@
 mod container;
 #[cfg(feature = "lab")]
 mod containers;
+#[cfg(feature = "lab")]
+mod invalid_entries;
 mod lab;
 #[cfg(feature = "lab")]
-mod life;
+mod lifecycle;
 #[cfg(feature = "lab")]
 mod mail;
 #[cfg(feature = "lab")]
 #[path = "../../../../e2e/trouble.rs"]
 mod trouble;
-#[cfg(feature = "lab")]
-mod untidy;
 
 use std::os::unix::fs::MetadataExt as _;
 
@@ -30,126 +31,131 @@ const NGINX: &str = "etc/nginx/nginx.conf";
 
 // rules CHK-1, CHK-4, CHK-9, MGR-1, SVC-3
 #[test]
-fn a_host_gets_what_its_site_says_and_is_known_there() {
+fn host_applies_and_reports_site_configuration() {
     let lab = Lab::new();
-    let done = lab.run();
-    assert_eq!(done.code, 0, "{done:?}");
+    let output = lab.run();
+    assert_eq!(output.code, 0, "{output:?}");
     assert!(lab.read(NGINX).contains("server_name _;"));
     assert!(
         lab.read("var/lib/dnsmasq/hosts")
             .contains("10.0.0.2 pve1.one.internal")
     );
-    let told = lab.report();
-    assert_eq!(told["nginx"]["lastApply"], "success", "{told}");
-    assert_eq!(told["dnsmasq"]["lastApply"], "success");
+    let report = lab.report();
+    assert_eq!(report["nginx"]["lastApply"], "success", "{report}");
+    assert_eq!(report["dnsmasq"]["lastApply"], "success");
 
     let state = |name: &str| lab.read(&format!("var/lib/opensource-agent/{name}"));
     let before = state("state.json");
     assert!(state("snapshot.json").contains("one.internal"));
-    let again = lab.run();
+    let second = lab.run();
     assert_eq!(
-        (again.code, &*again.told),
+        (second.code, &*second.stderr),
         (0, ""),
-        "nothing is worth a line"
+        "an unchanged run logs nothing"
     );
     assert_eq!(state("state.json"), before);
 }
 
 // rule CHK-9, rule ENV-2, rule ENV-3
 #[test]
-fn it_says_why_it_cannot() {
+fn reports_invalid_settings_and_check_in_failures() {
     let lab = Lab::new();
-    let wrong = lab.run_with(&[("SITE_ID", "12abc"), ("AGENT_SERVICES", "apache")]);
-    assert_eq!(wrong.code, 2);
+    let invalid = lab.run_with(&[("SITE_ID", "12abc"), ("AGENT_SERVICES", "apache")]);
+    assert_eq!(invalid.code, 2);
     assert!(
-        wrong
-            .told
+        invalid
+            .stderr
             .starts_with("SITE_ID: \"12abc\" is not a positive integer\nAGENT_SERVICES: "),
-        "{wrong:?}"
+        "{invalid:?}"
     );
 
-    let away = lab.run_with(&[("MANAGER_URL", "http://127.0.0.1:1")]);
-    assert_eq!(away.code, 1);
+    let unreachable = lab.run_with(&[("MANAGER_URL", "http://127.0.0.1:1")]);
+    assert_eq!(unreachable.code, 1);
     assert!(
-        away.told
+        unreachable
+            .stderr
             .contains("cannot reach the Manager: the connection was refused"),
-        "{away:?}"
+        "{unreachable:?}"
     );
-    // Where nobody has a key, the answer to one is the Manager's.
+    // A wrong path gets an error response from the Manager.
     let elsewhere = format!("{}/nowhere", lab.portal.manager_url);
-    let lost = lab.run_with(&[("MANAGER_URL", &elsewhere)]);
-    assert_eq!(lost.code, 1);
+    let not_found = lab.run_with(&[("MANAGER_URL", &elsewhere)]);
+    assert_eq!(not_found.code, 1);
     assert!(
-        lost.told.contains("the Manager rejected the check-in: 404"),
-        "{lost:?}"
+        not_found
+            .stderr
+            .contains("the Manager rejected the check-in: 404"),
+        "{not_found:?}"
     );
 }
 
 // rule SVC-11
 #[test]
-fn svc_11_a_check_shows_the_difference_and_changes_nothing() {
+fn svc_11_check_shows_diff_and_changes_nothing() {
     let lab = Lab::new();
-    let new = lab.files();
-    assert!(lab.answer(&["check"]).contains("server_name _;"));
-    assert_eq!(lab.files(), new);
+    let initial = lab.files();
+    assert!(lab.stdout_of(&["check"]).contains("server_name _;"));
+    assert_eq!(lab.files(), initial);
     let state = lab.path("var/lib/opensource-agent");
-    assert!(!state.exists(), "a look leaves nothing");
+    assert!(!state.exists(), "a check leaves no files behind");
 
     assert_eq!(lab.run().code, 0);
-    let nothing = lab.answer(&["check"]);
+    let no_changes = lab.stdout_of(&["check"]);
     assert_eq!(
-        nothing,
+        no_changes,
         "nginx: nothing would change\ndnsmasq: nothing would change\n"
     );
-    lab.describe(|site| site["gateway"] = "10.0.0.9".into());
-    // Another program, which nobody has asked for its build yet.
+    lab.configure_site(|site| site["gateway"] = "10.0.0.9".into());
+    // Reinstall nginx, so that its build information is not cached.
     lab.install("nginx", &lab.read("usr/sbin/nginx"));
     let before = lab.files();
-    let told = lab.answer(&["check"]);
+    let stdout = lab.stdout_of(&["check"]);
     assert!(
-        told.contains("-option:router,10.0.0.1\n+option:router,10.0.0.9\n"),
-        "{told}"
+        stdout.contains("-option:router,10.0.0.1\n+option:router,10.0.0.9\n"),
+        "{stdout}"
     );
-    let json: serde_json::Value = serde_json::from_str(&lab.answer(&["check", "--json"])).unwrap();
+    let json: serde_json::Value =
+        serde_json::from_str(&lab.stdout_of(&["check", "--json"])).unwrap();
     assert_eq!(json[1]["files"][0]["path"], "/var/lib/dnsmasq/dhcp-opts");
     assert_eq!(lab.files(), before);
 }
 
-// rules SVC-5, CHK-8: what its program does not take never comes into force, and the other service is looked after.
+// rules SVC-5, CHK-8: a file that fails the service's test is never applied, and the other service
+// is unaffected.
 #[test]
-fn a_program_that_refuses_its_file_keeps_the_old_one() {
+fn rejected_file_keeps_old_configuration() {
     let lab = Lab::new();
     assert_eq!(lab.run().code, 0);
     let before = lab.read("etc/dnsmasq.conf");
     lab.write("dnsmasq-refuses", "");
-    lab.describe(|site| site["dhcp_range"] = "10.0.0.50,10.0.0.60".into());
-    let done = lab.run();
-    assert_eq!(done.code, 0, "{done:?}");
+    lab.configure_site(|site| site["dhcp_range"] = "10.0.0.50,10.0.0.60".into());
+    let output = lab.run();
+    assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(lab.read("etc/dnsmasq.conf"), before);
-    let told = lab.report();
+    let report = lab.report();
     assert_eq!(
-        told["dnsmasq"]["detail"], "dnsmasq: bad option at line 9",
-        "{told}"
+        report["dnsmasq"]["detail"], "dnsmasq: bad option at line 9",
+        "{report}"
     );
-    assert_eq!(told["nginx"]["lastApply"], "success");
+    assert_eq!(report["nginx"]["lastApply"], "success");
 }
 
 #[test]
-fn nginx_is_asked_for_its_build_when_it_is_another_one() {
+fn nginx_build_is_queried_only_when_binary_changes() {
     let lab = Lab::new();
     lab.write("nginx-counts", "");
-    let asked = || lab.read("nginx-counts").lines().count();
+    let query_count = || lab.read("nginx-counts").lines().count();
     for _ in 0..2 {
         assert_eq!(lab.run().code, 0);
     }
-    assert_eq!(asked(), 1);
+    assert_eq!(query_count(), 1);
     let nginx = lab.read("usr/sbin/nginx");
     lab.install("nginx", &nginx.replace("--with-stream", "--without-it"));
     let service = json!({"type": "tcp", "port": 22, "external_port": 2222});
     let container = json!({"hostname": "c", "ipv4_address": "10.0.0.11", "services": [service]});
-    lab.describe(|site| site["nodes"][0]["containers"] = json!([container]));
+    lab.configure_site(|site| site["nodes"][0]["containers"] = json!([container]));
     assert_eq!(lab.run().code, 0);
-    assert_eq!(asked(), 2);
+    assert_eq!(query_count(), 2);
     assert!(!lab.read(NGINX).contains("stream {"));
 }
 
@@ -159,24 +165,29 @@ fn one_run_at_a_time() {
     let lab = Lab::new();
     lab.write("nginx-waits", "");
     let first = lab.start();
-    lab.until("it is at work", |lab| lab.path("nginx-is-asked").exists());
+    lab.wait_until("the first run is testing nginx", |lab| {
+        lab.path("nginx-is-asked").exists()
+    });
     let second = lab.run();
     assert_eq!(second.code, 1);
     assert!(
-        second.told.contains("another opensource-agent runs"),
+        second.stderr.contains("another opensource-agent runs"),
         "{second:?}"
     );
     std::fs::remove_file(lab.path("nginx-waits")).unwrap();
     assert!(first.wait_with_output().unwrap().status.success());
 }
 
-// rule SVC-6: what a run before has left is not taken for this one's, and what somebody has put there meanwhile is theirs.
+// rule SVC-6: an earlier run's leftovers are not mistaken for this run's, and files that the
+// operator wrote meanwhile are preserved.
 #[test]
-fn svc_6_what_is_put_back_is_what_was_there() {
+fn svc_6_rollback_restores_current_files_and_removes_leftovers() {
     let lab = Lab::new();
     lab.write("nginx-waits", "");
     let mut first = lab.start();
-    lab.until("it is at work", |lab| lab.path("nginx-is-asked").exists());
+    lab.wait_until("the first run is testing nginx", |lab| {
+        lab.path("nginx-is-asked").exists()
+    });
     first.kill().unwrap();
     first.wait().unwrap();
     std::fs::remove_file(lab.path("nginx-waits")).unwrap();
@@ -188,32 +199,32 @@ fn svc_6_what_is_put_back_is_what_was_there() {
 
     std::fs::remove_file(lab.path("nginx-refuses")).unwrap();
     assert_eq!(lab.run_with(&[("AGENT_SERVICES", "dnsmasq")]).code, 0);
-    let left = format!("{NGINX}.opensource-agent.before");
-    lab.write(&left, "a secret of last year");
+    let leftover = format!("{NGINX}.opensource-agent.before");
+    lab.write(&leftover, "a secret of last year");
     let unfinished = format!("{NGINX}.opensource-agent.staged.new");
     lab.write(&unfinished, "half a secret");
     lab.write(&format!("{NGINX}.before"), "somebody's own");
-    lab.describe(|site| site["gateway"] = "10.0.0.9".into());
+    lab.configure_site(|site| site["gateway"] = "10.0.0.9".into());
     assert_eq!(lab.run().code, 0);
-    assert!(!lab.path(&left).exists() && !lab.path(&unfinished).exists());
+    assert!(!lab.path(&leftover).exists() && !lab.path(&unfinished).exists());
     assert_eq!(lab.read(&format!("{NGINX}.before")), "somebody's own");
 }
 
 // rule SVC-6
 #[test]
-fn svc_6_what_the_administrator_had_is_kept_beside() {
+fn svc_6_administrator_files_are_backed_up() {
     let lab = Lab::new();
     lab.write(NGINX, "by hand");
     assert_eq!(lab.run().code, 0);
     let first = lab.read(NGINX);
     let service = json!({"type": "tcp", "port": 22, "external_port": 2222});
     let container = json!({"hostname": "c", "ipv4_address": "10.0.0.11", "services": [service]});
-    lab.describe(|site| site["nodes"][0]["containers"] = json!([container]));
+    lab.configure_site(|site| site["nodes"][0]["containers"] = json!([container]));
     assert_eq!(lab.run().code, 0);
     assert_ne!(lab.read(NGINX), first);
     assert_eq!(lab.read(&format!("{NGINX}.original")), "by hand");
 
-    // What lies there stays, and nothing is kept twice.
+    // An existing backup is not overwritten, and the same content is not backed up twice.
     for _ in 0..2 {
         lab.write(NGINX, "by another hand");
         assert_eq!(lab.run().code, 0);
@@ -223,78 +234,79 @@ fn svc_6_what_the_administrator_had_is_kept_beside() {
     assert!(!lab.path(&format!("{NGINX}.original-3")).exists());
 }
 
-// rule SVC-11: a look shows what a run would refuse.
+// rule SVC-11: a check shows the problems that a run would have.
 #[test]
-fn svc_11_a_look_says_what_stands_in_the_way() {
+fn svc_11_check_reports_blockers() {
     let lab = Lab::new();
     std::fs::remove_file(lab.path("usr/sbin/dnsmasq")).unwrap();
-    lab.describe(|site| site["gateway"] = serde_json::Value::Null);
-    let told = lab.answer(&["check"]);
-    let wants = "dnsmasq: nothing would change\ndnsmasq: dnsmasq is not installed\ndnsmasq: unchanged because the site's network settings are incomplete; set gateway in the Manager\n";
-    assert!(told.ends_with(wants), "{told}");
+    lab.configure_site(|site| site["gateway"] = serde_json::Value::Null);
+    let stdout = lab.stdout_of(&["check"]);
+    let expected = "dnsmasq: nothing would change\ndnsmasq: dnsmasq is not installed\ndnsmasq: unchanged because the site's network settings are incomplete; set gateway in the Manager\n";
+    assert!(stdout.ends_with(expected), "{stdout}");
     let elsewhere = lab.command().arg("check").env("SITE_ID", "2").output();
     assert_eq!(
         elsewhere.unwrap().status.code(),
         Some(0),
-        "its Manager is beside it"
+        "the Manager is on this host, so an unknown site is allowed"
     );
     assert_eq!(lab.run().code, 0);
     let other = lab.run_with(&[("SITE_ID", "2")]);
     assert!(
         other
-            .told
+            .stderr
             .contains("the Manager rejected the check-in: unknown site 2"),
         "{other:?}"
     );
 }
 
 #[test]
-fn a_log_that_nobody_can_write_keeps_nobody_from_working() {
+fn unwritable_log_does_not_fail_the_run() {
     let lab = Lab::new();
     let full = std::fs::File::create("/dev/full").unwrap();
-    let ended = lab.command().stderr(full).status().unwrap();
-    assert_eq!(ended.code(), Some(0));
+    let status = lab.command().stderr(full).status().unwrap();
+    assert_eq!(status.code(), Some(0));
     assert!(lab.read(NGINX).contains("server_name _;"));
 }
 
 // rules SVC-11, MAIL-2, ENV-1
 #[test]
-fn svc_11_nobody_gets_the_mail_for_a_look() {
+fn svc_11_check_does_not_acquire_mail_claim() {
     let lab = Lab::new();
-    for program in ["postfix", "dovecot", "opendkim"] {
-        lab.install(program, "#!/bin/sh\n");
+    for binary in ["postfix", "dovecot", "opendkim"] {
+        lab.install(binary, "#!/bin/sh\n");
     }
     lab.write("opt/opensource-server/mail-helper/config.json", "{}");
-    // As systemd gives it to the agent; whoever calls `check` has not set it.
+    // systemd passes this setting to the agent, but the shell that runs `check` does not have it.
     lab.write("etc/environment", "AGENT_SERVICES=\"nginx,mail\"\n");
     lab.portal.manager.put_mail(Default::default());
-    let told = lab.answer(&["check"]);
+    let stdout = lab.stdout_of(&["check"]);
     assert!(
-        told.contains(
+        stdout.contains(
             "postfix: this host does not hold the mail claim; only a real run requests it"
         ),
-        "{told}"
+        "{stdout}"
     );
     assert!(lab.portal.manager.mail().host.is_none());
     lab.run();
     assert!(lab.portal.manager.mail().host.is_some());
 }
 
-// rules SVC-11, MAIL-3: neither settings of another shell nor a record that is lost take the claim away.
+// rules SVC-11, MAIL-3: neither another shell's settings nor lost state make a check release the
+// claim.
 #[test]
-fn svc_11_nobody_loses_the_mail_for_a_look() {
+fn svc_11_check_does_not_release_mail_claim() {
     let lab = Lab::new();
-    for program in [
+    for binary in [
         "postfix", "dovecot", "opendkim", "doveconf", "postmap", "doveadm",
     ] {
-        lab.install(program, "#!/bin/sh\n");
+        lab.install(binary, "#!/bin/sh\n");
     }
     lab.write("opt/opensource-server/mail-helper/config.json", "{}");
     // Only root can give files to other users.
-    let own = std::fs::metadata(lab.path("opt")).unwrap();
-    let ids = |id| match own.uid() {
+    let metadata = std::fs::metadata(lab.path("opt")).unwrap();
+    let ids = |id| match metadata.uid() {
         0 => (id, id),
-        uid => (uid, own.gid()),
+        uid => (uid, metadata.gid()),
     };
     let (mut users, mut groups) = (String::new(), String::new());
     for (id, name) in (101..).zip(["opendkim", "vmail", "opensource-mail", "postfix"]) {
@@ -309,10 +321,10 @@ fn svc_11_nobody_loses_the_mail_for_a_look() {
     assert_eq!(lab.run_with(&with_mail).code, 0);
     assert_eq!(lab.report()["postfix"]["lastApply"], "success");
 
-    let told = lab.answer(&["check"]);
+    let stdout = lab.stdout_of(&["check"]);
     assert!(
-        told.contains("postfix: would be stopped because this host lost the mail claim\n"),
-        "{told}"
+        stdout.contains("postfix: would be stopped because this host lost the mail claim\n"),
+        "{stdout}"
     );
     assert!(lab.portal.manager.mail().host.is_some());
 
@@ -320,12 +332,12 @@ fn svc_11_nobody_loses_the_mail_for_a_look() {
         lab.write(&format!("var/lib/opensource-agent/{file}"), "null");
     }
     let before = lab.files();
-    let refused = lab.command().arg("check").output().unwrap();
-    let why = String::from_utf8(refused.stderr).unwrap();
+    let output = lab.command().arg("check").output().unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(
-        why.contains("cannot tell whether this host holds the mail claim"),
-        "{why}"
+        stderr.contains("cannot tell whether this host holds the mail claim"),
+        "{stderr}"
     );
-    assert_eq!(lab.files(), before, "what is broken stays where it is");
+    assert_eq!(lab.files(), before, "a check does not move damaged files");
     assert!(lab.portal.manager.mail().host.is_some());
 }

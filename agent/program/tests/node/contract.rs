@@ -1,7 +1,9 @@
-//! What a host owes the engine: whatever it asks of a node comes to the same on a real one and on a simulated one; and where
-//! something is destroyed, so does what either shows of it before, after, and where it broke off (OPS-4).
+//! The contract between the engine and its host: every task has the same result on a real and a
+//! simulated node. For destructive tasks, the evidence before, after and at each interruption also
+//! matches (OPS-4).
 //!
-//! One story has every task there is in it; both hosts go through it, and what they say is compared line by line.
+//! Both hosts run one scenario that contains every task, and their transcripts are compared line by
+//! line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -42,15 +44,15 @@ use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
 use crate::kubernetes::VERSION;
-use crate::lab::{Lab, NODE, rest};
+use crate::lab::{Lab, NODE, poll_delay};
 use crate::machine::{FIRST_ENTRY, KEY_ID};
 
-const PROGRAM: &str = "var/lib/pbx-agent/bin/pbx-agent";
-const REAL: &str = env!("CARGO_BIN_EXE_pbx-agent");
+const AGENT_PATH: &str = "var/lib/pbx-agent/bin/pbx-agent";
+const REAL_BINARY: &str = env!("CARGO_BIN_EXE_pbx-agent");
 /// Another server of the cluster.
 const OTHER: &str = "n-2";
 
-/// The name of a task, and all names: a task that is not in this list does not compile.
+/// Defines the names of all tasks. The match is exhaustive, so a missing task is a compile error.
 macro_rules! tasks {
     ($($name:ident)*) => {
         const TASKS: &[&str] = &[$(stringify!($name)),*];
@@ -71,54 +73,58 @@ tasks! {
     InspectNode FetchImage StageSlot Reboot CheckHealth Commit Cordon Uncordon Drain Evict ConfirmGone DeleteNode
 }
 
-/// A place inside a task at which it breaks off.
-struct Place<'a> {
-    /// How many durable effects it has had, as the simulated node counts them.
+/// A point at which a task is interrupted.
+struct InterruptPoint<'a> {
+    /// The number of durable effects applied, as the simulated node counts them.
     effects: u32,
-    /// What the next one needs of a real node: it finds something else there.
-    in_the_way: &'a str,
+    /// The path that the next effect needs on a real node. The test blocks it with a directory.
+    blocked_path: &'a str,
 }
 
-/// A node that can do what it is asked for.
+/// A real or simulated node under test.
 trait Host {
-    /// Does a task; that the node went down with it is no answer, but an error with these words.
+    /// Performs a task. A reboot is reported as the error [`REBOOTED`].
     fn perform(&mut self, task: &Recorded<Task>) -> Result<TaskOutput, String>;
 
-    /// Does a part of a task.
-    fn breaks_off(&mut self, task: &Recorded<Task>, place: &Place<'_>);
+    /// Performs a task up to the given point.
+    fn interrupt(&mut self, task: &Recorded<Task>, point: &InterruptPoint<'_>);
 
     fn evidence(&self, task: &Recorded<Task>) -> Evidence<TaskOutput>;
 
-    /// Another server of the cluster is there, or has gone silent.
-    fn other_serves(&mut self, serves: bool);
+    /// Adds another server to the cluster, either serving or silent.
+    fn add_other_server(&mut self, serves: bool);
 }
 
-const WENT_DOWN: &str = "the node went down";
+const REBOOTED: &str = "the node went down";
 
-/// The real one, in a directory.
-struct OfLab<'a> {
+/// The real host, rooted in a temporary directory.
+struct RealHost<'a> {
     lab: &'a Lab,
-    folder: &'a StateDir,
+    state_dir: &'a StateDir,
     node: Node<'a>,
 }
 
-impl<'a> OfLab<'a> {
-    fn new(lab: &'a Lab, folder: &'a StateDir) -> Self {
-        let node = Self::open(lab, folder);
-        Self { lab, folder, node }
+impl<'a> RealHost<'a> {
+    fn new(lab: &'a Lab, state_dir: &'a StateDir) -> Self {
+        let node = Self::open(lab, state_dir);
+        Self {
+            lab,
+            state_dir,
+            node,
+        }
     }
 
-    fn open(lab: &Lab, folder: &'a StateDir) -> Node<'a> {
-        let (records, remembered) = Records::open(folder).unwrap();
+    fn open(lab: &Lab, state_dir: &'a StateDir) -> Node<'a> {
+        let (records, stored_state) = Records::open(state_dir).unwrap();
         let config = Config::parse(&lab.read("etc/pbx-agent/config.yaml")).unwrap();
         let downloads = Downloads::new(&Trust::Platform, None).unwrap();
         let version = "1.4.0".parse().unwrap();
         let root = Root::new(lab.path(""));
         let node = Node::open(
             &root,
-            folder,
+            state_dir,
             records,
-            remembered.problems,
+            stored_state.problems,
             &config,
             version,
             downloads,
@@ -127,35 +133,35 @@ impl<'a> OfLab<'a> {
     }
 }
 
-impl Host for OfLab<'_> {
+impl Host for RealHost<'_> {
     fn perform(&mut self, task: &Recorded<Task>) -> Result<TaskOutput, String> {
-        let down = async {
-            while !self.lab.goes_down() {
-                rest().await;
+        let reboot = async {
+            while !self.lab.is_reboot_requested() {
+                poll_delay().await;
             }
         };
-        let done = self.lab.runtime.block_on(async {
+        let result = self.lab.runtime.block_on(async {
             tokio::select! {
-                done = self.node.perform(task, |_| {}) => Some(done),
-                () = down => None,
+                result = self.node.perform(task, |_| {}) => Some(result),
+                () = reboot => None,
             }
         });
-        if let Some(done) = done {
-            return done.map_err(|failure| failure.message);
+        if let Some(result) = result {
+            return result.map_err(|failure| failure.message);
         }
         self.lab.boot();
-        self.node = Self::open(self.lab, self.folder);
-        Err(WENT_DOWN.to_owned())
+        self.node = Self::open(self.lab, self.state_dir);
+        Err(REBOOTED.to_owned())
     }
 
-    fn breaks_off(&mut self, task: &Recorded<Task>, place: &Place<'_>) {
-        let (path, aside) = (self.lab.path(place.in_the_way), self.lab.path("aside"));
-        let was_there = fs::rename(&path, &aside).is_ok();
+    fn interrupt(&mut self, task: &Recorded<Task>, point: &InterruptPoint<'_>) {
+        let (path, aside) = (self.lab.path(point.blocked_path), self.lab.path("aside"));
+        let existed = fs::rename(&path, &aside).is_ok();
         fs::create_dir_all(path.join("something")).unwrap();
-        let done = self.perform(task);
-        assert!(done.is_err(), "{}: {done:?}", place.in_the_way);
+        let result = self.perform(task);
+        assert!(result.is_err(), "{}: {result:?}", point.blocked_path);
         fs::remove_dir_all(&path).unwrap();
-        if was_there {
+        if existed {
             fs::rename(aside, path).unwrap();
         }
     }
@@ -164,21 +170,21 @@ impl Host for OfLab<'_> {
         self.lab.runtime.block_on(self.node.probe(task))
     }
 
-    fn other_serves(&mut self, serves: bool) {
+    fn add_other_server(&mut self, serves: bool) {
         if !serves {
             self.lab.kubernetes.add_silent_node(OTHER);
         }
     }
 }
 
-/// The simulated one, on a clock that jumps.
-struct Simulated {
+/// The simulated host, in virtual time.
+struct SimulatedHost {
     host: SimHost,
     cluster: Arc<Mutex<SimCluster>>,
     now: Monotonic,
 }
 
-impl Simulated {
+impl SimulatedHost {
     fn new() -> Self {
         let cluster = Arc::default();
         let server = Server {
@@ -204,31 +210,33 @@ impl Simulated {
     }
 }
 
-impl Host for Simulated {
+impl Host for SimulatedHost {
     fn perform(&mut self, task: &Recorded<Task>) -> Result<TaskOutput, String> {
         let cost_ms = self.host.begin(task.record(), task, self.now);
         self.now = self.now.plus_ms(cost_ms);
         match self.host.finish(task.record(), task, self.now) {
-            TaskOutcome::Told(told) => told.map_err(|failure| failure.message),
-            TaskOutcome::WentDown => Err(WENT_DOWN.to_owned()),
+            TaskOutcome::Told(result) => result.map_err(|failure| failure.message),
+            TaskOutcome::WentDown => Err(REBOOTED.to_owned()),
         }
     }
 
-    fn breaks_off(&mut self, task: &Recorded<Task>, place: &Place<'_>) {
+    fn interrupt(&mut self, task: &Recorded<Task>, point: &InterruptPoint<'_>) {
         self.host.begin(task.record(), task, self.now);
-        let leftover = Interruption {
-            effects: place.effects,
+        let interruption = Interruption {
+            effects: point.effects,
             fall: CrashScope::Program,
         };
-        let had = self.host.interrupt(task.record(), task, leftover, self.now);
-        assert_eq!(had, place.effects, "{}", place.in_the_way);
+        let applied = self
+            .host
+            .interrupt(task.record(), task, interruption, self.now);
+        assert_eq!(applied, point.effects, "{}", point.blocked_path);
     }
 
     fn evidence(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
         self.host.probe(task.record(), task)
     }
 
-    fn other_serves(&mut self, serves: bool) {
+    fn add_other_server(&mut self, serves: bool) {
         let other: NodeName = OTHER.parse().unwrap();
         let mut cluster = self.cluster.lock().unwrap();
         match serves {
@@ -242,7 +250,7 @@ impl Host for Simulated {
     }
 }
 
-/// Whatever is to be done is recorded already.
+/// A ledger that reports every step as recorded.
 #[derive(Clone)]
 struct AllRecorded;
 
@@ -254,15 +262,15 @@ impl Ledger for AllRecorded {
     }
 }
 
-/// The story of a host so far.
-struct Story<'a, H> {
+/// Runs tasks on a host and records a transcript.
+struct Scenario<'a, H> {
     host: &'a mut H,
     operations: u32,
-    told: Vec<(&'static str, String)>,
+    transcript: Vec<(&'static str, String)>,
 }
 
-impl<H: Host> Story<'_, H> {
-    /// A task of an operation that nothing was done for yet.
+impl<H: Host> Scenario<'_, H> {
+    /// Wraps a task in a new operation.
     fn recorded(&mut self, task: Task) -> Recorded<Task> {
         self.operations += 1;
         let step = match &task {
@@ -282,80 +290,80 @@ impl<H: Host> Story<'_, H> {
         format!("op_{}", self.operations).parse().unwrap()
     }
 
-    fn tell(&mut self, task: &Task, what: String) {
-        self.told.push((name_of(task), what));
+    fn record_line(&mut self, task: &Task, line: String) {
+        self.transcript.push((name_of(task), line));
     }
 
-    fn try_to(&mut self, task: Task) -> Result<TaskOutput, String> {
+    fn attempt(&mut self, task: Task) -> Result<TaskOutput, String> {
         let task = self.recorded(task);
-        let before = shown(&self.host.evidence(&task));
-        let done = self.host.perform(&task);
-        let after = shown(&self.host.evidence(&task));
-        let came_to = match &done {
-            Ok(done) => comparable(done),
-            Err(why) if why == WENT_DOWN => why.clone(),
-            // In words of its own.
+        let before = describe_evidence(&self.host.evidence(&task));
+        let result = self.host.perform(&task);
+        let after = describe_evidence(&self.host.evidence(&task));
+        let outcome = match &result {
+            Ok(output) => comparable(output),
+            Err(error) if error == REBOOTED => error.clone(),
+            // Error messages differ between the hosts.
             Err(_) => "refused".to_owned(),
         };
-        self.tell(&task, format!("{before}, {came_to}, {after}"));
-        done
+        self.record_line(&task, format!("{before}, {outcome}, {after}"));
+        result
     }
 
-    fn does(&mut self, task: Task) -> TaskOutput {
+    fn expect_ok(&mut self, task: Task) -> TaskOutput {
         let name = name_of(&task);
-        self.try_to(task)
-            .unwrap_or_else(|why| panic!("{name}: {why}"))
+        self.attempt(task)
+            .unwrap_or_else(|error| panic!("{name}: {error}"))
     }
 
-    fn refuses(&mut self, task: Task) {
+    fn expect_err(&mut self, task: Task) {
         let name = name_of(&task);
-        let done = self.try_to(task);
+        let result = self.attempt(task);
         assert!(
-            done.as_ref().is_err_and(|why| why != WENT_DOWN),
-            "{name}: {done:?}"
+            result.as_ref().is_err_and(|error| error != REBOOTED),
+            "{name}: {result:?}"
         );
     }
 
-    /// A task that breaks off there shows this, and may break off.
-    fn breaks_off(&mut self, task: &Task, effects: u32, in_the_way: &str, shows: &str) {
+    /// Interrupts a task and asserts the evidence that it leaves.
+    fn interrupt(&mut self, task: &Task, effects: u32, blocked_path: &str, expected: &str) {
         let task = self.recorded(task.clone());
-        let in_the_way = &in_the_way.replace("OPERATION", self.operation().as_str());
-        self.host.breaks_off(
+        let blocked_path = &blocked_path.replace("OPERATION", self.operation().as_str());
+        self.host.interrupt(
             &task,
-            &Place {
+            &InterruptPoint {
                 effects,
-                in_the_way,
+                blocked_path,
             },
         );
-        let evidence = shown(&self.host.evidence(&task));
-        assert_eq!(evidence, shows, "{}: {in_the_way}", name_of(&task));
-        self.tell(&task, format!("broken off at {in_the_way}: {evidence}"));
+        let evidence = describe_evidence(&self.host.evidence(&task));
+        assert_eq!(evidence, expected, "{}: {blocked_path}", name_of(&task));
+        self.record_line(&task, format!("broken off at {blocked_path}: {evidence}"));
     }
 }
 
-fn shown(evidence: &Evidence<TaskOutput>) -> String {
+fn describe_evidence(evidence: &Evidence<TaskOutput>) -> String {
     match evidence {
         Evidence::NotStarted => "not started".to_owned(),
-        Evidence::Completed(done) => format!("completed: {}", comparable(done)),
+        Evidence::Completed(output) => format!("completed: {}", comparable(output)),
         Evidence::Unclear(_) => "unclear".to_owned(),
     }
 }
 
-/// What must be the same on both; the rest is another one each time, or another cluster's.
-fn comparable(done: &TaskOutput) -> String {
-    match done {
+/// The part of a task's output that must match on both hosts. The rest varies by run or by cluster.
+fn comparable(output: &TaskOutput) -> String {
+    match output {
         TaskOutput::ServerId(_)
         | TaskOutput::DropIns { .. }
         | TaskOutput::Evicted { .. }
         | TaskOutput::Accounts(_)
         | TaskOutput::Applications(_)
-        | TaskOutput::NodesForgotten(_) => format!("{done:?}"),
+        | TaskOutput::NodesForgotten(_) => format!("{output:?}"),
         TaskOutput::Booted(booted) => format!("booted {}", booted.entry),
         TaskOutput::Gone { uid } => format!("gone, was there: {}", uid.is_some()),
         TaskOutput::AddonApplied(objects) => format!("{} objects applied", objects.len()),
-        TaskOutput::AddonsSeen(seen) => {
-            let seen = seen.objects.iter().map(|it| (&it.id, it.is_applied));
-            format!("{:?}", seen.collect::<Vec<_>>())
+        TaskOutput::AddonsSeen(observed) => {
+            let observed = observed.objects.iter().map(|it| (&it.id, it.is_applied));
+            format!("{:?}", observed.collect::<Vec<_>>())
         }
         TaskOutput::Health(health) => format!(
             "{} {} {} {:?}",
@@ -374,7 +382,7 @@ fn comparable(done: &TaskOutput) -> String {
 }
 
 /// Seals to a node's own key.
-fn to(keys: &KeyHandle, text: &str) -> Sealed {
+fn seal_to(keys: &KeyHandle, text: &str) -> Sealed {
     seal(
         &keys.sealing,
         text.as_bytes(),
@@ -384,10 +392,10 @@ fn to(keys: &KeyHandle, text: &str) -> Sealed {
 
 fn secrets(lab: &Lab, keys: &KeyHandle) -> BootstrapSecrets {
     let json = json!({
-        "hcloud_token": to(keys, "hcloud"),
+        "hcloud_token": seal_to(keys, "hcloud"),
         "s3": {
             "endpoint": lab.bucket, "region": "fsn1", "bucket": "b", "folder": "f",
-            "access_key": to(keys, KEY_ID), "secret_key": to(keys, "secret"),
+            "access_key": seal_to(keys, KEY_ID), "secret_key": seal_to(keys, "secret"),
         },
     });
     serde_json::from_value(json).unwrap()
@@ -396,7 +404,7 @@ fn secrets(lab: &Lab, keys: &KeyHandle) -> BootstrapSecrets {
 fn bootstrap(secrets: &BootstrapSecrets, keys: &KeyHandle) -> EnrollResponse {
     let json = json!({
         "agent_id": "agt_1", "portal_time": "2026-11-30T01:02:03Z", "release": "2026.11.1",
-        "k3s": {"config": {"cluster-init": true}, "token": to(keys, "a"), "agent_token": to(keys, "b")},
+        "k3s": {"config": {"cluster-init": true}, "token": seal_to(keys, "a"), "agent_token": seal_to(keys, "b")},
         "secrets": secrets,
         "manifests": [{"name": "pbx-cert-manager.yaml", "content": "{}"}],
     });
@@ -407,8 +415,8 @@ fn object(kind: ObjectKind, name: &str, spec: Value) -> Object {
     let Value::Object(spec) = spec else {
         panic!("a spec is an object");
     };
-    let (managed, yes) = MANAGED_LABEL;
-    let labels = [(managed, yes), (ADDON_LABEL, "cert-manager")];
+    let (managed, managed_value) = MANAGED_LABEL;
+    let labels = [(managed, managed_value), (ADDON_LABEL, "cert-manager")];
     Object {
         id: ObjectId::new(kind, name).unwrap(),
         labels: labels
@@ -419,52 +427,52 @@ fn object(kind: ObjectKind, name: &str, spec: Value) -> Object {
     }
 }
 
-/// A server's whole life, as its tasks.
-fn story<H: Host>(host: &mut H, lab: &Lab) -> Vec<(&'static str, String)> {
-    let mut story = Story {
+/// Runs the tasks of a server's whole lifecycle and returns the transcript.
+fn run_scenario<H: Host>(host: &mut H, lab: &Lab) -> Vec<(&'static str, String)> {
+    let mut scenario = Scenario {
         host,
         operations: 0,
-        told: Vec::new(),
+        transcript: Vec::new(),
     };
-    let keys = enrolls(&mut story, lab);
+    let keys = enroll(&mut scenario, lab);
     let secrets = secrets(lab, &keys);
     lab.prepare_snapshot(&lab.read("etc/rancher/k3s/config.yaml"));
-    configures(&mut story, &secrets);
-    gives_access(&mut story, &keys, &secrets);
-    loses_a_server(&mut story);
-    restores(&mut story, &secrets);
-    boots_another_image(&mut story, lab);
-    updates_its_agent(&mut story, lab);
-    joins_another(&mut story, lab, &keys);
-    rotates_its_keys(&mut story, &keys);
-    story.told
+    configure(&mut scenario, &secrets);
+    grant_access(&mut scenario, &keys, &secrets);
+    remove_server(&mut scenario);
+    restore(&mut scenario, &secrets);
+    upgrade_image(&mut scenario, lab);
+    update_agent(&mut scenario, lab);
+    rejoin(&mut scenario, lab, &keys);
+    rotate_keys(&mut scenario, &keys);
+    scenario.transcript
 }
 
-fn enrolls<H: Host>(story: &mut Story<'_, H>, lab: &Lab) -> KeyHandle {
-    let TaskOutput::Keys { handle, .. } = story.does(Task::MakeKeys(KeySlot::First)) else {
-        panic!("it makes keys");
+fn enroll<H: Host>(scenario: &mut Scenario<'_, H>, lab: &Lab) -> KeyHandle {
+    let TaskOutput::Keys { handle, .. } = scenario.expect_ok(Task::MakeKeys(KeySlot::First)) else {
+        panic!("expected keys");
     };
-    let again = story.does(Task::MakeKeys(KeySlot::First));
+    let again = scenario.expect_ok(Task::MakeKeys(KeySlot::First));
     assert!(matches!(again, TaskOutput::Keys { handle: same, .. } if same == handle));
-    story.does(Task::ReadServerId);
-    story.refuses(Task::WriteK3sConfig);
-    story.refuses(Task::StartK3s);
-    let answer = bootstrap(&secrets(lab, &handle), &handle);
-    story.does(Task::StoreBootstrap(Arc::new(answer)));
+    scenario.expect_ok(Task::ReadServerId);
+    scenario.expect_err(Task::WriteK3sConfig);
+    scenario.expect_err(Task::StartK3s);
+    let response = bootstrap(&secrets(lab, &handle), &handle);
+    scenario.expect_ok(Task::StoreBootstrap(Arc::new(response)));
     for task in [
         Task::DropToken,
         Task::WriteK3sConfig,
         Task::StartK3s,
         Task::WaitApi,
     ] {
-        story.does(task);
+        scenario.expect_ok(task);
     }
     handle
 }
 
-fn configures<H: Host>(story: &mut Story<'_, H>, secrets: &BootstrapSecrets) {
-    story.does(Task::WriteSecrets(Secrets::Bootstrap));
-    story.does(Task::WriteSecrets(Secrets::Document(Box::new(
+fn configure<H: Host>(scenario: &mut Scenario<'_, H>, secrets: &BootstrapSecrets) {
+    scenario.expect_ok(Task::WriteSecrets(Secrets::Bootstrap));
+    scenario.expect_ok(Task::WriteSecrets(Secrets::Document(Box::new(
         secrets.clone(),
     ))));
     let drop_ins = Task::WriteDropIns(DropIns {
@@ -473,10 +481,10 @@ fn configures<H: Host>(story: &mut Story<'_, H>, secrets: &BootstrapSecrets) {
         ingress_mode: None,
     });
     for task in [drop_ins.clone(), Task::RestartK3s, drop_ins, Task::WaitApi] {
-        story.does(task);
+        scenario.expect_ok(task);
     }
     let addon = "cert-manager".parse().unwrap();
-    story.does(Task::LetGoOfManifests(vec![addon]));
+    scenario.expect_ok(Task::LetGoOfManifests(vec![addon]));
 
     let addon: protocol::id::AddonName = "cert-manager".parse().unwrap();
     let spec =
@@ -484,24 +492,28 @@ fn configures<H: Host>(story: &mut Story<'_, H>, secrets: &BootstrapSecrets) {
     let chart = object(ObjectKind::HelmChart, "cert-manager", spec);
     let id = chart.id.clone();
     let objects = vec![chart];
-    let applied = story.does(Task::ApplyAddon {
+    let applied = scenario.expect_ok(Task::ApplyAddon {
         addon: addon.clone(),
         objects,
     });
     let TaskOutput::AddonApplied(applied) = applied else {
-        panic!("it applies add-ons");
+        panic!("expected applied objects");
     };
-    story.does(Task::LookAtAddons(AddonQuery::default()));
+    scenario.expect_ok(Task::LookAtAddons(AddonQuery::default()));
     let objects = vec![DeletionTarget {
         id,
         uid: applied[0].uid.clone(),
     }];
-    story.does(Task::DeleteAddon { addon, objects });
+    scenario.expect_ok(Task::DeleteAddon { addon, objects });
     let platform = object(ObjectKind::Platform, "c-1", json!({"components": {}}));
-    story.does(Task::EmptyPlatform(Box::new(platform)));
+    scenario.expect_ok(Task::EmptyPlatform(Box::new(platform)));
 }
 
-fn gives_access<H: Host>(story: &mut Story<'_, H>, keys: &KeyHandle, secrets: &BootstrapSecrets) {
+fn grant_access<H: Host>(
+    scenario: &mut Scenario<'_, H>,
+    keys: &KeyHandle,
+    secrets: &BootstrapSecrets,
+) {
     let name = AccountName {
         subject: SubjectHash::of("ada"),
         role: Role::View,
@@ -510,64 +522,64 @@ fn gives_access<H: Host>(story: &mut Story<'_, H>, keys: &KeyHandle, secrets: &B
         name: name.clone(),
         asked_at: Timestamp::from_unix_ms(1_796_000_000_000),
     };
-    story.does(Task::EnsureAccount(account));
-    story.does(Task::ListAccounts);
-    let token = story.does(Task::RequestToken {
+    scenario.expect_ok(Task::EnsureAccount(account));
+    scenario.expect_ok(Task::ListAccounts);
+    let token = scenario.expect_ok(Task::RequestToken {
         account: name.clone(),
         lifetime_seconds: 3_600,
         seal_to: keys.sealing,
     });
     let TaskOutput::TokenIssued { token, .. } = token else {
-        panic!("it issues tokens");
+        panic!("expected a token");
     };
     let recipient = keys.sealing;
-    story.does(Task::SealKubeconfig { token, recipient });
-    story.does(Task::DeleteAccounts(vec![name]));
-    story.does(Task::ListAccounts);
-    story.does(Task::ListBucket(Box::new(secrets.s3.clone())));
-    story.does(Task::CollectDiagnostics);
+    scenario.expect_ok(Task::SealKubeconfig { token, recipient });
+    scenario.expect_ok(Task::DeleteAccounts(vec![name]));
+    scenario.expect_ok(Task::ListAccounts);
+    scenario.expect_ok(Task::ListBucket(Box::new(secrets.s3.clone())));
+    scenario.expect_ok(Task::CollectDiagnostics);
 }
 
-fn loses_a_server<H: Host>(story: &mut Story<'_, H>) {
+fn remove_server<H: Host>(scenario: &mut Scenario<'_, H>) {
     let own: NodeName = NODE.parse().unwrap();
     let dry_run = protocol::pbx::operation::DrainOptions {
         uncordon: true,
         ..Default::default()
     };
-    story.does(Task::Drain(own.clone(), dry_run));
-    story.refuses(Task::Drain(OTHER.parse().unwrap(), dry_run));
-    story.does(Task::Cordon(own.clone()));
-    story.does(Task::Evict(own.clone()));
-    story.does(Task::Drain(own.clone(), Default::default()));
-    story.does(Task::Uncordon(own));
-    story.refuses(Task::Uncordon(OTHER.parse().unwrap()));
-    story.refuses(Task::Cordon(OTHER.parse().unwrap()));
-    story.host.other_serves(false);
+    scenario.expect_ok(Task::Drain(own.clone(), dry_run));
+    scenario.expect_err(Task::Drain(OTHER.parse().unwrap(), dry_run));
+    scenario.expect_ok(Task::Cordon(own.clone()));
+    scenario.expect_ok(Task::Evict(own.clone()));
+    scenario.expect_ok(Task::Drain(own.clone(), Default::default()));
+    scenario.expect_ok(Task::Uncordon(own));
+    scenario.expect_err(Task::Uncordon(OTHER.parse().unwrap()));
+    scenario.expect_err(Task::Cordon(OTHER.parse().unwrap()));
+    scenario.host.add_other_server(false);
     let node: NodeName = OTHER.parse().unwrap();
     let silent = Task::ConfirmGone {
         node: node.clone(),
         silent_ms: 10,
     };
-    let TaskOutput::Gone { uid: Some(uid) } = story.does(silent.clone()) else {
-        panic!("there was one");
+    let TaskOutput::Gone { uid: Some(uid) } = scenario.expect_ok(silent.clone()) else {
+        panic!("expected the Node to exist");
     };
-    story.does(Task::DeleteNode { node, uid });
-    story.does(silent);
-    story.does(Task::ForgetStaleNodes { grace_ms: 10 });
+    scenario.expect_ok(Task::DeleteNode { node, uid });
+    scenario.expect_ok(silent);
+    scenario.expect_ok(Task::ForgetStaleNodes { grace_ms: 10 });
 }
 
-fn restores<H: Host>(story: &mut Story<'_, H>, secrets: &BootstrapSecrets) {
+fn restore<H: Host>(scenario: &mut Scenario<'_, H>, secrets: &BootstrapSecrets) {
     let name = "nightly".parse().unwrap();
-    let TaskOutput::SnapshotSaved { name } = story.does(Task::SaveSnapshot { name }) else {
-        panic!("it saves snapshots");
+    let TaskOutput::SnapshotSaved { name } = scenario.expect_ok(Task::SaveSnapshot { name }) else {
+        panic!("expected a saved snapshot");
     };
     let s3 = Bucket::Document(Box::new(secrets.s3.clone()));
     let confirm = |name| Task::ConfirmSnapshot {
         name,
         s3: s3.clone(),
     };
-    story.does(confirm(name.clone()));
-    story.refuses(confirm("another".parse().unwrap()));
+    scenario.expect_ok(confirm(name.clone()));
+    scenario.expect_err(confirm("another".parse().unwrap()));
 
     let source = RestoreSource::S3(s3.clone());
     let stop = |snapshot, token_hash: Option<&str>| {
@@ -579,27 +591,27 @@ fn restores<H: Host>(story: &mut Story<'_, H>, secrets: &BootstrapSecrets) {
             token_hash,
         })
     };
-    story.refuses(stop("another".parse().unwrap(), None));
-    story.refuses(stop(name.clone(), Some("000000000000")));
-    story.does(stop(name.clone(), None));
+    scenario.expect_err(stop("another".parse().unwrap(), None));
+    scenario.expect_err(stop(name.clone(), Some("000000000000")));
+    scenario.expect_ok(stop(name.clone(), None));
     let reset = Task::ResetRestore {
         snapshot: name,
         source,
     };
     let unit = "etc/systemd/system/pbx-restore-OPERATION.service";
-    story.breaks_off(&reset, 0, unit, "not started");
-    story.breaks_off(&reset, 1, "usr/local/bin/k3s", "unclear");
-    story.does(reset);
-    story.does(Task::StartK3s);
-    story.does(Task::WaitApi);
+    scenario.interrupt(&reset, 0, unit, "not started");
+    scenario.interrupt(&reset, 1, "usr/local/bin/k3s", "unclear");
+    scenario.expect_ok(reset);
+    scenario.expect_ok(Task::StartK3s);
+    scenario.expect_ok(Task::WaitApi);
 }
 
-fn boots_another_image<H: Host>(story: &mut Story<'_, H>, lab: &Lab) {
+fn upgrade_image<H: Host>(scenario: &mut Scenario<'_, H>, lab: &Lab) {
     let content = "another image";
     let entry: EntryName = "pbx-2026.12.1-amd64.efi".parse().unwrap();
     let image = Box::new(Image {
         entry: entry.clone(),
-        url: lab.serves("image", content.to_owned()),
+        url: lab.serve_file("image", content.to_owned()),
         sha256: Sha256Hex::of(content.as_bytes()),
         size: content.len() as u64,
         image_sha256: Sha256Hex::of(content.as_bytes()),
@@ -609,105 +621,114 @@ fn boots_another_image<H: Host>(story: &mut Story<'_, H>, lab: &Lab) {
         image: image.clone(),
         keep: FIRST_ENTRY.parse().unwrap(),
     };
-    story.refuses(stage.clone());
-    story.does(Task::FetchImage(image));
-    story.does(stage);
-    story.does(Task::InspectNode);
+    scenario.expect_err(stage.clone());
+    scenario.expect_ok(Task::FetchImage(image));
+    scenario.expect_ok(stage);
+    scenario.expect_ok(Task::InspectNode);
     let reboot = Task::Reboot {
         entry: entry.clone(),
         return_after_ms: 900_000,
     };
     let unit = "etc/systemd/system/pbx-upgrade-return.service";
-    story.breaks_off(&reboot, 0, unit, "not started");
-    let one_shot = lab.variable("LoaderEntryOneShot");
+    scenario.interrupt(&reboot, 0, unit, "not started");
+    let one_shot = lab.efi_variable_path("LoaderEntryOneShot");
     let one_shot = one_shot.strip_prefix(lab.path("")).unwrap();
-    story.breaks_off(&reboot, 2, one_shot.to_str().unwrap(), "unclear");
-    assert_eq!(story.try_to(reboot), Err(WENT_DOWN.to_owned()));
-    story.does(Task::WaitApi);
-    story.does(Task::CheckHealth);
-    story.does(Task::Commit { entry });
+    scenario.interrupt(&reboot, 2, one_shot.to_str().unwrap(), "unclear");
+    assert_eq!(scenario.attempt(reboot), Err(REBOOTED.to_owned()));
+    scenario.expect_ok(Task::WaitApi);
+    scenario.expect_ok(Task::CheckHealth);
+    scenario.expect_ok(Task::Commit { entry });
 }
 
-fn updates_its_agent<H: Host>(story: &mut Story<'_, H>, lab: &Lab) {
+fn update_agent<H: Host>(scenario: &mut Scenario<'_, H>, lab: &Lab) {
     let version: protocol::id::AgentVersion = "1.5.0".parse().unwrap();
-    let content = lab.program(REAL, "0.01", version.as_str(), "");
-    let program = Program {
+    let content = lab.agent_script(REAL_BINARY, "0.01", version.as_str(), "");
+    let binary = Program {
         version: version.clone(),
         sha256: Sha256Hex::of(content.as_bytes()),
         size: content.len() as u64,
-        url: lab.serves("program", content),
+        url: lab.serve_file("program", content),
     };
-    let sha256 = program.sha256;
-    story.refuses(Task::CommitProgram);
-    story.refuses(Task::SwapPrograms(sha256));
-    story.does(Task::FetchProgram(Box::new(program)));
-    story.refuses(Task::CheckProgram("1.6.0".parse().unwrap()));
-    story.does(Task::CheckProgram(version.clone()));
-    story.does(Task::KeepProgram);
-    story.does(Task::ArmRollback {
+    let sha256 = binary.sha256;
+    scenario.expect_err(Task::CommitProgram);
+    scenario.expect_err(Task::SwapPrograms(sha256));
+    scenario.expect_ok(Task::FetchProgram(Box::new(binary)));
+    scenario.expect_err(Task::CheckProgram("1.6.0".parse().unwrap()));
+    scenario.expect_ok(Task::CheckProgram(version.clone()));
+    scenario.expect_ok(Task::KeepProgram);
+    scenario.expect_ok(Task::ArmRollback {
         version,
         after_ms: 900_000,
     });
-    story.does(Task::SwapPrograms(sha256));
-    story.does(Task::SwapPrograms(sha256));
-    story.does(Task::CommitProgram);
+    scenario.expect_ok(Task::SwapPrograms(sha256));
+    scenario.expect_ok(Task::SwapPrograms(sha256));
+    scenario.expect_ok(Task::CommitProgram);
 }
 
-fn joins_another<H: Host>(story: &mut Story<'_, H>, lab: &Lab, keys: &KeyHandle) {
-    story.host.other_serves(true);
+fn rejoin<H: Host>(scenario: &mut Scenario<'_, H>, lab: &Lab, keys: &KeyHandle) {
+    scenario.host.add_other_server(true);
     let params = Box::new(ServerRejoinParams {
         server_url: lab.portal.agents_url.to_string(),
-        token: to(keys, "a shared one"),
+        token: seal_to(keys, "a shared one"),
     });
-    story.does(Task::StopK3s(StopReason::Rejoin(params.clone())));
+    scenario.expect_ok(Task::StopK3s(StopReason::Rejoin(params.clone())));
     let clear = Task::ClearDatastore(params);
     let join = "etc/rancher/k3s/config.yaml.d/60-pbx-join.yaml";
-    story.breaks_off(&clear, 0, join, "not started");
+    scenario.interrupt(&clear, 0, join, "not started");
     let aside = "var/lib/rancher/k3s/server/db-before-OPERATION";
-    story.breaks_off(&clear, 1, aside, "not started");
-    story.does(clear.clone());
-    // For another operation there is nothing left, and nothing that it has set aside.
-    let again = story.recorded(clear);
-    assert_eq!(shown(&story.host.evidence(&again)), "unclear");
+    scenario.interrupt(&clear, 1, aside, "not started");
+    scenario.expect_ok(clear.clone());
+    // Another operation finds neither a datastore nor one that it moved aside.
+    let again = scenario.recorded(clear);
+    assert_eq!(
+        describe_evidence(&scenario.host.evidence(&again)),
+        "unclear"
+    );
 }
 
-fn rotates_its_keys<H: Host>(story: &mut Story<'_, H>, keys: &KeyHandle) {
+fn rotate_keys<H: Host>(scenario: &mut Scenario<'_, H>, keys: &KeyHandle) {
     let mut rotate = |old: &KeyHandle| {
         let next = Task::MakeKeys(KeySlot::Next { old: old.signing });
-        let TaskOutput::Keys { handle, proof } = story.does(next) else {
-            panic!("it makes keys");
+        let TaskOutput::Keys { handle, proof } = scenario.expect_ok(next) else {
+            panic!("expected keys");
         };
         assert!(proof.is_some());
-        let taken = Vec::new();
-        story.does(Task::PromoteKeys { new: handle, taken });
+        let stored_values = Vec::new();
+        scenario.expect_ok(Task::PromoteKeys {
+            new: handle,
+            taken: stored_values,
+        });
         handle
     };
     let second = rotate(keys);
     rotate(&second);
-    // The answer to the enrollment is sealed to the first ones, and nothing to the second.
-    story.does(Task::WriteK3sConfig);
-    story.refuses(Task::MakeKeys(KeySlot::Next {
+    // The enrollment response is sealed to the first keys, and nothing is sealed to the second.
+    scenario.expect_ok(Task::WriteK3sConfig);
+    scenario.expect_err(Task::MakeKeys(KeySlot::Next {
         old: second.signing,
     }));
 }
 
 // rule OPS-4
 #[test]
-fn whatever_is_asked_of_a_node_comes_to_the_same_on_a_simulated_one() {
+fn simulated_host_matches_real_host_for_every_task() {
     let lab = Lab::new();
-    lab.write_program(PROGRAM, &lab.program(REAL, "0.01", "1.4.0", ""));
+    lab.write_executable(
+        AGENT_PATH,
+        &lab.agent_script(REAL_BINARY, "0.01", "1.4.0", ""),
+    );
     lab.install_machine();
-    let folder = StateDir::open(&Root::new(lab.path(""))).unwrap();
-    let real = story(&mut OfLab::new(&lab, &folder), &lab);
-    let simulated = story(&mut Simulated::new(), &lab);
+    let state_dir = StateDir::open(&Root::new(lab.path(""))).unwrap();
+    let real = run_scenario(&mut RealHost::new(&lab, &state_dir), &lab);
+    let simulated = run_scenario(&mut SimulatedHost::new(), &lab);
     let both = real.iter().zip(&simulated);
-    let other: Vec<_> = both.filter(|(real, simulated)| real != simulated).collect();
+    let differences: Vec<_> = both.filter(|(real, simulated)| real != simulated).collect();
     assert!(
-        other.is_empty(),
-        "the real one, and the simulated one: {other:#?}"
+        differences.is_empty(),
+        "differences as (real, simulated): {differences:#?}"
     );
     assert_eq!(real.len(), simulated.len());
-    let played: BTreeSet<&str> = real.iter().map(|(task, _)| *task).collect();
-    let missing = TASKS.iter().filter(|task| !played.contains(**task));
+    let covered: BTreeSet<&str> = real.iter().map(|(task, _)| *task).collect();
+    let missing = TASKS.iter().filter(|task| !covered.contains(**task));
     assert_eq!(missing.collect::<Vec<_>>(), [] as [&&str; 0]);
 }

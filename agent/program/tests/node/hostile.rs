@@ -1,4 +1,5 @@
-//! A portal that answers everything but what it should: the agent lives, keeps what is in force, and syncs as soon as it can.
+//! Tests the agent against a misbehaving portal: it keeps running, keeps its applied state and
+//! syncs again as soon as it can.
 
 use std::net::Ipv4Addr;
 
@@ -6,11 +7,11 @@ use serde_json::{Value, json};
 
 use crate::lab::{Agent, Lab};
 
-const REAL: &str = env!("CARGO_BIN_EXE_pbx-agent");
-const TEMPO: &str = "0.01";
-const PROGRAM: &str = "var/lib/pbx-agent/bin/pbx-agent";
+const REAL_BINARY: &str = env!("CARGO_BIN_EXE_pbx-agent");
+const TIME_SCALE: &str = "0.01";
+const AGENT_PATH: &str = "var/lib/pbx-agent/bin/pbx-agent";
 
-/// What goes wrong with one sync, as the control API takes it.
+/// Faults to inject into one sync, in the control API's format.
 const FAULTS: &[&str] = &[
     r#"{"reset": "before"}"#,
     r#"{"reset": "after"}"#,
@@ -77,7 +78,7 @@ const FAULTS: &[&str] = &[
     r#"{"operation": "weak_key"}"#,
 ];
 
-/// What new connections meet.
+/// TLS faults for new connections.
 const TLS: [&str; 6] = [
     "expired",
     "not_yet_valid",
@@ -94,67 +95,74 @@ struct Node {
 
 impl Node {
     fn reports(&self) -> Option<u64> {
-        self.lab.at_portal()["reports"].as_u64()
+        self.lab.portal_record()["reports"].as_u64()
     }
 
-    fn add(&self, rule: &Value) {
+    fn add_fault(&self, rule: &Value) {
         let added = self.lab.portal.control().add_fault(rule);
-        added.unwrap_or_else(|refused| panic!("{rule}: {refused}"));
+        added.unwrap_or_else(|error| panic!("{rule}: {error}"));
         self.lab.portal.faults_changed();
     }
 
-    /// The rules are over: the same agent syncs, and all is as it was.
-    fn is_well_after(&mut self, what: &str) {
+    /// Clears the faults, and asserts that the same process syncs again and the add-on is still
+    /// installed.
+    fn assert_recovers(&mut self, description: &str) {
         self.lab.portal.control().clear_faults();
         self.lab.portal.faults_changed();
         let before = self.reports();
-        // The second one tells of what the first one was answered.
+        // Wait for two reports, since the second reflects the response to the first.
         self.lab
-            .until(what, |_| self.reports() > before.map(|it| it + 1));
-        let ended = self.agent.0.try_wait().unwrap();
-        assert!(ended.is_none(), "{what}: {ended:?}");
+            .until(description, |_| self.reports() > before.map(|it| it + 1));
+        let exit_status = self.agent.0.try_wait().unwrap();
+        assert!(exit_status.is_none(), "{description}: {exit_status:?}");
         let chart = "/apis/helm.cattle.io/v1/namespaces/kube-system/helmcharts/cert-manager";
-        assert!(self.lab.kubernetes.object(chart).is_some(), "{what}");
+        assert!(self.lab.kubernetes.object(chart).is_some(), "{description}");
     }
 }
 
 // rules ANS-1 to ANS-8, WIRE-2, WIRE-5, WIRE-7, SYNC-7, SEAL-2, SEAL-3, KEY-1
 // case T9, T12, T53
 #[test]
-fn an_agent_outlives_whatever_a_portal_answers() {
+fn agent_survives_every_malformed_response() {
     let lab = Lab::secured(Ipv4Addr::LOCALHOST.into());
-    lab.write_program(PROGRAM, &lab.program(REAL, TEMPO, "1.4.0", ""));
-    let agent = lab.start_as(&lab.path(PROGRAM));
+    lab.write_executable(
+        AGENT_PATH,
+        &lab.agent_script(REAL_BINARY, TIME_SCALE, "1.4.0", ""),
+    );
+    let agent = lab.start_as(&lab.path(AGENT_PATH));
     lab.until("the first sync", |lab| {
-        !lab.at_portal()["last_report"].is_null()
+        !lab.portal_record()["last_report"].is_null()
     });
     lab.set_document("2026.11.1", "1.4.0");
     let mut node = Node { lab, agent };
     node.lab.until("the document", |lab| {
-        lab.at_portal()["last_report"]["addons"][0]["state"] == "applied"
+        lab.portal_record()["last_report"]["addons"][0]["state"] == "applied"
     });
     for fault in FAULTS {
         let fault: Value = serde_json::from_str(fault).unwrap();
-        node.add(&json!({
+        node.add_fault(&json!({
             "name": "it", "fault": fault, "times": 1, "when": {"endpoint": "sync"},
         }));
-        let has_struck = |lab: &Lab| lab.portal.control().faults()[0].struck > 0;
-        node.lab.until(&fault.to_string(), has_struck);
-        node.is_well_after(&fault.to_string());
+        let has_triggered = |lab: &Lab| lab.portal.control().faults()[0].struck > 0;
+        node.lab.until(&fault.to_string(), has_triggered);
+        node.assert_recovers(&fault.to_string());
     }
-    // Only a refusal has texts for people, so there has to be one.
-    let texts = "other texts in a refusal";
-    node.add(&json!({"name": "texts", "fault": {"json": "other_texts"}, "times": 1}));
-    node.add(&json!({"name": "refusal", "fault": {"problem": {"code": "conflict"}}, "times": 1}));
-    node.lab
-        .until(texts, |lab| lab.portal.control().faults()[0].struck > 0);
-    node.is_well_after(texts);
+    // Only error responses contain human-readable text, so inject one too.
+    let description = "different text in an error response";
+    node.add_fault(&json!({"name": "texts", "fault": {"json": "other_texts"}, "times": 1}));
+    node.add_fault(
+        &json!({"name": "refusal", "fault": {"problem": {"code": "conflict"}}, "times": 1}),
+    );
+    node.lab.until(description, |lab| {
+        lab.portal.control().faults()[0].struck > 0
+    });
+    node.assert_recovers(description);
     for tls in TLS {
-        node.add(&json!({"name": "tls", "fault": {"tls": tls}}));
-        // The connection that is there is good, so it has to go.
-        node.add(&json!({"name": "close", "fault": {"close": "before"}, "times": 1}));
+        node.add_fault(&json!({"name": "tls", "fault": {"tls": tls}}));
+        // Close the existing connection, because TLS faults affect only new ones.
+        node.add_fault(&json!({"name": "close", "fault": {"close": "before"}, "times": 1}));
         node.lab
             .until(tls, |lab| lab.portal.control().faults()[0].struck > 0);
-        node.is_well_after(tls);
+        node.assert_recovers(tls);
     }
 }

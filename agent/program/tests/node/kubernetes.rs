@@ -1,5 +1,6 @@
-//! A Kubernetes API for one node's agent: objects by their path, with versions that conflict, names that are taken, and who
-//! manages them. The only controller is one that has installed each chart as soon as it is there. No validation, no watch.
+//! A mock Kubernetes API for one agent. It stores objects by path, with version conflicts, name
+//! conflicts and field managers. Its only controller installs each chart immediately. It has no
+//! validation and no watches.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,15 +13,15 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 
-/// A token that it gives out.
+/// The ServiceAccount token that the mock issues.
 pub(crate) const TOKEN: &str = "canary-token";
-/// The version of k3s that it says it is.
+/// The k3s version that the mock reports.
 pub(crate) const VERSION: &str = "v1.36.3+k3s1";
 
-/// When everything is: nothing in it takes time.
-const WHEN: &str = "2026-12-01T00:00:00Z";
+/// The timestamp of every object, since nothing in the mock takes time.
+const TIMESTAMP: &str = "2026-12-01T00:00:00Z";
 
-/// What is in it. A clone is the same one.
+/// A shared handle to the mock's state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Kubernetes(Arc<Mutex<Objects>>);
 
@@ -34,7 +35,7 @@ impl Objects {
     fn put(&mut self, path: &str, mut object: Value) -> Value {
         self.version += 1;
         let uid = match self.by_path.get(path) {
-            Some(there) => there["metadata"]["uid"].clone(),
+            Some(existing) => existing["metadata"]["uid"].clone(),
             None => Value::from(format!("uid-{}", self.version)),
         };
         object["metadata"]["uid"] = uid;
@@ -43,9 +44,9 @@ impl Objects {
         object
     }
 
-    /// Server-side apply, by whoever says so.
+    /// Server-side apply. The manager is always recorded as `pbx-agent`.
     fn apply(&mut self, path: &str, mut object: Value, query: &str) -> Value {
-        let managers = json!([{"manager": "pbx-agent", "operation": "Apply", "time": WHEN}]);
+        let managers = json!([{"manager": "pbx-agent", "operation": "Apply", "time": TIMESTAMP}]);
         object["metadata"]["managedFields"] = managers;
         if query.contains("dryRun=All") {
             return object;
@@ -57,20 +58,21 @@ impl Objects {
         self.put(path, object)
     }
 
-    /// What helm-controller and Helm leave of a chart, and the Deployment that is in it.
+    /// Creates the Job and Secret that helm-controller and Helm would leave, and the chart's
+    /// Deployment.
     fn install(&mut self, name: &str, chart: &Value) {
         let namespace = chart["spec"]["targetNamespace"]
             .as_str()
             .unwrap()
             .to_owned();
         let complete = json!([{"type": "Complete", "status": "True"}]);
-        let one = json!({"replicas": 1, "updatedReplicas": 1, "availableReplicas": 1});
+        let ready = json!({"replicas": 1, "updatedReplicas": 1, "availableReplicas": 1});
         let labels = json!({"owner": "helm", "name": name, "status": "deployed"});
         for (path, object) in [
             (
                 format!("/apis/batch/v1/namespaces/kube-system/jobs/helm-install-{name}"),
                 json!({
-                    "metadata": {"name": format!("helm-install-{name}"), "creationTimestamp": WHEN},
+                    "metadata": {"name": format!("helm-install-{name}"), "creationTimestamp": TIMESTAMP},
                     "status": {"conditions": complete},
                 }),
             ),
@@ -80,42 +82,42 @@ impl Objects {
             ),
             (
                 format!("/apis/apps/v1/namespaces/{namespace}/deployments/{name}"),
-                json!({"metadata": {"name": name}, "status": one}),
+                json!({"metadata": {"name": name}, "status": ready}),
             ),
         ] {
             self.put(&path, object);
         }
     }
 
-    /// The objects of a path: of one namespace, or of all where it names none.
+    /// Lists a collection in one namespace, or in all if the path names none.
     fn list(&self, path: &str, query: &str) -> Vec<&Value> {
         let kind = path.rsplit('/').next().unwrap_or_default();
         let group = path.strip_suffix(kind).unwrap_or_default();
-        let wanted = query
+        let selector = query
             .split('&')
             .find_map(|it| it.strip_prefix("labelSelector="));
-        let wanted: Vec<(&str, &str)> = (wanted.into_iter())
+        let selector: Vec<(&str, &str)> = (selector.into_iter())
             .flat_map(|labels| labels.split("%2C"))
             .filter_map(|label| label.split_once("%3D"))
             .collect();
-        let is_of = |path: &str| {
-            let (folder, _) = path.rsplit_once('/').unwrap_or_default();
-            folder.starts_with(group) && folder.ends_with(&format!("/{kind}"))
+        let in_collection = |path: &str| {
+            let (parent, _) = path.rsplit_once('/').unwrap_or_default();
+            parent.starts_with(group) && parent.ends_with(&format!("/{kind}"))
         };
-        let has = |object: &Value| {
+        let matches_selector = |object: &Value| {
             let labels = &object["metadata"]["labels"];
-            wanted.iter().all(|(key, value)| labels[*key] == *value)
+            selector.iter().all(|(key, value)| labels[*key] == *value)
         };
-        let found = self
+        let matching = self
             .by_path
             .iter()
-            .filter(|(path, object)| is_of(path) && has(object));
-        found.map(|(_, object)| object).collect()
+            .filter(|(path, object)| in_collection(path) && matches_selector(object));
+        matching.map(|(_, object)| object).collect()
     }
 }
 
 impl Kubernetes {
-    /// One with a single server in it.
+    /// Creates a cluster with a single server.
     pub(crate) fn of(node: &str) -> Self {
         let kubernetes = Self::default();
         let labels = json!({"node-role.kubernetes.io/control-plane": "true"});
@@ -133,7 +135,7 @@ impl Kubernetes {
         self.0.lock().unwrap()
     }
 
-    /// A Node has been booted, and is well.
+    /// Marks a Node as booted and ready.
     #[cfg(feature = "lab")]
     pub(crate) fn booted(&self, node: &str, boot_id: &str) {
         let path = format!("/api/v1/nodes/{node}");
@@ -143,25 +145,23 @@ impl Kubernetes {
         self.objects().put(&path, object);
     }
 
-    /// A Node that says nothing, and is no server.
+    /// Adds a Node that has no status and is not a server.
     #[cfg(feature = "lab")]
     pub(crate) fn add_silent_node(&self, node: &str) {
         let object = json!({"metadata": {"name": node}});
         self.objects().put(&format!("/api/v1/nodes/{node}"), object);
     }
 
-    /// An object, if it is there.
     pub(crate) fn object(&self, path: &str) -> Option<Value> {
         self.objects().by_path.get(path).cloned()
     }
 
-    /// As a server has it.
     pub(crate) fn router(&self) -> Router {
-        Router::new().fallback(answer).with_state(self.clone())
+        Router::new().fallback(handle).with_state(self.clone())
     }
 }
 
-async fn answer(State(kubernetes): State<Kubernetes>, request: Request) -> Response {
+async fn handle(State(kubernetes): State<Kubernetes>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let kind = parts.headers.get(CONTENT_TYPE);
     let is_merge = kind.is_some_and(|kind| kind == "application/merge-patch+json");
@@ -170,53 +170,53 @@ async fn answer(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
     let path = parts.uri.path().to_owned();
     let query = parts.uri.query().unwrap_or_default().to_owned();
     let mut objects = kubernetes.objects();
-    let there = objects.by_path.get(&path).cloned();
-    match (parts.method, path.as_str(), there) {
+    let existing = objects.by_path.get(&path).cloned();
+    match (parts.method, path.as_str(), existing) {
         (Method::GET, "/readyz" | "/readyz/etcd", _) => "ok".into_response(),
         (Method::GET, "/version", _) => axum::Json(json!({"gitVersion": VERSION})).into_response(),
         (Method::GET, _, Some(object)) => axum::Json(object).into_response(),
-        (Method::GET, _, None) if is_folder(&path) => {
+        (Method::GET, _, None) if is_collection(&path) => {
             axum::Json(json!({"metadata": {}, "items": objects.list(&path, &query)}))
                 .into_response()
         }
         (Method::GET, _, None) | (Method::PUT, _, None) | (Method::DELETE, _, None) => {
-            refused(StatusCode::NOT_FOUND, &path)
+            status_response(StatusCode::NOT_FOUND, &path)
         }
-        (Method::PUT, _, Some(there)) => {
+        (Method::PUT, _, Some(existing)) => {
             let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
-            match version(&there) == version(&body) {
+            match version(&existing) == version(&body) {
                 true => axum::Json(objects.put(&path, body)).into_response(),
-                false => refused(StatusCode::CONFLICT, &path),
+                false => status_response(StatusCode::CONFLICT, &path),
             }
         }
-        (Method::PATCH, _, Some(mut there)) if is_merge => {
+        (Method::PATCH, _, Some(mut existing)) if is_merge => {
             let fields = body["spec"].as_object().into_iter().flatten();
             let fields: Value = fields
                 .map(|(key, _)| (format!("f:{key}"), json!({})))
                 .collect();
-            there["metadata"]["managedFields"] =
+            existing["metadata"]["managedFields"] =
                 json!([{"manager": "pbx-agent", "fieldsV1": {"f:spec": fields}}]);
-            merge(&mut there, body);
-            axum::Json(objects.put(&path, there)).into_response()
+            merge(&mut existing, body);
+            axum::Json(objects.put(&path, existing)).into_response()
         }
-        (Method::PATCH, _, None) if is_merge => refused(StatusCode::NOT_FOUND, &path),
+        (Method::PATCH, _, None) if is_merge => status_response(StatusCode::NOT_FOUND, &path),
         (Method::PATCH, _, _) => axum::Json(objects.apply(&path, body, &query)).into_response(),
-        (Method::DELETE, _, Some(there)) => {
-            match there["metadata"]["uid"] == body["preconditions"]["uid"] {
+        (Method::DELETE, _, Some(existing)) => {
+            match existing["metadata"]["uid"] == body["preconditions"]["uid"] {
                 true => {
-                    // What was installed of a chart goes with it.
+                    // Deleting a chart also removes its release.
                     let release = path.rsplit('/').next().unwrap_or_default();
                     let release = format!("/sh.helm.release.v1.{release}.v1");
                     objects.by_path.retain(|path, _| !path.ends_with(&release));
                     axum::Json(objects.by_path.remove(&path)).into_response()
                 }
-                false => refused(StatusCode::CONFLICT, &path),
+                false => status_response(StatusCode::CONFLICT, &path),
             }
         }
         (Method::POST, _, _) if path.ends_with("/token") => {
             let spec = json!({"expirationSeconds": body["spec"]["expirationSeconds"]});
             let token =
-                json!({"spec": spec, "status": {"token": TOKEN, "expirationTimestamp": WHEN}});
+                json!({"spec": spec, "status": {"token": TOKEN, "expirationTimestamp": TIMESTAMP}});
             axum::Json(token).into_response()
         }
         (Method::POST, _, _) => {
@@ -226,12 +226,12 @@ async fn answer(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
             let namespace = namespace.map(|name| format!("/api/v1/namespaces/{name}"));
             let has_namespace = namespace.is_none_or(|path| objects.by_path.contains_key(&path));
             match (has_namespace, objects.by_path.contains_key(&path)) {
-                (false, _) => refused(StatusCode::NOT_FOUND, &path),
-                (true, true) => refused(StatusCode::CONFLICT, &path),
+                (false, _) => status_response(StatusCode::NOT_FOUND, &path),
+                (true, true) => status_response(StatusCode::CONFLICT, &path),
                 (true, false) => axum::Json(objects.put(&path, body)).into_response(),
             }
         }
-        (method, _, _) => refused(StatusCode::METHOD_NOT_ALLOWED, method.as_str()),
+        (method, _, _) => status_response(StatusCode::METHOD_NOT_ALLOWED, method.as_str()),
     }
 }
 
@@ -249,26 +249,26 @@ fn merge(into: &mut Value, patch: Value) {
     }
 }
 
-/// Whether a path is that of a kind, and not of an object: in each API all kinds are plural.
-fn is_folder(path: &str) -> bool {
+/// Whether a path names a collection instead of a single object.
+fn is_collection(path: &str) -> bool {
     let names = path
         .trim_start_matches("/apis/")
         .trim_start_matches("/api/")
         .split('/');
-    let behind_version: Vec<&str> = names
+    let after_version: Vec<&str> = names
         .skip_while(|it| !it.starts_with('v'))
         .skip(1)
         .collect();
-    match behind_version[..] {
+    match after_version[..] {
         ["namespaces", _, ref rest @ ..] if !rest.is_empty() => rest.len() == 1,
         ref rest => rest.len() == 1,
     }
 }
 
-fn refused(code: StatusCode, what: &str) -> Response {
+fn status_response(code: StatusCode, subject: &str) -> Response {
     let status = json!({
         "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-        "message": format!("{what}: {code}"), "reason": "", "code": code.as_u16(),
+        "message": format!("{subject}: {code}"), "reason": "", "code": code.as_u16(),
     });
     (code, axum::Json(status)).into_response()
 }

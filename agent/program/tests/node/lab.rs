@@ -1,5 +1,5 @@
-//! A node in a directory, and all that it talks to: a portal, a metadata service, a Kubernetes API, each on a free port of
-//! loopback.
+//! A node rooted in a temporary directory, with a portal, a metadata service and a Kubernetes API
+//! on free loopback ports.
 
 #[cfg(feature = "lab")]
 use std::collections::BTreeMap;
@@ -25,51 +25,52 @@ use tokio::runtime::Runtime;
 
 use crate::kubernetes::Kubernetes;
 
-/// A word in each secret that the node is given: it may be shown nowhere.
+/// A marker in every secret given to the node. It must not appear in any output.
 pub(crate) const CANARY: &str = "canary";
 pub(crate) const NODE: &str = "n-1";
 
-/// Nothing that is waited for takes longer; a deadline of a test that hangs, and no measure.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The limit on any wait. It only ends a hanging test and measures nothing.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A node and what is around it.
+/// A node and its surrounding services.
 pub(crate) struct Lab {
     pub runtime: Runtime,
     pub portal: RunningServer,
     pub kubernetes: Kubernetes,
     root: tempfile::TempDir,
     #[cfg(feature = "lab")]
-    served: Served,
-    /// Where the bucket of its snapshots is.
+    file_server: FileServer,
+    /// The URL of the snapshot bucket.
     #[cfg(feature = "lab")]
     pub bucket: String,
 }
 
-/// What can be fetched, by its path, and from where.
+/// An HTTP server for downloadable files, by path.
 #[cfg(feature = "lab")]
-struct Served {
+struct FileServer {
     files: Arc<Mutex<BTreeMap<String, String>>>,
-    from: SocketAddr,
+    address: SocketAddr,
 }
 
 impl Lab {
-    /// A node that was just installed, with a token in its configuration.
+    /// A freshly installed node with an enrollment token in its configuration.
     pub(crate) fn new() -> Self {
         Self::with_dialect(Dialect::default())
     }
 
-    /// The same, with a portal that speaks `dialect`.
+    /// Like [`Lab::new`], with a portal that uses `dialect`.
     pub(crate) fn with_dialect(dialect: Dialect) -> Self {
-        Self::made(Ipv4Addr::LOCALHOST.into(), false, dialect)
+        Self::build(Ipv4Addr::LOCALHOST.into(), false, dialect)
     }
 
-    /// The same, with all that it talks to on this address, and a portal with a certificate of its own authority.
+    /// Like [`Lab::new`], with all services on `address` and a portal that uses TLS with a private
+    /// CA.
     #[cfg(feature = "lab")]
     pub(crate) fn secured(address: IpAddr) -> Self {
-        Self::made(address, true, Dialect::default())
+        Self::build(address, true, Dialect::default())
     }
 
-    fn made(address: IpAddr, is_secured: bool, dialect: Dialect) -> Self {
+    fn build(address: IpAddr, is_secured: bool, dialect: Dialect) -> Self {
         let runtime = Runtime::new().unwrap();
         let kubernetes = Kubernetes::of(NODE);
         let mut config = Config::new(portal_core::Settings::of_seed(1));
@@ -80,14 +81,14 @@ impl Lab {
         }
         let (portal, metadata, api) = runtime.block_on(async {
             let portal = Server::start(config).await.unwrap();
-            let number = Router::new().route("/id", get(|| async { "42" }));
-            let metadata = serve(address, number).await;
+            let id_router = Router::new().route("/id", get(|| async { "42" }));
+            let metadata = serve(address, id_router).await;
             (portal, metadata, serve(address, kubernetes.router()).await)
         });
         let root = tempfile::tempdir().unwrap();
         let lab = Self {
             #[cfg(feature = "lab")]
-            served: Served::new(&runtime, address),
+            file_server: FileServer::new(&runtime, address),
             #[cfg(feature = "lab")]
             bucket: {
                 let bucket = crate::machine::bucket(root.path().join("bucket"));
@@ -100,9 +101,9 @@ impl Lab {
         };
         let input = json!({"cluster_id": "c-1", "node_name": NODE, "server_id": 42});
         let input = serde_json::from_value(input).unwrap();
-        let (made, _) = lab.portal.control().make_tokens(&input).unwrap();
-        let made = serde_json::to_value(made).unwrap();
-        let token = made["tokens"][0]["token"].as_str().unwrap().to_owned();
+        let (issued, _) = lab.portal.control().make_tokens(&input).unwrap();
+        let issued = serde_json::to_value(issued).unwrap();
+        let token = issued["tokens"][0]["token"].as_str().unwrap().to_owned();
         let agents = &lab.portal.agents_url;
         let authority = lab.portal.ca_pem.as_deref().map_or("", |pem| {
             lab.write("etc/pbx-agent/ca.pem", pem);
@@ -136,51 +137,51 @@ impl Lab {
         fs::write(path, text).unwrap();
     }
 
-    /// Writes a program, for its owner to start.
+    /// Writes an executable file.
     #[cfg(feature = "lab")]
-    pub(crate) fn write_program(&self, path: &str, text: &str) {
+    pub(crate) fn write_executable(&self, path: &str, text: &str) {
         self.write(path, text);
-        let started = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(self.path(path), started).unwrap();
+        let executable = fs::Permissions::from_mode(0o755);
+        fs::set_permissions(self.path(path), executable).unwrap();
     }
 
     pub(crate) fn read(&self, path: &str) -> String {
         fs::read_to_string(self.path(path)).unwrap()
     }
 
-    /// The permission bits of a file, and who else may enter its folder.
+    /// The permission bits of a file or directory.
     pub(crate) fn mode(&self, path: &str) -> u32 {
         fs::metadata(self.path(path)).unwrap().permissions().mode() & 0o777
     }
 
-    /// `pbx-agent` on this node.
-    pub(crate) fn agent(&self, words: &[&str]) -> Command {
+    /// A `pbx-agent` command for this node.
+    pub(crate) fn agent(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pbx-agent"));
-        command.arg("--root").arg(self.root.path()).args(words);
+        command.arg("--root").arg(self.root.path()).args(args);
         command
     }
 
-    /// What a command of it answers.
-    pub(crate) fn answer(&self, words: &[&str]) -> Output {
-        self.agent(words).output().unwrap()
+    /// Runs a `pbx-agent` command and returns its output.
+    pub(crate) fn run_command(&self, args: &[&str]) -> Output {
+        self.agent(args).output().unwrap()
     }
 
     pub(crate) fn status(&self) -> Value {
-        let output = self.answer(&["status"]);
+        let output = self.run_command(&["status"]);
         assert!(output.status.success(), "{output:?}");
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    /// The agent as its unit starts it.
+    /// Starts the agent as its systemd unit would.
     pub(crate) fn start(&self) -> Agent {
         self.start_as(Path::new(env!("CARGO_BIN_EXE_pbx-agent")))
     }
 
-    /// The same, with another program of it.
-    pub(crate) fn start_as(&self, program: &Path) -> Agent {
+    /// Like [`Lab::start`], with another binary.
+    pub(crate) fn start_as(&self, binary: &Path) -> Agent {
         let log = fs::File::create(self.path("agent.log")).unwrap();
         let dialect = self.path("dialect.toml");
-        let mut command = Command::new(program);
+        let mut command = Command::new(binary);
         let child = command
             .arg("--root")
             .arg(self.root.path())
@@ -190,7 +191,7 @@ impl Lab {
                     .exists()
                     .then(|| format!("--dialect={}", dialect.display())),
             )
-            // Only a lab's program has a tempo.
+            // Only a build with the `lab` feature reads this.
             .env("PBX_AGENT_TEMPO", "0.01")
             .stdout(Stdio::null())
             .stderr(log)
@@ -198,56 +199,56 @@ impl Lab {
         Agent(child.unwrap())
     }
 
-    /// Between two looks at something that is waited for.
+    /// Sleeps for one polling interval.
     #[cfg(feature = "lab")]
-    pub(crate) fn rest(&self) {
-        self.runtime.block_on(rest());
+    pub(crate) fn poll_delay(&self) {
+        self.runtime.block_on(poll_delay());
     }
 
-    /// Has a file served; where it is.
+    /// Serves a file and returns its URL.
     #[cfg(feature = "lab")]
-    pub(crate) fn serves(&self, name: &str, content: String) -> String {
-        let mut files = self.served.files.lock().unwrap();
+    pub(crate) fn serve_file(&self, name: &str, content: String) -> String {
+        let mut files = self.file_server.files.lock().unwrap();
         files.insert(format!("/{name}"), content);
-        format!("http://{}/{name}", self.served.from)
+        format!("http://{}/{name}", self.file_server.address)
     }
 
-    /// Waits until something holds.
-    pub(crate) fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
-        self.until_told(what, || holds(self), || self.read("agent.log"));
+    /// Waits until `condition` is true.
+    pub(crate) fn until(&self, description: &str, condition: impl Fn(&Self) -> bool) {
+        self.until_with_log(description, || condition(self), || self.read("agent.log"));
     }
 
-    /// The same; where it does not, the node says why.
-    pub(crate) fn until_told(
+    /// Like [`Lab::until`], and includes `log` in the panic message on timeout.
+    pub(crate) fn until_with_log(
         &self,
-        what: &str,
-        holds: impl Fn() -> bool,
+        description: &str,
+        condition: impl Fn() -> bool,
         log: impl Fn() -> String,
     ) {
-        let begun = tokio::time::Instant::now();
-        while !holds() {
+        let started = tokio::time::Instant::now();
+        while !condition() {
             assert!(
-                begun.elapsed() < PATIENCE,
-                "{what}: not within two minutes; the node says:\n{}",
+                started.elapsed() < WAIT_TIMEOUT,
+                "{description}: timed out after two minutes; log:\n{}",
                 log()
             );
-            self.runtime.block_on(rest());
+            self.runtime.block_on(poll_delay());
         }
     }
 
-    /// Everything that the portal knows of the node's agent, once there is one.
+    /// The portal's record of the node's agent, or null before enrollment.
     #[cfg(feature = "lab")]
-    pub(crate) fn at_portal(&self) -> Value {
+    pub(crate) fn portal_record(&self) -> Value {
         let control = self.portal.control();
         let agents = control.agents(&Default::default()).unwrap().agents;
-        assert!(agents.len() <= 1, "one node is one agent: {agents:?}");
+        assert!(agents.len() <= 1, "expected at most one agent: {agents:?}");
         let detail = agents
             .first()
             .map(|agent| control.agent(&agent.id).unwrap());
         serde_json::to_value(detail).unwrap()
     }
 
-    /// Has the portal hand out an operation, with everybody's consent.
+    /// Posts an operation with consent.
     #[cfg(feature = "lab")]
     pub(crate) fn post(&self, kind: &str, params: &Value) -> protocol::id::OperationId {
         let consent = json!({"by": "a test", "at": "2026-12-01T00:00:00Z", "text": "yes"});
@@ -259,16 +260,17 @@ impl Lab {
         posted.id
     }
 
-    /// Sets the cluster's document: this release with its agent, one add-on, and a window that is always open.
+    /// Sets the cluster's document to this release and agent version, with one add-on and a window
+    /// that is always open.
     #[cfg(feature = "lab")]
     pub(crate) fn set_document(&self, release: &str, agent_version: &str) {
         self.set_document_with(release, agent_version, true);
     }
 
-    /// The same, with the add-on switched on or off.
+    /// Like [`Lab::set_document`], with the add-on enabled or disabled.
     #[cfg(feature = "lab")]
     pub(crate) fn set_document_with(&self, release: &str, agent_version: &str, addon: bool) {
-        self.desire(self.document(release, agent_version, addon));
+        self.set_desired(self.document(release, agent_version, addon));
     }
 
     #[cfg(feature = "lab")]
@@ -299,7 +301,7 @@ impl Lab {
     }
 
     #[cfg(feature = "lab")]
-    pub(crate) fn desire(&self, document: Value) {
+    pub(crate) fn set_desired(&self, document: Value) {
         let document = serde_json::from_value(document).unwrap();
         let cluster = "c-1".parse().unwrap();
         let (set, _) = self
@@ -310,51 +312,54 @@ impl Lab {
         assert!(set.warnings.is_empty(), "{:?}", set.warnings);
     }
 
-    /// All files of the node that hold a word.
-    pub(crate) fn files_with(&self, word: &str) -> Vec<PathBuf> {
-        let mut found = Vec::new();
-        let mut folders = vec![self.root.path().to_owned()];
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(folder).unwrap() {
+    /// The node's files that contain `needle`.
+    pub(crate) fn files_with(&self, needle: &str) -> Vec<PathBuf> {
+        let mut matches = Vec::new();
+        let mut dirs = vec![self.root.path().to_owned()];
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(dir).unwrap() {
                 let path = entry.unwrap().path();
                 match path.is_dir() {
-                    true => folders.push(path),
-                    false if holds(&path, word) => {
-                        found.push(path.strip_prefix(self.root.path()).unwrap().to_owned());
+                    true => dirs.push(path),
+                    false if file_contains(&path, needle) => {
+                        matches.push(path.strip_prefix(self.root.path()).unwrap().to_owned());
                     }
                     false => {}
                 }
             }
         }
-        found.sort();
-        found
+        matches.sort();
+        matches
     }
 }
 
-fn holds(file: &Path, word: &str) -> bool {
+fn file_contains(file: &Path, needle: &str) -> bool {
     let content = fs::read(file).unwrap();
     content
-        .windows(word.len())
-        .any(|window| window == word.as_bytes())
+        .windows(needle.len())
+        .any(|window| window == needle.as_bytes())
 }
 
-/// Between two looks at something.
-pub(crate) async fn rest() {
-    let between = tokio::time::Instant::now() + Duration::from_millis(20);
-    tokio::time::sleep_until(between).await;
+/// Sleeps for one polling interval.
+pub(crate) async fn poll_delay() {
+    let deadline = tokio::time::Instant::now() + Duration::from_millis(20);
+    tokio::time::sleep_until(deadline).await;
 }
 
 #[cfg(feature = "lab")]
-impl Served {
+impl FileServer {
     fn new(runtime: &Runtime, address: IpAddr) -> Self {
         let files: Arc<Mutex<BTreeMap<String, String>>> = Arc::default();
-        let served = Arc::clone(&files);
-        let answer = move |uri: Uri| {
-            let file = served.lock().unwrap().get(uri.path()).cloned();
+        let shared_files = Arc::clone(&files);
+        let handler = move |uri: Uri| {
+            let file = shared_files.lock().unwrap().get(uri.path()).cloned();
             async move { file.ok_or(StatusCode::NOT_FOUND) }
         };
-        let from = runtime.block_on(serve(address, Router::new().fallback(answer)));
-        Self { files, from }
+        let bound = runtime.block_on(serve(address, Router::new().fallback(handler)));
+        Self {
+            files,
+            address: bound,
+        }
     }
 }
 
@@ -365,11 +370,11 @@ async fn serve(address: IpAddr, router: Router) -> SocketAddr {
     address
 }
 
-/// An agent that runs; it ends with the test.
+/// A running agent process, which is killed on drop.
 pub(crate) struct Agent(pub Child);
 
 impl Agent {
-    /// Ends it as systemd does, and tells its exit code.
+    /// Stops the agent with SIGTERM, as systemd does, and returns its exit code.
     pub(crate) fn stop(mut self) -> Option<i32> {
         let pid = rustix::process::Pid::from_child(&self.0);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();

@@ -1,4 +1,5 @@
-//! What a node has beside its agent: a k3s that is a script, a bucket that is a folder, and a boot loader that is played here.
+//! Fakes for the rest of a node: a k3s shell script, an S3 bucket backed by a directory, and a boot
+//! loader.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,19 +12,20 @@ use sha2::{Digest as _, Sha256};
 
 use crate::lab::{Lab, NODE};
 
-/// The entry that the node was installed with.
+/// The preinstalled boot entry.
 pub(crate) const FIRST_ENTRY: &str = "pbx-2026.11.1-amd64.efi";
-/// The key's ID that the bucket knows.
+/// The access key ID that the bucket accepts.
 pub(crate) const KEY_ID: &str = "canary-key-id";
-const FOLDER: &str = "f";
+const KEY_PREFIX: &str = "f";
 
-/// Where its images lie.
+/// The directory of boot images.
 pub(crate) const IMAGES: &str = "efi/EFI/Linux";
 const BOOT_ID: &str = "proc/sys/kernel/random/boot_id";
-/// Notes of units that have started, which go with the power.
+/// Markers of started units, which a reboot clears.
 const UNITS: &str = "run/pbx-agent/units";
 
-/// What k3s does at its command line, as far as an agent calls it. Its uploads are copies; a reset lasts while there is `hold`.
+/// A script with the k3s commands that the agent uses. Uploads are file copies, and a reset blocks
+/// while the file `hold` exists.
 const K3S: &str = r#"#!/bin/sh
 root=${0%/usr/local/bin/k3s}
 snapshots=$root/var/lib/rancher/k3s/server/db/snapshots
@@ -46,19 +48,19 @@ esac
 
 /// An S3 service with one bucket, `b`. It knows a key by its ID and checks no signature. Its clock is an hour ahead of the
 /// node's, and it rejects requests that were signed with another time.
-pub(crate) fn bucket(folder: PathBuf) -> Router {
-    let answer = move |uri: Uri| {
-        let answered = answer(&folder, &uri);
-        async move { answered }
+pub(crate) fn bucket(dir: PathBuf) -> Router {
+    let handler = move |uri: Uri| {
+        let response = respond(&dir, &uri);
+        async move { response }
     };
-    Router::new().fallback(answer)
+    Router::new().fallback(handler)
 }
 
-fn answer(folder: &Path, uri: &Uri) -> Response {
+fn respond(dir: &Path, uri: &Uri) -> Response {
     let query = uri.query().unwrap_or_default();
     if !query.contains(&format!("X-Amz-Credential={KEY_ID}%2F")) {
-        let why = "<Error><Code>InvalidAccessKeyId</Code></Error>";
-        return (StatusCode::FORBIDDEN, why).into_response();
+        let body = "<Error><Code>InvalidAccessKeyId</Code></Error>";
+        return (StatusCode::FORBIDDEN, body).into_response();
     }
     #[expect(clippy::disallowed_methods, reason = "the service has its own clock")]
     let now = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(1);
@@ -71,16 +73,16 @@ fn answer(folder: &Path, uri: &Uri) -> Response {
     }
     let key = uri.path().strip_prefix("/b/").unwrap_or_default();
     if !key.is_empty() {
-        let object = fs::read(folder.join(key));
+        let object = fs::read(dir.join(key));
         return object.map_err(|_| StatusCode::NOT_FOUND).into_response();
     }
-    let objects = fs::read_dir(folder.join(FOLDER))
+    let objects = fs::read_dir(dir.join(KEY_PREFIX))
         .into_iter()
         .flatten()
         .flatten();
     let objects = objects.map(|object| {
         let name = object.file_name().into_string().unwrap();
-        format!("<Contents><Key>{FOLDER}/{name}</Key></Contents>")
+        format!("<Contents><Key>{KEY_PREFIX}/{name}</Key></Contents>")
     });
     let objects: String = objects.collect();
     format!(
@@ -93,7 +95,7 @@ fn answer(folder: &Path, uri: &Uri) -> Response {
 impl Lab {
     /// Installs the k3s script.
     pub(crate) fn install_k3s(&self) {
-        self.write_program("usr/local/bin/k3s", K3S);
+        self.write_executable("usr/local/bin/k3s", K3S);
     }
 
     /// Creates a snapshot of the cluster with this k3s configuration, on the node and in the bucket.
@@ -114,7 +116,7 @@ impl Lab {
         fs::write(self.path("bucket/f/snapshot"), snapshot).unwrap();
     }
 
-    /// Gives the node a k3s and an image that it has booted.
+    /// Installs k3s and the first image, and boots it.
     pub(crate) fn install_machine(&self) {
         self.install_k3s();
         self.write("proc/stat", "cpu 1 2 3\nbtime 1764547200\n");
@@ -123,22 +125,23 @@ impl Lab {
         self.boot();
     }
 
-    /// Where a variable of the firmware is.
-    pub(crate) fn variable(&self, name: &str) -> PathBuf {
+    /// The path of an EFI variable.
+    pub(crate) fn efi_variable_path(&self, name: &str) -> PathBuf {
         let vendor = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
         self.path(&format!("sys/firmware/efi/efivars/{name}-{vendor}"))
     }
 
     fn set_variable(&self, name: &str, value: &[u8]) {
-        let path = self.variable(name);
+        let path = self.efi_variable_path(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, [&[7, 0, 0, 0], value].concat()).unwrap();
     }
 
-    /// The power comes back. Like systemd-boot, it takes the one-shot entry, the default or the highest version, whichever exists.
+    /// Boots the node. Like systemd-boot, it takes the one-shot entry, the default or the highest
+    /// version, whichever exists.
     pub(crate) fn boot(&self) {
-        let set = |name: &str| {
-            let value = fs::read(self.variable(name)).ok()?;
+        let read_variable = |name: &str| {
+            let value = fs::read(self.efi_variable_path(name)).ok()?;
             let units = value[4..]
                 .chunks(2)
                 .map(|it| u16::from_le_bytes([it[0], it[1]]));
@@ -146,7 +149,7 @@ impl Lab {
             Some(String::from_utf16(&text).unwrap())
         };
         let images = self.images();
-        let existing = |name| set(name).filter(|entry| images.contains(entry));
+        let existing = |name| read_variable(name).filter(|entry| images.contains(entry));
         let version = |name: &&String| -> Vec<u64> {
             let numbers = name.split(['-', '.']);
             numbers.filter_map(|it| it.parse().ok()).collect()
@@ -154,7 +157,7 @@ impl Lab {
         let entry = existing("LoaderEntryOneShot")
             .or_else(|| existing("LoaderEntryDefault"))
             .unwrap_or_else(|| images.iter().max_by_key(version).unwrap().clone());
-        let _ = fs::remove_file(self.variable("LoaderEntryOneShot"));
+        let _ = fs::remove_file(self.efi_variable_path("LoaderEntryOneShot"));
         let value: Vec<u8> = entry
             .encode_utf16()
             .chain([0])
@@ -179,9 +182,9 @@ impl Lab {
         self.kubernetes.booted(NODE, &boot);
     }
 
-    /// What runs.
-    pub(crate) fn runs(&self) -> String {
-        let value = fs::read(self.variable("LoaderEntrySelected")).unwrap();
+    /// The running boot entry.
+    pub(crate) fn running_entry(&self) -> String {
+        let value = fs::read(self.efi_variable_path("LoaderEntrySelected")).unwrap();
         value[4..]
             .iter()
             .copied()
@@ -190,12 +193,12 @@ impl Lab {
             .collect()
     }
 
-    /// Whether it is to start anew.
-    pub(crate) fn goes_down(&self) -> bool {
+    /// Whether a reboot has been requested.
+    pub(crate) fn is_reboot_requested(&self) -> bool {
         self.path(&format!("{UNITS}/reboot.target")).exists()
     }
 
-    /// The images that it can boot.
+    /// The installed boot images.
     pub(crate) fn images(&self) -> Vec<String> {
         let files = fs::read_dir(self.path(IMAGES)).unwrap();
         let mut names: Vec<String> = files
@@ -206,7 +209,7 @@ impl Lab {
     }
 }
 
-/// An image of a release, as its manifest says it.
+/// A manifest's entry for an image.
 pub(crate) fn image(release: &str, url: &str, content: &str, arch: &str) -> serde_json::Value {
     let hash = Sha256Hex::of(content.as_bytes());
     serde_json::json!({

@@ -1,9 +1,7 @@
-//! The real program on a node that is a directory: what it leaves there, what the portal sees, what it says of itself.
+//! Tests the real binary on a node rooted in a directory: the files that it writes, the portal's
+//! view and its status output.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that unwraps fails with the line that was wrong"
-)]
+#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 #[cfg(feature = "lab")]
 #[path = "../../../../e2e/container/mod.rs"]
@@ -17,7 +15,7 @@ mod hostile;
 mod kubernetes;
 mod lab;
 #[cfg(feature = "lab")]
-mod life;
+mod lifecycle;
 #[cfg(feature = "lab")]
 mod machine;
 #[cfg(feature = "lab")]
@@ -30,7 +28,7 @@ mod trouble;
 
 use lab::{CANARY, Lab, NODE};
 
-/// A node whose agent is enrolled, has synced and runs.
+/// A node with a running agent that has enrolled and synced.
 fn enrolled() -> (Lab, lab::Agent) {
     let lab = Lab::new();
     let agent = lab.start();
@@ -42,7 +40,7 @@ fn enrolled() -> (Lab, lab::Agent) {
 
 // rules ENR-1, ENR-2, ENR-5, ENR-6, FILE-1, FILE-5, FILE-7, FILE-9, FILE-17
 #[test]
-fn a_new_node_enrolls_configures_k3s_and_syncs() {
+fn new_node_enrolls_configures_k3s_and_syncs() {
     let (lab, agent) = enrolled();
     let config = lab.read("etc/pbx-agent/config.yaml");
     assert!(config.starts_with("# of the lab\nportal:"), "{config}");
@@ -70,7 +68,7 @@ fn a_new_node_enrolls_configures_k3s_and_syncs() {
 }
 
 #[test]
-fn the_agent_speaks_the_dialect_that_it_is_given() {
+fn agent_uses_configured_dialect() {
     let dialect = serde_json::json!({"base_path": "/v2", "header_signature": "X-Sig"});
     let lab = Lab::with_dialect(serde_json::from_value(dialect).unwrap());
     lab.write(
@@ -87,7 +85,7 @@ fn the_agent_speaks_the_dialect_that_it_is_given() {
 /// Only a lab build can be given a release key.
 #[cfg(feature = "lab")]
 #[test]
-fn a_manifest_in_a_dialect_is_verified_before_and_after_a_restart() {
+fn dialect_manifest_verifies_before_and_after_restart() {
     let text = include_str!("../../../../e2e/reference_portal/all-different.toml");
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, text).unwrap();
@@ -95,7 +93,7 @@ fn a_manifest_in_a_dialect_is_verified_before_and_after_a_restart() {
     lab.write("dialect.toml", text);
     lab.install_machine();
     let real = env!("CARGO_BIN_EXE_pbx-agent");
-    lab.write_program("agent", &lab.program(real, "0.01", "1.4.0", ""));
+    lab.write_executable("agent", &lab.agent_script(real, "0.01", "1.4.0", ""));
     lab.release(real, "0.01", "2026.12.1", "1.4.0", "");
     for generation in [1, 2] {
         let agent = lab.start_as(&lab.path("agent"));
@@ -109,9 +107,9 @@ fn a_manifest_in_a_dialect_is_verified_before_and_after_a_restart() {
     }
 }
 
-// rule ENR-5: whoever keeps the configuration elsewhere has it there without the token.
+// rule ENR-5: if the configuration is a symlink, the token is removed from its target.
 #[test]
-fn enr_5_the_token_goes_behind_a_link_as_well() {
+fn enr_5_token_is_removed_through_symlink() {
     let lab = Lab::new();
     let config = lab.path("etc/pbx-agent/config.yaml");
     std::fs::rename(&config, lab.path("etc/pbx-agent/node.yaml")).unwrap();
@@ -126,14 +124,14 @@ fn enr_5_the_token_goes_behind_a_link_as_well() {
     assert_eq!(agent.stop(), Some(0));
 }
 
-// rule UPD-4: this program was built without release keys.
+// rule UPD-4: this binary was built without release keys.
 #[cfg(feature = "lab")]
 #[test]
-fn upd_4_an_agent_without_release_keys_puts_nothing_into_force() {
+fn upd_4_agent_without_release_keys_applies_nothing() {
     let (lab, agent) = enrolled();
     lab.set_document("2026.11.1", "1.4.0");
-    let document = |lab: &Lab| lab.at_portal()["last_report"]["document"].clone();
-    lab.until("the refusal", |lab| {
+    let document = |lab: &Lab| lab.portal_record()["last_report"]["document"].clone();
+    lab.until("the manifest to be rejected", |lab| {
         document(lab)["result"] == "manifest_rejected"
     });
     assert!(
@@ -145,9 +143,9 @@ fn upd_4_an_agent_without_release_keys_puts_nothing_into_force() {
     agent.stop();
 }
 
-// rule CMD-2: what is told of a running agent, and of one that does not run.
+// rule CMD-2: the status of a running and a stopped agent.
 #[test]
-fn cmd_2_the_status_says_where_a_node_stands_and_no_secret() {
+fn cmd_2_status_shows_node_state_without_secrets() {
     let lab = Lab::new();
     let before = lab.status();
     assert_eq!(
@@ -158,7 +156,7 @@ fn cmd_2_the_status_says_where_a_node_stands_and_no_secret() {
     lab.until("the first sync", |lab| {
         lab.status()["last_sync"].is_string()
     });
-    let stands = |runs: bool| {
+    let assert_status = |is_running: bool| {
         let status = lab.status();
         assert_eq!(status["enrolled"], true, "{status}");
         assert_eq!(status["node_name"], NODE);
@@ -166,61 +164,62 @@ fn cmd_2_the_status_says_where_a_node_stands_and_no_secret() {
         assert_eq!(status["idle_reason"], serde_json::Value::Null);
         assert!(!status.to_string().contains(CANARY));
         let problems = status["problems"].to_string();
-        assert_eq!(problems.contains("the agent is not running"), !runs);
+        assert_eq!(problems.contains("the agent is not running"), !is_running);
     };
-    stands(true);
-    let second = lab.answer(&["run"]);
+    assert_status(true);
+    let second = lab.run_command(&["run"]);
     assert_eq!(second.status.code(), Some(3), "{second:?}");
     assert!(String::from_utf8_lossy(&second.stderr).contains("another pbx-agent runs"));
     assert_eq!(agent.stop(), Some(0));
-    stands(false);
+    assert_status(false);
 }
 
 // rules CMD-3, CMD-9, RM-1, RM-2, RM-3
 #[test]
-fn an_uninstalled_node_keeps_its_k3s() {
+fn uninstall_keeps_k3s() {
     let (lab, agent) = enrolled();
     assert_eq!(
-        lab.answer(&["uninstall", "--yes"]).status.code(),
+        lab.run_command(&["uninstall", "--yes"]).status.code(),
         Some(3),
-        "it runs"
+        "the agent is still running"
     );
     agent.stop();
-    let listed = String::from_utf8(lab.answer(&["uninstall"]).stdout).unwrap();
+    let listed = String::from_utf8(lab.run_command(&["uninstall"]).stdout).unwrap();
     assert!(
         listed.contains("/var/lib/pbx-agent/\n") && listed.contains("/etc/pbx-agent/\n"),
         "{listed}"
     );
-    let gone = lab.answer(&["uninstall", "--yes"]);
-    assert!(gone.status.success(), "{gone:?}");
+    let removed = lab.run_command(&["uninstall", "--yes"]);
+    assert!(removed.status.success(), "{removed:?}");
     assert!(!lab.path("var/lib/pbx-agent").exists() && !lab.path("etc/pbx-agent").exists());
     assert!(lab.path("etc/rancher/k3s/config.yaml").exists());
-    let again = lab.answer(&["uninstall", "--yes"]);
+    let again = lab.run_command(&["uninstall", "--yes"]);
     assert_eq!(
         String::from_utf8_lossy(&again.stdout),
         "pbx-agent is not installed on this node\n"
     );
 }
 
-// rule FILE-1: a mistake in the configuration is one line that names the file and the key, and nothing that stands in it.
+// rule FILE-1: a configuration error is one line that names the file and the key but quotes no
+// value.
 #[test]
-fn a_wrong_configuration_is_told_in_one_line() {
+fn invalid_configuration_is_reported_in_one_line() {
     let lab = Lab::new();
     lab.write(
         "etc/pbx-agent/config.yaml",
         "portal: https://a.example\nenrolment_token: canary\n",
     );
-    let output = lab.answer(&["run"]);
+    let output = lab.run_command(&["run"]);
     assert_eq!(output.status.code(), Some(1));
-    let told = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(told.lines().count(), 1, "{told}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(stderr.lines().count(), 1, "{stderr}");
     assert!(
-        told.contains("config.yaml: unknown key `enrolment_token`"),
-        "{told}"
+        stderr.contains("config.yaml: unknown key `enrolment_token`"),
+        "{stderr}"
     );
     assert!(
         lab.files_with(CANARY).len() == 1,
-        "only where it was written"
+        "the secret is only in the configuration file"
     );
 }
 

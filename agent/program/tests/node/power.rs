@@ -1,5 +1,5 @@
-//! The power goes. The state directory is a file system of its own in a file, and what that file holds at some moment is all that
-//! is left: what the kernel had still to write is gone.
+//! Power loss tests. The state directory is a loop-mounted file system. A copy of its image stands
+//! in for the disk after a power cut, so data that the kernel had not yet written is lost.
 
 use std::fs;
 use std::io::Write as _;
@@ -9,66 +9,65 @@ use std::process::Command;
 use serde_json::json;
 
 use crate::lab::Lab;
-use crate::life::{Node, reports};
+use crate::lifecycle::{Node, reports};
 
-/// Bytes of the disk.
 const DISK_BYTES: u64 = 32 << 20;
-/// As it is mounted: as ever, and so that names may come to the disk long before what they name.
+/// Mount options: the defaults, and a set that lets renames reach the disk long before the data.
 const OPTIONS: [&str; 2] = ["loop", "loop,noauto_da_alloc,commit=1"];
 
-/// A disk, mounted in a node's directory.
+/// A loop device mounted in the node's directory.
 struct Disk {
     image: PathBuf,
-    at: PathBuf,
+    mount_point: PathBuf,
 }
 
-fn root_does(words: &[&str]) {
-    let done = Command::new(words[0]).args(&words[1..]).output().unwrap();
+fn run_as_root(args: &[&str]) {
+    let output = Command::new(args[0]).args(&args[1..]).output().unwrap();
     assert!(
-        done.status.success(),
-        "{words:?} needs root and a loop device: {done:?}"
+        output.status.success(),
+        "{args:?} needs root and a loop device: {output:?}"
     );
 }
 
 impl Disk {
-    fn new(lab: &Lab, at: &str) -> Self {
+    fn new(lab: &Lab, mount_point: &str) -> Self {
         let image = lab.path("disk");
         fs::File::create(&image)
             .unwrap()
             .set_len(DISK_BYTES)
             .unwrap();
-        root_does(&["mkfs.ext4", "-q", "-F", &image.display().to_string()]);
-        let at = lab.path(at);
-        fs::create_dir_all(&at).unwrap();
-        let disk = Self { image, at };
+        run_as_root(&["mkfs.ext4", "-q", "-F", &image.display().to_string()]);
+        let mount_point = lab.path(mount_point);
+        fs::create_dir_all(&mount_point).unwrap();
+        let disk = Self { image, mount_point };
         disk.mount(OPTIONS[0]);
         disk
     }
 
     fn mount(&self, options: &str) {
-        let at = self.at.display().to_string();
-        root_does(&[
+        let mount_point = self.mount_point.display().to_string();
+        run_as_root(&[
             "mount",
             "-o",
             options,
             &self.image.display().to_string(),
-            &at,
+            &mount_point,
         ]);
     }
 
     fn unmount(&self) {
-        root_does(&["umount", "--lazy", &self.at.display().to_string()]);
+        run_as_root(&["umount", "--lazy", &self.mount_point.display().to_string()]);
     }
 
-    /// What the disk has now, in a file.
+    /// Copies the disk image as it is now.
     fn copy(&self) -> PathBuf {
         let copy = self.image.with_extension("now");
         fs::copy(&self.image, &copy).unwrap();
         copy
     }
 
-    /// Goes on with what it had then.
-    fn is(&self, copy: &Path, options: &str) {
+    /// Remounts the disk from a copy.
+    fn restore(&self, copy: &Path, options: &str) {
         self.unmount();
         fs::rename(copy, &self.image).unwrap();
         self.mount(options);
@@ -77,11 +76,17 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(&self.at).status();
+        let _ = Command::new("umount")
+            .arg("--lazy")
+            .arg(&self.mount_point)
+            .status();
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "how much a proof goes through")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "`cargo xtask prove` sets the number of cuts"
+)]
 fn cuts() -> usize {
     let cuts = std::env::var("PBX_LAB_CUTS").ok();
     cuts.map_or(4, |cuts| cuts.parse().unwrap())
@@ -90,25 +95,32 @@ fn cuts() -> usize {
 // rules ENR-5, FILE-12, OPS-2
 // case T4
 #[test]
-fn a_node_lives_through_the_loss_of_its_power() {
+fn node_survives_power_loss() {
     let lab = Lab::new();
     let disk = Disk::new(&lab, "var/lib/pbx-agent");
     let mut node = Node::new(lab);
-    // The program was there long before.
-    root_does(&["sync", "--file-system", &disk.at.display().to_string()]);
+    // The binary was installed long before the power cut, so it is on the disk.
+    run_as_root(&[
+        "sync",
+        "--file-system",
+        &disk.mount_point.display().to_string(),
+    ]);
     for cut in 0..cuts() {
-        // The first ones meet the enrollment.
+        // The first cuts interrupt the enrollment.
         let before = reports(&node.lab);
         let rotation = before.map(|_| node.lab.post("agent.rotate_key", &json!({})));
         node.run_for(cut * 5 % 23);
         node.pause();
-        let left = disk.copy();
+        let disk_copy = disk.copy();
         node.stop();
-        disk.is(&left, OPTIONS[cut % OPTIONS.len()]);
-        node.until("it syncs again", |lab| reports(lab) > before);
+        disk.restore(&disk_copy, OPTIONS[cut % OPTIONS.len()]);
+        node.until("the next sync", |lab| reports(lab) > before);
         if let Some(rotation) = rotation {
-            let ended = node.ended(&rotation);
-            assert_eq!(ended["state"], "succeeded", "after {cut} cuts: {ended}");
+            let operation = node.wait_for_operation(&rotation);
+            assert_eq!(
+                operation["state"], "succeeded",
+                "after {cut} cuts: {operation}"
+            );
         }
     }
     let counts = json!({"counts": {"cuts": cuts()}});

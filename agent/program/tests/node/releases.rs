@@ -1,4 +1,5 @@
-//! Releases whose agent can be run: a program of any version is a line that starts the real one as that.
+//! Releases with a runnable agent. The binary of each version is a shell script that starts the
+//! real one with that version.
 
 use protocol::hash::Sha256Hex;
 use serde_json::{Value, json};
@@ -37,40 +38,47 @@ stringData:
 ";
 
 impl Lab {
-    /// An agent's program of some version, which starts the real one at a tempo. What else it does comes first.
-    pub(crate) fn program(&self, real: &str, tempo: &str, version: &str, also: &str) -> String {
+    /// A script that runs `prelude` and then starts the real binary with this version and time
+    /// scale.
+    pub(crate) fn agent_script(
+        &self,
+        real_binary: &str,
+        time_scale: &str,
+        version: &str,
+        prelude: &str,
+    ) -> String {
         let key = self.portal.control().release_keys().remove(0).public;
         format!(
-            "#!/bin/sh\n{also}\
-             PBX_AGENT_VERSION={version} PBX_RELEASE_KEYS={key} PBX_AGENT_TEMPO={tempo} exec {real} \"$@\"\n"
+            "#!/bin/sh\n{prelude}\
+             PBX_AGENT_VERSION={version} PBX_RELEASE_KEYS={key} PBX_AGENT_TEMPO={time_scale} exec {real_binary} \"$@\"\n"
         )
     }
 
-    /// Publishes a release with such a program, and has the cluster's document name it.
+    /// Publishes a release with such a script, and sets the cluster's document to it.
     pub(crate) fn release(
         &self,
-        real: &str,
-        tempo: &str,
+        real_binary: &str,
+        time_scale: &str,
         release: &str,
         version: &str,
-        also: &str,
+        prelude: &str,
     ) {
-        let program = self.program(real, tempo, version, also);
-        self.publish(release, version, program, VERSION, &[]);
+        let script = self.agent_script(real_binary, time_scale, version, prelude);
+        self.publish(release, version, script, VERSION, &[]);
         self.set_document(release, version);
     }
 
-    /// Publishes a release with an image that has this k3s; its boot entry.
+    /// Publishes a release with an image that has this k3s version, and returns its boot entry.
     pub(crate) fn release_image(&self, release: &str, k3s: &str) -> String {
         let content = format!("the image of {release}");
-        let url = self.serves(&format!("{release}.efi"), content.clone());
+        let url = self.serve_file(&format!("{release}.efi"), content.clone());
         let image = image(release, &url, &content, ARCH);
         let entry = image["entry"].as_str().unwrap().to_owned();
         self.publish(release, "1.4.0", "no program".to_owned(), k3s, &[image]);
         entry
     }
 
-    fn publish(&self, release: &str, version: &str, program: String, k3s: &str, images: &[Value]) {
+    fn publish(&self, release: &str, version: &str, script: String, k3s: &str, images: &[Value]) {
         let manifest = json!({
             "version": release,
             "created_at": "2026-12-01T00:00:00Z",
@@ -78,9 +86,9 @@ impl Lab {
             "template_engine": "minijinja",
             "agent": {"version": version, "artifacts": [{
                 "arch": ARCH,
-                "sha256": Sha256Hex::of(program.as_bytes()),
-                "size": program.len(),
-                "url": self.serves(version, program),
+                "sha256": Sha256Hex::of(script.as_bytes()),
+                "size": script.len(),
+                "url": self.serve_file(version, script),
             }]},
             "image": {"k3s_version": k3s, "artifacts": images},
             "addons": [{

@@ -65,7 +65,7 @@ fn invalid_entries_are_named_and_the_rest_is_served() {
     let host = Host::new(&IMAGE, "LOG_LEVEL=loud\nMAIL_POSTFIX_DB_PASSWORD=made#up\n");
     host.sh(r"printf '# caf\351\nexport EDITOR=vi\nnonsense\n' >> /etc/environment");
     host.sh("openssl req -x509 -newkey rsa:1024 -nodes -subj /CN=weak.org -keyout /etc/ssl/private/weak.org.key -out /etc/ssl/certs/weak.org.crt 2>&1");
-    host.until("dnsmasq has port 53", |host| {
+    host.wait_until("dnsmasq has port 53", |host| {
         host.sh("ss -Hltn").contains(":53 ")
     });
     let plain = |name, domain| service(&host, name, domain, None);
@@ -114,17 +114,17 @@ fn invalid_entries_are_named_and_the_rest_is_served() {
     );
     assert_named(&first, "dnsmasq", &["Docker Host", "manual"]);
     for name in ["web", "spaced", "a.apps", "auth"] {
-        host.serves(&format!("https://{name}.example.com/"));
+        host.wait_until_served(&format!("https://{name}.example.com/"));
     }
     assert_eq!(
         ["gone", "typo", "port"].map(|name| host.status(&format!("https://{name}.example.com/"))),
         [503, 503, 404]
     );
     assert_eq!(
-        host.resolves("web.lab.internal"),
+        host.resolve("web.lab.internal"),
         Some([10, 9, 0, 11].into())
     );
-    host.until("dnsmasq uses the zone's forwarder", |host| {
+    host.wait_until("dnsmasq uses the zone's forwarder", |host| {
         host.sh("journalctl -u dnsmasq")
             .contains("127.0.0.54#53 for domain corp.example")
     });
@@ -140,19 +140,19 @@ fn invalid_entries_are_named_and_the_rest_is_served() {
             .contains("/stream")
     );
 
-    host.certify("weak.org");
+    host.create_certificate("weak.org");
     host.sh(&format!(
         "echo '{} gone.invalid' >> /etc/hosts",
         host.backend.ip()
     ));
     assert!(!run(&host, "", &site).1.to_string().contains("gone.invalid"));
-    host.serves("https://web.weak.org/");
+    host.wait_until_served("https://web.weak.org/");
 }
 
 #[test]
 fn takeover_from_the_node_agent_loses_nothing() {
     let host = Host::new(&IMAGE, "");
-    host.certify("Example.org");
+    host.create_certificate("Example.org");
     host.sh("cd /opt && mkdir -p opensource-server/agent/dist opensource-server/mie-opensource-landing/site/users
         cd opensource-server && touch agent/dist/index.js && printf guide > mie-opensource-landing/site/users/index.html
         install -d -o 100070 -m 700 /mnt/volumes/db && mkdir -p /var/lib/opensource-agent /etc/nginx/snippets");
@@ -193,9 +193,9 @@ fn takeover_from_the_node_agent_loses_nothing() {
 
     let (log, _) = run(&host, "", &site);
     assert!(!log.contains("WARN"), "{log}");
-    host.serves("https://web.example.org/");
+    host.wait_until_served("https://web.example.org/");
     assert_eq!(
-        host.asks("https://example.com/users/"),
+        host.request("https://example.com/users/"),
         (200, json!("guide"))
     );
     assert_eq!(host.sh("stat -c %u:%a /mnt/volumes/db"), "100070:700");
