@@ -26,7 +26,6 @@ use table::{AGENTS, OTHER_AGENTS};
 pub(crate) struct Mutant {
     /// What the code calls it.
     pub(crate) name: &'static str,
-    pub(crate) whose: Whose,
     /// The scenario that is meant for it.
     pub(crate) scenario: &'static str,
     /// Who must say no to it there.
@@ -35,23 +34,6 @@ pub(crate) struct Mutant {
     also: &'static [Judge],
     /// Who else may in the scenarios that are meant for others.
     elsewhere: &'static [Judge],
-}
-
-/// Whose code is wrong.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Whose {
-    Agent,
-    Portal,
-}
-
-impl Whose {
-    /// The crate that decides for it.
-    pub(crate) fn krate(self) -> &'static str {
-        match self {
-            Self::Agent => "agent-core",
-            Self::Portal => "portal-core",
-        }
-    }
 }
 
 /// Who says no to a run.
@@ -318,7 +300,6 @@ mod tests {
 
     const MUTANT: Mutant = Mutant {
         name: "m",
-        whose: Whose::Agent,
         scenario: "its-own",
         judge: Judge::Referee(6),
         also: &[Judge::Expectation("are back within")],

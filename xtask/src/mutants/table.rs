@@ -3,7 +3,6 @@
 
 use super::Judge::{self, Account, Expectation, Identities, Referee};
 use super::Mutant;
-use super::Whose::{Agent, Portal};
 
 /// How many agents a run has, whose scenario needs no more for what it expects.
 pub(super) const AGENTS: u64 = 20;
@@ -49,7 +48,6 @@ const ONE_IDENTITY: Judge = Expectation("no agent has a duplicate identity");
 pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "ignores-retry-after",
-        whose: Agent,
         scenario: "wave-429",
         judge: SYNCS,
         also: &[],
@@ -57,7 +55,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "comes-back-with-the-herd",
-        whose: Agent,
         scenario: "wave-429",
         judge: PEAK,
         also: &[],
@@ -65,7 +62,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "waits-no-longer-each-time",
-        whose: Agent,
         scenario: "portal-outage",
         judge: Referee(6),
         also: &[PEAK],
@@ -73,7 +69,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "begins-its-backoff-anew",
-        whose: Agent,
         scenario: "portal-outage",
         judge: Referee(6),
         also: &[],
@@ -81,7 +76,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "gives-up-in-an-outage",
-        whose: Agent,
         scenario: "portal-outage",
         judge: BACK,
         also: &[],
@@ -89,7 +83,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "goes-on-when-revoked",
-        whose: Agent,
         scenario: "revocation-wave",
         judge: Referee(5),
         also: &[STILL_ENROLLED, REVOKED, SYNCS, DEFICIT],
@@ -97,7 +90,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "believes-a-proxy",
-        whose: Agent,
         scenario: "muddled-portal",
         judge: IDLE,
         also: &[
@@ -113,7 +105,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "insists-on-a-refused-token",
-        whose: Agent,
         scenario: "refused-tokens",
         judge: Referee(5),
         also: &[],
@@ -121,7 +112,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "insists-on-a-wrong-image",
-        whose: Agent,
         scenario: "refused-tokens",
         judge: LET_IN,
         also: &[],
@@ -129,7 +119,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "asks-a-fourth-time",
-        whose: Agent,
         scenario: "muddled-portal",
         judge: Referee(4),
         also: &[],
@@ -137,7 +126,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "uses-a-signature-again",
-        whose: Agent,
         scenario: "lost-answers",
         judge: Referee(12),
         also: &[OPERATIONS],
@@ -145,7 +133,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "keeps-its-wrong-clock",
-        whose: Agent,
         scenario: "clock-skew",
         judge: SYNCS,
         also: &[DEFICIT],
@@ -153,7 +140,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "corrects-a-corrected-clock",
-        whose: Agent,
         scenario: "clock-skew",
         judge: SYNCS,
         also: &[DEFICIT],
@@ -161,7 +147,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "syncs-too-often",
-        whose: Agent,
         scenario: "steady",
         judge: Referee(6),
         also: &[],
@@ -169,7 +154,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "counts-from-the-end-of-a-sync",
-        whose: Agent,
         scenario: "slow-portal",
         judge: Referee(6),
         also: &[],
@@ -177,7 +161,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "begins-before-it-is-recorded",
-        whose: Agent,
         scenario: "steady",
         judge: Referee(1),
         also: &[],
@@ -185,7 +168,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "signs-before-it-has-registered",
-        whose: Agent,
         scenario: "rotation-wave",
         judge: OPERATIONS,
         also: &[],
@@ -193,7 +175,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "never-signs-with-its-new-keys",
-        whose: Agent,
         scenario: "rotation-wave",
         judge: OPERATIONS,
         also: &[],
@@ -201,7 +182,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "leads-without-the-lease",
-        whose: Agent,
         scenario: "two-servers",
         judge: Referee(13),
         also: &[],
@@ -209,7 +189,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "takes-a-lease-that-lasts",
-        whose: Agent,
         scenario: "two-servers",
         judge: Referee(13),
         also: &[],
@@ -217,7 +196,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "restarts-k3s-at-any-time",
-        whose: Agent,
         scenario: "api-down",
         judge: Referee(8),
         also: &[],
@@ -225,7 +203,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "takes-an-older-document",
-        whose: Agent,
         scenario: "muddled-portal",
         judge: Referee(10),
         also: &[],
@@ -233,7 +210,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "believes-any-release",
-        whose: Agent,
         scenario: "muddled-portal",
         judge: Referee(7),
         also: &[],
@@ -241,7 +217,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "begins-a-second-operation",
-        whose: Agent,
         scenario: "muddled-portal",
         judge: Referee(11),
         also: &[OPERATIONS, RESULTS],
@@ -249,7 +224,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "runs-again-what-has-ended",
-        whose: Agent,
         scenario: "muddled-portal",
         judge: RESULTS,
         also: &[],
@@ -257,7 +231,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "reports-an-end-twice",
-        whose: Agent,
         scenario: "steady",
         judge: Referee(11),
         also: &[],
@@ -265,7 +238,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "keeps-results-to-itself",
-        whose: Agent,
         scenario: "steady",
         judge: OPERATIONS,
         also: &[],
@@ -273,7 +245,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "drops-events-in-an-outage",
-        whose: Agent,
         scenario: "hostile-portal",
         judge: OPERATIONS,
         also: &[RESULTS],
@@ -281,7 +252,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "skips-a-step",
-        whose: Agent,
         scenario: "steady",
         judge: OPERATIONS,
         also: &[],
@@ -289,7 +259,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "collects-secrets",
-        whose: Agent,
         scenario: "operations-mix",
         judge: Referee(9),
         also: &[],
@@ -297,7 +266,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "asks-again-for-a-refused-release",
-        whose: Agent,
         scenario: "storm-426",
         judge: RETRIES,
         also: &[],
@@ -305,7 +273,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "repeats-what-destroys",
-        whose: Agent,
         scenario: "restore-and-upgrade",
         judge: Referee(2),
         also: &[],
@@ -313,7 +280,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "goes-back-to-a-bad-program",
-        whose: Agent,
         scenario: "release-rollout",
         judge: UPDATED,
         also: &[CONVERGED, SYNCS],
@@ -321,7 +287,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "never-keeps-a-new-program",
-        whose: Agent,
         scenario: "release-rollout",
         judge: UPDATED,
         also: &[CONVERGED],
@@ -329,7 +294,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "syncs-at-once-after-a-start",
-        whose: Agent,
         scenario: "replay-after-restart",
         judge: AT_ONCE,
         also: &[],
@@ -337,7 +301,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "comes-back-on-the-minute",
-        whose: Agent,
         scenario: "portal-outage",
         judge: PEAK,
         also: &[Referee(6)],
@@ -345,7 +308,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "syncs-only-with-an-api",
-        whose: Agent,
         scenario: "api-down",
         judge: DEFICIT,
         also: &[Referee(6)],
@@ -353,7 +315,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "forgets-what-it-was-doing",
-        whose: Agent,
         scenario: "operations-under-faults",
         judge: RESULTS,
         also: &[],
@@ -361,7 +322,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "never-forgets-a-failure",
-        whose: Agent,
         scenario: "soak",
         judge: GAPS,
         also: &[],
@@ -369,7 +329,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "remembers-no-signatures",
-        whose: Portal,
         scenario: "replay-after-restart",
         judge: REPLAYED,
         also: &[],
@@ -377,7 +336,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "turns-a-crowd-away",
-        whose: Portal,
         scenario: "enrollment-storm",
         judge: LET_IN,
         also: &[],
@@ -385,7 +343,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "takes-any-image",
-        whose: Portal,
         scenario: "refused-tokens",
         judge: LET_IN,
         also: &[],
@@ -393,7 +350,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "closes-after-two-minutes",
-        whose: Portal,
         scenario: "ramp-to-1000",
         judge: ENROLLED,
         also: &[DEFICIT, LET_IN],
@@ -401,7 +357,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "lets-revoked-agents-in",
-        whose: Portal,
         scenario: "revocation-wave",
         judge: SYNCS,
         also: &[STILL_ENROLLED],
@@ -409,7 +364,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "takes-any-clock",
-        whose: Portal,
         scenario: "clock-skew",
         judge: SYNCS,
         also: &[],
@@ -417,7 +371,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "refuses-half-a-minute",
-        whose: Portal,
         scenario: "clock-skew",
         judge: SYNCS,
         also: &[],
@@ -425,7 +378,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "keeps-its-time-to-itself",
-        whose: Portal,
         scenario: "clock-skew",
         judge: SYNCS,
         also: &[DEFICIT],
@@ -433,7 +385,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "forgets-whom-it-enrolled",
-        whose: Portal,
         scenario: "lost-answers",
         judge: ENROLLED,
         also: &[OPERATIONS, RESULTS, SYNCS],
@@ -441,7 +392,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "gives-one-identity-to-two",
-        whose: Portal,
         scenario: "two-servers",
         judge: Identities,
         also: &[
@@ -456,7 +406,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "hands-out-two-at-once",
-        whose: Portal,
         scenario: "two-servers",
         judge: Referee(3),
         also: &[],
@@ -464,7 +413,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "hands-one-out-to-all",
-        whose: Portal,
         scenario: "two-servers",
         judge: OPERATIONS,
         also: &[RESULTS, Referee(16), Referee(17)],
@@ -472,7 +420,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "loses-a-result",
-        whose: Portal,
         scenario: "steady",
         judge: Referee(11),
         also: &[OPERATIONS, Referee(17)],
@@ -480,7 +427,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "stores-what-came-before",
-        whose: Portal,
         scenario: "lost-answers",
         judge: Referee(11),
         also: &[RESULTS],
@@ -488,7 +434,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "never-ends-an-operation",
-        whose: Portal,
         scenario: "steady",
         judge: OPERATIONS,
         also: &[Referee(17)],
@@ -496,7 +441,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "counts-no-generations",
-        whose: Portal,
         scenario: "rotation-wave",
         judge: CONVERGENCE,
         also: &[Referee(14)],
@@ -504,7 +448,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "seals-to-the-first-keys",
-        whose: Portal,
         scenario: "rotation-wave",
         judge: CONVERGENCE,
         also: &[],
@@ -512,7 +455,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "seals-a-document-once",
-        whose: Portal,
         scenario: "rotation-wave",
         judge: CONVERGENCE,
         also: &[],
@@ -520,7 +462,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "drops-old-keys-at-once",
-        whose: Portal,
         scenario: "lost-answers",
         judge: NO_WRONG_KEYS,
         also: &[OPERATIONS, RESULTS, SYNCS],
@@ -528,7 +469,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "registers-no-keys",
-        whose: Portal,
         scenario: "rotation-wave",
         judge: OPERATIONS,
         also: &[],
@@ -536,7 +476,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "forgets-to-count",
-        whose: Portal,
         scenario: "steady",
         judge: Account,
         also: &[],
@@ -544,7 +483,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "publishes-nothing",
-        whose: Portal,
         scenario: "operations-mix",
         judge: OPERATIONS,
         also: &[],

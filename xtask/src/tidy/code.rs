@@ -17,17 +17,17 @@ pub(crate) struct Code {
 
 /// One token outside documentation comments. Groups are flattened into their brackets.
 #[derive(Debug)]
-pub(crate) struct Token {
-    pub(crate) text: String,
-    pub(crate) kind: Kind,
+struct Token {
+    text: String,
+    kind: Kind,
     /// Counted from 1.
-    pub(crate) line: usize,
+    line: usize,
     /// Whether it stands in test code.
-    pub(crate) test: bool,
+    test: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+enum Kind {
     Ident,
     Literal,
     Punct,
@@ -65,10 +65,6 @@ impl Code {
         }
         code.flatten(stream, all_test);
         Ok(code)
-    }
-
-    pub(crate) fn tokens(&self) -> &[Token] {
-        &self.tokens
     }
 
     /// Whether a line belongs to test code, comments included.

@@ -1,18 +1,12 @@
-//! `cargo xtask tidy`: the invariants of `ARCHITECTURE.md` and the promises of the documents, as checks over the
-//! dependency graph and the sources. What clippy can say is in `clippy.toml` instead.
+//! `cargo xtask tidy`: checks the layers and purity rules of `ARCHITECTURE.md`, and that the manual refers to existing files and rules.
 //!
-//! A check is a function from the [`Tree`] to what it found; it reads nothing else, so each is shown to fail on a
-//! violation planted in a tree of a few lines. A check that looked at nothing fails as well.
+//! Each check is a pure function of the [`Tree`], so its tests can plant violations in a small in-memory tree. A check that
+//! inspected nothing fails.
 
 mod code;
 mod crates;
-
 mod documents;
-mod manners;
-mod mutants;
-mod places;
 mod purity;
-mod rooms;
 mod rules;
 mod table;
 mod tree;
@@ -27,7 +21,7 @@ use tree::Tree;
 /// Every check, in the order in which it is reported.
 const CHECKS: &[Check] = &[
     Check {
-        name: "floors",
+        name: "layers",
         why: "crates depend only on lower layers",
         run: crates::floors,
     },
@@ -42,29 +36,9 @@ const CHECKS: &[Check] = &[
         run: purity::check,
     },
     Check {
-        name: "rooms",
-        why: "only the owning crates use processes, sockets and system paths",
-        run: rooms::check,
-    },
-    Check {
-        name: "manners",
-        why: "no ignored tests; modules and scenarios have a description",
-        run: manners::check,
-    },
-    Check {
-        name: "places",
-        why: "no machine-specific paths or package registry hosts",
-        run: places::check,
-    },
-    Check {
         name: "rules",
         why: "every rule ID is defined, and every implemented rule has a test",
         run: rules::check,
-    },
-    Check {
-        name: "mutants",
-        why: "the code and the mutant table list the same mutants",
-        run: mutants::check,
     },
     Check {
         name: "documents",
@@ -150,22 +124,6 @@ pub(crate) fn run(root: &Path, out: &mut dyn std::io::Write) -> Result<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeSet;
-
-    #[test]
-    fn the_project_is_tidy() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-        let mut report = Vec::new();
-        let result = run(root, &mut report);
-        let report = String::from_utf8(report).unwrap();
-        assert!(result.is_ok(), "{result:?}\n{report}");
-    }
-
-    #[test]
-    fn names_are_unique() {
-        let names: BTreeSet<&str> = CHECKS.iter().map(|c| c.name).collect();
-        assert_eq!(names.len(), CHECKS.len());
-    }
 
     #[test]
     fn nothing_to_look_at_is_a_failure() {

@@ -1,4 +1,4 @@
-//! The project as the checks see it: its files, its crates, the licences of what it uses.
+//! The project as the checks see it: its files and its crates.
 //!
 //! Read once, from `git ls-files` (with what is new and not ignored) and `cargo metadata`; a test builds one from a
 //! few lines instead.
@@ -17,8 +17,6 @@ use super::code::Code;
 pub(crate) struct Tree {
     pub(crate) files: Vec<File>,
     pub(crate) crates: Vec<Crate>,
-    /// Licences of every package in the graph, by name (several versions may differ).
-    pub(crate) licences: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// A text file of the project.
@@ -58,13 +56,6 @@ impl Tree {
             files: files(root)?,
             ..Self::default()
         };
-        for package in &metadata.packages {
-            let licence = package.license.clone().unwrap_or_else(|| "none".to_owned());
-            tree.licences
-                .entry(package.name.to_string())
-                .or_default()
-                .insert(licence);
-        }
         for package in metadata.workspace_packages() {
             let folder = package
                 .manifest_path
@@ -127,7 +118,6 @@ impl Tree {
                     reaches: BTreeSet::new(),
                 })
                 .collect(),
-            licences: BTreeMap::new(),
         }
     }
 }
