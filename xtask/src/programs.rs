@@ -45,13 +45,13 @@ impl Build {
             .arg("--target-dir")
             .arg(project.target.join(name))
             .env("CARGO_BUILD_BUILD_DIR", &project.target);
-        // The lab build keeps the default wrapper, and so reuses every crate that its feature does not change.
-        if self != Self::Lab {
-            cargo.env(
-                "RUSTC_WORKSPACE_WRAPPER",
-                project.root.join("xtask/rustc").join(name),
-            );
-        }
+        // Cargo keeps the artifacts of different workspace wrappers apart. The lab wrapper changes only binaries with the `lab`
+        // feature, so as a plain wrapper it reuses all other crates.
+        let variable = match self {
+            Self::Lab => "RUSTC_WRAPPER",
+            _ => "RUSTC_WORKSPACE_WRAPPER",
+        };
+        cargo.env(variable, project.root.join("xtask/rustc").join(name));
         cargo
     }
 

@@ -19,7 +19,7 @@ use clap::builder::FalseyValueParser;
 use crate::project::{Project, Stopwatch};
 use count::Count;
 pub(crate) use tiers::MEASURED;
-use tiers::{PRIVILEGED, TIERS};
+use tiers::{CARGO_TEST, PRIVILEGED, TIERS};
 
 /// How `cargo xtask test` runs.
 #[derive(Debug, Args)]
@@ -65,7 +65,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         return Ok(());
     }
     let chosen = |name: &str| match options.tiers.is_empty() {
-        true => !PRIVILEGED.contains(&name),
+        true => name != CARGO_TEST && !PRIVILEGED.contains(&name),
         false => options.tiers.iter().any(|t| t == name),
     };
     let mut lines = Vec::new();
@@ -85,6 +85,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         lines.push(line);
     }
     if options.tiers.is_empty() {
+        writeln!(out, "left out: cargo test --workspace")?;
         writeln!(
             out,
             "left out, because they need root: cargo xtask test {}",

@@ -23,6 +23,9 @@ pub(super) struct Tier {
     pub(super) run: fn(&Project) -> Result<Ending>,
 }
 
+/// The tier that wraps `cargo test --workspace`. It runs only when it is named.
+pub(super) const CARGO_TEST: &str = "unit+behaviour";
+
 /// Tiers that need root or Docker. They run only when they are named.
 pub(super) const PRIVILEGED: [&str; 6] = [
     "kubelet",
@@ -78,8 +81,8 @@ pub(super) const TIERS: &[Tier] = &[
         run: api::check,
     },
     Tier {
-        name: "unit+behaviour",
-        proves: "all tests of the workspace",
+        name: CARGO_TEST,
+        proves: "`cargo test --workspace` passes (runs only when named)",
         at_least: 1400,
         run: unit_and_behaviour,
     },
