@@ -10,6 +10,7 @@ const FLOORS: &[(&str, u8)] = &[
     ("agent-core", 2),
     ("portal-core", 2),
     ("agent-drive", 3),
+    ("build-id", 3),
     ("command-line", 3),
     ("fleet-sim", 3),
     ("report", 3),
@@ -30,6 +31,7 @@ const FLOORS: &[(&str, u8)] = &[
 /// Neighbours that may be used, as (who, whom).
 const NEIGHBOURS: &[(&str, &str)] = &[
     ("scenario", "record"),
+    ("mock-portal", "build-id"),
     ("mock-portal", "command-line"),
     ("mock-portal", "agent-drive"),
     ("console", "fleet"),
