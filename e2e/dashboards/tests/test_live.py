@@ -116,7 +116,7 @@ def test_every_grafana_query_and_catalogued_metric_has_data(start, loadgen):
         for query in panel["targets"]:
             wait_for_data(query["expr"].replace("$job", ".*").replace("$__rate_interval", "10s"))
     names = re.findall(
-        r'\w = "((?:loadgen|agent|mock_portal)_\w+)",', (PROJECT / "dashboards/record/src/catalogue.rs").read_text()
+        r'\w = "((?:loadgen|agent|mock_portal)_\w+)",', (PROJECT / "record/src/catalogue.rs").read_text()
     )
     assert len(names) >= 39
     for name in names:

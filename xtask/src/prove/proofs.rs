@@ -74,7 +74,7 @@ const SIMULATED: &[&str] = &[
     "mock-portal/core",
     "loadgen/sim",
     "scenarios",
-    "dashboards/record",
+    "record",
     "Cargo.lock",
 ];
 /// A program of a node, and the portal that it is tried with.

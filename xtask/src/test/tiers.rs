@@ -185,7 +185,7 @@ pub(crate) const MEASURED: &[&str] = &[
     "mock-portal",
     "loadgen",
     "scenarios",
-    "dashboards/record",
+    "record",
     "Cargo.lock",
 ];
 

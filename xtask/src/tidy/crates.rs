@@ -109,7 +109,7 @@ pub(super) fn floors(tree: &Tree) -> Findings {
                 continue;
             };
             let pair = (krate.name.as_str(), used.as_str());
-            let dashboard = krate.folder.starts_with("dashboards/") && krate.name != "record";
+            let dashboard = krate.folder.starts_with("dashboards/");
             if let Some((.., why)) = FORBIDDEN.iter().find(|(a, b, _)| (*a, *b) == pair) {
                 findings.broken(&manifest, 0, format!("{} uses {}: {why}", pair.0, pair.1));
             } else if theirs >= own && !NEIGHBOURS.contains(&pair) {
