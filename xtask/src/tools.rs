@@ -28,10 +28,7 @@ const CARGO_SEMVER_CHECKS: CargoProgram = CargoProgram {
     name: "cargo-semver-checks",
     version: "0.51.0",
     // Its own dev profile optimizes all dependencies, which takes far longer than the checks.
-    arguments: &[
-        "--debug",
-        r#"--config=profile.dev.package."*".opt-level=0"#,
-    ],
+    arguments: &["--debug", r#"--config=profile.dev.package."*".opt-level=0"#],
 };
 
 const OHA: CargoProgram = CargoProgram {

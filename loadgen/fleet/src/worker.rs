@@ -99,7 +99,6 @@ macro_rules! worker_commands {
     ($(#[$doc:meta])* pub enum $Order:ident of $Worker:ty { $($Request:ident),+ $(,)? }) => {
         $(#[$doc])*
         #[derive(serde::Serialize, serde::Deserialize)]
-        #[expect(missing_docs, reason = "each variant wraps the command of the same name")]
         pub enum $Order {
             $($Request($Request)),+
         }

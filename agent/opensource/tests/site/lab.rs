@@ -155,7 +155,10 @@ impl Lab {
 
     /// Runs the agent with injected faults.
     #[cfg(feature = "lab")]
-    pub(crate) fn run_with_faults(&self, faults: &crate::trouble::FaultInjector) -> RunOutput {
+    pub(crate) fn run_with_faults(
+        &self,
+        faults: &crate::fault_injection::FaultInjector,
+    ) -> RunOutput {
         let mut command = self.command();
         faults.apply_to(&mut command);
         Self::run_to_completion(&mut command)

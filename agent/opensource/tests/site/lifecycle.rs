@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use serde_json::json;
 
 use crate::NGINX;
+use crate::fault_injection::{FaultInjector, FaultKind, run_lifecycles};
 use crate::lab::{Lab, RunOutput};
-use crate::trouble::{FaultInjector, FaultKind, run_lifecycles};
 
 const DNSMASQ: &str = "etc/dnsmasq.conf";
 /// Needing more starts than this counts as a failure to recover.

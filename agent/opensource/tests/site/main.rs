@@ -12,15 +12,15 @@ mod container;
 #[cfg(feature = "lab")]
 mod containers;
 #[cfg(feature = "lab")]
+#[path = "../../../../e2e/fault_injection.rs"]
+mod fault_injection;
+#[cfg(feature = "lab")]
 mod invalid_entries;
 mod lab;
 #[cfg(feature = "lab")]
 mod lifecycle;
 #[cfg(feature = "lab")]
 mod mail;
-#[cfg(feature = "lab")]
-#[path = "../../../../e2e/trouble.rs"]
-mod trouble;
 
 use std::os::unix::fs::MetadataExt as _;
 

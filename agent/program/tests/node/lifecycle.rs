@@ -15,10 +15,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use crate::fault_injection::{FaultInjector, FaultKind, run_lifecycles, seeds};
 use crate::kubernetes::VERSION;
 use crate::lab::{CANARY, Lab, NODE};
 use crate::machine::{FIRST_ENTRY, IMAGES, KEY_ID};
-use crate::trouble::{FaultInjector, FaultKind, run_lifecycles, seeds};
 
 const AGENT_PATH: &str = "var/lib/pbx-agent/bin/pbx-agent";
 const PREVIOUS_PATH: &str = "var/lib/pbx-agent/bin/pbx-agent.prev";

@@ -11,6 +11,9 @@ mod containers;
 #[cfg(feature = "lab")]
 mod contract;
 #[cfg(feature = "lab")]
+#[path = "../../../../e2e/fault_injection.rs"]
+mod fault_injection;
+#[cfg(feature = "lab")]
 mod hostile;
 mod kubernetes;
 mod lab;
@@ -22,9 +25,6 @@ mod machine;
 mod power;
 #[cfg(feature = "lab")]
 mod releases;
-#[cfg(feature = "lab")]
-#[path = "../../../../e2e/trouble.rs"]
-mod trouble;
 
 use lab::{CANARY, Lab, NODE};
 

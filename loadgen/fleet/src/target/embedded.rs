@@ -7,10 +7,10 @@
 //! gives the same tokens and IDs in every run. A binary without the `portal` feature has no
 //! embedded portal.
 
+#[cfg(not(feature = "portal"))]
+mod disabled;
 #[cfg(feature = "portal")]
 mod server;
-#[cfg(not(feature = "portal"))]
-mod without;
 
 use std::sync::Arc;
 
@@ -29,10 +29,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
+#[cfg(not(feature = "portal"))]
+use self::disabled::{Running, serve};
 #[cfg(feature = "portal")]
 use self::server::{RunningServer, serve};
-#[cfg(not(feature = "portal"))]
-use self::without::{Running, serve};
 pub use super::control::{
     ControlError, DescribeSites, NewOperation, PortalOperation, Publish, SetDocuments,
 };

@@ -582,7 +582,7 @@ fn near_miss(
 
 // rule SIGN-2: the explanation names the mistake and the first byte that differs.
 #[test]
-fn sign_2_explains_mistake_and_first_differing_byte() {
+fn sign_2_explains_signing_error_and_first_differing_byte() {
     let canonical_bytes = |lab: &Lab, raw: &TestRequest| raw.canonical_bytes(lab.seconds());
     let text = |lab: &Lab, raw: &TestRequest| {
         String::from_utf8(raw.canonical_bytes(lab.seconds())).unwrap()

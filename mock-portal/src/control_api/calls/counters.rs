@@ -32,7 +32,6 @@ pub struct CountersView {
 
 /// Connection counters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-#[expect(missing_docs, reason = "the fields are documented in `Connections`")]
 pub struct ConnectionsView {
     pub accepted: u64,
     pub open: u64,
