@@ -282,7 +282,7 @@ impl LiveSource {
         let at = Duration::from(self.snapshots.borrow().at);
         assert!(
             self.panic_at.is_none_or(|panic_at| at < panic_at),
-            "the screen was told to break"
+            "injected panic in the dashboard"
         );
     }
 }

@@ -318,7 +318,10 @@ fn run_worker(
                 }))
             }
             Err(panic) => Err(decide(&Findings {
-                broken: vec![format!("it panicked: {}", panic_message(&*panic))],
+                broken: vec![format!(
+                    "the simulation panicked: {}",
+                    panic_message(&*panic)
+                )],
                 ..Findings::default()
             })),
         };

@@ -218,7 +218,7 @@ impl Certificate {
 impl std::fmt::Debug for Certificate {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let origin = if self.generated.is_some() {
-            "made here"
+            "self-signed"
         } else {
             "from files"
         };
@@ -278,7 +278,7 @@ mod tests {
     fn debug_redacts_private_key() {
         assert_eq!(
             format!("{:?}", Certificate::self_signed(None).unwrap()),
-            "Certificate(made here, private key redacted)"
+            "Certificate(self-signed, private key redacted)"
         );
     }
 }

@@ -368,7 +368,10 @@ fn screen_panic_restores_terminal_and_run_continues_0() {
     let (code, last) = running.wait();
     assert_eq!((code, &last[..5]), (Some(0), "PASS "), "{last}");
     let after = pty.finish();
-    assert!(after.contains("the screen was told to break"), "{after:?}");
+    assert!(
+        after.contains("injected panic in the dashboard"),
+        "{after:?}"
+    );
     assert!(after.contains("result: out/result.json"), "{after:?}");
 }
 

@@ -118,7 +118,7 @@ fn rejects_more_shards_than_clusters_4() {
     let last = output.assert_verdict(4, "ABORTED");
     assert_eq!(
         last,
-        "ABORTED 5 shards for 4 clusters: a cluster is never split; ask for fewer (`--shards 4`)"
+        "ABORTED 5 shards for 4 clusters: a cluster is never split; use fewer shards (`--shards 4`)"
     );
     assert!(!dir.path("out").exists());
 }

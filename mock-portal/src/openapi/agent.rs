@@ -323,7 +323,7 @@ fn error_response(status: u16, codes: &[ProblemCode], dialect: &Dialect) -> Valu
 /// Returns the schema of the body that [`Problem::encode`] writes.
 fn problem(dialect: &Dialect, generator: &mut SchemaGenerator) -> Value {
     json!({
-        "description": "A refusal (RFC 9457, WIRE-4).", "type": "object",
+        "description": "An error response (RFC 9457, WIRE-4).", "type": "object",
         "properties": {
             "type": {"const": "about:blank"},
             "title": {"type": "string", "description": "A human-readable form of the code."},

@@ -40,10 +40,12 @@ fn show(path: &Path) -> Result<(), Failure> {
 fn make(directory: &Path) -> Result<(), Failure> {
     let key = keys::new().context("the system's random source failed")?;
     let certificate = Certificate::self_signed(None).context("the TLS files")?;
-    let (chain, tls_key) = certificate.pem().context("the certificate was made here")?;
+    let (chain, tls_key) = certificate
+        .pem()
+        .context("the certificate is not self-signed")?;
     let ca = certificate
         .ca_pem()
-        .context("the certificate was made here")?;
+        .context("the certificate is not self-signed")?;
     let public = public(&key);
     let release = format!("{}\n", json!({ "release_keys": [public] }));
     let secret = keys::write(&key);

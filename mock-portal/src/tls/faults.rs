@@ -81,7 +81,7 @@ impl TlsFaults {
         Some(match result {
             Ok(config) => TlsFaultAction::Certificate(config),
             Err(error) => {
-                tracing::error!(%error, fault = fault.word(), "closed in place of a wrong certificate");
+                tracing::error!(%error, fault = fault.word(), "cannot create the wrong certificate; closing the connection instead");
                 TlsFaultAction::Closed
             }
         })

@@ -104,7 +104,9 @@ pub fn read_reply(status: u16, headers: &[(&str, &[u8])], body: &[u8]) -> Reply 
         },
         300..=399 => {
             let redirect = describe_redirect(status, headers);
-            let redirect = redirect.as_deref().unwrap_or("redirected to nowhere");
+            let redirect = redirect
+                .as_deref()
+                .unwrap_or("redirect without a Location header");
             let message = format!("{redirect}; set MANAGER_URL to the Manager's own URL");
             error_reply(None, Some(message))
         }
@@ -186,7 +188,7 @@ mod tests {
             (
                 302,
                 "",
-                "302: redirected to nowhere; set MANAGER_URL to the Manager's own URL",
+                "302: redirect without a Location header; set MANAGER_URL to the Manager's own URL",
             ),
         ];
         for (status, body, expected) in rows {

@@ -138,7 +138,7 @@ impl OperationAudit<'_> {
             } else {
                 misdelivery(receipt, &offer, first.get_or_insert(&agent.node)).or_else(|| {
                     let change = difference(request, &offer)?;
-                    Some(format!("is not what was queued: {change}"))
+                    Some(format!("differs from the queued operation: {change}"))
                 })
             };
             let violation = violation.map(|text| format!("{agent}: operation {} {text}", self.id));

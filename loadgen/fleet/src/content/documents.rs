@@ -204,7 +204,9 @@ impl DocumentHistory {
         let mut earlier = self.set[..at].iter().rev();
         let violation = match earlier.find(|(_, index)| mismatch(*index).is_none()) {
             Some((old, _)) => format!("has the content of generation {old}: {change}"),
-            None if set == generation => format!("is not what was set: {change}"),
+            None if set == generation => {
+                format!("differs from the document that was set: {change}")
+            }
             None => return findings.unchecked(Unchecked::GenerationNotSet),
         };
         let text = format!("{name}: generation {generation} {violation}");

@@ -28,7 +28,7 @@ impl Invariant {
             Self::DocumentContent => "agents receive their own cluster's document and secrets",
             Self::GenerationOrder => "generations only increase",
             Self::OperationContent => "an operation reaches only its target, unchanged",
-            Self::Stored => "the portal keeps what it acknowledged",
+            Self::Stored => "the portal stores the events that it acknowledged",
         }
     }
 }
@@ -54,7 +54,7 @@ impl Unchecked {
                  document in the scenario"
             }
             Self::GenerationNotSet => {
-                "documents that the portal changed by itself, under generations that this run did not set"
+                "documents that the portal changed on its own, under generations that this run did not set"
             }
             Self::SharedDocument => {
                 "whether each cluster gets its own document, because the scenario gives all of them the same `secrets`; omit \

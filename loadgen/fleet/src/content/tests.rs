@@ -239,7 +239,7 @@ fn reports_changed_field_without_quoting_strings() {
         assert_eq!(
             fleet.violations(),
             [format!(
-                "14 a1 of cluster a: generation 1 is not what was set: {expected}"
+                "14 a1 of cluster a: generation 1 differs from the document that was set: {expected}"
             )]
         );
     }
@@ -297,7 +297,7 @@ fn portal_may_raise_generation_but_not_revert_content() {
             "14 a1 of cluster a: generation 5 has the content of generation 1: secrets.hcloud_token has another value"
         ]
     );
-    assert!(findings.notes().any(|it| it.contains("changed by itself")));
+    assert!(findings.notes().any(|it| it.contains("changed on its own")));
 }
 
 // Invariant 15.
@@ -372,7 +372,7 @@ fn operation_must_reach_only_its_target_unchanged() {
         (
             None,
             &[(0, "a1", "weekly")],
-            "a1 of cluster a: operation op_1 is not what was queued: params.name has another value",
+            "a1 of cluster a: operation op_1 differs from the queued operation: params.name has another value",
         ),
         (
             None,

@@ -174,7 +174,7 @@ impl ResourcePlan {
         });
         if shards > requirements.clusters {
             self.missing.push(format!(
-                "{shards} shards for {} clusters: a cluster is never split; ask for fewer (`--shards {}`)",
+                "{shards} shards for {} clusters: a cluster is never split; use fewer shards (`--shards {}`)",
                 requirements.clusters,
                 requirements.clusters.min(SHARDS_MAX)
             ));
