@@ -1,4 +1,4 @@
-//! The names of the invariants, which scenarios accept in `referees` and summaries print.
+//! The names of the invariants, which scenarios accept in `invariants` and summaries print.
 
 /// The names in order of their numbers, starting at 1.
 pub const NAMES: [&str; 13] = [

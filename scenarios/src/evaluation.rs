@@ -287,7 +287,7 @@ impl Scenario {
             report.is_some_and(|report| report.judged > 0)
         };
         let reason = match self.referees {
-            InvariantSet::Named(_) => "`referees` requires it",
+            InvariantSet::Named(_) => "the scenario requires it",
             InvariantSet::Default => "this scenario requires it by default",
         };
         required

@@ -226,7 +226,7 @@ impl Scenario {
             .filter(|invariant| is_unexercised(**invariant))
             .map(|invariant| {
                 format!(
-                    "invariant {} cannot be checked, but `referees` requires it: {}",
+                    "invariant {} cannot be checked, but the scenario requires it: {}",
                     invariant.0,
                     self.remedy(*invariant)
                 )
@@ -268,10 +268,10 @@ impl Scenario {
         let rest = rest.join(", ");
         match self.referees {
             InvariantSet::Named(_) => {
-                format!("it needs {needs}; or leave it out: `referees = [{rest}]`")
+                format!("it needs {needs}; or leave it out: `invariants = [{rest}]`")
             }
             InvariantSet::Default => {
-                format!("it needs {needs}; or name the others: `referees = [{rest}]`")
+                format!("it needs {needs}; or name the others: `invariants = [{rest}]`")
             }
         }
     }

@@ -42,6 +42,8 @@ form! {
         warm_up: Span, optional;
         /// Required invariants, by name or number. One that is never checked makes the verdict NO_DATA. Default: those of
         /// `pacing`, `no-secret-leak` and `unique-signatures` that apply (see `loadgen explain`).
+        invariants: Vec<Located<crate::invariants::InvariantId>>, optional;
+        /// The earlier name of `invariants`.
         referees: Vec<Located<crate::invariants::InvariantId>>, optional;
         /// Capabilities that an external target may lack. Steps and expectations that need them are skipped, and the run can
         /// still pass. Default none: anything skipped makes the verdict NO_DATA.

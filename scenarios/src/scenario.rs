@@ -298,7 +298,16 @@ impl Scenario {
             check_measurable(&raw.expect, populations, reader);
         }
         let expect = parse_expectations(raw.expect, duration.as_ref(), counts, reader);
-        let invariants = match raw.referees.optional() {
+        let listed = match (raw.invariants, raw.referees) {
+            (listed, Slot::Absent) | (Slot::Absent, listed) => listed,
+            (_, Slot::Valid(alias)) => {
+                let message = "is another name for `invariants`; keep only one of the two";
+                reader.report_at(&alias, message, None);
+                Slot::Invalid
+            }
+            (_, Slot::Invalid) => Slot::Invalid,
+        };
+        let invariants = match listed.optional() {
             Some(None) => Some(InvariantSet::Default),
             Some(Some(numbers)) => Some(InvariantSet::Named(
                 numbers.into_iter().map(|at| at.value).collect(),

@@ -315,7 +315,7 @@ fn missing_data_gives_no_data_verdict() {
         check(
             &mut result,
             5,
-            "NO_DATA invariant 6 was never checked, but `referees` requires it: it needs `pbx` agents, and time for it; or leave it out: `referees = []`",
+            "NO_DATA invariant 6 was never checked, but the scenario requires it: it needs `pbx` agents, and time for it; or leave it out: `invariants = []`",
         );
     }
     // The message says if the invariant is required only by default.
@@ -324,7 +324,7 @@ fn missing_data_gives_no_data_verdict() {
     assert_eq!(
         by_default.evaluate(&mut run(on_time)).line().as_deref(),
         Some(
-            "NO_DATA invariant 12 was never checked, but this scenario requires it by default: it needs `pbx` agents, and time for it; or name the others: `referees = [6]`"
+            "NO_DATA invariant 12 was never checked, but this scenario requires it by default: it needs `pbx` agents, and time for it; or name the others: `invariants = [6]`"
         )
     );
 }

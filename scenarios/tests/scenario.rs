@@ -71,7 +71,7 @@ fn default_invariants_are_required_only_if_exercised() {
     let text = find("steady").unwrap().text;
     let unnamed: String = text
         .lines()
-        .filter(|line| !line.starts_with("referees"))
+        .filter(|line| !line.starts_with("invariants"))
         .fold(String::new(), |text, line| text + line + "\n");
     let (before, rest) = unnamed.split_once("[portal.document]").unwrap();
     let (_, tail) = rest.split_once("[[timeline]]").unwrap();
@@ -105,7 +105,7 @@ fn default_invariants_are_required_only_if_exercised() {
     assert_eq!(
         parse(&named).no_data_warnings(PortalKind::Embedded),
         [
-            "invariant 9 cannot be checked, but `referees` requires it: it needs a document with secrets; or leave it out: `referees = [1, 12]`"
+            "invariant 9 cannot be checked, but the scenario requires it: it needs a document with secrets; or leave it out: `invariants = [1, 12]`"
         ]
     );
     for shipped in shipped() {
@@ -333,7 +333,15 @@ fn schema_names_unit_of_every_number() {
     ];
     // Numbers that are identifiers, and the bounds of `uniform`, whose unit is that of the
     // enclosing key.
-    const NAMES: [&str; 6] = ["seed", "referees", "floor", "uniform", "page", "status"];
+    const NAMES: [&str; 7] = [
+        "seed",
+        "invariants",
+        "referees",
+        "floor",
+        "uniform",
+        "page",
+        "status",
+    ];
     fn is_number(schema: &Value) -> bool {
         let kind = schema.get("type").and_then(Value::as_str);
         let alternatives = schema.get("oneOf").and_then(Value::as_array);

@@ -55,6 +55,19 @@ fn errors_of(text: &str) -> String {
 }
 
 #[test]
+fn referees_is_an_alias_of_invariants() {
+    let required = |text: &str| Scenario::parse("s.toml", text).unwrap().referees;
+    let renamed = VALID.replace("referees", "invariants");
+    assert_eq!(required(&renamed), required(VALID));
+    assert_ne!(required(&renamed), scenario::InvariantSet::Default);
+
+    let both = VALID.replace("referees", "invariants = [6]\nreferees");
+    let errors = errors_of(&both);
+    let expected = "6:12: referees: is another name for `invariants`; keep only one of the two";
+    assert!(errors.contains(expected), "{errors}");
+}
+
+#[test]
 fn valid_scenario_has_no_errors() {
     assert_eq!(errors_of(VALID), "nothing");
 }

@@ -110,7 +110,7 @@ fn invariant_requirements_are_reported_before_run() {
     let plain = scenario_expecting(ENROLLED);
     let by_default = plain.replace("referees = [6, 12]\n", "");
     let required = plain.replace("[6, 12]", "[6, 9]");
-    let warning = "invariant 9 cannot be checked, but `referees` requires it: it needs a document with secrets; or leave it out: `referees = [6]`";
+    let warning = "invariant 9 cannot be checked, but the scenario requires it: it needs a document with secrets; or leave it out: `invariants = [6]`";
     for (scenario, expected_warning) in [
         (&plain, None),
         (&by_default, None),
