@@ -20,9 +20,13 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// - `BUILD_ID`: 12 hexadecimal digits.
 /// - `BUILD_COMMIT`: the abbreviated commit, with `-dirty` if the sources differ from it. Unset
 ///   outside a git checkout.
-/// - `BUILD_DESCRIPTION`: both, as text for `--version`.
+/// - `BUILD_DETAILS`: both, as in `build 3fa9c2d1e07b, commit 9e975f1`.
+/// - `BUILD_VERSION`: the version with the details in parentheses, for `--version`.
 #[expect(clippy::print_stdout, reason = "cargo reads a build script's stdout")]
-#[expect(clippy::disallowed_methods, reason = "cargo sets PROFILE")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "cargo configures build scripts through variables"
+)]
 pub fn emit() -> Result<()> {
     let package = std::env::current_dir()?;
     let root = package
@@ -42,13 +46,15 @@ pub fn emit() -> Result<()> {
     }
 
     let id = build_id(root, &sources)?;
-    let mut description = format!("build {id}");
+    let mut details = format!("build {id}");
     if let Some(commit) = commit(root, &sources) {
         println!("cargo::rustc-env=BUILD_COMMIT={commit}");
-        description.push_str(&format!(", commit {commit}"));
+        details.push_str(&format!(", commit {commit}"));
     }
     println!("cargo::rustc-env=BUILD_ID={id}");
-    println!("cargo::rustc-env=BUILD_DESCRIPTION={description}");
+    println!("cargo::rustc-env=BUILD_DETAILS={details}");
+    let version = std::env::var("CARGO_PKG_VERSION")?;
+    println!("cargo::rustc-env=BUILD_VERSION={version} ({details})");
     Ok(())
 }
 

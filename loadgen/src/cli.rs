@@ -11,7 +11,7 @@ use fleet::virtual_time::DIFFERENCES_FROM_LIVE;
 
 /// Load-test a portal with a fleet of real agent engines and get a verdict.
 #[derive(Debug, Parser)]
-#[command(name = "loadgen", version, after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+#[command(name = "loadgen", version = env!("BUILD_VERSION"), after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 pub(crate) struct Cli<C: Subcommand> {
     /// The command to run.
     #[command(subcommand)]

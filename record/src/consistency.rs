@@ -177,11 +177,12 @@ impl Checker {
         }
     }
 
-    /// Recomputes the statistics. This is skipped for results from another version, which may
+    /// Recomputes the statistics. This is skipped for results from an unknown version, which may
     /// compute them differently.
     fn check_statistics(&mut self, result: &RunResult) {
-        let version = result.run.versions.get("loadgen").map(String::as_str);
-        if version != Some(env!("CARGO_PKG_VERSION")) {
+        let version = result.run.versions.get("loadgen");
+        let version = version.and_then(|version| version.split('+').next());
+        if !matches!(version, Some("0.1.0" | env!("CARGO_PKG_VERSION"))) {
             return;
         }
         let expected = Statistics::of(
@@ -542,6 +543,15 @@ mod tests {
             let error = read(&file).unwrap_err().to_string();
             assert!(error.ends_with(expected), "{code}: {error}");
         }
+    }
+
+    #[test]
+    fn statistics_of_any_build_of_this_version_are_checked() {
+        let mut file = to_json(&passing_result());
+        file["run"]["versions"]["loadgen"] = concat!(env!("CARGO_PKG_VERSION"), "+0123abcd").into();
+        read(&file).unwrap();
+        file["figures"]["lateness"]["p99"] = 1.into();
+        read(&file).unwrap_err();
     }
 
     // Another version may compute the statistics differently.

@@ -115,7 +115,7 @@ pub struct RunInfo {
     pub window: Window,
     /// The base URL of the portal; none for the embedded one.
     pub portal: Option<String>,
-    /// Versions by program: `{"loadgen": "0.1.0"}`.
+    /// Versions by program, with the build ID after a plus sign: `{"loadgen": "0.2.0+3fa9c2d1e07b"}`.
     pub versions: BTreeMap<String, String>,
     /// The commit that the program was built from, if known.
     pub commit: Option<String>,
@@ -453,6 +453,10 @@ impl RunInfo {
         )?;
         check_equal("the portal", &self.portal, &other.portal)?;
         check_equal("the versions", &self.versions, &other.versions)?;
+        // Equal build IDs mean equal sources, even if one build had no git history.
+        if self.versions.values().any(|version| version.contains('+')) {
+            return Ok(());
+        }
         check_equal("the commit", &self.commit, &other.commit)
     }
 
@@ -773,6 +777,20 @@ pub(crate) mod tests {
             assert!(error.contains(text), "{error}");
             assert_eq!(sum, original);
         }
+    }
+
+    #[test]
+    fn merge_compares_build_ids_rather_than_commits() {
+        let merge = |version: &str| {
+            let (mut sum, mut other) = (shard_result(0, 500, &[]), shard_result(500, 500, &[]));
+            sum.run.versions.insert("loadgen".into(), "0.2.0+aa".into());
+            sum.run.commit = Some("9e975f1".into());
+            other.run.versions.insert("loadgen".into(), version.into());
+            sum.merge(other)
+        };
+        merge("0.2.0+aa").unwrap();
+        let error = merge("0.2.0+bb").unwrap_err().to_string();
+        assert!(error.contains("0.2.0+bb"), "{error}");
     }
 
     #[test]

@@ -29,7 +29,7 @@ Exit codes:
 
 /// Check in with a site's Manager once and apply its nginx, dnsmasq and mail configuration
 #[derive(Debug, Parser)]
-#[command(name = "opensource-agent", version, after_help = ABOUT)]
+#[command(name = "opensource-agent", version = env!("BUILD_VERSION"), after_help = ABOUT)]
 pub(crate) struct Cli {
     /// A command to run instead of a check-in.
     #[command(subcommand)]

@@ -84,7 +84,12 @@ fn key_ids() -> anyhow::Result<Vec<String>> {
 
 /// The output of `version --json`.
 pub(crate) fn version_json() -> anyhow::Result<serde_json::Value> {
-    Ok(json!({"version": version(), "release_keys": key_ids()?}))
+    Ok(json!({
+        "version": version(),
+        "build": env!("BUILD_ID"),
+        "commit": option_env!("BUILD_COMMIT"),
+        "release_keys": key_ids()?,
+    }))
 }
 
 /// The output of `version`.
@@ -95,7 +100,11 @@ pub(crate) fn version_text() -> anyhow::Result<String> {
             .to_owned(),
         false => keys.join(", "),
     };
-    Ok(format!("pbx-agent {}\nrelease keys: {keys}", version()))
+    // A self-update reads the version from the second word.
+    let (version, details) = (version(), env!("BUILD_DETAILS"));
+    Ok(format!(
+        "pbx-agent {version}\nrelease keys: {keys}\n{details}"
+    ))
 }
 
 #[cfg(test)]
@@ -110,6 +119,7 @@ mod tests {
         assert_eq!(text.contains("release keys: none"), keys().is_none());
         let as_json = version_json().unwrap();
         assert_eq!(as_json["version"], version().as_str());
+        assert!(text.contains(&format!("\nbuild {}", as_json["build"].as_str().unwrap())));
         let ids = as_json["release_keys"].as_array().unwrap();
         assert_eq!(ids.is_empty(), keys().is_none());
         release_keys().unwrap();

@@ -13,8 +13,11 @@ const NAME: &str = env!("CARGO_PKG_NAME");
 pub(crate) fn simulate(options: RunOptions, log: &str, format: LogFormat) -> ExitCode {
     let args = ["--log", log, "--log-format", format.as_str(), "worker"];
     let frontend = Frontend {
-        version: (NAME, env!("CARGO_PKG_VERSION")),
-        commit: None,
+        version: (
+            NAME,
+            concat!(env!("CARGO_PKG_VERSION"), "+", env!("BUILD_ID")),
+        ),
+        commit: option_env!("BUILD_COMMIT"),
         program: worker::program(NAME, &args),
         keeps_results: false,
         show: |_: &_, _: &_| None,

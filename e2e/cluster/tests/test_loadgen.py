@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import secrets
 import signal
 import subprocess
@@ -181,6 +182,16 @@ def test_printed_objects_run_without_the_command(user):
     assert verdict(user.loadgen("kubernetes", "collect", "printed", "--out=out"), 0).startswith("PASS")
     assert user.result()["fleet"]["enrolled"] == 12
     user.kubectl("delete", "--filename=-", stdin=text)
+
+
+def test_an_image_of_another_build_is_rejected(user):
+    text, _ = end(user.start(*user.tokens(12), "--print", "--name=other", f"--namespace={NAMESPACE}"), 0)
+    build = re.search(r"build (\w+)", end(user.loadgen("--version"), 0)[0])[1]
+    text = text.replace(f"+{build}", "+000000000000")
+    user.kubectl("create", "--filename=-", stdin=text)
+    output = "".join(end(user.loadgen("kubernetes", "collect", "other", "--out=out"), 4))
+    assert re.search(rf"the image has loadgen \S+\+{build}, and the run needs \S+\+0{{12}}; rebuild", output)
+    user.kubectl("delete", "--filename=-", "--ignore-not-found", stdin=text)
 
 
 def test_tokens_beyond_the_size_of_a_secret_are_split(user):

@@ -25,7 +25,7 @@ const USER: u32 = 65_532;
 pub struct JobOptions {
     /// The name of the Job, and the prefix of all other objects.
     pub name: String,
-    /// The version of `loadgen`, which the image must match.
+    /// The version of `loadgen` with its build ID, which the image must match.
     pub version: String,
     /// An image with `loadgen` in its `PATH`.
     pub image: String,

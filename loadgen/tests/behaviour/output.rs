@@ -296,3 +296,21 @@ fn json_log_format_writes_one_object_per_line() {
     // Logs must not contain tokens.
     assert!(!output.stderr.contains("pbxe_"), "{output:#?}");
 }
+
+#[test]
+fn version_and_result_identify_the_same_build() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    dir.call(&["sim", "s.toml", "--out", "out"])
+        .assert_verdict(0, "PASS");
+    let run = dir.result().run;
+    let (version, build) = run.versions["loadgen"].split_once('+').unwrap();
+    assert_eq!((version, build.len()), (env!("CARGO_PKG_VERSION"), 12));
+    let commit = run
+        .commit
+        .map(|commit| format!(", commit {commit}"))
+        .unwrap_or_default();
+    assert_eq!(
+        dir.call(&["--version"]).stdout,
+        format!("loadgen {version} (build {build}{commit})\n")
+    );
+}

@@ -16,7 +16,7 @@ use protocol::id::{ClusterId, NodeName};
 
 /// A strict mock portal and Manager for testing agents, with fault injection.
 #[derive(Debug, Parser)]
-#[command(name = "mock-portal", version, after_help = EXAMPLES)]
+#[command(name = "mock-portal", version = env!("BUILD_VERSION"), after_help = EXAMPLES)]
 pub(super) struct Cli {
     /// The command to run.
     #[command(subcommand)]
