@@ -6,7 +6,7 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use record::{Histogram, Micros, Outcome};
 
-use super::portal::{Portal, Proxy};
+use super::portal::{Portal, Proxy, ProxyAction};
 use super::program::{
     DOCUMENT, ENROLLED, RunningProcess, TestDir, assert_counters_consistent, scenario_expecting,
     small_scenario,
@@ -113,15 +113,24 @@ fn request_rate_is_independent_of_thread_count() {
 // responses.
 #[test]
 fn overload_does_not_reduce_sync_throughput() {
-    // A sync takes most of an interval at the first tempo, and eight intervals at the second.
-    let delay = "[[timeline]]\nat = '0s'\ndo.inject = { name = 'slow', fault.delay = '200ms', when.endpoint = 'sync' }";
-    let [normal, overloaded] = ["0.01", "0.001"].map(|tempo| {
+    // A sync takes most of an interval at the first tempo, and eight intervals at the second. The
+    // runs are simultaneous, so a busy machine slows both.
+    let runs = ["0.02", "0.002"].map(|tempo| {
+        let (dir, portal) = (TestDir::new(), Portal::plain());
         let scenario = scenario_expecting(ENROLLED)
             .replace("tempo = 0.01", &format!("tempo = {tempo}"))
-            .replace("\"2s\"", "\"5s\"");
-        let dir = TestDir::with_scenario(&format!("{scenario}\n{delay}\n"));
-        dir.call(&["sim", "s.toml", "--out", "out"])
-            .assert_verdict(0, "PASS");
+            .replace("\"2s\"", "\"10s\"");
+        dir.write("s.toml", scenario);
+        dir.write("tokens", portal.tokens(5));
+        let proxy = Proxy::start(portal.address(), |_, request| match request.endpoint() {
+            "sync" => ProxyAction::Delay(Duration::from_millis(480)),
+            _ => ProxyAction::Forward,
+        });
+        let process = dir.start(&["--portal", &proxy.url, "--tokens", "tokens"]);
+        (process, dir, portal)
+    });
+    let [normal, overloaded] = runs.map(|(process, dir, _portal)| {
+        process.wait().assert_verdict(0, "PASS");
         let result = dir.result();
         assert_counters_consistent(&result);
         let missing = result.figures.sync_deficit.unwrap().share;
@@ -131,6 +140,7 @@ fn overload_does_not_reduce_sync_throughput() {
         overloaded.0 * 10 >= normal.0 * 9,
         "{overloaded:?} after {normal:?}"
     );
+    assert!(normal.0 > 0, "{normal:?}");
     // The missing syncs are reported as a deficit.
     assert!(overloaded.1 > 0.5, "{overloaded:?}");
 }

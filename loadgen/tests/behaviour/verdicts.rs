@@ -128,6 +128,7 @@ fn an_unknown_population_is_rejected() {
         &[r#"enrolled = { population = "c", exactly = "all" }"#],
     );
     let output = dir.call(&["sim", "verdicts.toml"]);
+    assert_eq!(output.status.code(), Some(2), "{output:#?}");
     assert!(
         output.stderr.contains("there is no population `c`"),
         "{}",

@@ -544,7 +544,6 @@ fn ans_6_426_updates_to_named_release() {
         Endpoint::Manifest,
         "before the next sync"
     );
-    assert!(matches!(world.wake(), None | Some(_)));
     world.respond(ResponseBody::Manifest(signed(&release(
         "2026.12.1",
         2,
