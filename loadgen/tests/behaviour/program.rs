@@ -234,8 +234,8 @@ impl RunningProcess {
     }
 
     pub(crate) fn signal(&self, signal: &str) {
-        let status = Command::new("kill")
-            .args([signal, &self.child.id().to_string()])
+        let status = Command::new("sh")
+            .args(["-c", "kill $0 $1", signal, &self.child.id().to_string()])
             .status()
             .unwrap();
         assert!(status.success(), "{signal}");

@@ -215,7 +215,10 @@ struct Running(Child);
 impl Running {
     fn signal(&self, signal: &str) {
         let id = self.0.id().to_string();
-        let status = Command::new("kill").args([signal, &id]).status().unwrap();
+        let status = Command::new("sh")
+            .args(["-c", "kill $0 $1", signal, &id])
+            .status()
+            .unwrap();
         assert!(status.success(), "{signal}");
     }
 

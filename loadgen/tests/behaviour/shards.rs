@@ -144,17 +144,16 @@ fn shards_automatically_under_open_file_limit_0() {
 
 /// The PID and role of each worker process.
 fn workers(run_process: &RunningProcess) -> Vec<(u32, String)> {
-    let listing = Command::new("ps")
-        .args(["-o", "pid=,args=", "--ppid", &run_process.id().to_string()])
-        .output()
-        .unwrap();
-    let listing = String::from_utf8(listing.stdout).unwrap();
-    let worker = |line: &str| {
-        let (pid, arguments) = line.trim().split_once(' ')?;
-        let (_, role) = arguments.rsplit_once(" worker ")?;
-        Some((pid.parse().ok()?, role.trim().to_owned()))
+    let threads = std::fs::read_dir(format!("/proc/{}/task", run_process.id())).unwrap();
+    let children: String = threads
+        .filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("children")).ok())
+        .collect();
+    let worker = |pid: &str| {
+        let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+        let (_, role) = arguments.rsplit_once("\0worker\0")?;
+        Some((pid.parse().ok()?, role.trim_end_matches('\0').to_owned()))
     };
-    listing.lines().filter_map(worker).collect()
+    children.split_whitespace().filter_map(worker).collect()
 }
 
 fn kill(pid: u32) {
@@ -162,8 +161,8 @@ fn kill(pid: u32) {
 }
 
 fn signal(signal: &str, pid: u32) {
-    let status = Command::new("kill")
-        .args([signal, &pid.to_string()])
+    let status = Command::new("sh")
+        .args(["-c", "kill $0 $1", signal, &pid.to_string()])
         .status()
         .unwrap();
     assert!(status.success());

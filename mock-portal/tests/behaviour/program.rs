@@ -72,8 +72,8 @@ impl PortalProcess {
     }
 
     pub(crate) fn stop(self, signal: &str) -> (ExitStatus, String) {
-        let sent = Command::new("kill")
-            .args([signal, &self.child.id().to_string()])
+        let sent = Command::new("sh")
+            .args(["-c", "kill $0 $1", signal, &self.child.id().to_string()])
             .status()
             .unwrap();
         assert!(sent.success());
