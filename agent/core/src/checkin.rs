@@ -7,6 +7,7 @@
 //! | `apply` | Applying and rolling back one service's configuration |
 //! | [`services`] | The managed services and their test and reload commands |
 //! | [`nginx`], [`dnsmasq`], [`mail`] | Rendering configuration files |
+//! | `render`, `certificate`, `mail_settings` | Templates, certificate paths and mail settings for the renderers |
 //! | [`mailboxes`] | Garbage collection of mailboxes |
 //! | [`values`] | Validation of values from the Manager |
 //! | [`volumes`] | Validation of volume paths |
@@ -17,15 +18,18 @@
 //! file and an interrupted apply are therefore handled alike.
 
 mod apply;
+mod certificate;
 pub mod dnsmasq;
 pub mod durable;
 pub mod facts;
 mod field;
 pub mod log_event;
 pub mod mail;
+mod mail_settings;
 pub mod mailboxes;
 pub mod nginx;
 mod pass;
+mod render;
 pub mod services;
 pub mod task;
 pub mod values;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use protocol::mutant;
 
-use crate::machine::{Evidence, StoreFailure, Ticket};
+use crate::effect::{Evidence, StoreFailure, Ticket};
 pub use crate::work::Work;
 
 /// The record that is persisted before a task is issued. Each machine has its own work type; the

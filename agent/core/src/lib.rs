@@ -9,6 +9,7 @@
 
 pub mod backoff;
 pub mod checkin;
+mod effect;
 pub mod journal;
 pub mod limits;
 pub mod log_event;
@@ -17,5 +18,6 @@ pub mod pbx;
 pub mod port;
 mod reason;
 pub mod seed;
+mod severity;
 pub mod time;
 mod work;

@@ -17,9 +17,10 @@ use protocol::problem::ProblemCode;
 use record::Metric;
 
 use crate::checkin;
+use crate::effect::FieldPath;
 use crate::journal::Work;
-use crate::machine::FieldPath;
 use crate::reason::{BanReason, IdleReason, unauthorized};
+pub use crate::severity::Severity;
 
 /// An event for the log and the metrics.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -183,19 +184,6 @@ pub enum LogEvent {
     TaskOverdue { work: Work },
     /// An event of the check-in agent.
     CheckIn(checkin::log_event::LogEvent),
-}
-
-/// The log level of an event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Severity {
-    /// Detail for troubleshooting.
-    Debug,
-    /// A change that a user would notice.
-    Info,
-    /// A problem that needs attention, but not urgently.
-    Warn,
-    /// A problem that stops the agent.
-    Error,
 }
 
 /// Formats an optional detail as a suffix of a message.

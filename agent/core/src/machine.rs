@@ -18,6 +18,7 @@ use protocol::sign::SigningPublicKey;
 use protocol::time::UnixSeconds;
 use serde::{Deserialize, Serialize};
 
+pub use crate::effect::{Evidence, FieldPath, StoreFailure, Ticket};
 use crate::journal::Recorded;
 use crate::log_event::LogEvent;
 use crate::seed::Seed;
@@ -61,10 +62,6 @@ pub trait Machine: Sized + Send + fmt::Debug {
     /// after draining the actions. The time may be in the past, and an early tick is harmless.
     fn poll_wake(&self) -> Option<Wake>;
 }
-
-/// Matches an action to its result. Tickets differ between boots because they derive from the seed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub u32);
 
 /// An input from the driver.
 #[derive(Debug)]
@@ -228,14 +225,6 @@ pub struct Unreachable {
     pub why: Cow<'static, str>,
 }
 
-/// Persisting the state failed. The write may still have reached the disk.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
-#[error("{message}")]
-pub struct StoreFailure {
-    /// The file and the error, such as `state.json: no space left on device`.
-    pub message: String,
-}
-
 /// A lease request failed or timed out. A write may still have taken effect.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("{why}")]
@@ -251,16 +240,6 @@ pub struct Unopenable {
     pub field: FieldPath,
 }
 
-/// The path of a JSON field in a message, such as `secrets.s3.access_key`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct FieldPath(pub String);
-
-impl fmt::Display for FieldPath {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
 /// The error of a failed host task.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("{message}")]
@@ -269,17 +248,6 @@ pub struct TaskFailure {
     /// The last lines of the task's log that the host retained. The machine truncates them to 200
     /// (OPS-3).
     pub log_tail: Vec<LogLine>,
-}
-
-/// The result of probing for a task that a crash interrupted (OPS-4).
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Evidence<D> {
-    /// The task has not started and may be run.
-    NotStarted,
-    /// The task has completed with this output.
-    Completed(D),
-    /// The probe was inconclusive, with these findings. A destructive step then fails permanently.
-    Unclear(String),
 }
 
 /// A log line of at most 1 KiB, without a line break (OPS-8).

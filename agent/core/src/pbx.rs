@@ -47,6 +47,7 @@ mod shared;
 mod steps;
 mod sync;
 pub mod task;
+mod uid;
 mod update;
 mod window;
 

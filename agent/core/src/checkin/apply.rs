@@ -17,7 +17,8 @@ use protocol::hash::Sha256Hex;
 
 use super::durable::Work;
 use super::facts::BootFacts;
-use super::services::{DesiredFiles, ManagedService};
+use super::render::DesiredFiles;
+use super::services::ManagedService;
 use super::task::{
     DirectorySpec, File, FileReplacement, HostState, InspectRequest, Task, TaskOutput,
 };

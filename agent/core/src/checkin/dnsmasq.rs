@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::facts::BootFacts;
 use super::field::{Field, Skipped};
-use super::services::{DesiredFiles, RenderError, render_template};
+use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::{File, HostState, InspectRequest};
 use super::values::{address, forwarder, ipv4, mac, mask, name};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use protocol::checkin::{Group, Service, SiteId, UnitState};
 
-use super::mail::MailSettings;
+use super::mail_settings::MailSettings;
 
 /// The settings of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use protocol::checkin::snapshot::SnapshotPartError;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::services::RenderError;
+use super::render::RenderError;
 use super::values::{self, InvalidValue};
 
 /// An unparsed value and its path. A missing value reads as null.

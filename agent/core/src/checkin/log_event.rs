@@ -6,7 +6,7 @@ use protocol::checkin::{
     CheckInErrorResponse, EntityTag, LastApply, MailStatus, Service, VolumeId,
 };
 
-use crate::log_event::Severity;
+use crate::severity::Severity;
 
 /// A log event of the check-in agent.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -17,67 +17,22 @@ mod entries;
 
 use std::collections::BTreeSet;
 
-use protocol::checkin::snapshot::{Mail, MailDatabase, PlaintextSecret};
+use protocol::checkin::snapshot::{Mail, MailDatabase};
 use protocol::checkin::{RawSnapshot, Service};
 use serde::Serialize;
 use serde_json::json;
 
 use super::facts::BootFacts;
-use super::services::{DesiredFiles, RenderError, render_template};
+pub use super::mail_settings::{MailSettings, QUEUE};
+use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::{DirectorySpec, File, HostState, InspectRequest};
 use super::values::{self, name, one_of, pem, plain, printable, relay};
 
-/// Postfix's queue directory. Postfix sees no other part of the file system, so the sockets that it
-/// uses must be inside.
-pub const QUEUE: &str = "/var/spool/postfix";
 /// The fallback certificate and key for names without a certificate.
 const FALLBACK_CERTIFICATE: (&str, &str) = (
     "/etc/ssl/certs/ssl-cert-snakeoil.pem",
     "/etc/ssl/private/ssl-cert-snakeoil.key",
 );
-
-/// The host's mail paths and settings (ENV-1).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MailSettings {
-    /// The agent's state directory, which contains OpenDKIM's tables and keys.
-    pub state: String,
-    /// The Manager's URL, which is the base of unsubscribe links (MAIL-6).
-    pub manager: String,
-    /// The helper's installation directory.
-    pub helper: String,
-    /// The directory of the helper's socket.
-    pub helper_socket: String,
-    /// The directory of OpenDKIM's socket.
-    pub opendkim_socket: String,
-    /// The directory of the mailboxes.
-    pub mailboxes: String,
-    /// The file that records how long each mailbox has been without an account.
-    pub unclaimed: String,
-    /// How long a mailbox without an account is retained, in seconds.
-    pub retention: u64,
-    /// Postfix's database password. A database on the same host needs none.
-    pub postfix_password: Option<PlaintextSecret>,
-    /// Dovecot's database password.
-    pub dovecot_password: Option<PlaintextSecret>,
-}
-
-impl Default for MailSettings {
-    /// The layout of the packages.
-    fn default() -> Self {
-        Self {
-            state: "/var/lib/opensource-agent".to_owned(),
-            manager: String::new(),
-            helper: "/opt/opensource-server/mail-helper".to_owned(),
-            helper_socket: format!("{QUEUE}/mail-helper"),
-            opendkim_socket: format!("{QUEUE}/opendkim"),
-            mailboxes: "/var/vmail".to_owned(),
-            unclaimed: "/var/vmail/.gc-state.json".to_owned(),
-            retention: 30 * 24 * 60 * 60,
-            postfix_password: None,
-            dovecot_password: None,
-        }
-    }
-}
 
 /// Renders one mail service's files.
 pub(super) type RenderFn = fn(&Mail, &BootFacts, &HostState) -> Result<DesiredFiles, RenderError>;

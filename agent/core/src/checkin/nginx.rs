@@ -15,8 +15,9 @@ use serde::Serialize;
 
 pub use self::directives::top_level_directives;
 use self::entries::{Access, Entries, StreamEntry};
+pub use super::certificate::certificate_files;
 use super::facts::BootFacts;
-use super::services::{DesiredFiles, RenderError, render_template};
+use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::{DirectorySpec, File, HostState, InspectRequest};
 
 /// The only file that the agent writes for nginx.
@@ -150,18 +151,6 @@ fn template(tuning: &BTreeSet<String>) -> String {
             !(in_settings && is_overridden(name))
         })
         .collect()
-}
-
-fn certificate(domain: &str) -> String {
-    format!("/etc/ssl/certs/{domain}.crt")
-}
-
-/// The paths of a domain's certificate and key.
-pub fn certificate_files(domain: &str) -> (String, String) {
-    (
-        certificate(domain),
-        format!("/etc/ssl/private/{domain}.key"),
-    )
 }
 
 /// The fingerprint that a configuration records for a certificate; `None` if it does not use the

@@ -7,6 +7,7 @@ use std::fmt;
 use protocol::checkin::Service;
 use serde::{Deserialize, Serialize};
 
+use super::certificate::certificate_files;
 use super::mailboxes::{CollectionPlan, MailboxScan};
 use super::volumes::Directory;
 
@@ -136,7 +137,7 @@ impl HostState {
 
     /// The paths of a domain's certificate and key.
     pub fn certificate_files(&self, domain: &str) -> (String, String) {
-        super::nginx::certificate_files(
+        certificate_files(
             self.certificate_names
                 .get(domain)
                 .map_or(domain, String::as_str),

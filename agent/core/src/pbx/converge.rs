@@ -15,8 +15,7 @@ use protocol::time::Timestamp;
 use super::addon::AddonReconciler;
 use super::document::DocumentIntake;
 use super::durable::AcceptedDocument;
-use super::leadership::Leadership;
-use super::shared::{Conditions, Shared};
+use super::shared::{Conditions, Leadership, Shared};
 use super::task::{DocumentStep, DropIns, Secrets, Task, TaskOutput};
 use super::window::Window;
 use super::{cron, k3s};
@@ -198,14 +197,13 @@ impl Converger {
         self.manifest_error.is_none()
     }
 
-    /// Whether there is nothing left to apply.
-    pub(super) fn is_finished(&self) -> bool {
-        self.progress.is_none()
-    }
-
-    /// Reports the applied document's status again, after a report about a different document.
-    pub(super) fn invalidate_status(&mut self) {
-        self.status_reported = false;
+    /// Reports the accepted document's status again, after a report about a different document.
+    pub(super) fn restore_status(&mut self, shared: &mut Shared, document: &mut DocumentIntake) {
+        if self.progress.is_none() {
+            self.status_reported = false;
+        } else if let Some(accepted) = shared.journal.document.clone() {
+            document.set_accepted_status(shared, &accepted, DocumentResult::Pending, None);
+        }
     }
 
     /// The time of the next retry, restart or reapply.

@@ -14,7 +14,6 @@ use protocol::pbx::sync::{DesiredState, DocumentReport, DocumentResult};
 use protocol::seal::Sealed;
 use protocol::verified::{ManifestRejected, SignedManifest};
 
-use super::converge::Converger;
 use super::durable::AcceptedDocument;
 use super::manifest;
 use super::pacing::{BadRequest, RequestHistory, code_or_status};
@@ -168,22 +167,23 @@ impl DocumentIntake {
 impl DocumentIntake {
     /// Handles the document in a sync response. An already accepted or permanently rejected
     /// document costs only a comparison.
+    ///
+    /// Returns whether the accepted document has superseded a rejected one, in which case the caller
+    /// must restore its status.
+    #[must_use]
     pub(super) fn handle_offer(
         &mut self,
         shared: &mut Shared,
-        converge: &mut Converger,
+        is_manifest_trusted: bool,
         offer: Option<&RawJson>,
-    ) {
-        let Some(raw) = offer else { return };
+    ) -> bool {
+        let Some(raw) = offer else { return false };
         let accepted = shared.journal.document.clone();
         // A document whose manifest is no longer trusted is validated again, because the portal may
         // have re-signed the manifest with another key.
-        let trusted = accepted
-            .as_deref()
-            .filter(|_| converge.is_manifest_trusted());
-        if let Some(accepted) = trusted.filter(|accepted| accepted.raw == *raw) {
-            self.handle_repeated_offer(shared, converge, accepted);
-            return;
+        let trusted = accepted.as_deref().filter(|_| is_manifest_trusted);
+        if trusted.is_some_and(|accepted| accepted.raw == *raw) {
+            return self.handle_repeated_offer();
         }
         if let Some(candidate) = self
             .candidate
@@ -193,14 +193,14 @@ impl DocumentIntake {
             if matches!(candidate.manifest, ManifestState::Missing) {
                 candidate.manifest = ManifestState::Needed;
             }
-            return;
+            return false;
         }
         let earlier_rejection = self
             .rejected
             .as_ref()
             .filter(|rejected| rejected.raw == *raw);
         if earlier_rejection.is_some_and(|rejected| rejected.is_permanent) {
-            return;
+            return false;
         }
         let is_new = earlier_rejection.is_none();
         self.candidate = None;
@@ -215,17 +215,16 @@ impl DocumentIntake {
                     Some(error.to_string()),
                 );
                 self.reject(raw, true);
-                return;
+                return false;
             }
         };
         // A portal may serialize the same document with a different field order or different
         // escapes each time.
-        let is_equivalent = |accepted: &&AcceptedDocument| {
+        let is_equivalent = |accepted: &AcceptedDocument| {
             accepted.desired().is_some_and(|parsed| parsed == desired)
         };
-        if let Some(accepted) = trusted.filter(is_equivalent) {
-            self.handle_repeated_offer(shared, converge, accepted);
-            return;
+        if trusted.is_some_and(is_equivalent) {
+            return self.handle_repeated_offer();
         }
         let is_stale = |accepted: &&AcceptedDocument| {
             desired.generation < accepted.generation && !mutant!("takes-an-older-document")
@@ -240,7 +239,7 @@ impl DocumentIntake {
                 Some(message),
             );
             self.reject(raw, true);
-            return;
+            return false;
         }
         if is_new {
             self.set_status(
@@ -251,25 +250,14 @@ impl DocumentIntake {
             );
         }
         self.start_validation(shared, trusted, raw, desired);
+        false
     }
 
     /// The portal offered the accepted document again, which supersedes any document offered since.
-    fn handle_repeated_offer(
-        &mut self,
-        shared: &mut Shared,
-        converge: &mut Converger,
-        accepted: &AcceptedDocument,
-    ) {
+    /// Returns whether that one had been rejected.
+    fn handle_repeated_offer(&mut self) -> bool {
         self.candidate = None;
-        if self.rejected.take().is_none() {
-            return;
-        }
-        if converge.is_finished() {
-            converge.invalidate_status();
-        } else {
-            let result = DocumentResult::Pending;
-            self.set_status(shared, Some(accepted.generation), result, None);
-        }
+        self.rejected.take().is_some()
     }
 
     fn reject(&mut self, raw: &RawJson, is_permanent: bool) {
@@ -464,7 +452,6 @@ impl DocumentIntake {
     pub(super) fn handle_open_result(
         &mut self,
         shared: &mut Shared,
-        converge: &mut Converger,
         raw: &RawJson,
         result: Result<(), Unopenable>,
     ) {
@@ -509,7 +496,6 @@ impl DocumentIntake {
             manifest: signed,
         }));
         self.rejected = None;
-        converge.begin();
         self.set_status(
             shared,
             Some(desired.generation),

@@ -17,7 +17,8 @@ use protocol::id::{
 };
 use protocol::json::RawJson;
 use protocol::pbx::operation::{
-    DiagCollectResult, OperationEvent, OperationKind, OperationOffer, SnapshotSaveResult, Step,
+    DiagCollectResult, EventState, OperationEvent, OperationKind, OperationOffer,
+    SnapshotSaveResult, Step,
 };
 use protocol::pbx::sync::{DesiredState, OperationReport, OperationState};
 use protocol::seal::{Kubeconfig, Sealed};
@@ -27,13 +28,12 @@ use protocol::verified::SignedManifest;
 use serde::{Deserialize, Serialize};
 
 use super::addon::observed::AddonRecord;
-use super::events;
 use crate::journal::{Ledger, StepRecord, Work};
 use crate::limits::REVOCATIONS_MAX;
 use crate::machine::KeyHandle;
 use crate::pbx::boot::{Booted, Image};
-use crate::pbx::task::Program;
-use crate::pbx::task::{AccountName, SubjectHash, Uid};
+use crate::pbx::task::{AccountName, Program, SubjectHash};
+use crate::pbx::uid::Uid;
 pub use crate::reason::{BanReason, IdleReason};
 pub use crate::work::{EnrollStep, UpdateStep};
 
@@ -189,13 +189,24 @@ impl Durable {
             id: finished.id.clone(),
             kind: finished.kind.clone(),
             step: None,
-            state: events::state_of(finished.end.state),
+            state: state_of(finished.end.state),
         })
     }
 
     /// Serializes the state.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("the state has only string keys and raw JSON")
+    }
+}
+
+/// The operation's state after an operation-level event.
+pub(super) fn state_of(state: EventState) -> OperationState {
+    match state {
+        EventState::Started => OperationState::Running,
+        EventState::Succeeded => OperationState::Succeeded,
+        EventState::Failed => OperationState::Failed,
+        EventState::Unsupported => OperationState::Unsupported,
+        EventState::Refused => OperationState::Refused,
     }
 }
 

@@ -15,11 +15,10 @@ use protocol::mutant;
 use protocol::pbx::operation::{
     EventState, OperationEvent, OperationOffer, OperationResult, Reason, Step,
 };
-use protocol::pbx::sync::OperationState;
 use protocol::text::escape_controls;
 use protocol::time::Timestamp;
 
-use super::durable::{Durable, FinishedOperation, Outbox, Undeliverable};
+use super::durable::{Durable, FinishedOperation, Outbox, Undeliverable, state_of};
 use super::shared::Shared;
 use crate::limits::{FINISHED_DAYS_MAX, FINISHED_MAX, FINISHED_RESULT_BYTES_MAX};
 use crate::log_event::LogEvent;
@@ -311,17 +310,6 @@ pub(super) fn forget_old(durable: &mut Durable) {
 pub(super) fn offer_hash(offer: &OperationOffer) -> Sha256Hex {
     let content = serde_json::to_vec(offer).expect("an offer always serializes to JSON");
     Sha256Hex::of(&content)
-}
-
-/// The operation's state after an operation-level event.
-pub(super) fn state_of(state: EventState) -> OperationState {
-    match state {
-        EventState::Started => OperationState::Running,
-        EventState::Succeeded => OperationState::Succeeded,
-        EventState::Failed => OperationState::Failed,
-        EventState::Unsupported => OperationState::Unsupported,
-        EventState::Refused => OperationState::Refused,
-    }
 }
 
 /// Joins as many items as leave room for a second list in a message, and counts the others.

@@ -28,7 +28,7 @@ use protocol::mutant;
 use protocol::time::Timestamp;
 
 use super::lease::{Holder, Lease, LeaseCall, LeaseReply, ResourceVersion, Servers};
-use super::shared::Shared;
+use super::shared::{Leadership, Shared};
 use crate::machine::{Deadline, LeaseFailure, Ticket, Wake, WakeReason};
 use crate::seed::{Purpose, Seed};
 use crate::time::Monotonic;
@@ -83,15 +83,6 @@ struct PendingRequest {
 struct UnconfirmedWrite {
     renewed_at: Timestamp,
     started_at: Monotonic,
-}
-
-/// Whether this agent is the leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Leadership {
-    /// The Lease has not been read yet.
-    Unknown,
-    Leader,
-    Follower,
 }
 
 impl LeaderElection {

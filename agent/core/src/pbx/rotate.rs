@@ -23,7 +23,7 @@ use protocol::time::Timestamp;
 
 use super::durable::{Durable, Identity, KeyPairs, NewKeys, StepData};
 
-use super::steps::{Progress, StepAction, StepFailure};
+use super::steps::common::{Progress, StepAction, StepFailure};
 use super::task::{KeySlot, Task, TaskOutput};
 use crate::journal::Journal;
 use crate::machine::KeyHandle;

@@ -2,13 +2,12 @@
 
 use std::collections::VecDeque;
 
+use protocol::pbx::sync::BootReport;
 use protocol::seal::Sealed;
 use protocol::time::Timestamp;
 
-use super::durable::Durable;
+use super::durable::{Durable, StepData};
 use super::facts::{BootFacts, Observation};
-use super::leadership::Leadership;
-use super::steps::upgrade;
 use crate::journal::Journal;
 use crate::log_event::LogEvent;
 use crate::machine::FieldPath;
@@ -42,6 +41,15 @@ pub(super) struct Shared {
     pub(super) last_portal_time: Option<(Timestamp, Monotonic)>,
 }
 
+/// Whether this agent is the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Leadership {
+    /// The Lease has not been read yet.
+    Unknown,
+    Leader,
+    Follower,
+}
+
 /// The parts of an observation that affect decisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Conditions {
@@ -57,11 +65,23 @@ pub(super) struct Conditions {
 impl Conditions {
     pub(super) fn of(observation: &Observation, durable: &Durable) -> Self {
         Self {
-            is_wrong_image: upgrade::is_wrong_image(durable, &observation.boot),
+            is_wrong_image: is_wrong_image(durable, &observation.boot),
             api_is_up: observation.api_is_up(),
             restart_pending: observation.restart_pending,
         }
     }
+}
+
+/// Whether the node booted the running upgrade's entry with an image other than the manifest's.
+fn is_wrong_image(durable: &Durable, boot: &BootReport) -> bool {
+    let Some(StepData::ClusterUpgrade(upgrade)) = durable.operation.as_ref().map(|it| &it.data)
+    else {
+        return false;
+    };
+    upgrade
+        .image
+        .as_ref()
+        .is_some_and(|image| image.entry == boot.entry && image.image_sha256 != boot.image_sha256)
 }
 
 impl Shared {

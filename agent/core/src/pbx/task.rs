@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::addon::object::{Object, ObjectId};
 use super::addon::observed::{AddonQuery, AppliedObject, ObservedAddons};
 use super::boot::{Booted, Health, Image, NodeFacts};
+pub use super::uid::Uid;
 use crate::limits::Limits;
 use crate::machine::{Deadline, KeyHandle};
 use crate::time::Monotonic;
@@ -286,11 +287,6 @@ impl fmt::Display for AccountName {
         write!(formatter, "pbx-access-{}-{}", self.subject.0, self.role)
     }
 }
-
-/// The UID of a Kubernetes object. A recreated object with the same name has a different UID.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Uid(pub String);
 
 impl Task {
     /// Whether the task fails if the Kubernetes API is down.

@@ -10,7 +10,7 @@ use protocol::checkin::snapshot::{
 use protocol::checkin::{RawSnapshot, Service};
 
 use crate::checkin::field::{Field, Skipped};
-use crate::checkin::services::RenderError;
+use crate::checkin::render::RenderError;
 use crate::checkin::values::{name, pem};
 
 /// Replaces an invalid message size limit.

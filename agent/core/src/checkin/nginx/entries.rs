@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use protocol::checkin::RawSnapshot;
 
 use crate::checkin::field::{Field, Skipped};
-use crate::checkin::services::RenderError;
+use crate::checkin::render::RenderError;
 use crate::checkin::values::{address, name, one_of, server};
 
 #[derive(Default)]

@@ -13,7 +13,7 @@ use protocol::pbx::operation::{
 };
 use protocol::time::Timestamp;
 
-use super::{Progress, StepAction, StepFailure, unexpected_output};
+use super::common::{Progress, StepAction, StepFailure, unexpected_output};
 use crate::limits::{ACCESS_SECONDS_MAX, ACCESS_SECONDS_MIN};
 use crate::pbx::durable::{Durable, StepData};
 use crate::pbx::events::OperationOutcome;

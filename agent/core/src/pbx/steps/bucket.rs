@@ -3,7 +3,7 @@
 use protocol::pbx::enroll::S3Access;
 use protocol::pbx::operation::{OperationResult, S3VerifyResult, Step};
 
-use super::{Progress, StepAction, StepFailure, unexpected_output};
+use super::common::{Progress, StepAction, StepFailure, unexpected_output};
 use crate::pbx::task::{Task, TaskOutput};
 
 pub(super) fn next_action(step: Step, s3: S3Access) -> Option<StepAction> {

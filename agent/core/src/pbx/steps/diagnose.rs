@@ -3,7 +3,7 @@
 
 use protocol::pbx::operation::{DiagCollectResult, OperationOffer, Reason, Step};
 
-use super::{Progress, StepAction, StepFailure, unexpected_output};
+use super::common::{Progress, StepAction, StepFailure, unexpected_output};
 use crate::pbx::durable::StepData;
 use crate::pbx::events::OperationOutcome;
 use crate::pbx::task::{Task, TaskOutput};

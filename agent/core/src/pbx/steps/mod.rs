@@ -15,66 +15,23 @@
 
 mod access;
 mod bucket;
+pub(super) mod common;
 mod diagnose;
 mod restore;
 mod servers;
 mod snapshot;
 pub(super) mod upgrade;
 
-use protocol::pbx::call::Request;
-use protocol::pbx::operation::{OperationOffer, OperationResult, Params, Reason};
-use protocol::pbx::sync::DesiredState;
+use protocol::pbx::operation::{OperationOffer, OperationResult, Params};
 use protocol::time::Timestamp;
 
+use self::common::{Progress, StepAction, StepFailure};
 use super::durable::{Durable, RunningOperation, StepData};
 use super::events::OperationOutcome;
 use super::facts::BootFacts;
 use super::rotate;
-use super::task::{Bucket, Task, TaskOutput};
+use super::task::TaskOutput;
 use crate::limits::Limits;
-
-/// The next action of a step.
-#[derive(Debug, PartialEq)]
-pub(super) enum StepAction {
-    /// Run a host task.
-    Task(Task),
-    /// Send a request to the portal.
-    Call(Request),
-    /// Wait for another sub-state machine to complete the step.
-    Wait,
-    /// The step has nothing to do.
-    Nothing,
-}
-
-/// The state of a step after one of its tasks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Progress {
-    Complete,
-    /// The step has another task.
-    Continue,
-    /// The step has another task after this many milliseconds.
-    ContinueAfter(u64),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct StepFailure {
-    pub(super) message: String,
-    pub(super) reason: Option<Reason>,
-}
-
-impl From<String> for StepFailure {
-    fn from(message: String) -> Self {
-        Self {
-            message,
-            reason: None,
-        }
-    }
-}
-
-/// The error for an output that does not belong to the task.
-fn unexpected_output(output: &TaskOutput) -> StepFailure {
-    format!("unexpected task result: {}", output.name()).into()
-}
 
 /// Returns an operation's initial data, or the outcome to report instead of starting it.
 pub(super) fn begin(
@@ -201,14 +158,4 @@ pub(super) fn remark(offer: &OperationOffer) -> Option<String> {
     servers::is_dry_run(offer).then(|| {
         "dry run: nothing was changed; `evicted` lists the pods that a drain would evict".to_owned()
     })
-}
-
-/// The bucket credentials from the last accepted document, or from the enrollment if there is none
-/// yet.
-fn bucket(durable: &Durable) -> Bucket {
-    let document = durable.document.as_ref();
-    match document.and_then(|document| DesiredState::read(&document.raw).ok()) {
-        Some(desired) => Bucket::Document(Box::new(desired.secrets.s3)),
-        None => Bucket::Bootstrap,
-    }
 }

@@ -6,7 +6,8 @@ use protocol::pbx::operation::{
     SnapshotSource, Step,
 };
 
-use super::{Progress, StepAction, StepFailure, access, bucket, unexpected_output};
+use super::access;
+use super::common::{Progress, StepAction, StepFailure, bucket, unexpected_output};
 use crate::limits::Limits;
 use crate::pbx::durable::{Durable, RestoredAccounts, StepData};
 use crate::pbx::task::{RestoreSource, StopReason, Task, TaskOutput};

@@ -8,7 +8,7 @@ use protocol::pbx::operation::{
     OperationResult, Reason, ServerRejoinParams, ServerRejoinResult, Step,
 };
 
-use super::{Progress, StepAction, StepFailure, unexpected_output};
+use super::common::{Progress, StepAction, StepFailure, unexpected_output};
 use crate::limits::Limits;
 use crate::pbx::durable::{GoneNode, StepData};
 use crate::pbx::events::{OperationOutcome, join_truncated};

@@ -2,7 +2,7 @@
 
 use protocol::pbx::operation::{SnapshotSaveParams, SnapshotSaveResult, Step};
 
-use super::{Progress, StepAction, StepFailure, bucket, unexpected_output};
+use super::common::{Progress, StepAction, StepFailure, bucket, unexpected_output};
 use crate::pbx::durable::{Durable, StepData};
 use crate::pbx::task::{Task, TaskOutput};
 

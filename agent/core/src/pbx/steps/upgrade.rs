@@ -16,10 +16,10 @@ use protocol::pbx::operation::{
     ClusterUpgradeParams, ClusterUpgradeResult, OperationResult, Params, ParamsError, Reason, Step,
 };
 use protocol::pbx::release::Manifest;
-use protocol::pbx::sync::BootReport;
 use protocol::verified::ManifestRejected;
 
-use super::{Progress, StepAction, StepFailure, bucket, snapshot, unexpected_output};
+use super::common::{Progress, StepAction, StepFailure, bucket, unexpected_output};
+use super::snapshot;
 use crate::limits::{HEALTH_PASSES, Limits, PREFLIGHT_LOOKS_MAX};
 use crate::pbx::boot::{Booted, Health, Image, NodeFacts, UNKNOWN_ENTRY};
 use crate::pbx::durable::{Durable, PreUpgradeState, RunningOperation, StepData, Upgrade};
@@ -177,18 +177,6 @@ pub(super) fn handle_output(
         }
         (_, output) => Err(unexpected_output(&output)),
     }
-}
-
-/// Whether the node booted the running upgrade's entry with an image other than the manifest's.
-pub(in crate::pbx) fn is_wrong_image(durable: &Durable, boot: &BootReport) -> bool {
-    let Some(StepData::ClusterUpgrade(upgrade)) = durable.operation.as_ref().map(|it| &it.data)
-    else {
-        return false;
-    };
-    upgrade
-        .image
-        .as_ref()
-        .is_some_and(|image| image.entry == boot.entry && image.image_sha256 != boot.image_sha256)
 }
 
 /// Fails unless the new entry is running. Only the entry from before the upgrade counts as a

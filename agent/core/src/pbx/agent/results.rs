@@ -1,0 +1,189 @@
+//! Handles the results of actions on the node: observations, writes, decryption checks and tasks.
+
+use std::mem;
+use std::sync::Arc;
+
+use protocol::endpoint::Endpoint;
+use protocol::pbx::operation::Step;
+use protocol::time::Timestamp;
+
+use super::Agent;
+use super::slots::{SecretSource, TaskOwner};
+use crate::journal::Work;
+use crate::log_event::LogEvent;
+use crate::machine::{Evidence, StoreFailure, TaskFailure, Ticket, Unopenable};
+use crate::pbx::durable::AcceptedDocument;
+use crate::pbx::facts::Observation;
+use crate::pbx::shared::Conditions;
+use crate::pbx::sync::ReportContents;
+use crate::pbx::task::TaskOutput;
+use crate::pbx::update;
+
+impl Agent {
+    pub(super) fn handle_observation(&mut self, ticket: Ticket, mut observation: Observation) {
+        if self
+            .slots
+            .observe
+            .take_if(|pending| *pending == ticket)
+            .is_none()
+        {
+            return;
+        }
+        self.shared.conditions = Some(Conditions::of(&observation, &self.shared.journal));
+        if observation.api_is_up() {
+            self.shared.k3s_restarted_at = None;
+            self.election.handle_api_up(&self.shared);
+        }
+        if let Some(enroll) = self.enroll.as_deref_mut() {
+            enroll.set_booted_image(observation.boot.image_sha256);
+            return;
+        }
+        self.converge.begin_cycle(&self.shared);
+        let identity = self.shared.journal.identity.as_ref();
+        let contents = ReportContents {
+            leader: self.shared.may_change_cluster(),
+            rolled_back_from: update::rolled_back_from(&self.shared),
+            document: self.document.report(&self.shared),
+            addons: self.converge.addon_reports(),
+            operation: self.shared.journal.operation_report(),
+            problems: self.problems(mem::take(&mut observation.problems)),
+            keys_created_at: identity.map_or(Timestamp::MIN, |identity| identity.active.created_at),
+        };
+        self.sync.build_report(&self.shared, observation, contents);
+    }
+
+    /// Adds the agent's own problems to the node's (FAIL-7, OPS-9).
+    fn problems(&self, mut problems: Vec<String>) -> Vec<String> {
+        if let Some(message) = &self.store_retry.message {
+            problems.push(format!("state_unwritable: {message}"));
+        }
+        if let Some(operation) = self.operate.changed() {
+            problems.push(format!("operation_changed: {operation}"));
+        }
+        if let Some(running_task) = self
+            .slots
+            .host
+            .as_deref()
+            .filter(|running_task| running_task.is_overdue)
+        {
+            problems.push(format!("task_overdue: {}", running_task.work));
+        }
+        problems
+    }
+
+    pub(super) fn handle_store_result(&mut self, ticket: Ticket, result: Result<(), StoreFailure>) {
+        match self.shared.journal.written(ticket, result) {
+            None => {}
+            Some(Ok(())) if self.store_retry.succeed() => self.shared.log(LogEvent::StoreRecovered),
+            Some(Ok(())) => {}
+            Some(Err(failure)) => {
+                let event = self.store_retry.fail(&self.shared, failure);
+                self.shared.log(event);
+            }
+        }
+    }
+
+    pub(super) fn handle_open_result(&mut self, ticket: Ticket, result: Result<(), Unopenable>) {
+        let Some((_, source)) = self.slots.open.take_if(|(source, _)| *source == ticket) else {
+            return;
+        };
+        let shared = &mut self.shared;
+        match (source, self.enroll.as_deref_mut()) {
+            (SecretSource::Enrollment, Some(enroll)) => {
+                if result.is_err() {
+                    // An unusable response counts as a malformed one (ANS-9).
+                    let reason = "a secret in the response cannot be decrypted";
+                    self.pacer
+                        .back_off_after_unusable_response(shared, Endpoint::Enroll, reason);
+                }
+                enroll.handle_open_result(shared, result);
+            }
+            (SecretSource::Enrollment, None) => {}
+            (SecretSource::Document(raw), _) => {
+                let previous = shared.journal.document.clone();
+                self.document.handle_open_result(shared, &raw, result);
+                let accepted = shared.journal.document.clone();
+                let is_new = |accepted: &Arc<AcceptedDocument>| {
+                    !previous.is_some_and(|previous| Arc::ptr_eq(&previous, accepted))
+                };
+                if let Some(accepted) = accepted.filter(is_new) {
+                    self.converge.begin();
+                    self.update
+                        .handle_document(shared, &accepted.release, &accepted.manifest);
+                }
+            }
+        }
+    }
+
+    pub(super) fn handle_task_result(
+        &mut self,
+        ticket: Ticket,
+        result: Result<TaskOutput, TaskFailure>,
+    ) {
+        let Some(running_task) = self
+            .slots
+            .host
+            .take_if(|running_task| running_task.ticket == ticket)
+        else {
+            return;
+        };
+        let shared = &mut self.shared;
+        if running_task.work.interrupts_k3s() {
+            self.election.restart_expiry_wait(shared.now.monotonic);
+        }
+        match running_task.owner {
+            TaskOwner::Enrollment => {
+                if let Some(enroll) = self.enroll.as_deref_mut() {
+                    enroll.handle_result(shared, result);
+                }
+                if shared.journal.enrollment.is_none() {
+                    // rule SYNC-10: after an enrollment, the first sync is sent immediately.
+                    self.enroll = None;
+                    self.sync.due_now(shared);
+                }
+            }
+            TaskOwner::Document(accepted, step) => {
+                let document = &mut self.document;
+                self.converge
+                    .handle_result(shared, document, &accepted, step, result);
+            }
+            TaskOwner::Operation => {
+                if let Work::Operation {
+                    step: Step::WaitApi,
+                    ..
+                } = running_task.work
+                {
+                    self.converge.handle_api_recovery(shared);
+                }
+                self.operate.handle_result(shared, result);
+            }
+            TaskOwner::Update => self.update.handle_result(shared, result),
+        }
+    }
+
+    pub(super) fn handle_probe_result(&mut self, ticket: Ticket, evidence: Evidence<TaskOutput>) {
+        if self
+            .slots
+            .host
+            .take_if(|running_task| running_task.ticket == ticket)
+            .is_some()
+        {
+            self.operate.handle_probe_result(&mut self.shared, evidence);
+        }
+    }
+
+    /// Logs a task that is past its deadline. The task is never cancelled.
+    pub(super) fn log_overdue_task(&mut self) {
+        let now = self.shared.now.monotonic;
+        let overdue = self
+            .slots
+            .host
+            .as_deref_mut()
+            .filter(|running_task| !running_task.is_overdue && running_task.deadline.0 <= now);
+        if let Some(running_task) = overdue {
+            running_task.is_overdue = true;
+            let work = running_task.work.clone();
+            self.shared.log(LogEvent::TaskOverdue { work });
+        }
+    }
+}
