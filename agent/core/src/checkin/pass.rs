@@ -302,7 +302,7 @@ impl Agent {
             }
             Ok(Reply::Refused(rejection)) => self.outcome = RunOutcome::Refused(rejection),
             Err(unreachable) => {
-                self.outcome = RunOutcome::Unreachable(unreachable.why.into_owned())
+                self.outcome = RunOutcome::Unreachable(unreachable.why.into_owned());
             }
         }
         let is_done = is_last || self.has_applied && !is_changed;

@@ -373,7 +373,7 @@ mod tests {
         loop {
             match agent.poll_action().expect("a sync is due") {
                 Action::Observe(ticket) => {
-                    agent.handle(Input::Observed(ticket, observation()), now)
+                    agent.handle(Input::Observed(ticket, observation()), now);
                 }
                 Action::Call(
                     ticket,

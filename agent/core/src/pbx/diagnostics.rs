@@ -110,7 +110,7 @@ fn tar(sections: &[(Section, Vec<String>)]) -> Vec<u8> {
         content.push('\n');
         let mut header = [0_u8; BLOCK];
         let mut put = |offset: usize, text: &str| {
-            header[offset..offset + text.len()].copy_from_slice(text.as_bytes())
+            header[offset..offset + text.len()].copy_from_slice(text.as_bytes());
         };
         put(0, section.file());
         put(100, "0000600\0");

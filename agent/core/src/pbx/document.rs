@@ -362,7 +362,7 @@ impl DocumentIntake {
         match verified_floor(shared, &candidate.desired, &signed) {
             Ok(floor) => candidate.manifest = ManifestState::Verified { signed, floor },
             Err(message) => {
-                self.reject_candidate(shared, DocumentResult::ManifestRejected, message)
+                self.reject_candidate(shared, DocumentResult::ManifestRejected, message);
             }
         }
     }

@@ -388,7 +388,7 @@ impl Enroller {
             (EnrollStep::WriteK3s, TaskOutput::Plain) => begin_step(shared, EnrollStep::StartK3s),
             (EnrollStep::StartK3s, TaskOutput::Plain) => begin_step(shared, EnrollStep::WaitApi),
             (EnrollStep::WaitApi, TaskOutput::Plain) => {
-                begin_step(shared, EnrollStep::WriteSecrets)
+                begin_step(shared, EnrollStep::WriteSecrets);
             }
             (EnrollStep::WriteSecrets, TaskOutput::Plain) => {
                 shared.journal.change().enrollment = None;

@@ -311,7 +311,7 @@ impl Pacer {
                     .filter(|_| !mutant!("ignores-retry-after"))
                 {
                     Some(delay) => {
-                        self.wait_retry_after(shared, endpoint, error_response.status, delay)
+                        self.wait_retry_after(shared, endpoint, error_response.status, delay);
                     }
                     None => self.back_off_from(shared, endpoint, &error_response),
                 }
@@ -324,7 +324,7 @@ impl Pacer {
                     .filter(|delay| delay.bounded_ms() > backoff_ms)
                 {
                     Some(delay) => {
-                        self.wait_retry_after(shared, endpoint, error_response.status, delay)
+                        self.wait_retry_after(shared, endpoint, error_response.status, delay);
                     }
                     None => self.wait_backoff(
                         shared,

@@ -98,7 +98,7 @@ impl Agent {
             }
             Disposition::Resend => self.sync.resend(shared),
             Disposition::BadRequest(bad_request) => {
-                self.sync.handle_bad_request(shared, bad_request)
+                self.sync.handle_bad_request(shared, bad_request);
             }
             Disposition::RetryLater(error_response) => {
                 self.sync.handle_failure(shared);
@@ -182,10 +182,10 @@ impl Agent {
                 }
             }
             Disposition::BadRequest(bad_request) => {
-                self.deliver.handle_bad_request(shared, bad_request)
+                self.deliver.handle_bad_request(shared, bad_request);
             }
             Disposition::RetryLater(error_response) => {
-                self.deliver.handle_failure(shared, error_response.as_ref())
+                self.deliver.handle_failure(shared, error_response.as_ref());
             }
             Disposition::Success(_) | Disposition::Resend | Disposition::Revoked => {}
         }

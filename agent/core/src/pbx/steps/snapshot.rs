@@ -37,7 +37,7 @@ pub(super) fn handle_output(
     match (step, saved, output) {
         (Step::Save, saved, TaskOutput::SnapshotSaved { name }) => *saved = Some(name),
         (Step::ConfirmS3, Some(name), output) => {
-            *confirmed = Some(confirmation(name.clone(), output)?)
+            *confirmed = Some(confirmation(name.clone(), output)?);
         }
         (_, _, output) => return Err(unexpected_output(&output)),
     }

@@ -431,7 +431,7 @@ mod tests {
             match (check_preconditions(&facts, &image()), expected) {
                 (Ok(()), None) => {}
                 (Err(failure), Some(part)) => {
-                    assert!(failure.message.contains(part), "{failure:?}")
+                    assert!(failure.message.contains(part), "{failure:?}");
                 }
                 (actual, _) => panic!("{actual:?}, expected {expected:?}: {facts:?}"),
             }
