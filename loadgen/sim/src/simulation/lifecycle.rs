@@ -16,10 +16,11 @@ use portal_core::RequestFaults;
 use protocol::id::ClusterId;
 use protocol::pbx::cache::{LastReport, ReplyReader};
 
+use super::BootRandomness;
 use super::crash_plan::CrashPlan;
+use super::driver::INPUTS_MAX;
 use super::random_faults::{CrashPoint, RandomFault, Site};
 use super::rng::{Purpose, SeededRng, UniformRange};
-use super::{BootRandomness, INPUTS_MAX};
 use crate::clock::NodeClock;
 use crate::disk::{InFlight, SimDisk};
 use crate::host::{CrashScope, Interruption, SimHost};

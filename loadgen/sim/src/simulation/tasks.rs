@@ -1,0 +1,125 @@
+//! Tasks that an agent performs on its host, which can fail, time out or reboot the node.
+
+use agent_core::journal::{Recorded, Work};
+use agent_core::machine::{Deadline, Input, LogLine, TaskFailure, Ticket};
+use agent_core::pbx::task::Task;
+
+use super::events::EventKind;
+use super::{CrashTiming, Observer, RandomFault, Simulation, Site, TightLoop, UniformRange};
+use crate::host;
+
+/// The duration of a task that fails without effects.
+const FAILING_TASK_MS: UniformRange = UniformRange::new(1, 5_000);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TaskEnd {
+    Completed,
+    Failed,
+    TimedOut,
+    CrashAfter,
+}
+
+impl<O: Observer> Simulation<O> {
+    pub(super) fn perform(
+        &mut self,
+        agent: usize,
+        ticket: Ticket,
+        task: Recorded<Task>,
+        deadline: Deadline,
+    ) {
+        let fault = self.draw_fault(agent, Site::Task);
+        let planned = match &task.record().work {
+            Work::Operation { step, .. } => self.record_opportunity(agent, Site::Task, Some(*step)),
+            Work::Enrollment { .. } | Work::Document { .. } | Work::Update { .. } => None,
+        };
+        if let Some(RandomFault::Crash(_, CrashTiming::Before)) = fault {
+            return self.crash(agent);
+        }
+        let now = self.clock.now();
+        let node = &mut self.nodes[agent];
+        if let Some(RandomFault::TaskFails) = fault {
+            node.running = Some((task, false));
+            let failure_ms = node.fault_rng.within(FAILING_TASK_MS);
+            return self.schedule_after(
+                agent,
+                failure_ms,
+                EventKind::Performed(ticket, TaskEnd::Failed),
+            );
+        }
+        let cost_ms = node.host.begin(task.record(), &task, now);
+        node.running = Some((task, true));
+        node.task_deadline = deadline.0;
+        if let Some(interruption) = planned {
+            return self.crash_as(agent, interruption);
+        }
+        let remaining_ms = deadline.0.as_ms().saturating_sub(now.as_ms());
+        let task_end = match fault {
+            _ if cost_ms > remaining_ms => TaskEnd::TimedOut,
+            Some(RandomFault::Crash(_, CrashTiming::After)) => TaskEnd::CrashAfter,
+            _ => TaskEnd::Completed,
+        };
+        if let Some(RandomFault::Crash(_, CrashTiming::Inside)) = fault {
+            let crash_ms = node.fault_rng.below(cost_ms.min(remaining_ms));
+            self.schedule_after(agent, crash_ms, EventKind::Crash);
+        }
+        self.schedule_after(
+            agent,
+            cost_ms.min(remaining_ms),
+            EventKind::Performed(ticket, task_end),
+        );
+    }
+
+    pub(super) fn finish_task(
+        &mut self,
+        agent: usize,
+        ticket: Ticket,
+        task_end: TaskEnd,
+    ) -> Result<(), TightLoop> {
+        let now = self.clock.now();
+        let node = &mut self.nodes[agent];
+        let Some((task, _)) = node.running.take() else {
+            return Ok(());
+        };
+        // An agent that was frozen during the task can miss its deadline.
+        let task_end = match task_end {
+            TaskEnd::Completed if now > node.task_deadline => TaskEnd::TimedOut,
+            task_end => task_end,
+        };
+        let failed = |message: &str| TaskFailure {
+            message: message.to_owned(),
+            log_tail: vec![LogLine::new(message)],
+        };
+        let result = match task_end {
+            TaskEnd::Completed => {
+                let outcome = node.host.finish(task.record(), &task, now);
+                if let (Work::Operation { .. }, Some(plan)) =
+                    (&task.record().work, &mut node.crash_plan)
+                {
+                    plan.task_ended(node.host.last_effects());
+                }
+                match outcome {
+                    host::TaskOutcome::Told(result) => {
+                        self.schedule_binary_rollback(agent);
+                        result
+                    }
+                    host::TaskOutcome::WentDown => {
+                        self.reboot(agent);
+                        return Ok(());
+                    }
+                }
+            }
+            TaskEnd::Failed => Err(failed("injected task failure")),
+            TaskEnd::TimedOut => Err(failed("the task timed out and was cancelled")),
+            TaskEnd::CrashAfter => {
+                // The agent crashes before it receives the result, whether the task succeeded or
+                // failed.
+                match node.host.finish(task.record(), &task, now) {
+                    host::TaskOutcome::Told(_) => self.crash(agent),
+                    host::TaskOutcome::WentDown => self.reboot(agent),
+                }
+                return Ok(());
+            }
+        };
+        self.feed_input(agent, Input::Performed(ticket, result))
+    }
+}
