@@ -44,33 +44,33 @@ fn cross_cpu(target: &str) -> Option<&str> {
 }
 /// Debian requires an address, and the project has none.
 const MAINTAINER: &str = "pbx-lab <maintainers@pbx-lab.invalid>";
-/// The largest program that a node is asked to take, in bytes.
-const PROGRAM_BYTES_MAX: u64 = 20_000_000;
+/// Size limit for an agent binary.
+const BINARY_BYTES_MAX: u64 = 20_000_000;
 
-/// An agent, and where its things lie beneath `/`.
+/// An agent's package layout. Install paths are relative to `/`.
 #[derive(Debug)]
 pub(crate) struct Agent {
     name: &'static str,
-    /// What it says its version with.
-    version: &'static [&'static str],
-    /// The program itself.
-    program: &'static str,
-    /// Files and folders of `agent/packaging/`.
+    /// The arguments that make it print its version.
+    version_args: &'static [&'static str],
+    /// The install path of the binary.
+    binary: &'static str,
+    /// Files and directories in `agent/packaging/`, as (source, install path, mode).
     files: &'static [(&'static str, &'static str, u32)],
-    /// The folder of what the package manager runs.
+    /// The directory of the Debian maintainer scripts.
     scripts: &'static str,
     /// The prefix of the Debian version.
     epoch: &'static str,
-    /// Packages that it needs.
-    needs: &'static str,
-    about: &'static str,
+    /// The dependency fields of the Debian control file.
+    dependencies: &'static str,
+    description: &'static str,
 }
 
-/// The agent of a node of a k3s cluster.
+/// The agent for k3s nodes.
 pub(crate) const PBX_AGENT: Agent = Agent {
     name: "pbx-agent",
-    version: &["version"],
-    program: "usr/lib/pbx-agent/pbx-agent",
+    version_args: &["version"],
+    binary: "usr/lib/pbx-agent/pbx-agent",
     files: &[
         (
             "pbx-agent.service",
@@ -87,15 +87,15 @@ pub(crate) const PBX_AGENT: Agent = Agent {
     ],
     scripts: "deb",
     epoch: "",
-    needs: "",
-    about: "Agent for k3s servers\n Enrolls the node with its portal, applies the desired state, and updates\n itself.",
+    dependencies: "",
+    description: "Agent for k3s servers\n Enrolls the node with its portal, applies the desired state, and updates\n itself.",
 };
 
-/// The agent of a site's host.
+/// The agent for site hosts.
 pub(crate) const OPENSOURCE_AGENT: Agent = Agent {
     name: "opensource-agent",
-    version: &["--version"],
-    program: "usr/bin/opensource-agent",
+    version_args: &["--version"],
+    binary: "usr/bin/opensource-agent",
     files: &[
         (
             "opensource/opensource-agent.service",
@@ -112,13 +112,14 @@ pub(crate) const OPENSOURCE_AGENT: Agent = Agent {
     scripts: "opensource/deb",
     // The Node agent has the same package name and versions like 2026.7.4, to which apt would otherwise upgrade.
     epoch: "1:",
-    needs: "Depends: nginx, libnginx-mod-stream, dnsmasq, ssl-cert\n\
+    dependencies: "Depends: nginx, libnginx-mod-stream, dnsmasq, ssl-cert\n\
             Suggests: postfix-pgsql, dovecot-imapd, dovecot-lmtpd, dovecot-pgsql, opendkim\n",
-    about: "Site configuration agent\n Applies nginx, dnsmasq and mail configuration from the site's Manager.",
+    description: "Site configuration agent\n Applies nginx, dnsmasq and mail configuration from the site's Manager.",
 };
 
-/// Manual page and completions, which are a program's own words; `@` stands for its name.
-const TOLD: [(&str, &[&str]); 4] = [
+/// The manual page and completions, with the arguments that make the binary print each. `@` is
+/// replaced with the agent's name.
+const GENERATED_FILES: [(&str, &[&str]); 4] = [
     ("usr/share/man/man1/@.1", &["man"]),
     (
         "usr/share/bash-completion/completions/@",
@@ -134,11 +135,8 @@ const TOLD: [(&str, &[&str]); 4] = [
     ),
 ];
 
-/// Builds an agent as one static program.
-///
-/// # Errors
-/// When it does not build, or is not static.
-pub(crate) fn static_program(project: &Project, agent: &Agent) -> Result<PathBuf> {
+/// Builds a statically linked agent and returns its path.
+pub(crate) fn static_binary(project: &Project, agent: &Agent) -> Result<PathBuf> {
     Ok(build_agents(project, TARGET)?.join(agent.name))
 }
 
@@ -159,7 +157,9 @@ fn build_agents(project: &Project, target: &str) -> Result<PathBuf> {
         .args(["build", "--locked", "--profile", "dist", "--target", target])
         .args(names.map(|name| format!("--package={name}")))
         .env("RUSTFLAGS", flags);
-    project.run("static agents", &mut build)?.ok(&failure)?;
+    project
+        .run("static agents", &mut build)?
+        .ensure_success(&failure)?;
     let directory = project.target.join(target).join("dist");
     for name in names {
         let headers = project.run(
@@ -169,7 +169,10 @@ fn build_agents(project: &Project, target: &str) -> Result<PathBuf> {
                 .arg(directory.join(name)),
         )?;
         ensure!(
-            !headers.ok("readelf failed")?.text.contains("INTERP"),
+            !headers
+                .ensure_success("readelf failed")?
+                .text
+                .contains("INTERP"),
             "{name} is not static"
         );
     }
@@ -177,16 +180,19 @@ fn build_agents(project: &Project, target: &str) -> Result<PathBuf> {
 }
 
 /// Packs `loadgen` and `mock-portal`. Returns the names of the bare `loadgen` and of the archive.
-fn pack_tools(project: &Project, folder: &Path) -> Result<[String; 2]> {
-    let (loadgen, portal) = (LOADGEN.profiled(project)?, MOCK_PORTAL.build(project)?);
+fn pack_tools(project: &Project, dist_dir: &Path) -> Result<[String; 2]> {
+    let (loadgen, portal) = (
+        LOADGEN.build_with_pgo(project)?,
+        MOCK_PORTAL.build(project)?,
+    );
     let suffix = format!(
         "{}-linux-{}",
-        version(&says(&loadgen, TARGET, &["--version"])?)?,
+        parse_version(&stdout_of(&loadgen, TARGET, &["--version"])?)?,
         debian_arch(TARGET)
     );
     let (bare, name) = (format!("loadgen-{suffix}"), format!("pbx-lab-{suffix}"));
-    fs::copy(&loadgen, folder.join(&bare)).with_context(|| format!("write {bare}"))?;
-    let tree = folder.join("tree").join(&name);
+    fs::copy(&loadgen, dist_dir.join(&bare)).with_context(|| format!("write {bare}"))?;
+    let tree = dist_dir.join("tree").join(&name);
     fs::create_dir_all(&tree)?;
     for file in ["README.md", "LICENSE-APACHE", "LICENSE-MIT"]
         .map(|it| project.root.join(it))
@@ -196,7 +202,12 @@ fn pack_tools(project: &Project, folder: &Path) -> Result<[String; 2]> {
         fs::copy(&file, tree.join(file.file_name().context("no file name")?))?;
     }
     let archive = format!("{name}.tar.gz");
-    tar(project, &folder.join(&archive), &folder.join("tree"), &name)?;
+    tar(
+        project,
+        &dist_dir.join(&archive),
+        &dist_dir.join("tree"),
+        &name,
+    )?;
     Ok([bare, archive])
 }
 
@@ -217,89 +228,96 @@ fn tar(project: &Project, archive: &Path, directory: &Path, entry: &str) -> Resu
         .arg(entry);
     project
         .run("tarball", &mut command)?
-        .ok("tar failed")
+        .ensure_success("tar failed")
         .map(drop)
 }
 
-/// Makes all of it, with its checksums.
-///
-/// # Errors
-/// When anything is missing, or an agent is too large.
+/// Builds all release files and `SHA256SUMS`. Fails if an agent exceeds the size limit.
 pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> Result<()> {
-    let folder = project.target.join("dist");
+    let dist_dir = project.target.join("dist");
     let mut packed = Vec::new();
     for agent in [&PBX_AGENT, &OPENSOURCE_AGENT] {
-        packed.extend(pack(project, agent, &options.target, &folder, out)?);
+        packed.extend(pack(project, agent, &options.target, &dist_dir, out)?);
     }
     if options.target == TARGET && !options.agents_only {
-        packed.extend(pack_tools(project, &folder)?);
+        packed.extend(pack_tools(project, &dist_dir)?);
     }
     // Keep the checksums of files that earlier runs built for other targets.
-    let earlier = fs::read_to_string(folder.join("SHA256SUMS")).unwrap_or_default();
+    let earlier = fs::read_to_string(dist_dir.join("SHA256SUMS")).unwrap_or_default();
     let earlier = earlier
         .lines()
         .filter_map(|line| line.split_whitespace().nth(1));
     packed.extend(
         earlier
-            .filter(|name| folder.join(name).is_file())
+            .filter(|name| dist_dir.join(name).is_file())
             .map(str::to_owned),
     );
     packed.sort();
     packed.dedup();
     let mut sums = Command::new("env");
-    sums.arg(format!("--chdir={}", folder.display()))
+    sums.arg(format!("--chdir={}", dist_dir.display()))
         .arg("sha256sum")
         .args(&packed);
     let sums = project
         .run("checksums", &mut sums)?
-        .ok("sha256sum failed")?;
-    fs::write(folder.join("SHA256SUMS"), &sums.text)?;
-    writeln!(out, "in {}:", folder.display())?;
+        .ensure_success("sha256sum failed")?;
+    fs::write(dist_dir.join("SHA256SUMS"), &sums.text)?;
+    writeln!(out, "in {}:", dist_dir.display())?;
     write!(out, "{}", sums.text)?;
     Ok(())
 }
 
-/// What a program says of itself.
-fn says(program: &Path, target: &str, words: &[&str]) -> Result<String> {
+/// Runs a binary, under qemu-user if it is cross-built, and returns its stdout.
+fn stdout_of(binary: &Path, target: &str, args: &[&str]) -> Result<String> {
     let output = match cross_cpu(target) {
-        None => Command::new(program).args(words).output()?,
+        None => Command::new(binary).args(args).output()?,
         Some(cpu) => Command::new(format!("qemu-{cpu}"))
-            .arg(program)
-            .args(words)
+            .arg(binary)
+            .args(args)
             .output()
             .context("cannot run the cross-built binary; install qemu-user")?,
     };
     ensure!(
         output.status.success(),
-        "{} {words:?}: {output:?}",
-        program.display()
+        "{} {args:?}: {output:?}",
+        binary.display()
     );
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// The version in what a program says of itself, behind its name.
-fn version(told: &str) -> Result<&str> {
-    told.split_whitespace().nth(1).context("no version")
+/// Extracts the version from output of the form `NAME VERSION`.
+fn parse_version(version_output: &str) -> Result<&str> {
+    version_output
+        .split_whitespace()
+        .nth(1)
+        .context("no version")
 }
 
-/// The names of its tarball and of its package.
+/// Builds and packages an agent. Returns the file names of the tarball and the Debian package.
 fn pack(
     project: &Project,
     agent: &Agent,
     target: &str,
-    folder: &Path,
+    dist_dir: &Path,
     out: &mut dyn Write,
 ) -> Result<[String; 2]> {
     let name = agent.name;
-    let program = build_agents(project, target)?.join(name);
-    let size = fs::metadata(&program)?.len();
+    let binary = build_agents(project, target)?.join(name);
+    let size = fs::metadata(&binary)?.len();
     ensure!(
-        size <= PROGRAM_BYTES_MAX,
-        "{name} has {size} bytes, more than {PROGRAM_BYTES_MAX}"
+        size <= BINARY_BYTES_MAX,
+        "{name} has {size} bytes, more than {BINARY_BYTES_MAX}"
     );
-    let told = says(&program, target, agent.version)?;
-    writeln!(out, "{}\n{size} bytes, static", told.trim_end())?;
-    pack_binary(project, agent, &program, version(&told)?, target, folder)
+    let version_output = stdout_of(&binary, target, agent.version_args)?;
+    writeln!(out, "{}\n{size} bytes, static", version_output.trim_end())?;
+    pack_binary(
+        project,
+        agent,
+        &binary,
+        parse_version(&version_output)?,
+        target,
+        dist_dir,
+    )
 }
 
 /// In Debian's order `1.4.0-rc.1` is later than `1.4.0`, and `1.4.0~rc.1` is earlier.
@@ -310,84 +328,90 @@ fn debian_version(version: &str) -> String {
 fn pack_binary(
     project: &Project,
     agent: &Agent,
-    program: &Path,
+    binary: &Path,
     version: &str,
     target: &str,
-    folder: &Path,
+    dist_dir: &Path,
 ) -> Result<[String; 2]> {
     let (name, arch) = (agent.name, debian_arch(target));
 
-    let tree = folder.join("tree").join(name);
+    let tree = dist_dir.join("tree").join(name);
     if tree.is_dir() {
         fs::remove_dir_all(&tree).with_context(|| format!("remove {}", tree.display()))?;
     }
-    let put = |place: &Path, mode: u32, content: &[u8]| {
-        let file = tree.join(place);
-        let parent = file.parent().context("a file is in a folder")?;
+    let install = |destination: &Path, mode: u32, content: &[u8]| {
+        let file = tree.join(destination);
+        let parent = file
+            .parent()
+            .context("the install path has no parent directory")?;
         fs::create_dir_all(parent)?;
         fs::write(&file, content)?;
         fs::set_permissions(&file, Permissions::from_mode(mode))
             .with_context(|| format!("write {}", file.display()))
     };
-    put(Path::new(agent.program), 0o755, &fs::read(program)?)?;
+    install(Path::new(agent.binary), 0o755, &fs::read(binary)?)?;
     let packaging = project.root.join("agent/packaging");
-    for (from, place, mode) in agent.files {
-        for file in files(&packaging.join(from))? {
-            let below = file.strip_prefix(packaging.join(from))?;
-            // Joined with nothing, a path would end with a slash.
-            let place = match below.as_os_str().is_empty() {
-                true => PathBuf::from(place),
-                false => Path::new(place).join(below),
+    for (source, destination, mode) in agent.files {
+        for file in files(&packaging.join(source))? {
+            let relative = file.strip_prefix(packaging.join(source))?;
+            // Joining an empty path would add a trailing slash.
+            let destination = match relative.as_os_str().is_empty() {
+                true => PathBuf::from(destination),
+                false => Path::new(destination).join(relative),
             };
-            put(&place, *mode, &fs::read(&file)?)?;
+            install(&destination, *mode, &fs::read(&file)?)?;
         }
     }
-    for (place, words) in TOLD {
-        put(
-            Path::new(&place.replace('@', name)),
+    for (destination, args) in GENERATED_FILES {
+        install(
+            Path::new(&destination.replace('@', name)),
             0o644,
-            says(program, target, words)?.as_bytes(),
+            stdout_of(binary, target, args)?.as_bytes(),
         )?;
     }
 
     let tarball = format!("{name}-{version}-linux-{arch}.tar.gz");
-    tar(project, &folder.join(&tarball), &tree, "usr")?;
+    tar(project, &dist_dir.join(&tarball), &tree, "usr")?;
 
     let (epoch, version) = (agent.epoch, debian_version(version));
-    let documents = Path::new("usr/share/doc").join(name);
+    let doc_dir = Path::new("usr/share/doc").join(name);
     let copyright = fs::read(packaging.join("copyright"))?;
-    put(&documents.join("copyright"), 0o644, &copyright)?;
+    install(&doc_dir.join("copyright"), 0o644, &copyright)?;
     let date = project.run("date", Command::new("date").args(["--utc", "--rfc-email"]))?;
     let changelog = format!(
         "{name} ({epoch}{version}) unstable; urgency=medium\n\n  * See CHANGELOG.md in the source.\n\n -- {MAINTAINER}  {}\n",
-        date.ok("date failed")?.text.trim()
+        date.ensure_success("date failed")?.text.trim()
     );
-    put(&documents.join("changelog"), 0o644, changelog.as_bytes())?;
+    install(&doc_dir.join("changelog"), 0o644, changelog.as_bytes())?;
     let mut gzip = Command::new("gzip");
     gzip.args(["--best", "--no-name"])
-        .arg(tree.join(documents).join("changelog"))
+        .arg(tree.join(doc_dir).join("changelog"))
         .arg(tree.join(format!("usr/share/man/man1/{name}.1")));
-    project.run("gzip", &mut gzip)?.ok("gzip failed")?;
+    project
+        .run("gzip", &mut gzip)?
+        .ensure_success("gzip failed")?;
     let control = format!(
         "Package: {name}\nVersion: {epoch}{version}\nArchitecture: {arch}\nMaintainer: {MAINTAINER}\nSection: admin\n\
          Priority: optional\n{}Description: {}\n",
-        agent.needs, agent.about
+        agent.dependencies, agent.description
     );
-    put(Path::new("DEBIAN/control"), 0o644, control.as_bytes())?;
+    install(Path::new("DEBIAN/control"), 0o644, control.as_bytes())?;
     let scripts = packaging.join(agent.scripts);
     for script in files(&scripts)? {
-        let place = Path::new("DEBIAN").join(script.strip_prefix(&scripts)?);
-        put(&place, 0o755, &fs::read(&script)?)?;
+        let destination = Path::new("DEBIAN").join(script.strip_prefix(&scripts)?);
+        install(&destination, 0o755, &fs::read(&script)?)?;
     }
     let package = format!("{name}_{version}_{arch}.deb");
     let mut deb = Command::new("dpkg-deb");
     deb.args(["--build", "--root-owner-group"])
-        .args([&tree, &folder.join(&package)]);
-    project.run("package", &mut deb)?.ok("dpkg-deb failed")?;
+        .args([&tree, &dist_dir.join(&package)]);
+    project
+        .run("package", &mut deb)?
+        .ensure_success("dpkg-deb failed")?;
     Ok([tarball, package])
 }
 
-/// A file, or all files in a folder.
+/// Lists the files under `path` recursively, or `path` itself if it is a file.
 fn files(path: &Path) -> Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
@@ -404,7 +428,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pre_release_sorts_before_its_release() {
+    fn pre_release_sorts_before_release() {
         assert_eq!(debian_version("1.4.0"), "1.4.0");
         assert_eq!(debian_version("1.4.0-rc-1.2"), "1.4.0~rc~1.2");
     }

@@ -1,4 +1,4 @@
-//! The targets of `fuzz/`: whatever reads what others have written, given anything.
+//! Runs the fuzz targets in `fuzz/`, which cover the parsers of external input.
 
 use std::fs;
 use std::path::PathBuf;
@@ -6,10 +6,10 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use crate::programs::Build;
+use crate::binaries::Build;
 use crate::project::Project;
 
-/// What is tried: the folders of `fuzz/corpus/`.
+/// The fuzz targets. Each has a directory in `fuzz/corpus/`.
 pub(crate) const TARGETS: &[&str] = &[
     "sync-answer",
     "manifest",
@@ -22,49 +22,44 @@ pub(crate) const TARGETS: &[&str] = &[
     "mountinfo",
 ];
 
-/// The program that does it.
+/// The built libFuzzer binary.
 #[derive(Debug)]
 pub(crate) struct Fuzzer {
-    program: PathBuf,
-    /// Where it keeps what it has found.
-    found: PathBuf,
+    binary: PathBuf,
+    /// The directory for generated corpora and failing inputs.
+    output_dir: PathBuf,
 }
 
 impl Fuzzer {
-    /// Builds it.
-    ///
-    /// # Errors
-    /// When it does not build.
     pub(crate) fn build(project: &Project) -> Result<Self> {
         Ok(Self {
-            program: Build::Fuzz.program(project, "fuzz")?,
-            found: project.target.join("xtask/fuzz"),
+            binary: Build::Fuzz.binary(project, "fuzz")?,
+            output_dir: project.target.join("xtask/fuzz"),
         })
     }
 
-    /// Gives a target anything for so long; how often it was given something.
-    ///
-    /// # Errors
-    /// With the input that it does not bear.
+    /// Fuzzes a target for `seconds` and returns the number of inputs tried. On failure, prints the
+    /// end of the log, which names the failing input.
     pub(crate) fn run(&self, project: &Project, target: &str, seconds: u32) -> Result<u64> {
-        let found = self.found.join(target);
-        fs::create_dir_all(&found).with_context(|| format!("create {}", found.display()))?;
-        let mut fuzz = Command::new(&self.program);
+        let corpus_dir = self.output_dir.join(target);
+        fs::create_dir_all(&corpus_dir)
+            .with_context(|| format!("create {}", corpus_dir.display()))?;
+        let mut fuzz = Command::new(&self.binary);
         fuzz.env("FUZZ_TARGET", target)
             .arg(format!("-max_total_time={seconds}"))
             .arg(format!(
                 "-artifact_prefix={}/{target}-",
-                self.found.display()
+                self.output_dir.display()
             ))
             .args(["-print_final_stats=1", "-timeout=10", "-max_len=16384"])
-            .arg(&found)
+            .arg(&corpus_dir)
             .arg(project.root.join("fuzz/corpus").join(target));
-        let done = project
+        let output = project
             .run(&format!("fuzz-{target}"), &mut fuzz)?
-            .ok(&format!(
+            .ensure_success(&format!(
                 "fuzz target {target} failed on the input named above"
             ))?;
-        let runs = done
+        let runs = output
             .text
             .lines()
             .find_map(|line| line.strip_prefix("stat::number_of_executed_units:"));

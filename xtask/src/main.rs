@@ -1,15 +1,15 @@
 //! `cargo xtask`: tests, benchmarks and release builds. Exit codes: 0 success, 1 failure, 2 usage error.
 
 mod bench;
+mod binaries;
 mod dist;
+mod extended_tests;
 mod fuzz;
 mod mutants;
-mod page;
 mod pictures;
-mod programs;
 mod project;
-mod prove;
 mod release;
+mod report;
 mod test;
 mod tidy;
 mod tools;
@@ -29,17 +29,17 @@ struct Cli {
     #[command(flatten)]
     project: project::Options,
     #[command(subcommand)]
-    chore: Chore,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Chore {
+enum Command {
     /// Run the test tiers and print the number of tests in each.
     Test(test::Options),
     /// Run the benchmarks and write the benchmark pages.
     Bench(bench::Options),
     /// Run the extended tests in resumable parts and write docs/proofs.md.
-    Prove(prove::Options),
+    Prove(extended_tests::Options),
     /// Build the release files: Debian packages and tarballs of both agents, and an archive of loadgen and mock-portal.
     Dist(dist::Options),
     /// Regenerate the dashboard pictures in docs/pictures.
@@ -60,12 +60,12 @@ fn main() -> ExitCode {
 
 fn run(cli: Cli) -> Result<()> {
     let project = Project::find(cli.project)?;
-    match cli.chore {
-        Chore::Test(options) => test::run(&project, &options, &mut io::stdout()),
-        Chore::Bench(options) => bench::run(&project, &options, &mut io::stdout()),
-        Chore::Prove(options) => prove::run(&project, &options, &mut io::stdout()),
-        Chore::Dist(options) => dist::run(&project, &options, &mut io::stdout()),
-        Chore::Pictures => pictures::run(&project, &mut io::stdout()),
-        Chore::Tidy => tidy::run(&project.root, &mut io::stdout()).map(drop),
+    match cli.command {
+        Command::Test(options) => test::run(&project, &options, &mut io::stdout()),
+        Command::Bench(options) => bench::run(&project, &options, &mut io::stdout()),
+        Command::Prove(options) => extended_tests::run(&project, &options, &mut io::stdout()),
+        Command::Dist(options) => dist::run(&project, &options, &mut io::stdout()),
+        Command::Pictures => pictures::run(&project, &mut io::stdout()),
+        Command::Tidy => tidy::run(&project.root, &mut io::stdout()).map(drop),
     }
 }

@@ -1,5 +1,6 @@
-//! `cargo xtask pictures`: draws the pictures in the README anew, from the run that is kept beside them in
-//! `docs/pictures`. Whether they are current is a test of the crate `top`, which is also what draws them.
+//! `cargo xtask pictures`: regenerates the README's pictures from the recorded run in
+//! `docs/pictures`. A test in the `top` crate draws them, and normally checks that they are
+//! current.
 
 use std::io::Write;
 use std::process::Command;
@@ -8,17 +9,13 @@ use anyhow::Result;
 
 use crate::project::Project;
 
-/// Draws them.
-///
-/// # Errors
-/// When they cannot be drawn.
 pub(crate) fn run(project: &Project, out: &mut dyn Write) -> Result<()> {
     let mut draw = Command::new("cargo");
     draw.args(["test", "--quiet", "-p", "top", "--test", "pictures"])
         .env("DRAW_PICTURES", "1");
     project
         .run("pictures", &mut draw)?
-        .ok("cannot generate the pictures")?;
+        .ensure_success("cannot generate the pictures")?;
     writeln!(out, "updated docs/pictures")?;
     Ok(())
 }

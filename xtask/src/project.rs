@@ -1,4 +1,5 @@
-//! Where things are, and how a command is run: quietly, into a log whose end is shown when it fails.
+//! Workspace paths and subprocess execution. A command's output goes to a log file, whose end is
+//! shown on failure.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -15,14 +16,15 @@ use cargo_metadata::MetadataCommand;
 use clap::Args;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How much of a log is shown when its command failed.
+/// The number of log lines shown when a command fails.
 const TAIL_LINES: usize = 60;
-/// A command that logs nothing for so long hangs: no build and no test is silent for longer, on a slow machine either.
+/// A command with no output for this long is considered hung. No build or test is silent for
+/// longer, even on a slow machine.
 const SILENT_MAX: Duration = Duration::from_mins(12);
-/// What a log says where something was killed.
+/// The prefix of the log line that records a kill.
 pub(crate) const KILLED: &str = "xtask: killed:";
 
-/// What every chore may be told.
+/// Options common to all commands.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// Directory for the tools that xtask installs [default: TARGET/xtask/tools].
@@ -30,53 +32,52 @@ pub(crate) struct Options {
     tools: Option<PathBuf>,
 }
 
-/// The checkout and its folders.
+/// The checkout and its working directories.
 #[derive(Debug)]
 pub(crate) struct Project {
     pub(crate) root: PathBuf,
-    /// Where cargo builds.
+    /// Cargo's target directory.
     pub(crate) target: PathBuf,
-    /// Where tools are kept that chores install for themselves.
+    /// The directory for tools that xtask installs.
     pub(crate) tools: PathBuf,
-    /// Where commands log.
     pub(crate) logs: PathBuf,
 }
 
-/// How long something takes, for people and for the time that a chore may take.
+/// Measures wall time for progress messages and time budgets.
 #[derive(Debug)]
 pub(crate) struct Stopwatch(Instant);
 
 impl Stopwatch {
     #[expect(
         clippy::disallowed_methods,
-        reason = "chores are no part of a run; nothing that is tested depends on how long they take"
+        reason = "xtask is not part of a simulation, and no test result depends on its timing"
     )]
     pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
 
-    pub(crate) fn passed(&self) -> Duration {
+    pub(crate) fn elapsed(&self) -> Duration {
         self.0.elapsed()
     }
 }
 
-/// What a command left behind.
+/// The result of a finished command.
 #[derive(Debug)]
-pub(crate) struct Finished {
+pub(crate) struct CommandOutput {
     pub(crate) success: bool,
-    /// Everything it printed, in order.
+    /// Interleaved stdout and stderr.
     pub(crate) text: String,
     log: PathBuf,
 }
 
 impl Project {
-    /// Finds the checkout that cargo has called this program in. It may have been built in another one that builds into the same
-    /// folder.
-    ///
-    /// # Errors
-    /// When cargo has not called it, or cannot say where it builds.
+    /// Finds the checkout from which cargo ran xtask. The path is read at run time, because another
+    /// checkout with the same target directory may have built this binary.
     pub(crate) fn find(options: Options) -> Result<Self> {
-        #[expect(clippy::disallowed_methods, reason = "cargo says it there only")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "cargo provides the path only in this variable"
+        )]
         let manifest = std::env::var_os("CARGO_MANIFEST_DIR");
         let manifest = PathBuf::from(
             manifest.context("CARGO_MANIFEST_DIR is not set; run this as `cargo xtask`")?,
@@ -102,20 +103,22 @@ impl Project {
         })
     }
 
-    /// Runs a command in the root, both its outputs into `<name>.log`.
+    /// Runs a command in the workspace root, with stdout and stderr in `<name>.log`.
     ///
     /// # Errors
-    /// When it cannot be started. A command that ran and failed is a [`Finished`].
-    pub(crate) fn run(&self, name: &str, command: &mut Command) -> Result<Finished> {
+    /// Fails if the command cannot be started. A nonzero exit status is reported in
+    /// [`CommandOutput`].
+    pub(crate) fn run(&self, name: &str, command: &mut Command) -> Result<CommandOutput> {
         let path = self
             .logs
             .join(format!("{}.log", name.replace([' ', '/'], "-")));
         let mut log = File::create(&path).with_context(|| format!("create {}", path.display()))?;
-        writeln!(log, "$ {}", spelled(command))?;
+        writeln!(log, "$ {}", command_line(command))?;
         let (out, err) = (log.try_clone()?, log.try_clone()?);
         let program = command.get_program().to_string_lossy().into_owned();
-        // What cargo has told this program of its own package. Build scripts ask for it (ring's does), and half of the dependencies
-        // would be compiled anew wherever somebody calls cargo by hand in between.
+        // Remove the variables that cargo set for xtask's own package. Some build scripts (such as
+        // ring's) track them, so alternating with a direct cargo call would recompile half of the
+        // dependencies.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
             if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
@@ -129,12 +132,12 @@ impl Project {
             .stderr(err)
             .spawn()
             .with_context(|| format!("start {program}"))?;
-        let status = attend(child, log, SILENT_MAX)?;
+        let status = wait_with_watchdog(child, log, SILENT_MAX)?;
         let logged = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
         let text = logged
             .split_once('\n')
             .map_or(String::new(), |(_command, text)| text.to_owned());
-        Ok(Finished {
+        Ok(CommandOutput {
             success: status.success(),
             text,
             log: path,
@@ -142,17 +145,15 @@ impl Project {
     }
 }
 
-impl Finished {
-    /// Goes on only after success; otherwise shows the log's end on stderr.
-    ///
-    /// # Errors
-    /// When the command failed.
-    pub(crate) fn ok(self, what: &str) -> Result<Self> {
+impl CommandOutput {
+    /// Returns `self` if the command succeeded. Otherwise prints the end of the log and fails with
+    /// `message`.
+    pub(crate) fn ensure_success(self, message: &str) -> Result<Self> {
         if self.success {
             return Ok(self);
         }
         self.show_tail();
-        bail!("{what}; full log: {}", self.log.display());
+        bail!("{message}; full log: {}", self.log.display());
     }
 
     /// Shows the end of the log on stderr.
@@ -164,54 +165,52 @@ impl Finished {
     }
 }
 
-/// Does something with each of these, as many at once as there are processors, and gives what came of each. After the first
-/// that fails no other begins.
-pub(crate) fn at_once<I: Sync, T: Send>(
-    all: &[I],
-    each: impl Fn(usize, &I) -> Result<T> + Sync,
+/// Maps `items` on one thread per CPU, preserving their order. No new item starts after the first
+/// error.
+pub(crate) fn parallel_map<I: Sync, T: Send>(
+    items: &[I],
+    f: impl Fn(usize, &I) -> Result<T> + Sync,
 ) -> Result<Vec<T>> {
     let next = AtomicUsize::new(0);
-    let done = Mutex::new(Vec::new());
+    let results = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, NonZero::get) {
             scope.spawn(|| {
                 loop {
-                    let at = next.fetch_add(1, Relaxed);
-                    let Some(one) = all.get(at) else { return };
-                    let came = each(at, one);
-                    if came.is_err() {
-                        next.store(all.len(), Relaxed);
+                    let index = next.fetch_add(1, Relaxed);
+                    let Some(item) = items.get(index) else { return };
+                    let result = f(index, item);
+                    if result.is_err() {
+                        next.store(items.len(), Relaxed);
                     }
-                    let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
-                    done.push((at, came));
+                    let mut results = results.lock().unwrap_or_else(PoisonError::into_inner);
+                    results.push((index, result));
                 }
             });
         }
     });
-    let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
-    done.sort_by_key(|(at, _)| *at);
-    done.into_iter().map(|(_, came)| came).collect()
+    let mut results = results.into_inner().unwrap_or_else(PoisonError::into_inner);
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Waits for a command. What it waits for itself, and hangs, is killed: the others still have their turn.
-///
-/// # Errors
-/// When the command cannot be waited for.
-fn attend(mut child: Child, mut log: File, silent_max: Duration) -> Result<ExitStatus> {
+/// Waits for a command. If its log does not grow for `silent_max`, kills the command's children, so
+/// that it can continue with its remaining work.
+fn wait_with_watchdog(mut child: Child, mut log: File, silent_max: Duration) -> Result<ExitStatus> {
     let parent = child.id();
-    let (ended, end) = channel();
-    std::thread::spawn(move || ended.send(child.wait()));
-    let mut said = 0;
+    let (sender, receiver) = channel();
+    std::thread::spawn(move || sender.send(child.wait()));
+    let mut previous_size = 0;
     loop {
-        match end.recv_timeout(silent_max) {
+        match receiver.recv_timeout(silent_max) {
             Ok(status) => return status.context("wait for a command"),
             Err(RecvTimeoutError::Disconnected) => {
                 bail!("the thread waiting for the command exited unexpectedly")
             }
             Err(RecvTimeoutError::Timeout) => {}
         }
-        let says = log.metadata().map_or(0, |log| log.len());
-        if std::mem::replace(&mut said, says) == says {
+        let size = log.metadata().map_or(0, |log| log.len());
+        if std::mem::replace(&mut previous_size, size) == size {
             writeln!(log, "{KILLED} no output for {silent_max:?}")?;
             children(parent).for_each(|child| {
                 let _ = kill_process(child, Signal::KILL);
@@ -220,10 +219,10 @@ fn attend(mut child: Child, mut log: File, silent_max: Duration) -> Result<ExitS
     }
 }
 
-/// The processes that one has started and not waited for yet.
+/// The child processes that `parent` has not reaped yet.
 fn children(parent: u32) -> impl Iterator<Item = Pid> {
-    let listed = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"));
-    let ids: Vec<i32> = listed
+    let listing = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"));
+    let ids: Vec<i32> = listing
         .unwrap_or_default()
         .split_whitespace()
         .filter_map(|id| id.parse().ok())
@@ -231,8 +230,8 @@ fn children(parent: u32) -> impl Iterator<Item = Pid> {
     ids.into_iter().filter_map(Pid::from_raw)
 }
 
-/// A command as it would be typed.
-fn spelled(command: &Command) -> String {
+/// Formats a command line for the log, without quoting.
+fn command_line(command: &Command) -> String {
     let words = [command.get_program()]
         .into_iter()
         .chain(command.get_args());
@@ -247,18 +246,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_hangs_is_killed_and_the_rest_has_its_turn() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("log");
+    fn hung_child_is_killed_and_command_continues() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
         let log = File::create(&path).unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", "echo begun; sleep 600; echo goes on; exit 3"]);
         let out = log.try_clone().unwrap();
         let child = command.stdout(out).spawn().unwrap();
-        let status = attend(child, log, Duration::from_millis(50)).unwrap();
+        let status = wait_with_watchdog(child, log, Duration::from_millis(50)).unwrap();
         assert_eq!(status.code(), Some(3));
-        let said = fs::read_to_string(path).unwrap();
-        assert!(said.contains(KILLED), "{said}");
-        assert!(said.ends_with("goes on\n"), "{said}");
+        let output = fs::read_to_string(path).unwrap();
+        assert!(output.contains(KILLED), "{output}");
+        assert!(output.ends_with("goes on\n"), "{output}");
     }
 }

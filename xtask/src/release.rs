@@ -1,6 +1,6 @@
-//! Release builds of the programs that make load, each compiled with a profile of itself: it is built so that it counts what runs,
-//! sent through some work, and built again, with what runs often inlined and lying together. A run in virtual time takes a fifth
-//! less for it.
+//! Release builds, with profile-guided optimization (PGO) for the load generator: build an
+//! instrumented binary, run training workloads, then rebuild with the profile. PGO makes a run in
+//! virtual time about 20% shorter.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,26 +8,26 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
+use crate::binaries::executable_path;
 use crate::dist::TARGET;
-use crate::programs::built;
 use crate::project::Project;
 
-/// A program that is built in release.
+/// A binary that is built with optimizations.
 #[derive(Debug)]
-pub(crate) struct Release {
+pub(crate) struct ReleaseBuild {
     pub(crate) name: &'static str,
     pub(crate) package: &'static str,
-    /// How cargo is asked for it.
-    pub(crate) cargo: &'static [&'static str],
-    /// What it does while it counts: arguments of one call each. What never runs then is compiled to be small, and is slow.
-    pub(crate) work: &'static [&'static [&'static str]],
+    /// The cargo subcommand and its arguments.
+    pub(crate) cargo_args: &'static [&'static str],
+    /// The arguments of each PGO training run. Code that training never runs is optimized for size,
+    /// and is slow.
+    pub(crate) training_runs: &'static [&'static [&'static str]],
 }
 
-/// The load generator.
-pub(crate) const LOADGEN: Release = Release {
+pub(crate) const LOADGEN: ReleaseBuild = ReleaseBuild {
     name: "loadgen",
     package: "loadgen",
-    cargo: &[
+    cargo_args: &[
         "build",
         "--profile",
         "dist-speed",
@@ -36,7 +36,7 @@ pub(crate) const LOADGEN: Release = Release {
         "--bin",
         "loadgen",
     ],
-    work: &[
+    training_runs: &[
         &["sim", "steady", "--duration", "4h"],
         &["sim", "steady", "--agents", "20000", "--duration", "3m"],
         &["sim", "hostile-portal"],
@@ -46,110 +46,108 @@ pub(crate) const LOADGEN: Release = Release {
 };
 
 /// The load generator as `cargo install` builds it.
-pub(crate) const LOADGEN_RELEASE: Release = Release {
-    cargo: &["build", "--release", "--bin", "loadgen"],
-    work: &[],
+pub(crate) const LOADGEN_RELEASE: ReleaseBuild = ReleaseBuild {
+    cargo_args: &["build", "--release", "--bin", "loadgen"],
+    training_runs: &[],
     ..LOADGEN
 };
 
-/// The mock portal.
-pub(crate) const MOCK_PORTAL: Release = Release {
+pub(crate) const MOCK_PORTAL: ReleaseBuild = ReleaseBuild {
     name: "mock-portal",
     package: "mock-portal",
-    cargo: &["build", "--release", "--bin", "mock-portal"],
-    work: &[],
+    cargo_args: &["build", "--release", "--bin", "mock-portal"],
+    training_runs: &[],
 };
 
-impl Release {
-    /// Builds it without profile-guided optimization.
-    ///
-    /// # Errors
-    /// When it does not build.
+impl ReleaseBuild {
+    /// Builds the binary without PGO.
     pub(crate) fn build(&self, project: &Project) -> Result<PathBuf> {
         eprintln!("xtask: building {} in release …", self.name);
         self.compile(project, &mut Command::new("cargo"))
     }
 
-    /// Builds it with a profile of itself.
-    ///
-    /// # Errors
-    /// When it does not build, or fails at its work.
-    pub(crate) fn profiled(&self, project: &Project) -> Result<PathBuf> {
-        let folder = project.target.join("profiled").join(self.name);
-        let (counted, profile) = (folder.join("counted"), folder.join("profile"));
+    /// Builds the binary with PGO.
+    pub(crate) fn build_with_pgo(&self, project: &Project) -> Result<PathBuf> {
+        let dir = project.target.join("profiled").join(self.name);
+        let (raw_profiles, profile) = (dir.join("counted"), dir.join("profile"));
         let build = |step: &str, flag: &str, path: &Path| {
             let mut cargo = Command::new("cargo");
             cargo
-                .env("CARGO_TARGET_DIR", folder.join(step))
-                // With a target of their own, what runs while it is built has none of these flags.
+                .env("CARGO_TARGET_DIR", dir.join(step))
+                // An explicit target keeps these flags away from build scripts and procedural
+                // macros.
                 .env("CARGO_BUILD_TARGET", TARGET)
                 .env("RUSTFLAGS", format!("-C{flag}={}", path.display()));
             self.compile(project, &mut cargo)
         };
         let profdata = llvm_profdata(project)?;
         eprintln!("xtask: building an instrumented {} …", self.name);
-        let counting = build("counting", "profile-generate", &counted)?;
-        // Another profile of the same program would have all of it compiled again.
-        if !is_newer(&profile, &counting) {
-            self.count(project, &profdata, &counting, &counted, &profile)?;
+        let instrumented = build("counting", "profile-generate", &raw_profiles)?;
+        // Reuse the profile if the binary is unchanged, because a new one would force a full
+        // rebuild.
+        if !is_newer(&profile, &instrumented) {
+            self.train(project, &profdata, &instrumented, &raw_profiles, &profile)?;
         }
         eprintln!("xtask: building {} with its profile …", self.name);
         build("used", "profile-use", &profile)
     }
 
-    /// Sends the program that counts through its work, and makes a profile of what it has counted.
-    fn count(
+    /// Runs the training workloads and merges their raw profiles into `profile`.
+    fn train(
         &self,
         project: &Project,
         profdata: &Path,
-        counting: &Path,
-        counted: &Path,
+        instrumented: &Path,
+        raw_profiles: &Path,
         profile: &Path,
     ) -> Result<()> {
-        if counted.is_dir() {
-            fs::remove_dir_all(counted).with_context(|| format!("remove {}", counted.display()))?;
+        if raw_profiles.is_dir() {
+            fs::remove_dir_all(raw_profiles)
+                .with_context(|| format!("remove {}", raw_profiles.display()))?;
         }
-        for arguments in self.work {
+        for arguments in self.training_runs {
             eprintln!("xtask: {} {} …", self.name, arguments.join(" "));
             project
                 .run(
                     &format!("profile-{}", self.name),
-                    Command::new(counting).args(*arguments),
+                    Command::new(instrumented).args(*arguments),
                 )?
-                .ok(&format!("{} failed in a training run", self.name))?;
+                .ensure_success(&format!("{} failed in a training run", self.name))?;
         }
         let mut merge = Command::new(profdata);
-        merge.args(["merge", "--output"]).args([profile, counted]);
+        merge
+            .args(["merge", "--output"])
+            .args([profile, raw_profiles]);
         project
             .run("llvm-profdata", &mut merge)?
-            .ok("llvm-profdata cannot read the profile")?;
+            .ensure_success("llvm-profdata cannot read the profile")?;
         Ok(())
     }
 
     fn compile(&self, project: &Project, cargo: &mut Command) -> Result<PathBuf> {
         let name = self.name;
-        cargo.args(self.cargo).args([
+        cargo.args(self.cargo_args).args([
             "--quiet",
             "--locked",
             "--message-format=json",
             "--package",
             self.package,
         ]);
-        built(project.run(&format!("build-{name}"), cargo)?, name)
+        executable_path(project.run(&format!("build-{name}"), cargo)?, name)
     }
 }
 
-/// Whether a file is there and was written after another one.
+/// Whether `file` exists and was modified after `than`.
 fn is_newer(file: &Path, than: &Path) -> bool {
-    let written = |path: &Path| fs::metadata(path).and_then(|it| it.modified()).ok();
-    written(file) > written(than)
+    let modified = |path: &Path| fs::metadata(path).and_then(|it| it.modified()).ok();
+    modified(file) > modified(than)
 }
 
 /// Finds an `llvm-profdata` of the compiler's LLVM version, in rustup's component or in `PATH`. Others cannot read the profile.
 fn llvm_profdata(project: &Project) -> Result<PathBuf> {
     let output = |program: &Path, arguments: &[&str]| {
-        let done = project.run("llvm version", Command::new(program).args(arguments));
-        done.ok().filter(|it| it.success).map(|it| it.text)
+        let result = project.run("llvm version", Command::new(program).args(arguments));
+        result.ok().filter(|it| it.success).map(|it| it.text)
     };
     let llvm_major = |program: &Path, flag| {
         let text = output(program, &[flag])?;
@@ -170,8 +168,8 @@ fn llvm_profdata(project: &Project) -> Result<PathBuf> {
         format!("llvm-profdata-{major}").into(),
         "llvm-profdata".into(),
     ];
-    let found = candidates
+    let matching = candidates
         .into_iter()
         .find(|it| llvm_major(it, "--version").as_ref() == Some(&major));
-    found.with_context(|| format!("no llvm-profdata of LLVM {major}: run `rustup component add llvm-tools`, or put one into PATH"))
+    matching.with_context(|| format!("no llvm-profdata of LLVM {major}: run `rustup component add llvm-tools`, or put one into PATH"))
 }

@@ -1,5 +1,5 @@
-//! Tools that tests need and a machine may lack. Each is installed by name, in one fixed version, into the project's
-//! own folder of tools, and found there the next time; nothing else on the machine is touched.
+//! Installs the external tools that tests need. Each is pinned to a version and cached in the
+//! project's tools directory; the rest of the machine is not modified.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,35 +9,37 @@ use anyhow::{Context, Result, bail};
 
 use crate::project::Project;
 
-/// A program that cargo installs.
-struct CargoProgram {
+/// A tool installed with `cargo install`.
+struct CargoTool {
     name: &'static str,
     version: &'static str,
     arguments: &'static [&'static str],
 }
 
-/// Checks licences, bans and sources. Its features for fetching advisories are left out (the checks need no network) and
-/// it is built without optimisation: a minute instead of many, and a check still takes two seconds.
-const CARGO_DENY: CargoProgram = CargoProgram {
+/// Checks licences, bans and sources. The features for fetching advisories are disabled, so the
+/// checks need no network. A debug build takes one minute instead of many, and a check still takes
+/// only two seconds.
+const CARGO_DENY: CargoTool = CargoTool {
     name: "cargo-deny",
     version: "0.20.2",
     arguments: &["--debug", "--no-default-features"],
 };
 
-const CARGO_SEMVER_CHECKS: CargoProgram = CargoProgram {
+const CARGO_SEMVER_CHECKS: CargoTool = CargoTool {
     name: "cargo-semver-checks",
     version: "0.51.0",
     // Its own dev profile optimizes all dependencies, which takes far longer than the checks.
     arguments: &["--debug", r#"--config=profile.dev.package."*".opt-level=0"#],
 };
 
-const OHA: CargoProgram = CargoProgram {
+const OHA: CargoTool = CargoTool {
     name: "oha",
     version: "1.16.0",
     arguments: &["--no-default-features", "--features", "rustls"],
 };
 
-/// A package of Debian and what it needs beside the base system, each in a fixed version. It is unpacked, not installed.
+/// A Debian package followed by its dependencies outside the base system, as (name, version). They
+/// are unpacked, not installed.
 type DebianPackages = &'static [(&'static str, &'static str)];
 
 const WRK: DebianPackages = &[
@@ -50,22 +52,23 @@ const WRK: DebianPackages = &[
 
 const HEY: DebianPackages = &[("hey", "0.1.4-2+b4")];
 
-/// The package that is built for goose, which is a library.
+/// Our client package for goose, which is a library.
 const GOOSE: &str = "loadgen/fleet/benches/peers/goose";
 
-/// A Python environment: its folder, and the file with what is in it, in fixed versions.
+/// A Python virtual environment: its directory name and its pinned requirements file.
 pub(crate) struct PythonEnvironment {
     home: &'static str,
     packages: &'static str,
 }
 
-/// What the Python checkers import: libsodium and a parser of metrics.
+/// Dependencies of the Python checkers: libsodium and a metrics parser.
 pub(crate) const CHECKERS: PythonEnvironment = PythonEnvironment {
     home: "python",
     packages: "e2e/python/requirements.txt",
 };
 
-/// What makes hostile requests; much more than the checkers need, so it is apart.
+/// The generator of hostile requests. It is separate because it has far more dependencies than the
+/// checkers.
 pub(crate) const HOSTILE: PythonEnvironment = PythonEnvironment {
     home: "python-hostile",
     packages: "e2e/python/hostile-requirements.txt",
@@ -89,13 +92,13 @@ pub(crate) const CLUSTER: PythonEnvironment = PythonEnvironment {
     packages: "e2e/cluster/requirements.txt",
 };
 
-/// What k6 and Locust are.
+/// k6 and Locust.
 const PEERS: PythonEnvironment = PythonEnvironment {
     home: "python-peers",
     packages: "loadgen/fleet/benches/peers/requirements.txt",
 };
 
-/// A load generator that others make, which ours is measured beside.
+/// A third-party load generator that the benchmarks compare with ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Peer {
     Wrk,
@@ -107,8 +110,8 @@ pub(crate) enum Peer {
 }
 
 impl Peer {
-    /// Its name and version.
-    pub(crate) const fn called(self) -> &'static str {
+    /// The name and version.
+    pub(crate) const fn label(self) -> &'static str {
         match self {
             Peer::Wrk => "wrk 4.1.0",
             Peer::Oha => "oha 1.16.0",
@@ -119,44 +122,34 @@ impl Peer {
         }
     }
 
-    /// Its program, and the folder of the libraries that it needs beside the system's, if any.
-    ///
-    /// # Errors
-    /// When it cannot be installed.
-    pub(crate) fn installed(self, project: &Project) -> Result<(PathBuf, Option<PathBuf>)> {
-        let alone = |program: Result<PathBuf>| Ok((program?, None));
-        let of_python = |name: &str| Ok(python(project, &PEERS)?.with_file_name(name));
+    /// Installs the tool if necessary. Returns its binary, and the directory of any extra shared
+    /// libraries that it needs.
+    pub(crate) fn install(self, project: &Project) -> Result<(PathBuf, Option<PathBuf>)> {
+        let without_libraries = |binary: Result<PathBuf>| Ok((binary?, None));
+        let python_tool = |name: &str| Ok(python(project, &PEERS)?.with_file_name(name));
         match self {
             Peer::Wrk => debian(project, WRK),
             Peer::Hey => debian(project, HEY),
-            Peer::Oha => alone(cargo(project, &OHA)),
-            Peer::K6 => alone(of_python("k6")),
-            Peer::Locust => alone(of_python("locust")),
-            Peer::Goose => alone(goose(project)),
+            Peer::Oha => without_libraries(cargo(project, &OHA)),
+            Peer::K6 => without_libraries(python_tool("k6")),
+            Peer::Locust => without_libraries(python_tool("locust")),
+            Peer::Goose => without_libraries(goose(project)),
         }
     }
 }
 
-/// The program `cargo-deny`.
-///
-/// # Errors
-/// When it cannot be installed.
+/// Installs `cargo-deny` if necessary and returns its path.
 pub(crate) fn cargo_deny(project: &Project) -> Result<PathBuf> {
     cargo(project, &CARGO_DENY)
 }
 
-/// The program `cargo-semver-checks`.
-///
-/// # Errors
-/// When it cannot be installed.
+/// Installs `cargo-semver-checks` if necessary and returns its path.
 pub(crate) fn cargo_semver_checks(project: &Project) -> Result<PathBuf> {
     cargo(project, &CARGO_SEMVER_CHECKS)
 }
 
-/// A search path with Kubernetes, etcd and SeaweedFS. `KUBEBUILDER_ASSETS` comes first; conda-forge supplies what is missing.
-///
-/// # Errors
-/// When a binary is missing and cannot be installed.
+/// Returns a search path with Kubernetes, etcd and SeaweedFS. `KUBEBUILDER_ASSETS` comes first;
+/// missing binaries are installed from conda-forge.
 pub(crate) fn kubernetes(project: &Project) -> Result<String> {
     const BINARIES: &str = "kube-apiserver kube-controller-manager kubectl etcd etcdctl weed";
     const PACKAGES: [&str; 4] = [
@@ -167,10 +160,7 @@ pub(crate) fn kubernetes(project: &Project) -> Result<String> {
     ];
     let home = project.tools.join("kubernetes-1.34.3");
     let mut path = home.join("bin").display().to_string();
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the variable that envtest has established"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "envtest uses the same variable")]
     if let Ok(assets) = std::env::var("KUBEBUILDER_ASSETS") {
         path = format!("{assets}:{path}");
     }
@@ -186,7 +176,9 @@ pub(crate) fn kubelet(project: &Project) -> Result<String> {
     let find = "PATH=$PATH:/usr/sbin; for name in containerd ctr runc busybox ip /usr/lib/cni/bridge; do command -v $name || exit; done";
     project
         .run("find containerd", Command::new("sh").args(["-c", find]))?
-        .ok("install containerd, runc, containernetworking-plugins, busybox-static and iproute2")?;
+        .ensure_success(
+            "install containerd, runc, containernetworking-plugins, busybox-static and iproute2",
+        )?;
     let home = project.tools.join("kubelet-1.34.3");
     let path = format!("{}:{}", kubernetes(project)?, home.join("bin").display());
     conda(
@@ -231,7 +223,7 @@ fn conda(
             .env("MAMBA_REGISTER_ENVS", "false");
         project
             .run("install kubernetes", &mut install)
-            .and_then(|done| done.ok("micromamba failed"))
+            .and_then(|output| output.ensure_success("micromamba failed"))
             .with_context(|| {
                 format!("install micromamba, or put these into KUBEBUILDER_ASSETS: {binaries}")
             })?;
@@ -249,20 +241,20 @@ pub(crate) fn containers(project: &Project) -> Result<()> {
             "find docker",
             Command::new("sh").args(["-c", "command -v mmdebstrap && docker info"]),
         )?
-        .ok("install Docker and mmdebstrap, and start dockerd")
+        .ensure_success("install Docker and mmdebstrap, and start dockerd")
         .map(drop)
 }
 
-fn cargo(project: &Project, wanted: &CargoProgram) -> Result<PathBuf> {
-    let CargoProgram {
+fn cargo(project: &Project, tool: &CargoTool) -> Result<PathBuf> {
+    let CargoTool {
         name,
         version,
         arguments,
-    } = wanted;
+    } = tool;
     let home = project.tools.join(format!("{name}-{version}"));
-    let program = home.join("bin").join(name);
-    if program.is_file() {
-        return Ok(program);
+    let binary = home.join("bin").join(name);
+    if binary.is_file() {
+        return Ok(binary);
     }
     eprintln!("xtask: installing {name} {version} into {}", home.display());
     let build = project.tools.join("build");
@@ -277,32 +269,32 @@ fn cargo(project: &Project, wanted: &CargoProgram) -> Result<PathBuf> {
         .env("CARGO_PROFILE_DEV_DEBUG", "0");
     project
         .run(&format!("install {name}"), &mut install)?
-        .ok(&format!("{name} could not be installed"))?;
+        .ensure_success(&format!("{name} could not be installed"))?;
     fs::remove_dir_all(&build).with_context(|| format!("remove {}", build.display()))?;
-    Ok(program)
+    Ok(binary)
 }
 
-/// A program of Debian's, unpacked into a folder of its own, and the folder of the libraries beside it.
+/// Unpacks Debian packages into their own directory. Returns the binary and the library directory.
 fn debian(project: &Project, packages: DebianPackages) -> Result<(PathBuf, Option<PathBuf>)> {
     let [(name, version), ..] = packages else {
-        bail!("no package is named");
+        bail!("the package list is empty");
     };
     let home = project.tools.join(format!("{name}-{version}"));
-    let program = home.join("usr/bin").join(name);
+    let binary = home.join("usr/bin").join(name);
     let libraries = home.join(format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH));
-    let installed = Ok((program, Some(libraries)));
+    let installed = Ok((binary, Some(libraries)));
     if home.is_dir() {
         return installed;
     }
     eprintln!("xtask: unpacking {name} {version} into {}", home.display());
-    let half = project.tools.join(format!("{name}-half"));
-    if half.is_dir() {
-        fs::remove_dir_all(&half).with_context(|| format!("remove {}", half.display()))?;
+    let staging = project.tools.join(format!("{name}-half"));
+    if staging.is_dir() {
+        fs::remove_dir_all(&staging).with_context(|| format!("remove {}", staging.display()))?;
     }
-    fs::create_dir_all(&half).with_context(|| format!("create {}", half.display()))?;
+    fs::create_dir_all(&staging).with_context(|| format!("create {}", staging.display()))?;
     let mut download = Command::new("env");
     download
-        .arg(format!("--chdir={}", half.display()))
+        .arg(format!("--chdir={}", staging.display()))
         .args(["apt-get", "download", "--quiet"])
         .args(
             packages
@@ -311,20 +303,20 @@ fn debian(project: &Project, packages: DebianPackages) -> Result<(PathBuf, Optio
         );
     project
         .run(&format!("download {name}"), &mut download)?
-        .ok(&format!("apt-get could not download {name} {version}"))?;
-    for file in fs::read_dir(&half)?.flatten() {
+        .ensure_success(&format!("apt-get could not download {name} {version}"))?;
+    for file in fs::read_dir(&staging)?.flatten() {
         let mut unpack = Command::new("dpkg-deb");
-        unpack.arg("--extract").arg(file.path()).arg(&half);
+        unpack.arg("--extract").arg(file.path()).arg(&staging);
         project
             .run(&format!("unpack {name}"), &mut unpack)?
-            .ok(&format!("dpkg-deb could not unpack {name}"))?;
+            .ensure_success(&format!("dpkg-deb could not unpack {name}"))?;
     }
-    // Last: what was interrupted half-way is unpacked again.
-    fs::rename(&half, &home).with_context(|| format!("rename {}", half.display()))?;
+    // Rename last, so that an interrupted installation is repeated.
+    fs::rename(&staging, &home).with_context(|| format!("rename {}", staging.display()))?;
     installed
 }
 
-/// The program that is made of goose; cargo sees whether it is there.
+/// Builds the goose client. Cargo skips the build if it is up to date.
 fn goose(project: &Project) -> Result<PathBuf> {
     eprintln!("xtask: building the goose client …");
     let build = project.tools.join("goose");
@@ -336,30 +328,31 @@ fn goose(project: &Project) -> Result<PathBuf> {
         .arg(&build);
     project
         .run("build goose", &mut cargo)?
-        .ok("cannot build the goose client")?;
+        .ensure_success("cannot build the goose client")?;
     Ok(build.join("release/peer-goose"))
 }
 
-/// A Python with its packages, in an environment of its own.
-///
-/// # Errors
-/// When there is no `python3` with `venv`, or a package cannot be installed.
+/// Creates or reuses a virtual environment and returns its interpreter. Requires `python3` with
+/// `venv`.
 pub(crate) fn python(project: &Project, environment: &PythonEnvironment) -> Result<PathBuf> {
     let home = project.tools.join(environment.home);
-    let program = home.join("bin/python");
+    let binary = home.join("bin/python");
     let stamp = home.join("packages");
     let list = project.root.join(environment.packages);
-    let wanted = fs::read_to_string(&list).with_context(|| format!("read {}", list.display()))?;
-    if program.is_file() && fs::read_to_string(&stamp).is_ok_and(|found| found == wanted) {
-        return Ok(program);
+    let requirements =
+        fs::read_to_string(&list).with_context(|| format!("read {}", list.display()))?;
+    if binary.is_file()
+        && fs::read_to_string(&stamp).is_ok_and(|installed| installed == requirements)
+    {
+        return Ok(binary);
     }
-    eprintln!("xtask: making a Python environment in {}", home.display());
+    eprintln!("xtask: creating a Python environment in {}", home.display());
     let mut venv = Command::new("python3");
     venv.args(["-m", "venv", "--clear"]).arg(&home);
     project
         .run("install python", &mut venv)?
-        .ok("python3 -m venv failed (Debian: apt-get install python3-venv)")?;
-    let mut pip = Command::new(&program);
+        .ensure_success("python3 -m venv failed (Debian: apt-get install python3-venv)")?;
+    let mut pip = Command::new(&binary);
     pip.args([
         "-m",
         "pip",
@@ -372,8 +365,8 @@ pub(crate) fn python(project: &Project, environment: &PythonEnvironment) -> Resu
     .arg(&list);
     project
         .run("install python packages", &mut pip)?
-        .ok("pip install failed")?;
-    // Written last: an environment that was interrupted half-way is made again.
-    fs::write(&stamp, wanted).with_context(|| format!("write {}", stamp.display()))?;
-    Ok(program)
+        .ensure_success("pip install failed")?;
+    // Write the stamp last, so that an interrupted installation is repeated.
+    fs::write(&stamp, requirements).with_context(|| format!("write {}", stamp.display()))?;
+    Ok(binary)
 }

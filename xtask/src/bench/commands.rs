@@ -8,13 +8,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 
-use super::figures::{Figure, Is, Measurement, Program};
-use super::page::{self, Measured};
+use super::measurements::{Measurement, Metric, MetricKind, Subject};
+use super::report::{self, MeasurementResult};
 use super::{check_limits, harness, runs};
-use crate::page::Origin;
 use crate::project::{Project, Stopwatch};
 use crate::release::{LOADGEN, LOADGEN_RELEASE};
-use crate::test::MEASURED;
+use crate::report::Provenance;
+use crate::test::PRODUCT_PATHS;
 use crate::tools::Peer;
 
 const PAGE: &str = "docs/benchmarks.md";
@@ -44,16 +44,21 @@ impl Build {
     }
 }
 
-const fn figure(name: &'static str, what: &'static str, unit: &'static str, is: Is) -> Figure {
-    Figure {
+const fn metric(
+    name: &'static str,
+    label: &'static str,
+    unit: &'static str,
+    kind: MetricKind,
+) -> Metric {
+    Metric {
         name,
-        what,
+        label,
         unit,
-        is,
+        kind,
     }
 }
 
-/// Only the `release` build makes measurements that take longer.
+/// Measurements of this length or longer run only for the `release` build.
 const LONG_SECONDS: u64 = 300;
 
 const MEASUREMENTS: &[Measurement] = &[
@@ -61,19 +66,39 @@ const MEASUREMENTS: &[Measurement] = &[
         name: "shipped",
         runs: 3,
         seconds: 20,
-        program: None,
-        how: "`loadgen sim NAME`, with the scenario's own fleet and duration. Enrollments and first documents are most of the cost.",
-        figures: &[
-            figure("steady", "`sim steady`", "s", Is::Beside),
-            figure("portal-outage", "`sim portal-outage`", "s", Is::Beside),
-            figure("operations-mix", "`sim operations-mix`", "s", Is::Beside),
-            figure("hostile-portal", "`sim hostile-portal`", "s", Is::Beside),
-            figure("release-rollout", "`sim release-rollout`", "s", Is::Beside),
-            figure(
+        subject: None,
+        method: "`loadgen sim NAME`, with the scenario's own fleet and duration. Enrollments and first documents are most of the cost.",
+        metrics: &[
+            metric("steady", "`sim steady`", "s", MetricKind::Informational),
+            metric(
+                "portal-outage",
+                "`sim portal-outage`",
+                "s",
+                MetricKind::Informational,
+            ),
+            metric(
+                "operations-mix",
+                "`sim operations-mix`",
+                "s",
+                MetricKind::Informational,
+            ),
+            metric(
+                "hostile-portal",
+                "`sim hostile-portal`",
+                "s",
+                MetricKind::Informational,
+            ),
+            metric(
+                "release-rollout",
+                "`sim release-rollout`",
+                "s",
+                MetricKind::Informational,
+            ),
+            metric(
                 "typed_to_signed",
                 "`sim steady`: `--wire typed` against `--wire signed`",
                 "times",
-                Is::Beside,
+                MetricKind::Informational,
             ),
         ],
     },
@@ -81,32 +106,32 @@ const MEASUREMENTS: &[Measurement] = &[
         name: "wires",
         runs: 1,
         seconds: 90,
-        program: None,
-        how: "`loadgen sim steady --duration 2h --wire WIRE`. The whole command's time is divided by its 1.2 million syncs.",
-        figures: &[
-            figure(
+        subject: None,
+        method: "`loadgen sim steady --duration 2h --wire WIRE`. The whole command's time is divided by its 1.2 million syncs.",
+        metrics: &[
+            metric(
                 "typed_us",
                 "2 h of `steady`, per sync: `--wire typed`",
                 "µs",
-                Is::Beside,
+                MetricKind::Informational,
             ),
-            figure(
+            metric(
                 "json_us",
                 "2 h of `steady`, per sync: `--wire json`",
                 "µs",
-                Is::Beside,
+                MetricKind::Informational,
             ),
-            figure(
+            metric(
                 "signed_us",
                 "2 h of `steady`, per sync: `--wire signed`",
                 "µs",
-                Is::Beside,
+                MetricKind::Informational,
             ),
-            figure(
+            metric(
                 "typed_to_signed",
                 "2 h of `steady`: `typed` against `signed`",
                 "times",
-                Is::AtMost(0.125),
+                MetricKind::AtMost(0.125),
             ),
         ],
     },
@@ -114,39 +139,44 @@ const MEASUREMENTS: &[Measurement] = &[
         name: "day",
         runs: 1,
         seconds: 70,
-        program: None,
-        how: "`loadgen sim steady --agents 1000 --duration 24h`. At its tempo of 0.2, that is 14.4 million syncs.",
-        figures: &[
-            figure("cpu_s", "24 h of `steady`", "s", Is::Beside),
-            figure("sync_us", "24 h of `steady`, per sync", "µs", Is::Beside),
+        subject: None,
+        method: "`loadgen sim steady --agents 1000 --duration 24h`. At its tempo of 0.2, that is 14.4 million syncs.",
+        metrics: &[
+            metric("cpu_s", "24 h of `steady`", "s", MetricKind::Informational),
+            metric(
+                "sync_us",
+                "24 h of `steady`, per sync",
+                "µs",
+                MetricKind::Informational,
+            ),
         ],
     },
     Measurement {
         name: "live",
         runs: 3,
         seconds: 60,
-        program: Some(Program::Peer(Peer::Oha)),
-        how: "`loadgen run --shards 1` with the agents and document of `steady`, syncing over TLS as fast as the mock portal \
+        subject: Some(Subject::Peer(Peer::Oha)),
+        method: "`loadgen run --shards 1` with the agents and document of `steady`, syncing over TLS as fast as the mock portal \
               responds. The cost is the difference between a 30 s and a 12 s run. Then oha posts the same report, unsigned, over \
               1,000 TLS connections to a server that returns a fixed response.",
-        figures: &[
-            figure(
+        metrics: &[
+            metric(
                 "sync_us",
                 "generator, per live signed sync",
                 "µs",
-                Is::Beside,
+                MetricKind::Informational,
             ),
-            figure(
+            metric(
                 "oha_us",
                 "oha 1.16.0, per unsigned request",
                 "µs",
-                Is::Beside,
+                MetricKind::Informational,
             ),
-            figure(
+            metric(
                 "ratio",
                 "a live signed sync against an oha request",
                 "times",
-                Is::AtMost(2.0),
+                MetricKind::AtMost(2.0),
             ),
         ],
     },
@@ -154,88 +184,93 @@ const MEASUREMENTS: &[Measurement] = &[
         name: "large-fleet",
         runs: 1,
         seconds: 1110,
-        program: None,
-        how: "`loadgen run large-fleet`: 100,000 agents, each with its own TLS connection, and their mock portals \
+        subject: None,
+        method: "`loadgen run large-fleet`: 100,000 agents, each with its own TLS connection, and their mock portals \
               on the same two cores. Generator memory is the sum of its processes' peak resident memory, fixed costs included and \
               kernel socket memory excluded. Cores and percentiles are for the last two minutes.",
-        figures: &[
-            figure(
+        metrics: &[
+            metric(
                 "agent_kib",
                 "100,000 agents: generator memory per agent",
                 "KiB",
-                Is::AtMost(35.0),
+                MetricKind::AtMost(35.0),
             ),
-            figure(
+            metric(
                 "portal_kib",
                 "100,000 agents: portal memory per agent",
                 "KiB",
-                Is::Beside,
+                MetricKind::Informational,
             ),
-            figure(
+            metric(
                 "generator_cores",
                 "100,000 agents: cores used by the generator",
                 "",
-                Is::Beside,
+                MetricKind::Informational,
             ),
-            figure(
+            metric(
                 "portal_cores",
                 "100,000 agents: cores used by the portals",
                 "",
-                Is::Beside,
+                MetricKind::Informational,
             ),
-            figure("requests", "100,000 agents: requests", "", Is::Beside),
-            figure(
+            metric(
+                "requests",
+                "100,000 agents: requests",
+                "",
+                MetricKind::Informational,
+            ),
+            metric(
                 "errors",
                 "100,000 agents: failed requests",
                 "",
-                Is::AtMost(0.0),
+                MetricKind::AtMost(0.0),
             ),
-            figure(
+            metric(
                 "account_errors",
                 "100,000 agents: counters that differ from the portals'",
                 "",
-                Is::AtMost(0.0),
+                MetricKind::AtMost(0.0),
             ),
-            figure(
+            metric(
                 "response_p99_ms",
                 "100,000 agents: sync response, p99 (wall time)",
                 "ms",
-                Is::AtMost(250.0),
+                MetricKind::AtMost(250.0),
             ),
-            figure(
+            metric(
                 "lateness_p99_ms",
                 "100,000 agents: lateness, p99 (wall time)",
                 "ms",
-                Is::AtMost(100.0),
+                MetricKind::AtMost(100.0),
             ),
         ],
     },
 ];
 
 pub(super) fn run(project: &Project, build: Build, out: &mut dyn Write) -> Result<()> {
-    let origin = Origin::of(project, MEASURED)?;
+    let provenance = Provenance::collect(project, PRODUCT_PATHS)?;
     let loadgen = match build {
         Build::Release => LOADGEN_RELEASE.build(project)?,
-        Build::Dist => LOADGEN.profiled(project)?,
+        Build::Dist => LOADGEN.build_with_pgo(project)?,
     };
     let (harness, clock) = (harness(project, "figures")?, Stopwatch::start());
-    let mut measured = Vec::new();
+    let mut results = Vec::new();
     for measurement in MEASUREMENTS
         .iter()
         .filter(|it| build == Build::Release || it.seconds < LONG_SECONDS)
     {
         let mut command = Command::new(&harness);
         command.arg(measurement.name).arg(&loadgen);
-        if let Some(Program::Peer(peer)) = measurement.program {
-            command.arg(peer.installed(project)?.0);
+        if let Some(Subject::Peer(peer)) = measurement.subject {
+            command.arg(peer.install(project)?.0);
         }
-        measured.push(Measured::made(
+        results.push(MeasurementResult::from_runs(
             measurement,
             runs(&mut command, measurement, &clock, Duration::ZERO)?,
         ));
     }
-    let mut section = format!("{}\n{origin}\n", build.heading());
-    page::rows_of(&mut section, &page::rows(&measured, |_| true));
+    let mut section = format!("{}\n{provenance}\n", build.heading());
+    report::write_table(&mut section, &report::rows(&results, |_| true));
     write!(out, "{section}")?;
     let path = project.root.join(PAGE);
     let page = with_section(
@@ -244,7 +279,7 @@ pub(super) fn run(project: &Project, build: Build, out: &mut dyn Write) -> Resul
         &section,
     );
     fs::write(&path, page).with_context(|| format!("write {PAGE}"))?;
-    check_limits(&measured)
+    check_limits(&results)
 }
 
 /// The page with a new section for `build`, and the other build's section from `previous`.
@@ -260,7 +295,7 @@ fn with_section(previous: &str, build: Build, section: &str) -> String {
             ]);
         }
     }
-    page::methods(&mut page, MEASUREMENTS.iter());
+    report::write_methods(&mut page, MEASUREMENTS.iter());
     page
 }
 
@@ -269,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_build_replaces_only_its_own_section() {
+    fn build_replaces_only_its_own_section() {
         let section = |build: Build, text| format!("{}\n{text}\n\n", build.heading());
         let mut page = String::new();
         for (build, text) in [

@@ -1,17 +1,18 @@
-//! `cargo xtask bench`: measures the product and writes `docs/component-benchmarks.md`, or with
-//! `--commands` `docs/benchmarks.md`.
+//! `cargo xtask bench`: runs the benchmarks and writes `docs/component-benchmarks.md`, or
+//! `docs/benchmarks.md` with `--commands`.
 //!
-//! Each measurement is made several times, each time in a process of its own, and the median counts. Where others take
-//! much of the machine meanwhile, a measurement is made again, as long as the time for the whole allows it, and the
-//! quietest count. A figure over its bound is written down as missed, and the command fails.
-//! Programs that others make are installed for it; one that cannot be had or run is written down as not measured.
+//! Each measurement runs several times in separate processes, and the median is reported. Runs with
+//! high background load are repeated while the time budget allows, and the quietest runs are used.
+//! A metric over its limit is marked as missed and fails the command. Third-party load generators
+//! are installed on demand; one that cannot be installed or run is marked as not measured.
 //!
-//! What was measured at a commit on this machine is kept beside what was built: a whole that was interrupted goes on where it was.
+//! Results are cached in the target directory by commit and machine, so an interrupted run can
+//! resume.
 
+mod cache;
 mod commands;
-mod figures;
-mod kept;
-mod page;
+mod measurements;
+mod report;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,30 +24,31 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use crate::dist::{OPENSOURCE_AGENT, PBX_AGENT, static_program};
-use crate::page::Origin;
-use crate::programs::{Build, built};
+use crate::binaries::{Build, executable_path};
+use crate::dist::{OPENSOURCE_AGENT, PBX_AGENT, static_binary};
 use crate::project::{Project, Stopwatch};
-use crate::release::{LOADGEN, Release};
-use crate::test::MEASURED;
+use crate::release::{LOADGEN, ReleaseBuild};
+use crate::report::Provenance;
+use crate::test::PRODUCT_PATHS;
 use crate::tools::containers;
-use figures::{MEASUREMENTS, Measurement, OTHERS, Program};
-use kept::Kept;
-use page::Measured;
+use cache::ResultCache;
+use measurements::{BACKGROUND_LOAD, MEASUREMENTS, Measurement, Subject};
+use report::MeasurementResult;
 
-/// How long the whole is to take, building and installing not counted. A slow machine takes longer, and measures nothing twice.
+/// Time budget for all measurements, excluding builds and installation. A slow machine exceeds it
+/// and repeats no noisy runs.
 const TIME_MAX: Duration = Duration::from_mins(47);
-/// How often a measurement is made at most, for each time that counts: on a busy machine the first must not take the
-/// time of all.
-const TRIES_A_RUN: usize = 3;
-/// A run in which others took a larger share of the processors is made again if there is time.
-const OTHERS_PERCENT_MAX: f64 = 5.0;
+/// Maximum attempts per required run, so that on a busy machine the first measurement cannot use up
+/// the whole budget.
+const ATTEMPTS_PER_RUN: usize = 3;
+/// A run is repeated, if time allows, when other processes used more than this share of the CPUs.
+const BACKGROUND_LOAD_PERCENT_MAX: f64 = 5.0;
 const PAGE: &str = "docs/component-benchmarks.md";
-/// What measures. The code of `loadgen` is in it, and is compiled as in the `loadgen` that is given away.
-const FIGURES: Release = Release {
+/// The benchmark harness. It contains `loadgen`'s code and is compiled like the released `loadgen`.
+const HARNESS: ReleaseBuild = ReleaseBuild {
     name: "figures",
     package: "fleet",
-    cargo: &[
+    cargo_args: &[
         "bench",
         "--no-run",
         "--profile",
@@ -54,10 +56,10 @@ const FIGURES: Release = Release {
         "--bench",
         "figures",
     ],
-    work: &[&["hour"], &["faults"], &["sync"]],
+    training_runs: &[&["hour"], &["faults"], &["sync"]],
 };
 
-/// How `cargo xtask bench` runs.
+/// Options of `cargo xtask bench`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// Run only these measurements, and print their results without changing the page.
@@ -78,138 +80,145 @@ fn names() -> Vec<&'static str> {
     MEASUREMENTS.iter().map(|m| m.name).collect()
 }
 
-/// Measures, prints the page or the figures that were asked for, and writes the page if it is whole.
+/// Runs the selected measurements and prints the results. Updates the page after a complete run or
+/// with `--renew`.
 ///
 /// # Errors
-/// When something could not be measured, or a figure misses its bound.
+/// Fails if a measurement fails or a metric exceeds its limit.
 pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> Result<()> {
     if let Some(build) = options.commands {
         return commands::run(project, build, out);
     }
     let all = options.measurements.is_empty();
-    let origin = Origin::of(project, MEASURED);
-    // What is tried out while the sources change is printed, and not kept.
-    let origin = if all || options.renew {
-        Some(origin?)
+    let provenance = Provenance::collect(project, PRODUCT_PATHS);
+    // Results for uncommitted sources are printed but not cached.
+    let provenance = if all || options.renew {
+        Some(provenance?)
     } else {
-        origin.ok()
+        provenance.ok()
     };
-    let kept = origin.as_ref().map(|origin| Kept::of(project, origin));
-    let kept = kept.transpose()?;
-    let chosen = |m: &&Measurement| all || options.measurements.iter().any(|name| name == m.name);
-    let known = kept.as_ref().filter(|_| all && !options.again);
-    let plan = MEASUREMENTS.iter().filter(chosen).map(|measurement| {
-        let measured = known.and_then(|kept| kept.read(measurement));
-        measured.ok_or(measurement)
+    let cache = provenance
+        .as_ref()
+        .map(|provenance| ResultCache::open(project, provenance));
+    let cache = cache.transpose()?;
+    let is_selected =
+        |m: &&Measurement| all || options.measurements.iter().any(|name| name == m.name);
+    let reusable_cache = cache.as_ref().filter(|_| all && !options.again);
+    let plan = MEASUREMENTS.iter().filter(is_selected).map(|measurement| {
+        let cached = reusable_cache.and_then(|cache| cache.read(measurement));
+        cached.ok_or(measurement)
     });
-    let plan: Vec<Result<Measured<'_>, &Measurement>> = plan.collect();
-    let to_make: Vec<&Measurement> = plan
+    let plan: Vec<Result<MeasurementResult<'_>, &Measurement>> = plan.collect();
+    let pending: Vec<&Measurement> = plan
         .iter()
         .filter_map(|it| it.as_ref().err().copied())
         .collect();
-    let figures = match to_make.iter().all(|m| is_of_node(m)) {
+    let harness_path = match pending.iter().all(|m| measures_agent(m)) {
         true => PathBuf::new(),
-        false => FIGURES.profiled(project)?,
+        false => HARNESS.build_with_pgo(project)?,
     };
-    let commands = to_make.iter().map(|m| command(project, &figures, m));
+    let commands = pending.iter().map(|m| command(project, &harness_path, m));
     let mut commands = commands.collect::<Result<Vec<_>>>()?.into_iter();
-    let mut left: u64 = to_make.iter().map(|m| m.seconds * m.runs as u64).sum();
+    let mut remaining_seconds: u64 = pending.iter().map(|m| m.seconds * m.runs as u64).sum();
     let clock = Stopwatch::start();
-    let mut measured = Vec::new();
+    let mut results = Vec::new();
     for planned in plan {
         let measurement = match planned {
-            Ok(known) => {
-                measured.push(known);
+            Ok(cached) => {
+                results.push(cached);
                 continue;
             }
             Err(measurement) => measurement,
         };
-        left -= measurement.seconds * measurement.runs as u64;
-        let until = TIME_MAX.saturating_sub(Duration::from_secs(left));
-        let command = commands.next().context("each has its command")?;
-        // It would take its part of the processors from the others.
-        let needs_containers = measurement.program == Some(Program::Site);
+        remaining_seconds -= measurement.seconds * measurement.runs as u64;
+        let deadline = TIME_MAX.saturating_sub(Duration::from_secs(remaining_seconds));
+        let command = commands
+            .next()
+            .context("no command was prepared for the measurement")?;
+        // Only this measurement needs Docker.
+        let needs_containers = measurement.subject == Some(Subject::Site);
         let _engine = needs_containers.then(|| containers(project)).transpose()?;
-        let runs = command.and_then(|mut command| runs(&mut command, measurement, &clock, until));
-        let of_peer = matches!(measurement.program, Some(Program::Peer(_)));
-        measured.push(match runs {
+        let runs =
+            command.and_then(|mut command| runs(&mut command, measurement, &clock, deadline));
+        let is_peer = matches!(measurement.subject, Some(Subject::Peer(_)));
+        results.push(match runs {
             Ok(runs) => {
-                let made = Measured::made(measurement, runs);
-                if let Some(kept) = &kept {
-                    kept.write(&made)?;
+                let result = MeasurementResult::from_runs(measurement, runs);
+                if let Some(cache) = &cache {
+                    cache.write(&result)?;
                 }
-                made
+                result
             }
-            Err(why) if of_peer => {
-                eprintln!("xtask: {} is not measured: {why:#}", measurement.name);
-                Measured::missing(measurement, format!("{why:#}"))
+            Err(error) if is_peer => {
+                eprintln!("xtask: skipping {}: {error:#}", measurement.name);
+                MeasurementResult::missing(measurement, format!("{error:#}"))
             }
-            Err(why) => return Err(why),
+            Err(error) => return Err(error),
         });
     }
-    let text = page::write(origin.as_ref().filter(|_| all), &measured);
+    let text = report::render(provenance.as_ref().filter(|_| all), &results);
     writeln!(out, "{text}")?;
     let path = project.root.join(PAGE);
-    let page = match &origin {
+    let page = match &provenance {
         _ if all => Some(text),
-        Some(origin) if options.renew => {
-            let before = fs::read_to_string(&path);
-            let before = before.with_context(|| format!("read {}", path.display()))?;
-            Some(page::renewed(&before, origin, &measured))
+        Some(provenance) if options.renew => {
+            let previous = fs::read_to_string(&path);
+            let previous = previous.with_context(|| format!("read {}", path.display()))?;
+            Some(report::with_newer_results(&previous, provenance, &results))
         }
         _ => None,
     };
     if let Some(page) = page {
         fs::write(&path, page).with_context(|| format!("write {}", path.display()))?;
-        eprintln!("xtask: {PAGE} is written");
+        eprintln!("xtask: updated {PAGE}");
     }
-    check_limits(&measured)
+    check_limits(&results)
 }
 
-fn check_limits(measured: &[Measured<'_>]) -> Result<()> {
-    let missed: Vec<&str> = measured
+fn check_limits(results: &[MeasurementResult<'_>]) -> Result<()> {
+    let missed: Vec<&str> = results
         .iter()
-        .flat_map(Measured::misses)
-        .map(|figure| figure.what)
+        .flat_map(MeasurementResult::exceeded_limits)
+        .map(|metric| metric.label)
         .collect();
-    ensure!(missed.is_empty(), "missed: {}", missed.join("; "));
+    ensure!(missed.is_empty(), "limits exceeded: {}", missed.join("; "));
     Ok(())
 }
 
-/// Whether the program that is measured is one that nodes are given.
-fn is_of_node(measurement: &Measurement) -> bool {
-    matches!(measurement.program, Some(Program::Node | Program::Site))
+/// Whether the measurement's subject is one of the two agents.
+fn measures_agent(measurement: &Measurement) -> bool {
+    matches!(measurement.subject, Some(Subject::Node | Subject::Site))
 }
 
-/// What makes a measurement once. A peer's program that cannot be had is the inner error.
+/// Prepares the command for one run. The inner error means that a third-party tool is unavailable.
 fn command(
     project: &Project,
-    figures: &Path,
+    harness_path: &Path,
     measurement: &Measurement,
 ) -> Result<Result<Command>> {
-    let mut command = Command::new(figures);
+    let mut command = Command::new(harness_path);
     command.arg(measurement.name);
-    match measurement.program {
+    match measurement.subject {
         None => {}
-        Some(Program::Loadgen) => {
+        Some(Subject::Loadgen) => {
             command.arg(LOADGEN.build(project)?);
         }
-        Some(program @ (Program::Node | Program::Site)) => {
-            let (name, agent) = match program {
-                Program::Node => ("node", &PBX_AGENT),
+        Some(subject @ (Subject::Node | Subject::Site)) => {
+            let (name, agent) = match subject {
+                Subject::Node => ("node", &PBX_AGENT),
                 _ => ("site", &OPENSOURCE_AGENT),
             };
             command = Command::new(harness(project, name)?);
-            command.arg(static_program(project, agent)?);
+            command.arg(static_binary(project, agent)?);
         }
-        Some(Program::Peer(peer)) => match peer.installed(project) {
-            Ok((program, libraries)) => {
-                command.arg(program);
+        Some(Subject::Peer(peer)) => match peer.install(project) {
+            Ok((binary, libraries)) => {
+                command.arg(binary);
                 if let Some(libraries) = libraries {
                     command.env("LD_LIBRARY_PATH", libraries);
                 }
             }
-            Err(why) => return Ok(Err(why)),
+            Err(error) => return Ok(Err(error)),
         },
     }
     Ok(Ok(command))
@@ -225,66 +234,66 @@ fn harness(project: &Project, name: &str) -> Result<PathBuf> {
         "--bench",
         name,
     ]);
-    built(project.run(&format!("build-{name}"), &mut bench)?, name)
+    executable_path(project.run(&format!("build-{name}"), &mut bench)?, name)
 }
 
-/// One run's figures by name.
+/// The metrics of one run, by name.
 type Run = BTreeMap<String, f64>;
 
-/// Makes a measurement until there are enough quiet runs, or no time for more.
+/// Repeats a measurement until it has enough quiet runs, or the attempts or the time run out.
 fn runs(
     command: &mut Command,
     measurement: &Measurement,
     clock: &Stopwatch,
-    until: Duration,
+    deadline: Duration,
 ) -> Result<Vec<Run>> {
     let mut runs = Vec::new();
     loop {
         let quiet = runs.iter().filter(|run| is_quiet(run)).count();
-        let one_more = clock.passed() + Duration::from_secs(measurement.seconds);
-        let is_tried_enough = runs.len() >= TRIES_A_RUN * measurement.runs;
-        let has_no_time = runs.len() >= measurement.runs && one_more > until;
-        if quiet >= measurement.runs || is_tried_enough || has_no_time {
+        let next_run_end = clock.elapsed() + Duration::from_secs(measurement.seconds);
+        let out_of_attempts = runs.len() >= ATTEMPTS_PER_RUN * measurement.runs;
+        let out_of_time = runs.len() >= measurement.runs && next_run_end > deadline;
+        if quiet >= measurement.runs || out_of_attempts || out_of_time {
             break;
         }
-        let run = once(command, measurement)?;
+        let run = run_once(command, measurement)?;
         eprintln!(
             "xtask: {:>3} s  {} {run:?}",
-            clock.passed().as_secs(),
+            clock.elapsed().as_secs(),
             measurement.name
         );
         runs.push(run);
     }
-    runs.sort_by(|a, b| others(a).total_cmp(&others(b)));
+    runs.sort_by(|a, b| background_load(a).total_cmp(&background_load(b)));
     runs.truncate(measurement.runs);
     Ok(runs)
 }
 
-fn others(run: &Run) -> f64 {
-    run.get(OTHERS).copied().unwrap_or(0.0)
+fn background_load(run: &Run) -> f64 {
+    run.get(BACKGROUND_LOAD).copied().unwrap_or(0.0)
 }
 
 fn is_quiet(run: &Run) -> bool {
-    others(run) <= OTHERS_PERCENT_MAX
+    background_load(run) <= BACKGROUND_LOAD_PERCENT_MAX
 }
 
-fn once(command: &mut Command, measurement: &Measurement) -> Result<Run> {
+fn run_once(command: &mut Command, measurement: &Measurement) -> Result<Run> {
     let name = measurement.name;
-    let done = command
+    let output = command
         .output()
         .with_context(|| format!("start {}", command.get_program().display()))?;
     ensure!(
-        done.status.success(),
-        "{name} could not be measured: {}",
-        String::from_utf8_lossy(&done.stderr).trim()
+        output.status.success(),
+        "measurement {name} failed: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
     );
-    let run: Run = serde_json::from_slice(&done.stdout)
-        .with_context(|| format!("{name} printed something else than figures"))?;
-    for figure in measurement.figures {
+    let run: Run = serde_json::from_slice(&output.stdout)
+        .with_context(|| format!("the output of {name} is not a JSON object of numbers"))?;
+    for metric in measurement.metrics {
         ensure!(
-            run.contains_key(figure.name),
-            "{name} printed no {}",
-            figure.name
+            run.contains_key(metric.name),
+            "{name} did not report {}",
+            metric.name
         );
     }
     Ok(run)

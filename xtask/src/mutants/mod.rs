@@ -1,9 +1,10 @@
-//! The mutant matrix: agents and portals that are wrong in one line, each of which must be noticed by name, while the true ones
-//! have nothing against them.
+//! Mutation tests. A mutant is an agent or portal with a one-line defect that a named check must
+//! detect. The unmodified code must pass all checks.
 //!
-//! All of them are in one build (`--cfg mutants`, in a folder of its own), which is told at its start which one it is. Runs
-//! are those of `loadgen sim`, with few agents; what is said against one is read from its result. A mutant meets the scenario that
-//! is meant for it in `cargo xtask test`, and all others in `cargo xtask prove`.
+//! One build contains all mutants (`--cfg mutants`, in its own target directory), and `--mutant`
+//! selects one at startup. Each run is a `loadgen sim` with a small fleet, whose failed checks are
+//! read from its result. `cargo xtask test` runs each mutant in its own scenario;
+//! `cargo xtask prove` runs it in all scenarios.
 
 mod table;
 
@@ -16,212 +17,211 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::programs::Build;
+use crate::binaries::Build;
 use crate::project::Project;
 pub(crate) use table::MUTANTS;
-use table::{AGENTS, OTHER_AGENTS};
+use table::{AGENTS_BY_SCENARIO, DEFAULT_AGENTS};
 
-/// An agent or a portal that is wrong in one line.
+/// An agent or portal with a one-line defect.
 #[derive(Debug)]
 pub(crate) struct Mutant {
-    /// What the code calls it.
+    /// The name used in `mutant!`.
     pub(crate) name: &'static str,
-    /// The scenario that is meant for it.
+    /// The scenario designed to detect it.
     pub(crate) scenario: &'static str,
-    /// Who must say no to it there.
-    judge: Judge,
-    /// Who else may, there and elsewhere, since one thing follows from another.
-    also: &'static [Judge],
-    /// Who else may in the scenarios that are meant for others.
-    elsewhere: &'static [Judge],
+    /// The check that must fail in that scenario.
+    detected_by: Check,
+    /// Checks that may fail as a consequence, in any scenario.
+    also_allowed: &'static [Check],
+    /// Further checks that may fail in other scenarios.
+    allowed_elsewhere: &'static [Check],
 }
 
-/// Who says no to a run.
+/// A check that can fail a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Judge {
-    /// The referee of this number.
-    Referee(u8),
-    /// What agents and portal have counted does not agree.
-    Account,
-    /// Identities are not one an agent.
+enum Check {
+    /// The invariant with this number.
+    Invariant(u8),
+    /// The request counters of the agents and the portal must agree.
+    RequestCounters,
+    /// Each agent must have exactly one identity of its own.
     Identities,
-    /// An expectation that has these words.
+    /// An expectation whose text contains this string.
     Expectation(&'static str),
 }
 
-/// What was said against a run.
+/// A failed check in a run's result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Complaint {
-    Referee(u8),
-    Account,
+enum Failure {
+    Invariant(u8),
+    RequestCounters,
     Identities,
     Expectation(String),
-    /// The run came to nothing that could be judged.
+    /// The run produced no result to evaluate, or failed for another reason.
     Other(String),
 }
 
-impl Judge {
-    fn says(self, complaint: &Complaint) -> bool {
-        match (self, complaint) {
-            (Self::Referee(number), Complaint::Referee(said)) => number == *said,
-            (Self::Expectation(words), Complaint::Expectation(text)) => text.contains(words),
-            (Self::Account, Complaint::Account) | (Self::Identities, Complaint::Identities) => true,
+impl Check {
+    fn matches(self, failure: &Failure) -> bool {
+        match (self, failure) {
+            (Self::Invariant(number), Failure::Invariant(failed_number)) => {
+                number == *failed_number
+            }
+            (Self::Expectation(substring), Failure::Expectation(text)) => text.contains(substring),
+            (Self::RequestCounters, Failure::RequestCounters)
+            | (Self::Identities, Failure::Identities) => true,
             _ => false,
         }
     }
 }
 
-impl fmt::Display for Judge {
+impl fmt::Display for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Referee(number) => write!(f, "invariant {number}"),
-            Self::Account => write!(f, "the request counter check"),
+            Self::Invariant(number) => write!(f, "invariant {number}"),
+            Self::RequestCounters => write!(f, "the request counter check"),
             Self::Identities => write!(f, "the duplicate identity check"),
-            Self::Expectation(words) => write!(f, "the expectation `… {words} …`"),
+            Self::Expectation(substring) => write!(f, "the expectation `… {substring} …`"),
         }
     }
 }
 
-impl fmt::Display for Complaint {
+impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Referee(number) => write!(f, "invariant {number}"),
-            Self::Account => write!(f, "the request counter check"),
+            Self::Invariant(number) => write!(f, "invariant {number}"),
+            Self::RequestCounters => write!(f, "the request counter check"),
             Self::Identities => write!(f, "the duplicate identity check"),
             Self::Expectation(text) => write!(f, "`{text}`"),
-            Self::Other(why) => write!(f, "{why}"),
+            Self::Other(reason) => write!(f, "{reason}"),
         }
     }
 }
 
 impl Mutant {
-    /// Why what was said against it in a scenario is not what must be said; none if it is.
-    fn misjudged(&self, scenario: &str, said: &[Complaint]) -> Option<String> {
-        let Self { name, judge, .. } = self;
-        if scenario == self.scenario && !said.iter().any(|complaint| judge.says(complaint)) {
-            let said = listed(said);
+    /// Describes how the failures in `scenario` differ from the expected ones, or returns `None` if
+    /// they match.
+    fn mismatch(&self, scenario: &str, failures: &[Failure]) -> Option<String> {
+        let Self {
+            name, detected_by, ..
+        } = self;
+        if scenario == self.scenario && !failures.iter().any(|failure| detected_by.matches(failure))
+        {
+            let failures = format_failures(failures);
             return Some(format!(
-                "{name} in {scenario}: {judge} did not detect it; {said}"
+                "{name} in {scenario}: {detected_by} did not detect it; {failures}"
             ));
         }
-        let elsewhere = match scenario == self.scenario {
+        let allowed_elsewhere = match scenario == self.scenario {
             true => &[],
-            false => self.elsewhere,
+            false => self.allowed_elsewhere,
         };
-        let may = self.also.iter().chain(elsewhere);
-        let is_meant = |complaint: &&Complaint| {
-            judge.says(complaint) || may.clone().any(|judge| judge.says(complaint))
+        let allowed = self.also_allowed.iter().chain(allowed_elsewhere);
+        let is_expected = |failure: &&Failure| {
+            detected_by.matches(failure) || allowed.clone().any(|check| check.matches(failure))
         };
-        let (_, others): (Vec<_>, Vec<_>) = said.iter().partition(is_meant);
-        (!others.is_empty()).then(|| {
-            let others = listed(others);
-            format!("{name} in {scenario}: checks other than {judge} failed unexpectedly; {others}")
+        let (_, unexpected): (Vec<_>, Vec<_>) = failures.iter().partition(is_expected);
+        (!unexpected.is_empty()).then(|| {
+            let unexpected = format_failures(unexpected);
+            format!("{name} in {scenario}: checks other than {detected_by} failed unexpectedly; {unexpected}")
         })
     }
 }
 
-fn listed<'a>(said: impl IntoIterator<Item = &'a Complaint>) -> String {
-    let said: Vec<String> = said.into_iter().map(ToString::to_string).collect();
-    match said.is_empty() {
+fn format_failures<'a>(failures: impl IntoIterator<Item = &'a Failure>) -> String {
+    let failures: Vec<String> = failures.into_iter().map(ToString::to_string).collect();
+    match failures.is_empty() {
         true => "no check failed".to_owned(),
-        false => format!("failed checks: {}", said.join(", ")),
+        false => format!("failed checks: {}", failures.join(", ")),
     }
 }
 
-/// What was said against a run, from its result.
-fn said(result: &Value) -> Vec<Complaint> {
+/// Extracts the failed checks from a run's `result.json`.
+fn failed_checks(result: &Value) -> Vec<Failure> {
     let list = |name: &str| result[name].as_array().map_or(&[][..], Vec::as_slice);
     let reason = result["reason"].as_str().unwrap_or_default();
-    let mut said = Vec::new();
+    let mut failures = Vec::new();
     if reason.contains("request counters are inconsistent") {
-        said.push(Complaint::Account);
+        failures.push(Failure::RequestCounters);
     }
     if result["fleet"]["duplicate_identities"].as_u64() > Some(0) {
-        said.push(Complaint::Identities);
+        failures.push(Failure::Identities);
     }
-    let broken = list("referees")
+    let violated = list("referees")
         .iter()
         .filter(|it| it["breaches"].as_u64() > Some(0));
-    let numbers = broken.filter_map(|it| u8::try_from(it["number"].as_u64()?).ok());
-    said.extend(numbers.map(Complaint::Referee));
-    let judged = |verdict: &str| {
+    let numbers = violated.filter_map(|it| u8::try_from(it["number"].as_u64()?).ok());
+    failures.extend(numbers.map(Failure::Invariant));
+    let with_verdict = |verdict: &str| {
         let expectations = list("expectations").iter();
-        let so = expectations.filter(|it| it["verdict"] == verdict);
-        let texts = so.filter_map(|it| it["text"].as_str());
-        let said = texts.map(|text| Complaint::Expectation(text.to_owned()));
-        said.collect::<Vec<_>>()
+        let matching = expectations.filter(|it| it["verdict"] == verdict);
+        let texts = matching.filter_map(|it| it["text"].as_str());
+        let failures = texts.map(|text| Failure::Expectation(text.to_owned()));
+        failures.collect::<Vec<_>>()
     };
-    said.extend(judged("fail"));
-    if said.is_empty() {
-        // Nothing went wrong, but not all that was expected has happened.
-        said.extend(judged("no_data"));
+    failures.extend(with_verdict("fail"));
+    if failures.is_empty() {
+        // No check failed, but an expected event may not have occurred.
+        failures.extend(with_verdict("no_data"));
     }
-    if said.is_empty() && result["verdict"] != "pass" {
-        said.push(Complaint::Other(reason.to_owned()));
+    if failures.is_empty() && result["verdict"] != "pass" {
+        failures.push(Failure::Other(reason.to_owned()));
     }
-    said
+    failures
 }
 
-/// The mutants whose names are in a program.
-///
-/// # Errors
-/// When it cannot be searched.
-pub(crate) fn named_in(project: &Project, program: &Path) -> Result<BTreeSet<String>> {
+/// Returns the mutant names that occur in a binary.
+pub(crate) fn mutants_in_binary(project: &Project, binary: &Path) -> Result<BTreeSet<String>> {
     let mut grep = Command::new("grep");
     grep.args(["--text", "--only-matching", "--fixed-strings"]);
     for mutant in MUTANTS {
         grep.args(["-e", mutant.name]);
     }
-    let done = project.run("mutants-grep", grep.arg(program))?;
-    let named: BTreeSet<String> = done.text.lines().map(str::to_owned).collect();
+    let output = project.run("mutants-grep", grep.arg(binary))?;
+    let names: BTreeSet<String> = output.text.lines().map(str::to_owned).collect();
     ensure!(
-        done.success != named.is_empty(),
+        output.success != names.is_empty(),
         "grep cannot read {}",
-        program.display()
+        binary.display()
     );
-    Ok(named)
+    Ok(names)
 }
 
-/// The load generator that holds all mutants.
+/// A build of `loadgen` that contains all mutants.
 #[derive(Debug)]
-pub(crate) struct Mutated<'a> {
+pub(crate) struct MutantRunner<'a> {
     project: &'a Project,
-    program: PathBuf,
+    binary: PathBuf,
     scenarios: Vec<String>,
 }
 
-/// The longest that a command may take, 50 runs of the true ones included, as `timeout` is told it: a mutant may run in circles.
+/// The `timeout` for one command, which may cover 50 seeds. A mutant can loop forever.
 const RUN_SECONDS_MAX: &str = "600";
 
-impl<'a> Mutated<'a> {
-    /// Builds it.
-    ///
-    /// # Errors
-    /// When it does not build.
+impl<'a> MutantRunner<'a> {
     pub(crate) fn build(project: &'a Project) -> Result<Self> {
-        let program = Build::Mutants.program(project, "loadgen")?;
-        let mut list = Command::new(&program);
-        let done = project.run("mutants-list", list.args(["list", "--json"]))?;
-        let done = done.ok("cannot list loadgen's scenarios")?;
-        let listed: Value = serde_json::from_str(&done.text).context("loadgen list --json")?;
-        let names = listed.as_array().into_iter().flatten();
+        let binary = Build::Mutants.binary(project, "loadgen")?;
+        let mut list = Command::new(&binary);
+        let output = project.run("mutants-list", list.args(["list", "--json"]))?;
+        let output = output.ensure_success("cannot list loadgen's scenarios")?;
+        let listing: Value = serde_json::from_str(&output.text).context("loadgen list --json")?;
+        let names = listing.as_array().into_iter().flatten();
         let names = names.filter(|it| it["virtual_time"] == true);
         let names = names.filter_map(|it| Some(it["name"].as_str()?.to_owned()));
         Ok(Self {
             project,
-            program,
+            binary,
             scenarios: names.collect(),
         })
     }
 
-    /// The program.
-    pub(crate) fn program(&self) -> &PathBuf {
-        &self.program
+    pub(crate) fn binary(&self) -> &PathBuf {
+        &self.binary
     }
 
-    /// The same by a copy of the program.
-    pub(crate) fn by(self, program: PathBuf) -> Self {
-        Self { program, ..self }
+    /// Uses a copy of the binary instead.
+    pub(crate) fn with_binary(self, binary: PathBuf) -> Self {
+        Self { binary, ..self }
     }
 
     /// The names of all shipped scenarios that can be run in virtual time.
@@ -230,65 +230,72 @@ impl<'a> Mutated<'a> {
     }
 
     fn sim(&self, scenario: &str) -> Command {
-        let other = OTHER_AGENTS.iter().find(|(name, _)| *name == scenario);
-        let agents = other.map_or(AGENTS, |(_, agents)| *agents);
+        let other = AGENTS_BY_SCENARIO
+            .iter()
+            .find(|(name, _)| *name == scenario);
+        let agents = other.map_or(DEFAULT_AGENTS, |(_, agents)| *agents);
         let mut sim = Command::new("timeout");
-        sim.arg(RUN_SECONDS_MAX).arg(&self.program);
+        sim.arg(RUN_SECONDS_MAX).arg(&self.binary);
         sim.args(["sim", scenario, "--agents", &agents.to_string()]);
         sim
     }
 
-    /// Runs a mutant through a scenario; why it is not judged as it must be, if it is not.
-    ///
-    /// # Errors
-    /// When nothing can be run, or the result cannot be read.
-    pub(crate) fn meet(&self, mutant: &Mutant, scenario: &str) -> Result<Option<String>> {
+    /// Runs a mutant in a scenario. Returns a message if the wrong checks failed or the defect went
+    /// undetected.
+    pub(crate) fn run_mutant(&self, mutant: &Mutant, scenario: &str) -> Result<Option<String>> {
         let name = format!("mutant-{}-{scenario}", mutant.name);
         let out = self.project.target.join("mutants/results").join(&name);
         let mut sim = self.sim(scenario);
         sim.args(["--mutant", mutant.name, "--out"]).arg(&out);
-        let done = self.project.run(&name, &mut sim)?;
-        let said = match fs::read_to_string(out.join("result.json")) {
-            Ok(text) => said(&serde_json::from_str(&text).context("read a result")?),
+        let output = self.project.run(&name, &mut sim)?;
+        let failures = match fs::read_to_string(out.join("result.json")) {
+            Ok(text) => failed_checks(&serde_json::from_str(&text).context("read a result")?),
             Err(_) => {
-                let last = done.text.lines().last().unwrap_or("the run did not finish");
-                vec![Complaint::Other(last.to_owned())]
+                let last = output
+                    .text
+                    .lines()
+                    .last()
+                    .unwrap_or("the run did not finish");
+                vec![Failure::Other(last.to_owned())]
             }
         };
-        // Some hundred results of some hundred kilobytes.
+        // Hundreds of results would take hundreds of kilobytes each.
         fs::remove_dir_all(&out).or_else(|error| match out.exists() {
             true => Err(error),
             false => Ok(()),
         })?;
-        Ok(mutant.misjudged(scenario, &said))
+        Ok(mutant.mismatch(scenario, &failures))
     }
 
-    /// Runs the true agents and the true portal through seeds of a scenario; what was said against them.
-    ///
-    /// # Errors
-    /// When nothing can be run.
-    pub(crate) fn truth(&self, scenario: &str, first: u64, count: u64) -> Result<Vec<String>> {
+    /// Runs a scenario without a mutant for `count` seeds from `first`. Returns a message for each
+    /// failure.
+    pub(crate) fn run_baseline(
+        &self,
+        scenario: &str,
+        first: u64,
+        count: u64,
+    ) -> Result<Vec<String>> {
         let seeds = format!("{first}..{}", first + count - 1);
         let name = format!("truth-{scenario}-{first}");
         let mut sim = self.sim(scenario);
         sim.args(["--json", "--seeds", &seeds, "--out"]);
         sim.arg(self.project.target.join("mutants/results").join(&name));
-        let done = self.project.run(&name, &mut sim)?;
-        let told = done
+        let output = self.project.run(&name, &mut sim)?;
+        let summaries = output
             .text
             .lines()
             .filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let (held, others): (Vec<_>, Vec<_>) = told.partition(|it| it["exit_code"] == 0);
-        let mut against: Vec<String> = others
+        let (passed, failed): (Vec<_>, Vec<_>) = summaries.partition(|it| it["exit_code"] == 0);
+        let mut failures: Vec<String> = failed
             .iter()
             .map(|it| format!("{}: {}", it["command"], it["reason"]))
             .collect();
-        if held.len() + against.len() != usize::try_from(count)? {
-            against.push(format!(
+        if passed.len() + failures.len() != usize::try_from(count)? {
+            failures.push(format!(
                 "{scenario}: not all runs of the seeds {seeds} finished"
             ));
         }
-        Ok(against)
+        Ok(failures)
     }
 }
 
@@ -301,13 +308,13 @@ mod tests {
     const MUTANT: Mutant = Mutant {
         name: "m",
         scenario: "its-own",
-        judge: Judge::Referee(6),
-        also: &[Judge::Expectation("are back within")],
-        elsewhere: &[Judge::Identities],
+        detected_by: Check::Invariant(6),
+        also_allowed: &[Check::Expectation("are back within")],
+        allowed_elsewhere: &[Check::Identities],
     };
 
     #[test]
-    fn what_is_said_against_a_run_is_read_from_its_result() {
+    fn failed_checks_are_read_from_result() {
         let result = json!({
             "verdict": "fail",
             "reason": "request counters are inconsistent: sync (and 3 more)",
@@ -318,40 +325,43 @@ mod tests {
                 { "verdict": "fail", "text": "100 % of the agents are back within 20 s" },
             ],
         });
-        let back = "100 % of the agents are back within 20 s".to_owned();
+        let recovery = "100 % of the agents are back within 20 s".to_owned();
         let all = [
-            Complaint::Account,
-            Complaint::Identities,
-            Complaint::Referee(6),
-            Complaint::Expectation(back),
+            Failure::RequestCounters,
+            Failure::Identities,
+            Failure::Invariant(6),
+            Failure::Expectation(recovery),
         ];
-        assert_eq!(said(&result), all);
-        let nothing = json!({ "verdict": "no_data", "reason": "nothing to judge" });
+        assert_eq!(failed_checks(&result), all);
+        let no_data = json!({ "verdict": "no_data", "reason": "nothing to judge" });
         assert_eq!(
-            said(&nothing),
-            [Complaint::Other("nothing to judge".to_owned())]
+            failed_checks(&no_data),
+            [Failure::Other("nothing to judge".to_owned())]
         );
-        assert_eq!(said(&json!({ "verdict": "pass", "reason": "9 held" })), []);
+        assert_eq!(
+            failed_checks(&json!({ "verdict": "pass", "reason": "9 held" })),
+            []
+        );
     }
 
     #[test]
-    fn a_mutant_is_noticed_by_name_in_its_scenario_and_passes_the_others() {
-        let six = || Complaint::Referee(6);
-        let back = || Complaint::Expectation("all are back within 20 s".to_owned());
-        for (scenario, said, is_right) in [
+    fn mutant_must_fail_its_check_and_only_allowed_others() {
+        let six = || Failure::Invariant(6);
+        let recovery = || Failure::Expectation("all are back within 20 s".to_owned());
+        for (scenario, failures, is_expected) in [
             ("its-own", vec![six()], true),
-            ("its-own", vec![back(), six()], true),
+            ("its-own", vec![recovery(), six()], true),
             ("its-own", vec![], false),
-            ("its-own", vec![back()], false),
-            ("its-own", vec![six(), Complaint::Account], false),
-            ("its-own", vec![six(), Complaint::Identities], false),
+            ("its-own", vec![recovery()], false),
+            ("its-own", vec![six(), Failure::RequestCounters], false),
+            ("its-own", vec![six(), Failure::Identities], false),
             ("another", vec![], true),
-            ("another", vec![Complaint::Identities], true),
+            ("another", vec![Failure::Identities], true),
             ("another", vec![six()], true),
-            ("another", vec![Complaint::Referee(1)], false),
+            ("another", vec![Failure::Invariant(1)], false),
         ] {
-            let misjudged = MUTANT.misjudged(scenario, &said);
-            assert_eq!(misjudged.is_none(), is_right, "{scenario}: {misjudged:?}");
+            let mismatch = MUTANT.mismatch(scenario, &failures);
+            assert_eq!(mismatch.is_none(), is_expected, "{scenario}: {mismatch:?}");
         }
     }
 }

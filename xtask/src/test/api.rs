@@ -1,6 +1,7 @@
 //! The `api` tier: `cargo-semver-checks` compares every library crate with the latest release.
 //!
-//! It gets rustdoc's JSON from this workspace's build directory. Left to itself, it would build the dependencies again for each crate.
+//! It reads rustdoc's JSON from this workspace's build directory. By default it would rebuild the
+//! dependencies for each crate.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,25 +10,25 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use cargo_metadata::MetadataCommand;
 
-use super::Ending;
+use super::Outcome;
 use super::count::Count;
-use crate::project::{Project, at_once};
+use crate::project::{Project, parallel_map};
 use crate::tools;
 
 /// The commit of the latest release.
 const RELEASE: &str = "56cd946";
 
-pub(super) fn check(project: &Project) -> Result<Ending> {
+pub(super) fn check(project: &Project) -> Result<Outcome> {
     let mut find = Command::new("git");
     find.args(["cat-file", "-e", &format!("{RELEASE}^{{commit}}")]);
     if !project.run("api find release", &mut find)?.success {
-        return Ok(Ending::NotRun(format!(
+        return Ok(Outcome::NotRun(format!(
             "commit {RELEASE} is not in this checkout; run `git fetch --unshallow`"
         )));
     }
     let checker = match tools::cargo_semver_checks(project) {
-        Ok(program) => program,
-        Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),
+        Ok(binary) => binary,
+        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
     };
     let released = released_api(project)?;
     let current = project.target.join("xtask/api");
@@ -36,7 +37,7 @@ pub(super) fn check(project: &Project) -> Result<Ending> {
         .map(|entry| Ok(entry?.file_name()))
         .collect::<Result<_>>()?;
     files.sort();
-    let results = at_once(&files, |_, file| {
+    let results = parallel_map(&files, |_, file| {
         let name = file.to_string_lossy();
         let name = name.trim_end_matches(".json");
         ensure!(
@@ -44,24 +45,24 @@ pub(super) fn check(project: &Project) -> Result<Ending> {
             "the released crate {name} is gone"
         );
         let mut compare = Command::new(&checker);
-        // A minor release may add and deprecate, whatever the version numbers say.
+        // Allow additions and deprecations, regardless of the version numbers.
         compare
             .args(["semver-checks", "--release-type=minor", "--color=never"])
             .arg("--baseline-rustdoc")
             .arg(released.join(file))
             .arg("--current-rustdoc")
             .arg(current.join(file));
-        let done = project.run(&format!("api {name}"), &mut compare)?;
-        if !done.success {
-            done.show_tail();
+        let output = project.run(&format!("api {name}"), &mut compare)?;
+        if !output.success {
+            output.show_tail();
         }
-        Ok(done.success)
+        Ok(output.success)
     })?;
     let passed = results.iter().filter(|success| **success).count();
-    Ok(Ending::Ran(Count {
+    Ok(Outcome::Ran(Count {
         passed,
         failed: results.len() - passed,
-        what: format!("crates compared with {RELEASE}"),
+        description: format!("crates compared with {RELEASE}"),
     }))
 }
 
@@ -69,7 +70,7 @@ pub(super) fn check(project: &Project) -> Result<Ending> {
 fn released_api(project: &Project) -> Result<PathBuf> {
     let version = project
         .run("api rustdoc", Command::new("rustdoc").arg("--version"))?
-        .ok("cannot run rustdoc")?;
+        .ensure_success("cannot run rustdoc")?;
     let version = version.text.split_whitespace().nth(1).unwrap_or_default();
     let api = project.tools.join(format!("api-{RELEASE}-{version}"));
     if api.is_dir() {
@@ -84,13 +85,13 @@ fn released_api(project: &Project) -> Result<PathBuf> {
         .arg(&archive);
     project
         .run("api export", &mut export)?
-        .ok("cannot export the release")?;
+        .ensure_success("cannot export the release")?;
     // New modification times keep cargo from reusing the build of an earlier release.
     let mut unpack = Command::new("tar");
     unpack.arg("-xmf").arg(&archive).arg("-C").arg(&work);
     project
         .run("api unpack", &mut unpack)?
-        .ok("cannot unpack the release")?;
+        .ensure_success("cannot unpack the release")?;
     document(project, &work.join("source"), &work.join("api"))?;
     fs::rename(work.join("api"), &api)?;
     fs::remove_dir_all(&work)?;
@@ -131,12 +132,12 @@ fn document(project: &Project, root: &Path, output: &Path) -> Result<()> {
         .collect();
     project
         .run("api document", &mut doc)?
-        .ok("cannot document the libraries")?;
+        .ensure_success("cannot document the libraries")?;
     recreate(output)?;
     for file in files {
-        let made = project.target.join("doc").join(&file);
-        fs::rename(&made, output.join(&file))
-            .with_context(|| format!("move {}", made.display()))?;
+        let generated = project.target.join("doc").join(&file);
+        fs::rename(&generated, output.join(&file))
+            .with_context(|| format!("move {}", generated.display()))?;
     }
     Ok(())
 }

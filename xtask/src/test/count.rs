@@ -1,20 +1,20 @@
-//! Counts, read from what the tools print. Pure: text in, numbers out.
+//! Parses test counts and build artifacts from tool output, without I/O.
 
 use serde_json::Value;
 
-/// How many tests a tier ran, as its output says.
+/// The number of tests that a tier reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Count {
     pub(super) passed: usize,
     pub(super) failed: usize,
-    /// What was counted, for people.
-    pub(super) what: String,
+    /// Describes the counted items in the summary.
+    pub(super) description: String,
 }
 
-/// Sums `test result:` lines of `cargo test`, told apart by the kind of target that each belongs to.
+/// Sums the `test result:` lines of `cargo test` by kind of target.
 ///
 /// # Errors
-/// When a test was ignored: every test belongs to a tier that runs it.
+/// Fails if a test was ignored, because every test must run in some tier.
 pub(super) fn cargo_test(text: &str) -> Result<Count, String> {
     let (mut unit, mut behaviour, mut doc, mut failed, mut ignored) = (0, 0, 0, 0, 0);
     let mut kind = &mut unit;
@@ -34,16 +34,16 @@ pub(super) fn cargo_test(text: &str) -> Result<Count, String> {
     if ignored > 0 {
         return Err(format!("{ignored} tests were ignored"));
     }
-    let what = format!("{unit} unit, {behaviour} behaviour, {doc} documentation");
+    let description = format!("{unit} unit, {behaviour} behaviour, {doc} documentation");
     Ok(Count {
         passed: unit + behaviour + doc,
         failed,
-        what,
+        description,
     })
 }
 
 /// Reads the closing line `N passed, N failed` of a checker.
-pub(super) fn closing_line(text: &str) -> Option<Count> {
+pub(super) fn summary_line(text: &str) -> Option<Count> {
     let line = text
         .lines()
         .rev()
@@ -52,18 +52,18 @@ pub(super) fn closing_line(text: &str) -> Option<Count> {
     Some(Count {
         passed: number_before(line, "passed"),
         failed: number_before(line, "failed"),
-        what: line.to_owned(),
+        description: line.to_owned(),
     })
 }
 
-/// Counts artifacts of our own crates in cargo's JSON messages that made a file ending in `ending`. `root` is the
-/// checkout.
-pub(super) fn own_artifacts(json: &str, root: &str, ending: &str) -> usize {
-    let made = |m: &Value| {
+/// Counts the artifacts in cargo's JSON messages that belong to crates under `root` and include a
+/// file ending in `suffix`.
+pub(super) fn own_artifacts(json: &str, root: &str, suffix: &str) -> usize {
+    let has_suffix = |m: &Value| {
         let files = m["filenames"].as_array().map_or(&[][..], Vec::as_slice);
         files
             .iter()
-            .any(|f| f.as_str().is_some_and(|f| f.ends_with(ending)))
+            .any(|f| f.as_str().is_some_and(|f| f.ends_with(suffix)))
     };
     messages(json)
         .filter(|m| m["reason"] == "compiler-artifact")
@@ -72,18 +72,18 @@ pub(super) fn own_artifacts(json: &str, root: &str, ending: &str) -> usize {
                 .as_str()
                 .is_some_and(|p| p.starts_with(root))
         })
-        .filter(|m| m["target"]["kind"][0] != "custom-build" && made(m))
+        .filter(|m| m["target"]["kind"][0] != "custom-build" && has_suffix(m))
         .count()
 }
 
-/// What the compiler had to say in cargo's JSON messages, as it would have printed it.
-pub(crate) fn rendered(json: &str) -> String {
+/// Extracts the compiler's rendered diagnostics from cargo's JSON messages.
+pub(crate) fn diagnostics(json: &str) -> String {
     messages(json)
         .filter_map(|m| m["message"]["rendered"].as_str().map(str::to_owned))
         .collect()
 }
 
-/// Programs built, as (name, path), from cargo's JSON messages.
+/// Extracts the executables, as (name, path), from cargo's JSON messages.
 pub(crate) fn executables(json: &str) -> Vec<(String, String)> {
     messages(json)
         .filter_map(|m| {
@@ -107,11 +107,11 @@ pub(super) fn number_before(text: &str, word: &str) -> usize {
         .split([' ', ';', ',', '.'])
         .filter(|w| !w.is_empty())
         .collect();
-    let found = words
+    let number = words
         .windows(2)
         .find(|w| w[1] == word)
         .and_then(|w| w[0].parse().ok());
-    found.unwrap_or(0)
+    number.unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -128,29 +128,29 @@ mod tests {
                     test result: ok. 3 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.1s\n";
         let count = cargo_test(text).unwrap();
         assert_eq!((count.passed, count.failed), (20, 2));
-        assert_eq!(count.what, "12 unit, 5 behaviour, 3 documentation");
+        assert_eq!(count.description, "12 unit, 5 behaviour, 3 documentation");
     }
 
     #[test]
-    fn an_ignored_test_is_an_error() {
+    fn ignored_test_is_an_error() {
         let text = "test result: ok. 12 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out\n";
         assert_eq!(cargo_test(text), Err("1 tests were ignored".to_owned()));
     }
 
     #[test]
-    fn nothing_printed_is_nothing_counted() {
+    fn output_without_results_counts_nothing() {
         assert_eq!(cargo_test("error: could not compile\n").unwrap().passed, 0);
-        assert_eq!(closing_line("Traceback\n"), None);
+        assert_eq!(summary_line("Traceback\n"), None);
     }
 
     #[test]
-    fn a_checker_closes_with_its_sums() {
-        let count = closing_line("sign ok\nvectors: 61 passed, 1 failed\n").unwrap();
+    fn parses_checker_summary_line() {
+        let count = summary_line("sign ok\nvectors: 61 passed, 1 failed\n").unwrap();
         assert_eq!((count.passed, count.failed), (61, 1));
     }
 
     #[test]
-    fn our_artifacts_are_told_from_others() {
+    fn counts_only_workspace_artifacts() {
         let json = r#"{"reason":"compiler-artifact","manifest_path":"/p/a/Cargo.toml","target":{"kind":["lib"],"name":"a"},"filenames":["/t/doc/a/index.html"]}
 {"reason":"compiler-artifact","manifest_path":"/p/b/Cargo.toml","target":{"kind":["bin"],"name":"b"},"executable":"/t/b","filenames":["/t/b.rmeta"]}
 {"reason":"compiler-artifact","manifest_path":"/q/c/Cargo.toml","target":{"kind":["lib"],"name":"c"},"filenames":["/t/c.rmeta"]}
@@ -158,7 +158,7 @@ mod tests {
 not json"#;
         assert_eq!(own_artifacts(json, "/p", ""), 2);
         assert_eq!(own_artifacts(json, "/p", ".html"), 1);
-        assert_eq!(rendered(json), "warning: x\n");
+        assert_eq!(diagnostics(json), "warning: x\n");
         assert_eq!(executables(json), [("b".to_owned(), "/t/b".to_owned())]);
     }
 }

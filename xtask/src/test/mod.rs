@@ -1,7 +1,7 @@
-//! `cargo xtask test`: every tier of tests, one after the other, and one line for each at the end.
+//! `cargo xtask test`: runs the test tiers in sequence and prints one summary line for each.
 //!
-//! A tier's count comes from what its tests printed. A tier that counted nothing has failed, and so has, in CI, a
-//! tier that did not run: silence is no success. A failed tier does not stop the others.
+//! A tier's count comes from the output of its tests. A tier that counted no tests fails, and in CI
+//! so does a tier that could not run. A failed tier does not stop the others.
 
 mod api;
 pub(crate) mod count;
@@ -18,10 +18,10 @@ use clap::builder::FalseyValueParser;
 
 use crate::project::{Project, Stopwatch};
 use count::Count;
-pub(crate) use tiers::MEASURED;
+pub(crate) use tiers::PRODUCT_PATHS;
 use tiers::{CARGO_TEST, PRIVILEGED, TIERS};
 
-/// How `cargo xtask test` runs.
+/// Options of `cargo xtask test`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// Run these tiers only.
@@ -35,51 +35,49 @@ pub(crate) struct Options {
     list: bool,
 }
 
-/// How one tier ended.
+/// The outcome of one tier.
 #[derive(Debug, Clone)]
-enum Ending {
+enum Outcome {
     Ran(Count),
-    /// With the reason.
+    /// A prerequisite is missing.
     NotRun(String),
-    /// With the reason.
-    Broke(String),
+    /// The tier failed without a usable count.
+    Error(String),
 }
 
 /// One tier's line in the summary.
 #[derive(Debug)]
-struct Line {
+struct SummaryLine {
     tier: &'static str,
-    ending: Ending,
-    took: Duration,
+    outcome: Outcome,
+    duration: Duration,
 }
 
-/// Runs the tiers and prints the summary.
-///
-/// # Errors
-/// When a tier failed, or was owed and did not run.
+/// Runs the tiers and prints the summary. Fails if a tier failed, or if a required tier could not
+/// run.
 pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> Result<()> {
     if options.list {
         for tier in TIERS {
-            writeln!(out, "{:<17} {}", tier.name, tier.proves)?;
+            writeln!(out, "{:<17} {}", tier.name, tier.description)?;
         }
         return Ok(());
     }
-    let chosen = |name: &str| match options.tiers.is_empty() {
+    let is_selected = |name: &str| match options.tiers.is_empty() {
         true => name != CARGO_TEST && !PRIVILEGED.contains(&name),
         false => options.tiers.iter().any(|t| t == name),
     };
     let mut lines = Vec::new();
-    for tier in TIERS.iter().filter(|t| chosen(t.name)) {
+    for tier in TIERS.iter().filter(|t| is_selected(t.name)) {
         eprintln!("xtask: {} …", tier.name);
         let clock = Stopwatch::start();
-        let ending = match (tier.run)(project) {
-            Ok(ending) => ending.of_at_least(tier.at_least),
-            Err(error) => Ending::Broke(format!("{error:#}")),
+        let outcome = match (tier.run)(project) {
+            Ok(outcome) => outcome.require_at_least(tier.min_count),
+            Err(error) => Outcome::Error(format!("{error:#}")),
         };
-        let line = Line {
+        let line = SummaryLine {
             tier: tier.name,
-            ending,
-            took: clock.passed(),
+            outcome,
+            duration: clock.elapsed(),
         };
         eprintln!("xtask: {line}");
         lines.push(line);
@@ -96,32 +94,32 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     summary(&lines, options.ci || !options.tiers.is_empty(), out)
 }
 
-/// Prints a line for each tier and the closing line; fails when a tier did.
-fn summary(lines: &[Line], owed: bool, out: &mut dyn Write) -> Result<()> {
-    let (mut passed, mut failed, mut bad) = (0, 0, Vec::new());
+/// Prints a line for each tier and the totals. Fails if any tier failed.
+fn summary(lines: &[SummaryLine], required: bool, out: &mut dyn Write) -> Result<()> {
+    let (mut passed, mut failed, mut failed_tiers) = (0, 0, Vec::new());
     for line in lines {
         writeln!(out, "{line}")?;
-        passed += line.ending.passed();
-        failed += line.ending.failed(owed);
-        if line.ending.failed(owed) > 0 {
-            bad.push(line.tier);
+        passed += line.outcome.passed();
+        failed += line.outcome.failed(required);
+        if line.outcome.failed(required) > 0 {
+            failed_tiers.push(line.tier);
         }
     }
     writeln!(out, "{passed} passed, {failed} failed")?;
-    if !bad.is_empty() {
-        bail!("failed: {}", bad.join(", "));
+    if !failed_tiers.is_empty() {
+        bail!("failed: {}", failed_tiers.join(", "));
     }
     Ok(())
 }
 
-impl Ending {
-    /// The same, unless it counted fewer than there were: tests may be lost as silently as they may be skipped.
-    fn of_at_least(self, count: usize) -> Self {
+impl Outcome {
+    /// Turns a count below the minimum into an error, so that tests cannot disappear unnoticed.
+    fn require_at_least(self, count: usize) -> Self {
         match self {
-            Self::Ran(it) if it.passed + it.failed < count => Self::Broke(format!(
-                "counted {} {}; there were {count} (xtask/src/test/tiers.rs)",
+            Self::Ran(it) if it.passed + it.failed < count => Self::Error(format!(
+                "counted {} {}; expected at least {count} (xtask/src/test/tiers.rs)",
                 it.passed + it.failed,
-                it.what
+                it.description
             )),
             other => other,
         }
@@ -130,46 +128,47 @@ impl Ending {
     fn passed(&self) -> usize {
         match self {
             Self::Ran(count) => count.passed,
-            Self::NotRun(_) | Self::Broke(_) => 0,
+            Self::NotRun(_) | Self::Error(_) => 0,
         }
     }
 
-    /// How many failures this is; a tier that broke, or counted nothing, or was owed and did not run, is one.
-    fn failed(&self, owed: bool) -> usize {
+    /// The number of failures. An error, a count of zero, or a required tier that did not run
+    /// counts as one.
+    fn failed(&self, required: bool) -> usize {
         match self {
             Self::Ran(Count {
                 passed: 0,
                 failed: 0,
                 ..
             })
-            | Self::Broke(_) => 1,
+            | Self::Error(_) => 1,
             Self::Ran(count) => count.failed,
-            Self::NotRun(_) => usize::from(owed),
+            Self::NotRun(_) => usize::from(required),
         }
     }
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for SummaryLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
             "{:<17} {:>5} passed {:>4} s  ",
             self.tier,
-            self.ending.passed(),
-            self.took.as_secs()
+            self.outcome.passed(),
+            self.duration.as_secs()
         )?;
-        match &self.ending {
-            Ending::Ran(Count {
+        match &self.outcome {
+            Outcome::Ran(Count {
                 passed: 0,
                 failed: 0,
                 ..
             }) => write!(f, "FAILED: counted no test"),
-            Ending::Ran(count) if count.failed > 0 => {
-                write!(f, "FAILED: {} failed; {}", count.failed, count.what)
+            Outcome::Ran(count) if count.failed > 0 => {
+                write!(f, "FAILED: {} failed; {}", count.failed, count.description)
             }
-            Ending::Ran(count) => write!(f, "run: {}", count.what),
-            Ending::NotRun(why) => write!(f, "not run: {why}"),
-            Ending::Broke(why) => write!(f, "FAILED: {why}"),
+            Outcome::Ran(count) => write!(f, "run: {}", count.description),
+            Outcome::NotRun(reason) => write!(f, "not run: {reason}"),
+            Outcome::Error(reason) => write!(f, "FAILED: {reason}"),
         }
     }
 }
@@ -183,66 +182,66 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_counts_as_a_failure() {
+    fn classifies_outcomes_as_failures() {
         let ran = |passed, failed| {
-            Ending::Ran(Count {
+            Outcome::Ran(Count {
                 passed,
                 failed,
-                what: "tests".to_owned(),
+                description: "tests".to_owned(),
             })
         };
-        let rows: &[(Ending, bool, bool, &str)] = &[
+        let rows: &[(Outcome, bool, bool, &str)] = &[
             (ran(12, 0), false, false, "12 passed"),
             (ran(12, 1), true, true, "FAILED: 1 failed"),
             (ran(0, 0), true, true, "counted no test"),
             (
-                Ending::NotRun("no python3".to_owned()),
+                Outcome::NotRun("no python3".to_owned()),
                 false,
                 true,
                 "not run: no python3",
             ),
             (
-                Ending::Broke("it burnt".to_owned()),
+                Outcome::Error("build error".to_owned()),
                 true,
                 true,
-                "FAILED: it burnt",
+                "FAILED: build error",
             ),
         ];
-        for (ending, not_owed, owed, text) in rows {
-            assert_eq!(ending.failed(false) > 0, *not_owed, "{ending:?}");
-            assert_eq!(ending.failed(true) > 0, *owed, "{ending:?}");
-            let line = Line {
+        for (outcome, fails_if_optional, fails_if_required, text) in rows {
+            assert_eq!(outcome.failed(false) > 0, *fails_if_optional, "{outcome:?}");
+            assert_eq!(outcome.failed(true) > 0, *fails_if_required, "{outcome:?}");
+            let line = SummaryLine {
                 tier: "unit+behaviour",
-                ending: ending.clone(),
-                took: Duration::from_secs(3),
+                outcome: outcome.clone(),
+                duration: Duration::from_secs(3),
             };
             assert!(line.to_string().contains(text), "{line}");
         }
     }
 
     #[test]
-    fn fewer_tests_than_there_were_are_a_failure() {
-        let ran = Ending::Ran(Count {
+    fn count_below_minimum_is_an_error() {
+        let ran = Outcome::Ran(Count {
             passed: 12,
             failed: 0,
-            what: "tests".to_owned(),
+            description: "tests".to_owned(),
         });
-        assert!(matches!(ran.clone().of_at_least(12), Ending::Ran(_)));
-        assert!(matches!(ran.of_at_least(13), Ending::Broke(_)));
+        assert!(matches!(ran.clone().require_at_least(12), Outcome::Ran(_)));
+        assert!(matches!(ran.require_at_least(13), Outcome::Error(_)));
     }
 
     #[test]
-    fn the_summary_ends_with_the_sums_and_names_what_failed() {
-        let line = |tier, ending| Line {
+    fn summary_prints_totals_and_names_failed_tiers() {
+        let line = |tier, outcome| SummaryLine {
             tier,
-            ending,
-            took: Duration::ZERO,
+            outcome,
+            duration: Duration::ZERO,
         };
         let count = |passed, failed| {
-            Ending::Ran(Count {
+            Outcome::Ran(Count {
                 passed,
                 failed,
-                what: String::new(),
+                description: String::new(),
             })
         };
         let mut out = Vec::new();

@@ -4,21 +4,21 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use super::Ending;
+use super::Outcome;
 use super::count::{Count, number_before};
-use crate::programs::Build;
+use crate::binaries::Build;
 use crate::project::Project;
 use crate::tools;
 
-const DIRECTORY: &str = "e2e/reference_portal";
+const REFERENCE_PORTAL: &str = "e2e/reference_portal";
 
 const FIRMWARE: &str = "e2e/firmware";
 const DASHBOARDS: &str = "e2e/dashboards";
 const CLUSTER: &str = "e2e/cluster";
 
-pub(super) fn lint(project: &Project) -> Result<Ending> {
+pub(super) fn lint(project: &Project) -> Result<Outcome> {
     let packages = [
-        (DIRECTORY, &tools::REFERENCE_PORTAL),
+        (REFERENCE_PORTAL, &tools::REFERENCE_PORTAL),
         (CLUSTER, &tools::CLUSTER),
         (DASHBOARDS, &tools::DASHBOARDS),
         (FIRMWARE, &tools::CLUSTER),
@@ -43,29 +43,29 @@ pub(super) fn lint(project: &Project) -> Result<Ending> {
                     &name,
                     Command::new(&python).arg("-m").args(check).arg(directory),
                 )?
-                .ok(&format!("{name} failed"))?;
+                .ensure_success(&format!("{name} failed"))?;
         }
     }
-    Ok(Ending::Ran(Count {
+    Ok(Outcome::Ran(Count {
         passed,
         failed: 0,
-        what: "checks".to_owned(),
+        description: "checks".to_owned(),
     }))
 }
 
-pub(super) fn own_portal(project: &Project) -> Result<Ending> {
-    Build::Plain.program(project, "pbx-agent")?;
+pub(super) fn own_portal(project: &Project) -> Result<Outcome> {
+    Build::Plain.binary(project, "pbx-agent")?;
     // The tests mostly wait, so more of them than there are cores can run at once.
     with_loadgen(
         project,
         "own-portal",
         &["nginx", "openssl"],
         &tools::REFERENCE_PORTAL,
-        &["--numprocesses=5", "--dist=worksteal", DIRECTORY],
+        &["--numprocesses=5", "--dist=worksteal", REFERENCE_PORTAL],
     )
 }
 
-pub(super) fn dashboards(project: &Project) -> Result<Ending> {
+pub(super) fn dashboards(project: &Project) -> Result<Outcome> {
     with_loadgen(
         project,
         "dashboards",
@@ -75,27 +75,27 @@ pub(super) fn dashboards(project: &Project) -> Result<Ending> {
     )
 }
 
-pub(super) fn firmware(project: &Project) -> Result<Ending> {
+pub(super) fn firmware(project: &Project) -> Result<Outcome> {
     in_virtual_machine(project, "firmware", FIRMWARE)
 }
 
-pub(super) fn firmware_smoke(project: &Project) -> Result<Ending> {
+pub(super) fn firmware_smoke(project: &Project) -> Result<Outcome> {
     let test = format!("{FIRMWARE}/tests/test_firmware.py::test_good_upgrade");
     in_virtual_machine(project, "firmware-smoke", &test)
 }
 
-fn in_virtual_machine(project: &Project, tier: &str, tests: &str) -> Result<Ending> {
+fn in_virtual_machine(project: &Project, tier: &str, tests: &str) -> Result<Outcome> {
     const PACKAGES: &str = "qemu-system-x86 ovmf mmdebstrap debian-archive-keyring erofs-utils mtools dosfstools gdisk e2fsprogs \
                             cpio kmod xz-utils binutils iproute2";
     let check = format!("[ $(id -u) = 0 ] && dpkg --status {PACKAGES}");
-    let found = project.run("find qemu", Command::new("sh").args(["-c", &check]))?;
-    if !found.success {
-        return Ok(Ending::NotRun(format!(
+    let probe = project.run("find qemu", Command::new("sh").args(["-c", &check]))?;
+    if !probe.success {
+        return Ok(Outcome::NotRun(format!(
             "run as root, and install {PACKAGES}"
         )));
     }
-    let agent = Build::Lab.program(project, "pbx-agent")?;
-    let portal = Build::Plain.program(project, "mock-portal")?;
+    let agent = Build::Lab.binary(project, "pbx-agent")?;
+    let portal = Build::Plain.binary(project, "mock-portal")?;
     let mut pytest = Command::new(tools::python(project, &tools::CLUSTER)?);
     // The tests share one machine, so a failure would spoil the rest.
     pytest
@@ -119,7 +119,7 @@ fn with_loadgen(
     programs: &[&str],
     environment: &tools::PythonEnvironment,
     arguments: &[&str],
-) -> Result<Ending> {
+) -> Result<Outcome> {
     let find = "PATH=$PATH:/usr/sbin; for name; do command -v $name || exit; done";
     if !project
         .run(
@@ -128,12 +128,14 @@ fn with_loadgen(
         )?
         .success
     {
-        return Ok(Ending::NotRun(format!("install {}", programs.join(", "))));
+        return Ok(Outcome::NotRun(format!("install {}", programs.join(", "))));
     }
     let mut pytest = Command::new(tools::python(project, environment)?);
-    Build::Plain.program(project, "mock-portal")?;
-    let loadgen = Build::Plain.program(project, "loadgen")?;
-    let binaries = loadgen.parent().context("loadgen is in no directory")?;
+    Build::Plain.binary(project, "mock-portal")?;
+    let loadgen = Build::Plain.binary(project, "loadgen")?;
+    let binaries = loadgen
+        .parent()
+        .context("the loadgen path has no parent directory")?;
     pytest
         .args(["-m", "pytest", "--quiet"])
         .args(arguments)
@@ -141,7 +143,7 @@ fn with_loadgen(
     run(project, tier, &mut pytest)
 }
 
-pub(super) fn cluster(project: &Project) -> Result<Ending> {
+pub(super) fn cluster(project: &Project) -> Result<Outcome> {
     with_cluster(
         project,
         "cluster",
@@ -150,15 +152,15 @@ pub(super) fn cluster(project: &Project) -> Result<Ending> {
     )
 }
 
-pub(super) fn kubelet(project: &Project) -> Result<Ending> {
+pub(super) fn kubelet(project: &Project) -> Result<Outcome> {
     with_kubelet(project, "kubelet", "")
 }
 
-pub(super) fn kubelet_smoke(project: &Project) -> Result<Ending> {
+pub(super) fn kubelet_smoke(project: &Project) -> Result<Outcome> {
     with_kubelet(project, "kubelet-smoke", "test_drain_evicts_each_pod_once")
 }
 
-fn with_kubelet(project: &Project, tier: &str, filter: &str) -> Result<Ending> {
+fn with_kubelet(project: &Project, tier: &str, filter: &str) -> Result<Outcome> {
     let python = tools::python(project, &tools::CLUSTER)?
         .display()
         .to_string();
@@ -179,10 +181,10 @@ fn with_cluster(
     tier: &str,
     assets: fn(&Project) -> Result<String>,
     arguments: &[&str],
-) -> Result<Ending> {
+) -> Result<Outcome> {
     let assets = match assets(project) {
         Ok(assets) => assets,
-        Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),
+        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
     };
     let mut pytest = Command::new(tools::python(project, &tools::CLUSTER)?);
     pytest
@@ -191,24 +193,24 @@ fn with_cluster(
         .arg(format!("--assets={assets}"))
         .arg(format!(
             "--agent={}",
-            Build::Lab.program(project, "pbx-agent")?.display()
+            Build::Lab.binary(project, "pbx-agent")?.display()
         ))
         .arg(format!(
             "--loadgen={}",
-            Build::Plain.program(project, "loadgen")?.display()
+            Build::Plain.binary(project, "loadgen")?.display()
         ))
         .arg(format!(
             "--portal={}",
-            Build::Plain.program(project, "mock-portal")?.display()
+            Build::Plain.binary(project, "mock-portal")?.display()
         ));
     run(project, tier, &mut pytest)
 }
 
-fn run(project: &Project, tier: &str, pytest: &mut Command) -> Result<Ending> {
-    let done = project.run(tier, pytest)?.ok("pytest failed")?;
-    Ok(Ending::Ran(Count {
-        passed: number_before(done.text.lines().last().unwrap_or_default(), "passed"),
+fn run(project: &Project, tier: &str, pytest: &mut Command) -> Result<Outcome> {
+    let output = project.run(tier, pytest)?.ensure_success("pytest failed")?;
+    Ok(Outcome::Ran(Count {
+        passed: number_before(output.text.lines().last().unwrap_or_default(), "passed"),
         failed: 0,
-        what: "tests".to_owned(),
+        description: "tests".to_owned(),
     }))
 }

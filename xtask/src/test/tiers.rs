@@ -1,4 +1,4 @@
-//! The tiers: what each runs, and where its count comes from.
+//! The test tiers: the command that each runs, and how its tests are counted.
 
 use std::fs;
 use std::process::Command;
@@ -7,20 +7,20 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::count::{self, Count};
-use super::{Ending, api, pytest};
+use super::{Outcome, api, pytest};
+use crate::binaries::{Build, ensure_compiled};
 use crate::fuzz::{self, Fuzzer};
-use crate::mutants::{MUTANTS, Mutated, named_in};
-use crate::programs::{Build, compiled};
-use crate::project::{Finished, KILLED, Project, at_once};
+use crate::mutants::{MUTANTS, MutantRunner, mutants_in_binary};
+use crate::project::{CommandOutput, KILLED, Project, parallel_map};
 use crate::{tidy, tools};
 
 /// One tier of tests.
 pub(super) struct Tier {
     pub(super) name: &'static str,
-    pub(super) proves: &'static str,
-    /// How many there were when somebody last looked, or a little less.
-    pub(super) at_least: usize,
-    pub(super) run: fn(&Project) -> Result<Ending>,
+    pub(super) description: &'static str,
+    /// The minimum test count, at or slightly below the count when this was last updated.
+    pub(super) min_count: usize,
+    pub(super) run: fn(&Project) -> Result<Outcome>,
 }
 
 /// The tier that wraps `cargo test --workspace`. It runs only when it is named.
@@ -40,146 +40,146 @@ pub(super) const PRIVILEGED: [&str; 6] = [
 pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "format",
-        proves: "every file is formatted",
-        at_least: 450,
+        description: "every file is formatted",
+        min_count: 450,
         run: format,
     },
     Tier {
         name: "tidy",
-        proves: "the constraints of ARCHITECTURE.md are met, and documentation links resolve",
-        at_least: 5,
+        description: "the constraints of ARCHITECTURE.md are met, and documentation links resolve",
+        min_count: 5,
         run: tidy,
     },
     Tier {
         name: "lint",
-        proves: "clippy reports no warnings",
-        at_least: 60,
+        description: "clippy reports no warnings",
+        min_count: 60,
         run: lint,
     },
     Tier {
         name: "python-lint",
-        proves: "ruff and mypy accept the Python under e2e, except the older client",
-        at_least: 6,
+        description: "ruff and mypy accept the Python under e2e, except the older client",
+        min_count: 6,
         run: pytest::lint,
     },
     Tier {
         name: "deny",
-        proves: "licences, bans, sources; one TLS provider",
-        at_least: 4,
+        description: "licences, bans, sources; one TLS provider",
+        min_count: 4,
         run: deny,
     },
     Tier {
         name: "doc",
-        proves: "the documentation builds, and its links resolve",
-        at_least: 15,
+        description: "the documentation builds, and its links resolve",
+        min_count: 15,
         run: doc,
     },
     Tier {
         name: "api",
-        proves: "no library crate breaks the API of the latest release",
-        at_least: 16,
+        description: "no library crate breaks the API of the latest release",
+        min_count: 16,
         run: api::check,
     },
     Tier {
         name: CARGO_TEST,
-        proves: "`cargo test --workspace` passes (runs only when named)",
-        at_least: 1400,
+        description: "`cargo test --workspace` passes (runs only when named)",
+        min_count: 1400,
         run: unit_and_behaviour,
     },
     Tier {
         name: "vectors",
-        proves: "another language computes the published vectors",
-        at_least: 550,
+        description: "another language computes the published vectors",
+        min_count: 550,
         run: vectors,
     },
     Tier {
         name: "python-client",
-        proves: "a client in another language enrolls and syncs",
-        at_least: 170,
+        description: "a client in another language enrolls and syncs",
+        min_count: 170,
         run: python_client,
     },
     Tier {
         name: "hostile-requests",
-        proves: "the portal follows its OpenAPI documents under generated requests",
-        at_least: 5,
+        description: "the portal follows its OpenAPI documents under generated requests",
+        min_count: 5,
         run: hostile_requests,
     },
     Tier {
         name: "own-portal",
-        proves: "loadgen passes an independent portal behind nginx and fails its wrong variants",
-        at_least: 190,
+        description: "loadgen passes an independent portal behind nginx and fails its wrong variants",
+        min_count: 190,
         run: pytest::own_portal,
     },
     Tier {
         name: "dashboards",
-        proves: "reports, the portal page and metrics work in Chromium and Prometheus",
-        at_least: 14,
+        description: "reports, the portal page and metrics work in Chromium and Prometheus",
+        min_count: 14,
         run: pytest::dashboards,
     },
     Tier {
         name: "fuzz",
-        proves: "a short fuzzing run finds no failure in the parsers of external input",
-        at_least: 9,
+        description: "a short fuzzing run finds no failure in the parsers of external input",
+        min_count: 9,
         run: fuzz,
     },
     Tier {
         name: "mutants",
-        proves: "scenarios catch deliberate defects and pass without them",
-        at_least: 550,
+        description: "scenarios catch deliberate defects and pass without them",
+        min_count: 550,
         run: mutants,
     },
     Tier {
         name: "cluster",
-        proves: "pbx-agent and `loadgen kubernetes` work against real Kubernetes, etcd and S3",
-        at_least: 50,
+        description: "pbx-agent and `loadgen kubernetes` work against real Kubernetes, etcd and S3",
+        min_count: 50,
         run: pytest::cluster,
     },
     Tier {
         name: "kubelet",
-        proves: "drains, Helm errors and `loadgen kubernetes` work with a real kubelet and scheduler (needs root)",
-        at_least: 7,
+        description: "drains, Helm errors and `loadgen kubernetes` work with a real kubelet and scheduler (needs root)",
+        min_count: 7,
         run: pytest::kubelet,
     },
     Tier {
         name: "kubelet-smoke",
-        proves: "one drain of the `kubelet` tier (needs root)",
-        at_least: 1,
+        description: "one drain of the `kubelet` tier (needs root)",
+        min_count: 1,
         run: pytest::kubelet_smoke,
     },
     Tier {
         name: "firmware-smoke",
-        proves: "pbx-agent upgrades a virtual machine with OVMF and systemd-boot (needs root)",
-        at_least: 1,
+        description: "pbx-agent upgrades a virtual machine with OVMF and systemd-boot (needs root)",
+        min_count: 1,
         run: pytest::firmware_smoke,
     },
     Tier {
         name: "firmware",
-        proves: "that machine returns from broken images and agents, and survives power cuts (needs root)",
-        at_least: 9,
+        description: "that machine returns from broken images and agents, and survives power cuts (needs root)",
+        min_count: 9,
         run: pytest::firmware,
     },
     Tier {
         name: "real-node",
-        proves: "both agents survive crashes, disk failures and power cuts under systemd (needs root and Docker)",
-        at_least: 23,
+        description: "both agents survive crashes, disk failures and power cuts under systemd (needs root and Docker)",
+        min_count: 23,
         run: real_node,
     },
     Tier {
         name: "recordings",
-        proves: "the check-in agent and Manager match recordings of the originals (needs Docker)",
-        at_least: 380,
+        description: "the check-in agent and Manager match recordings of the originals (needs Docker)",
+        min_count: 380,
         run: recordings,
     },
     Tier {
         name: "main-job",
-        proves: "`loadgen run steady` ends in PASS",
-        at_least: 5,
+        description: "`loadgen run steady` ends in PASS",
+        min_count: 5,
         run: main_job,
     },
 ];
 
-/// What benchmarks and proofs are about.
-pub(crate) const MEASURED: &[&str] = &[
+/// The paths whose changes invalidate the results of benchmarks and extended tests.
+pub(crate) const PRODUCT_PATHS: &[&str] = &[
     "protocol",
     "agent",
     "mock-portal",
@@ -189,38 +189,38 @@ pub(crate) const MEASURED: &[&str] = &[
     "Cargo.lock",
 ];
 
-fn format(project: &Project) -> Result<Ending> {
+fn format(project: &Project) -> Result<Outcome> {
     let mut fmt = Command::new("cargo");
     fmt.args(["fmt", "--all", "--check", "--", "--verbose"]);
-    let done = project
+    let output = project
         .run("format", &mut fmt)?
-        .ok("cargo fmt would change files")?;
-    let passed = done
+        .ensure_success("cargo fmt would change files")?;
+    let passed = output
         .text
         .lines()
         .filter(|l| l.starts_with("Formatting "))
         .count();
-    Ok(Ending::Ran(Count {
+    Ok(Outcome::Ran(Count {
         passed,
         failed: 0,
-        what: "files".to_owned(),
+        description: "files".to_owned(),
     }))
 }
 
-fn tidy(project: &Project) -> Result<Ending> {
+fn tidy(project: &Project) -> Result<Outcome> {
     let mut report = Vec::new();
     let result = tidy::run(&project.root, &mut report);
     if result.is_err() {
         eprintln!("{}", String::from_utf8_lossy(&report));
     }
-    Ok(Ending::Ran(Count {
+    Ok(Outcome::Ran(Count {
         passed: result?,
         failed: 0,
-        what: "checks".to_owned(),
+        description: "checks".to_owned(),
     }))
 }
 
-fn lint(project: &Project) -> Result<Ending> {
+fn lint(project: &Project) -> Result<Outcome> {
     let mut clippy = Command::new("cargo");
     clippy.args([
         "clippy",
@@ -233,11 +233,11 @@ fn lint(project: &Project) -> Result<Ending> {
         "-D",
         "warnings",
     ]);
-    let done = compiled(project.run("lint", &mut clippy)?, "clippy reports warnings")?;
-    Ok(artifacts(project, &done, "", "targets"))
+    let output = ensure_compiled(project.run("lint", &mut clippy)?, "clippy reports warnings")?;
+    Ok(artifacts(project, &output, "", "targets"))
 }
 
-fn doc(project: &Project) -> Result<Ending> {
+fn doc(project: &Project) -> Result<Outcome> {
     let mut doc = Command::new("cargo");
     doc.args([
         "doc",
@@ -247,34 +247,40 @@ fn doc(project: &Project) -> Result<Ending> {
         "--message-format=json",
     ])
     .env("RUSTDOCFLAGS", "-D warnings");
-    let done = compiled(
+    let output = ensure_compiled(
         project.run("doc", &mut doc)?,
         "cannot build the documentation",
     )?;
-    Ok(artifacts(project, &done, ".html", "crates"))
+    Ok(artifacts(project, &output, ".html", "crates"))
 }
 
-/// Counts the files of our own crates, with a certain ending, that a command made or found fresh.
-fn artifacts(project: &Project, done: &Finished, ending: &str, what: &str) -> Ending {
-    let passed = count::own_artifacts(&done.text, &project.root.to_string_lossy(), ending);
-    Ending::Ran(Count {
+/// Counts the workspace's artifacts with a file ending in `suffix`, whether rebuilt or already
+/// fresh.
+fn artifacts(
+    project: &Project,
+    output: &CommandOutput,
+    suffix: &str,
+    description: &str,
+) -> Outcome {
+    let passed = count::own_artifacts(&output.text, &project.root.to_string_lossy(), suffix);
+    Outcome::Ran(Count {
         passed,
         failed: 0,
-        what: what.to_owned(),
+        description: description.to_owned(),
     })
 }
 
-fn deny(project: &Project) -> Result<Ending> {
-    let program = match tools::cargo_deny(project) {
-        Ok(program) => program,
-        Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),
+fn deny(project: &Project) -> Result<Outcome> {
+    let binary = match tools::cargo_deny(project) {
+        Ok(binary) => binary,
+        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
     };
-    let mut deny = Command::new(program);
+    let mut deny = Command::new(binary);
     deny.args(["check", "bans", "licenses", "sources"]);
-    let done = project
+    let output = project
         .run("deny", &mut deny)?
-        .ok("cargo deny rejects the dependencies")?;
-    let verdict = done.text.lines().last().unwrap_or_default();
+        .ensure_success("cargo deny rejects the dependencies")?;
+    let verdict = output.text.lines().last().unwrap_or_default();
     let passed = verdict.split(", ").filter(|v| v.ends_with(" ok")).count();
 
     let mut tree = Command::new("cargo");
@@ -290,34 +296,34 @@ fn deny(project: &Project) -> Result<Ending> {
         "--invert",
         "aws-lc-rs",
     ]);
-    let done = project.run("aws-lc-rs", &mut tree)?;
-    if done.success || !done.text.contains("did not match any packages") {
-        done.show_tail();
+    let output = project.run("aws-lc-rs", &mut tree)?;
+    if output.success || !output.text.contains("did not match any packages") {
+        output.show_tail();
         bail!(
-            "aws-lc-rs is in more than the load generator (its users are above), or cargo tree could not look for it"
+            "a crate other than the load generator depends on aws-lc-rs (see above), or cargo tree failed"
         );
     }
-    Ok(Ending::Ran(Count {
+    Ok(Outcome::Ran(Count {
         passed: passed + 1,
         failed: 0,
-        what: format!("{verdict}, aws-lc-rs in the load generator only"),
+        description: format!("{verdict}, aws-lc-rs in the load generator only"),
     }))
 }
 
-fn unit_and_behaviour(project: &Project) -> Result<Ending> {
+fn unit_and_behaviour(project: &Project) -> Result<Outcome> {
     let mut test = Command::new("cargo");
     test.args(["test", "--workspace", "--no-fail-fast"]);
-    let done = project.run("unit+behaviour", &mut test)?;
-    let counted = count::cargo_test(&done.text);
-    if done.success {
-        return counted.map(Ending::Ran).map_err(anyhow::Error::msg);
+    let output = project.run("unit+behaviour", &mut test)?;
+    let parsed = count::cargo_test(&output.text);
+    if output.success {
+        return parsed.map(Outcome::Ran).map_err(anyhow::Error::msg);
     }
-    show_failures(&done.text);
-    match counted {
-        Ok(counted) if counted.failed > 0 => Ok(Ending::Ran(counted)),
+    show_failures(&output.text);
+    match parsed {
+        Ok(parsed) if parsed.failed > 0 => Ok(Outcome::Ran(parsed)),
         _ => {
-            done.show_tail();
-            bail!("cargo test failed before it could count");
+            output.show_tail();
+            bail!("cargo test failed without reporting a failed test");
         }
     }
 }
@@ -331,14 +337,14 @@ fn show_failures(log: &str) {
         } else if line == "failures:" || line.starts_with("test result:") {
             show = false;
         }
-        let ends = line.ends_with("... FAILED") || line.starts_with(KILLED);
-        if show || ends || is_hanging(log, line) {
+        let is_failure = line.ends_with("... FAILED") || line.starts_with(KILLED);
+        if show || is_failure || is_hanging(log, line) {
             eprintln!("  | {line}");
         }
     }
 }
 
-/// Whether a line tells of a test that runs for long, and whose end no other line tells.
+/// Whether `line` reports a slow test that has no result anywhere in the log.
 fn is_hanging(log: &str, line: &str) -> bool {
     let Some((test, _)) = line.split_once(" has been running for over ") else {
         return false;
@@ -346,110 +352,118 @@ fn is_hanging(log: &str, line: &str) -> bool {
     !log.contains(&format!("{test} ... "))
 }
 
-fn vectors(project: &Project) -> Result<Ending> {
+fn vectors(project: &Project) -> Result<Outcome> {
     let python = match tools::python(project, &tools::CHECKERS) {
         Ok(python) => python,
-        Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),
+        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
     };
     let mut make = Command::new(&python);
     make.args(["protocol/vectors/make.py", "--check"]);
     project
         .run("vectors made", &mut make)?
-        .ok("the vectors differ from the output of make.py")?;
+        .ensure_success("the vectors differ from the output of make.py")?;
     let mut check = Command::new(python);
     check.arg("protocol/vectors/check.py");
-    checked(project.run("vectors", &mut check)?)
+    checker_outcome(project.run("vectors", &mut check)?)
 }
 
-fn python_client(project: &Project) -> Result<Ending> {
+fn python_client(project: &Project) -> Result<Outcome> {
     let python = match tools::python(project, &tools::CHECKERS) {
         Ok(python) => python,
-        Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),
+        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
     };
     let mut client = Command::new(python);
     client
         .arg("e2e/python/run.py")
         .arg("--portal-binary")
-        .arg(Build::Plain.program(project, "mock-portal")?);
-    checked(project.run("python-client", &mut client)?)
+        .arg(Build::Plain.binary(project, "mock-portal")?);
+    checker_outcome(project.run("python-client", &mut client)?)
 }
 
-fn hostile_requests(project: &Project) -> Result<Ending> {
+fn hostile_requests(project: &Project) -> Result<Outcome> {
     let python = match tools::python(project, &tools::HOSTILE) {
         Ok(python) => python,
-        Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),
+        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
     };
-    let mut hunt = Command::new(python);
-    hunt.arg("e2e/python/hostile.py")
+    let mut command = Command::new(python);
+    command
+        .arg("e2e/python/hostile.py")
         .arg("--portal-binary")
-        .arg(Build::Plain.program(project, "mock-portal")?);
-    checked(project.run("hostile-requests", &mut hunt)?)
+        .arg(Build::Plain.binary(project, "mock-portal")?);
+    checker_outcome(project.run("hostile-requests", &mut command)?)
 }
 
-/// Judges a checker that closes with `N passed, N failed`.
-fn checked(done: Finished) -> Result<Ending> {
-    let counted = count::closing_line(&done.text);
-    match counted {
-        Some(counted) if done.success || counted.failed > 0 => {
-            if counted.failed > 0 {
-                done.show_tail();
+/// Evaluates a checker whose output ends with `N passed, N failed`.
+fn checker_outcome(output: CommandOutput) -> Result<Outcome> {
+    let parsed = count::summary_line(&output.text);
+    match parsed {
+        Some(parsed) if output.success || parsed.failed > 0 => {
+            if parsed.failed > 0 {
+                output.show_tail();
             }
-            Ok(Ending::Ran(counted))
+            Ok(Outcome::Ran(parsed))
         }
         _ => {
-            done.ok("the checker failed")?;
-            bail!("the checker did not close with `N passed, N failed`");
+            output.ensure_success("the checker failed")?;
+            bail!("the checker's output has no `N passed, N failed` line");
         }
     }
 }
 
-/// What each target is given anything for.
+/// Fuzzing time per target.
 const FUZZ_SECONDS: u32 = 5;
 
-fn fuzz(project: &Project) -> Result<Ending> {
+fn fuzz(project: &Project) -> Result<Outcome> {
     let fuzzer = Fuzzer::build(project)?;
-    let runs = at_once(fuzz::TARGETS, |_, target| {
+    let runs = parallel_map(fuzz::TARGETS, |_, target| {
         fuzzer.run(project, target, FUZZ_SECONDS)
     })?;
-    Ok(Ending::Ran(Count {
+    Ok(Outcome::Ran(Count {
         passed: runs.len(),
         failed: 0,
-        what: format!("targets, {} inputs", runs.iter().sum::<u64>()),
+        description: format!("targets, {} inputs", runs.iter().sum::<u64>()),
     }))
 }
 
-/// Seeds of each scenario that the true ones go through.
-const TRUE_SEEDS: u64 = 50;
+/// Seeds per scenario for the runs without a mutant.
+const BASELINE_SEEDS: u64 = 50;
 
-fn mutants(project: &Project) -> Result<Ending> {
-    let mutated = Mutated::build(project)?;
-    let held = named_in(project, mutated.program())?.len();
+fn mutants(project: &Project) -> Result<Outcome> {
+    let runner = MutantRunner::build(project)?;
+    let included = mutants_in_binary(project, runner.binary())?.len();
     ensure!(
-        held == MUTANTS.len(),
-        "the build of the mutants holds {held} of them"
+        included == MUTANTS.len(),
+        "the mutant build contains only {included} of the mutants"
     );
-    for program in ["loadgen", "mock-portal", "pbx-agent", "opensource-agent"] {
-        let named = named_in(project, &Build::Plain.program(project, program)?)?;
-        ensure!(named.is_empty(), "{program} holds mutants: {named:?}");
+    for binary in ["loadgen", "mock-portal", "pbx-agent", "opensource-agent"] {
+        let mutant_names = mutants_in_binary(project, &Build::Plain.binary(project, binary)?)?;
+        ensure!(
+            mutant_names.is_empty(),
+            "{binary} contains mutants: {mutant_names:?}"
+        );
     }
-    let scenarios = mutated.scenarios();
-    let mut against = Vec::new();
+    let scenarios = runner.scenarios();
+    let mut failures = Vec::new();
     for scenario in scenarios {
-        against.extend(mutated.truth(scenario, 1, TRUE_SEEDS)?);
+        failures.extend(runner.run_baseline(scenario, 1, BASELINE_SEEDS)?);
     }
-    let met = at_once(MUTANTS, |_, mutant| mutated.meet(mutant, mutant.scenario))?;
-    against.extend(met.into_iter().flatten());
-    against.iter().for_each(|why| eprintln!("  | {why}"));
-    let seeds = scenarios.len() * TRUE_SEEDS as usize;
-    Ok(Ending::Ran(Count {
-        passed: (MUTANTS.len() + seeds).saturating_sub(against.len()),
-        failed: against.len(),
-        what: format!("{} mutants, {seeds} runs without a mutant", MUTANTS.len()),
+    let mismatches = parallel_map(MUTANTS, |_, mutant| {
+        runner.run_mutant(mutant, mutant.scenario)
+    })?;
+    failures.extend(mismatches.into_iter().flatten());
+    failures
+        .iter()
+        .for_each(|failure| eprintln!("  | {failure}"));
+    let seeds = scenarios.len() * BASELINE_SEEDS as usize;
+    Ok(Outcome::Ran(Count {
+        passed: (MUTANTS.len() + seeds).saturating_sub(failures.len()),
+        failed: failures.len(),
+        description: format!("{} mutants, {seeds} runs without a mutant", MUTANTS.len()),
     }))
 }
 
-/// Programs of nodes, with words that only those of a lab hold.
-const LAB_WORDS: [(&str, &[&str]); 2] = [
+/// Strings that must occur in each agent's lab build, and must not occur in its plain build.
+const LAB_MARKERS: [(&str, &[&str]); 2] = [
     (
         "pbx-agent",
         &["PBX_CRASH_ONCE", "PBX_AGENT_TEMPO", "enroll.answer.kept"],
@@ -457,83 +471,86 @@ const LAB_WORDS: [(&str, &[&str]); 2] = [
     ("opensource-agent", &["PBX_CRASH_ONCE", "site.replaced"]),
 ];
 
-fn real_node(project: &Project) -> Result<Ending> {
-    if let Err(why) = tools::containers(project) {
-        return Ok(Ending::NotRun(format!("{why:#}")));
+fn real_node(project: &Project) -> Result<Outcome> {
+    if let Err(error) = tools::containers(project) {
+        return Ok(Outcome::NotRun(format!("{error:#}")));
     }
-    for (name, words) in LAB_WORDS {
+    for (name, markers) in LAB_MARKERS {
         for (build, is_lab) in [(Build::Lab, true), (Build::Plain, false)] {
-            let program = build.program(project, name)?;
-            let bytes =
-                fs::read(&program).with_context(|| format!("read {}", program.display()))?;
-            for word in words {
-                let mut pieces = bytes.windows(word.len());
-                let holds = pieces.any(|piece| piece == word.as_bytes());
-                ensure!(holds == is_lab, "{}: {word}: {holds}", program.display());
+            let binary = build.binary(project, name)?;
+            let bytes = fs::read(&binary).with_context(|| format!("read {}", binary.display()))?;
+            for marker in markers {
+                let mut windows = bytes.windows(marker.len());
+                let present = windows.any(|window| window == marker.as_bytes());
+                ensure!(
+                    present == is_lab,
+                    "{}: {marker} must occur only in lab builds (present: {present})",
+                    binary.display()
+                );
             }
         }
     }
     let mut test = Build::Lab.cargo(project, "test");
     test.args(["--test", "node", "--test", "site", "--no-fail-fast"]);
-    let done = project.run("real-node", &mut test)?;
-    let counted = count::cargo_test(&done.text);
-    if !done.success {
-        show_failures(&done.text);
+    let output = project.run("real-node", &mut test)?;
+    let parsed = count::cargo_test(&output.text);
+    if !output.success {
+        show_failures(&output.text);
     }
-    counted.map(Ending::Ran).map_err(anyhow::Error::msg)
+    parsed.map(Outcome::Ran).map_err(anyhow::Error::msg)
 }
 
-/// Where recordings of the original agent and its Manager are.
+/// The environment variable with the directory of recordings of the original agent and Manager.
 const RECORDINGS: &str = "CHECK_IN_RECORDINGS";
 
-fn recordings(project: &Project) -> Result<Ending> {
+fn recordings(project: &Project) -> Result<Outcome> {
     #[expect(
         clippy::disallowed_methods,
-        reason = "the recordings are no part of the project, so somebody has to say where they are"
+        reason = "the recordings are outside the repository, so their path comes from the environment"
     )]
-    let Some(folder) = std::env::var_os(RECORDINGS) else {
-        return Ok(Ending::NotRun(format!("{RECORDINGS} is not set")));
+    let Some(dir) = std::env::var_os(RECORDINGS) else {
+        return Ok(Outcome::NotRun(format!("{RECORDINGS} is not set")));
     };
-    if let Err(why) = tools::containers(project) {
-        return Ok(Ending::NotRun(format!("{why:#}")));
+    if let Err(error) = tools::containers(project) {
+        return Ok(Outcome::NotRun(format!("{error:#}")));
     }
     let python = match tools::python(project, &tools::CHECKERS) {
         Ok(python) => python,
-        Err(why) => return Ok(Ending::NotRun(format!("{why:#}"))),
+        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
     };
     let mut compare = Command::new(python);
     compare
         .arg("e2e/python/recordings.py")
         .arg("--recordings")
-        .arg(folder)
+        .arg(dir)
         .arg("--portal-binary")
-        .arg(Build::Plain.program(project, "mock-portal")?)
+        .arg(Build::Plain.binary(project, "mock-portal")?)
         .arg("--agent-binary")
-        .arg(Build::Lab.program(project, "opensource-agent")?);
-    checked(project.run("recordings", &mut compare)?)
+        .arg(Build::Lab.binary(project, "opensource-agent")?);
+    checker_outcome(project.run("recordings", &mut compare)?)
 }
 
-fn main_job(project: &Project) -> Result<Ending> {
+fn main_job(project: &Project) -> Result<Outcome> {
     let out = project.target.join("xtask/main-job");
-    let mut run = Command::new(Build::Plain.program(project, "loadgen")?);
+    let mut run = Command::new(Build::Plain.binary(project, "loadgen")?);
     run.args(["run", "steady", "--out"]).arg(&out);
-    let done = project
+    let output = project
         .run("main-job", &mut run)?
-        .ok("the main job did not pass")?;
-    let last = done.text.lines().last().unwrap_or_default();
+        .ensure_success("the main job did not pass")?;
+    let last = output.text.lines().last().unwrap_or_default();
     ensure!(
         last.starts_with("PASS"),
-        "the main job exited 0 and its last line is {last:?}"
+        "the main job exited with 0, but its last line is {last:?}"
     );
     let path = out.join("result.json");
     let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
     let result: Value =
         serde_json::from_str(&text).with_context(|| format!("read {}", path.display()))?;
-    let judged = result["expectations"].as_array().map_or(0, Vec::len);
-    Ok(Ending::Ran(Count {
-        passed: judged,
+    let expectations = result["expectations"].as_array().map_or(0, Vec::len);
+    Ok(Outcome::Ran(Count {
+        passed: expectations,
         failed: 0,
-        what: format!("expectations; {last}"),
+        description: format!("expectations; {last}"),
     }))
 }
 
@@ -542,7 +559,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_test_that_hangs_is_named() {
+    fn detects_hanging_test() {
         let log = "test a has been running for over 60 seconds\n\
                    test b has been running for over 60 seconds\n\
                    test a ... ok\n";

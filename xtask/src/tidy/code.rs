@@ -1,14 +1,15 @@
-//! Rust source as tokens with lines: what a rule about code looks at.
+//! Tokenizes Rust source for the checks, to find the paths it uses and the lines that are test
+//! code.
 //!
-//! Comments are gone and string contents are opaque here, so neither can fool a rule. Rules about comments and
-//! documents read the text instead. This knows where test code is and which paths are spelled; it decides nothing.
+//! Comments are dropped and string literals are opaque, so neither can cause a false match. Checks
+//! of comments and documents read the raw text instead.
 
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use proc_macro2::{Delimiter, Punct, Spacing, TokenStream, TokenTree};
 
-/// One file of Rust, read.
+/// A tokenized Rust file.
 #[derive(Debug, Default)]
 pub(crate) struct Code {
     tokens: Vec<Token>,
@@ -20,9 +21,9 @@ pub(crate) struct Code {
 struct Token {
     text: String,
     kind: Kind,
-    /// Counted from 1.
+    /// One-based line number.
     line: usize,
-    /// Whether it stands in test code.
+    /// Whether the token is in test code.
     test: bool,
 }
 
@@ -34,17 +35,18 @@ enum Kind {
     Bracket,
 }
 
-/// A path as spelled, `use` trees expanded: `use std::{fs, time::Instant}` gives `std::fs` and `std::time::Instant`.
+/// A path in the source, with `use` trees expanded: `use std::{fs, time::Instant}` gives `std::fs`
+/// and `std::time::Instant`.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Spelled {
+pub(crate) struct SourcePath {
     pub(crate) segments: Vec<String>,
     pub(crate) line: usize,
     pub(crate) test: bool,
 }
 
-impl Spelled {
-    /// Whether `part` (`std::fs`, `Instant::now`) stands in the path, whole segments only.
-    pub(crate) fn has(&self, part: &str) -> bool {
+impl SourcePath {
+    /// Whether the path contains `part` (such as `std::fs` or `Instant::now`) as whole segments.
+    pub(crate) fn contains(&self, part: &str) -> bool {
         let part: Vec<&str> = part.split("::").collect();
         self.segments
             .windows(part.len())
@@ -53,11 +55,8 @@ impl Spelled {
 }
 
 impl Code {
-    /// Reads a file. `all_test` says that the whole file is test code.
-    ///
-    /// # Errors
-    /// What the tokenizer did not understand, as a sentence.
-    pub(crate) fn read(text: &str, all_test: bool) -> Result<Self, String> {
+    /// Tokenizes a file. `all_test` marks the whole file as test code.
+    pub(crate) fn parse(text: &str, all_test: bool) -> Result<Self, String> {
         let stream = TokenStream::from_str(text).map_err(|e| e.to_string())?;
         let mut code = Self::default();
         if all_test {
@@ -73,29 +72,29 @@ impl Code {
     }
 
     /// Every path of two or more segments, and every single name imported by `use`.
-    pub(crate) fn paths(&self) -> Vec<Spelled> {
-        let mut found = Vec::new();
+    pub(crate) fn paths(&self) -> Vec<SourcePath> {
+        let mut paths = Vec::new();
         let mut at = 0;
         while at < self.tokens.len() {
             if self.is(at, Kind::Ident, "use") && !self.is_before(at, "::") {
-                at = self.use_tree(at + 1, &mut Vec::new(), &mut found);
+                at = self.use_tree(at + 1, &mut Vec::new(), &mut paths);
             } else if self.tokens[at].kind == Kind::Ident {
                 let (path, next) = self.path(at);
                 if path.segments.len() > 1 {
-                    found.push(path);
+                    paths.push(path);
                 }
                 at = next;
             } else {
                 at += 1;
             }
         }
-        found
+        paths
     }
 
     /// Reads `a::b::c` from `at` on; generics end it, which is enough for rules about names.
-    fn path(&self, at: usize) -> (Spelled, usize) {
+    fn path(&self, at: usize) -> (SourcePath, usize) {
         let first = &self.tokens[at];
-        let mut path = Spelled {
+        let mut path = SourcePath {
             segments: vec![first.text.clone()],
             line: first.line,
             test: first.test,
@@ -109,18 +108,23 @@ impl Code {
     }
 
     /// Reads one `use` tree below `prefix`; returns where it ends.
-    fn use_tree(&self, mut at: usize, prefix: &mut Vec<String>, found: &mut Vec<Spelled>) -> usize {
+    fn use_tree(
+        &self,
+        mut at: usize,
+        prefix: &mut Vec<String>,
+        paths: &mut Vec<SourcePath>,
+    ) -> usize {
         let depth = prefix.len();
         while let Some(token) = self.tokens.get(at) {
             match (token.kind, token.text.as_str()) {
                 (Kind::Ident, "as") => {
-                    at += 2; // the new name is nobody's rule
+                    at += 2; // skip the alias
                     continue;
                 }
                 (Kind::Ident, name) => {
                     prefix.push(name.to_owned());
                     if !self.is(at + 1, Kind::Punct, "::") {
-                        found.push(Spelled {
+                        paths.push(SourcePath {
                             segments: prefix.clone(),
                             line: token.line,
                             test: token.test,
@@ -129,7 +133,7 @@ impl Code {
                 }
                 (Kind::Punct, "*") => {
                     prefix.push("*".to_owned());
-                    found.push(Spelled {
+                    paths.push(SourcePath {
                         segments: prefix.clone(),
                         line: token.line,
                         test: token.test,
@@ -137,7 +141,7 @@ impl Code {
                 }
                 (Kind::Punct, ",") => prefix.truncate(depth),
                 (Kind::Bracket, "{") => {
-                    at = self.use_tree(at + 1, prefix, found);
+                    at = self.use_tree(at + 1, prefix, paths);
                     continue;
                 }
                 (Kind::Bracket, _) | (Kind::Punct, ";") => {
@@ -238,7 +242,8 @@ impl Code {
     }
 }
 
-/// `#[…]` or `#![…]` at the front: whether it is inner, its body, and how many trees it takes.
+/// Parses a leading `#[…]` or `#![…]`. Returns whether it is an inner attribute, its body, and its
+/// length in token trees.
 fn attribute(trees: &[TokenTree]) -> Option<(bool, TokenStream, usize)> {
     let hash = |t: &TokenTree| matches!(t, TokenTree::Punct(p) if p.as_char() == '#');
     let bang = |t: &TokenTree| matches!(t, TokenTree::Punct(p) if p.as_char() == '!');
@@ -253,7 +258,8 @@ fn attribute(trees: &[TokenTree]) -> Option<(bool, TokenStream, usize)> {
     }
 }
 
-/// `cfg(test)`, `cfg(any(test, …))`, `test`, `tokio::test`: what follows is test code. `cfg(not(test))` is not.
+/// Whether an attribute marks test code: `cfg(test)`, `cfg(any(test, …))`, `test` or `tokio::test`,
+/// but not `cfg(not(test))`.
 fn marks_test(body: &TokenStream) -> bool {
     let words = words(body.clone());
     let last = words.iter().position(|w| w == "(").unwrap_or(words.len());
@@ -277,18 +283,18 @@ fn is_doc(body: &TokenStream) -> bool {
 
 /// Identifiers, with `(` where a group begins.
 fn words(stream: TokenStream) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut identifiers = Vec::new();
     for tree in stream {
         match tree {
-            TokenTree::Ident(ident) => found.push(ident.to_string()),
+            TokenTree::Ident(ident) => identifiers.push(ident.to_string()),
             TokenTree::Group(group) => {
-                found.push("(".to_owned());
-                found.extend(words(group.stream()));
+                identifiers.push("(".to_owned());
+                identifiers.extend(words(group.stream()));
             }
             TokenTree::Punct(_) | TokenTree::Literal(_) => {}
         }
     }
-    found
+    identifiers
 }
 
 fn brackets(delimiter: Delimiter) -> (&'static str, &'static str) {
@@ -304,13 +310,13 @@ fn brackets(delimiter: Delimiter) -> (&'static str, &'static str) {
 mod tests {
     use super::*;
 
-    fn spelled(text: &str) -> Vec<String> {
-        let code = Code::read(text, false).unwrap();
+    fn paths_in(text: &str) -> Vec<String> {
+        let code = Code::parse(text, false).unwrap();
         code.paths().iter().map(|p| p.segments.join("::")).collect()
     }
 
     #[test]
-    fn paths_are_read_as_rust_reads_them() {
+    fn parses_paths_and_use_trees() {
         let rows: &[(&str, &[&str])] = &[
             ("fn f() { std::fs::read(p) }", &["std::fs::read"]),
             (
@@ -331,23 +337,23 @@ mod tests {
             ("fn f() { assert!(Instant::now() > t) }", &["Instant::now"]),
         ];
         for (text, paths) in rows {
-            assert_eq!(spelled(text), *paths, "{text}");
+            assert_eq!(paths_in(text), *paths, "{text}");
         }
     }
 
     #[test]
-    fn a_path_is_found_by_whole_segments() {
-        let path = Spelled {
+    fn path_matches_whole_segments_only() {
+        let path = SourcePath {
             segments: vec!["std".into(), "fs".into(), "read".into()],
             line: 1,
             test: false,
         };
-        assert!(path.has("std::fs") && path.has("fs::read") && path.has("std"));
-        assert!(!path.has("std::f") && !path.has("std::read"));
+        assert!(path.contains("std::fs") && path.contains("fs::read") && path.contains("std"));
+        assert!(!path.contains("std::f") && !path.contains("std::read"));
     }
 
     #[test]
-    fn test_code_is_told_from_the_rest() {
+    fn distinguishes_test_code() {
         let text = "fn real() { a::b() }\n\
                     #[cfg(test)]\n\
                     mod tests {\n\
@@ -360,11 +366,11 @@ mod tests {
                     #[tokio::test(start_paused = true)]\n\
                     async fn t() { a::b() }\n\
                     fn last() { a::b() }\n";
-        let code = Code::read(text, false).unwrap();
+        let code = Code::parse(text, false).unwrap();
         let tests: Vec<(usize, bool)> = code
             .paths()
             .iter()
-            .filter(|p| p.has("a::b"))
+            .filter(|p| p.contains("a::b"))
             .map(|p| (p.line, p.test))
             .collect();
         assert_eq!(
@@ -375,8 +381,8 @@ mod tests {
     }
 
     #[test]
-    fn an_inner_attribute_makes_the_rest_test_code() {
-        let code = Code::read("#![cfg(test)]\nfn helper() { a::b() }", false).unwrap();
+    fn inner_attribute_marks_rest_of_file_as_test_code() {
+        let code = Code::parse("#![cfg(test)]\nfn helper() { a::b() }", false).unwrap();
         assert!(code.paths()[0].test && code.is_test_line(2));
     }
 }

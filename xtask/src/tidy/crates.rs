@@ -1,9 +1,9 @@
-//! Who may use whom: the floors of `ARCHITECTURE.md`, over the manifests and the resolved graph.
+//! Checks the manifests and the resolved dependency graph against the layers in `ARCHITECTURE.md`.
 
 use super::{Findings, Tree};
 
-/// Every crate's floor. A new crate gets its line here and its place in `ARCHITECTURE.md`.
-const FLOORS: &[(&str, u8)] = &[
+/// The layer of each crate. Add a new crate here and to `ARCHITECTURE.md`.
+const LAYERS: &[(&str, u8)] = &[
     ("protocol", 0),
     ("record", 1),
     ("scenario", 1),
@@ -28,8 +28,8 @@ const FLOORS: &[(&str, u8)] = &[
     ("fuzz", 6),
 ];
 
-/// Neighbours that may be used, as (who, whom).
-const NEIGHBOURS: &[(&str, &str)] = &[
+/// Allowed dependencies within a layer, as (dependent, dependency).
+const SAME_LAYER_ALLOWED: &[(&str, &str)] = &[
     ("scenario", "record"),
     ("mock-portal", "build-id"),
     ("mock-portal", "command-line"),
@@ -38,7 +38,7 @@ const NEIGHBOURS: &[(&str, &str)] = &[
     ("fleet-kubernetes", "fleet"),
 ];
 
-/// Arrows that point downward and are forbidden all the same, as (who, whom, why).
+/// Dependencies that are forbidden regardless of layers, as (dependent, dependency, reason).
 const FORBIDDEN: &[(&str, &str, &str)] = &[
     (
         "agent-core",
@@ -57,7 +57,7 @@ const FORBIDDEN: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// What must not be reachable from floors 0 to 2: whatever runs tasks, opens sockets or starts threads for others.
+/// Crates that run tasks, open sockets or start threads. Layers 0 to 2 must not depend on them.
 const RUNTIMES: &[&str] = &[
     "tokio",
     "mio",
@@ -72,24 +72,24 @@ const RUNTIMES: &[&str] = &[
     "rayon",
 ];
 
-/// The highest floor that is pure.
-pub(super) const PURE: u8 = 2;
+/// The highest layer that must be pure.
+pub(super) const HIGHEST_PURE_LAYER: u8 = 2;
 
-/// The floor of one of our crates.
-pub(super) fn floor(name: &str) -> Option<u8> {
-    FLOORS
+/// The layer of a workspace crate.
+pub(super) fn layer(name: &str) -> Option<u8> {
+    LAYERS
         .iter()
         .find(|(n, _)| *n == name)
-        .map(|(_, floor)| *floor)
+        .map(|(_, layer)| *layer)
 }
 
-/// Dependencies, those of tests included, point to a lower floor.
-pub(super) fn floors(tree: &Tree) -> Findings {
+/// Checks that dependencies, including dev-dependencies, point to a lower layer.
+pub(super) fn check_layers(tree: &Tree) -> Findings {
     let mut findings = Findings::default();
     for krate in &tree.crates {
-        let manifest = format!("{}/Cargo.toml", krate.folder);
-        let Some(own) = floor(&krate.name) else {
-            findings.broken(
+        let manifest = format!("{}/Cargo.toml", krate.dir);
+        let Some(own) = layer(&krate.name) else {
+            findings.report(
                 &manifest,
                 0,
                 format!(
@@ -99,30 +99,34 @@ pub(super) fn floors(tree: &Tree) -> Findings {
             );
             continue;
         };
-        for used in krate
-            .uses
+        for dependency in krate
+            .dependencies
             .iter()
             .filter(|u| tree.crates.iter().any(|c| c.name == **u))
         {
-            findings.looked_at += 1;
-            let Some(theirs) = floor(used) else {
+            findings.inspected += 1;
+            let Some(dependency_layer) = layer(dependency) else {
                 continue;
             };
-            let pair = (krate.name.as_str(), used.as_str());
-            let dashboard = krate.folder.starts_with("dashboards/");
-            if let Some((.., why)) = FORBIDDEN.iter().find(|(a, b, _)| (*a, *b) == pair) {
-                findings.broken(&manifest, 0, format!("{} uses {}: {why}", pair.0, pair.1));
-            } else if theirs >= own && !NEIGHBOURS.contains(&pair) {
-                findings.broken(
+            let pair = (krate.name.as_str(), dependency.as_str());
+            let dashboard = krate.dir.starts_with("dashboards/");
+            if let Some((.., reason)) = FORBIDDEN.iter().find(|(a, b, _)| (*a, *b) == pair) {
+                findings.report(
+                    &manifest,
+                    0,
+                    format!("{} uses {}: {reason}", pair.0, pair.1),
+                );
+            } else if dependency_layer >= own && !SAME_LAYER_ALLOWED.contains(&pair) {
+                findings.report(
                     &manifest,
                     0,
                     format!(
-                        "{} (layer {own}) uses {} (layer {theirs}): a crate may use only lower layers",
+                        "{} (layer {own}) uses {} (layer {dependency_layer}): a crate may use only lower layers",
                         pair.0, pair.1
                     ),
                 );
-            } else if dashboard && used != "record" {
-                findings.broken(
+            } else if dashboard && dependency != "record" {
+                findings.report(
                     &manifest,
                     0,
                     format!(
@@ -136,18 +140,21 @@ pub(super) fn floors(tree: &Tree) -> Findings {
     findings
 }
 
-/// No runtime behind floors 0 to 2, not even through somebody else's crate.
-pub(super) fn runtimes(tree: &Tree) -> Findings {
+/// Checks that layers 0 to 2 depend on no runtime, even transitively.
+pub(super) fn check_runtimes(tree: &Tree) -> Findings {
     let mut findings = Findings::default();
     for krate in tree
         .crates
         .iter()
-        .filter(|c| floor(&c.name).is_some_and(|f| f <= PURE))
+        .filter(|c| layer(&c.name).is_some_and(|f| f <= HIGHEST_PURE_LAYER))
     {
-        findings.looked_at += krate.reaches.len();
-        for runtime in RUNTIMES.iter().filter(|r| krate.reaches.contains(**r)) {
-            findings.broken(
-                &format!("{}/Cargo.toml", krate.folder),
+        findings.inspected += krate.transitive_dependencies.len();
+        for runtime in RUNTIMES
+            .iter()
+            .filter(|r| krate.transitive_dependencies.contains(**r))
+        {
+            findings.report(
+                &format!("{}/Cargo.toml", krate.dir),
                 0,
                 format!(
                     "{} depends on {runtime}; see `cargo tree -p {} -i {runtime}`",
@@ -164,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arrows_that_do_not_point_down_are_found() {
+    fn reports_layer_violations() {
         let rows: &[(&str, &str, &[&str], &str)] = &[
             (
                 "portal-core",
@@ -199,30 +206,35 @@ mod tests {
             ),
             ("newcomer", "newcomer", &["protocol"], "has no layer"),
         ];
-        for (name, folder, uses, expected) in rows {
-            let mut crates: Vec<(&str, &str, &[&str])> = vec![(name, folder, uses)];
+        for (name, dir, uses, expected) in rows {
+            let mut crates: Vec<(&str, &str, &[&str])> = vec![(name, dir, uses)];
             crates.extend(
-                FLOORS
+                LAYERS
                     .iter()
                     .filter(|(n, _)| n != name)
                     .map(|(n, _)| (*n, *n, &[][..])),
             );
-            let found = floors(&Tree::of(&[], &crates)).violations;
+            let violations = check_layers(&Tree::in_memory(&[], &crates)).violations;
             if expected.is_empty() {
-                assert!(found.is_empty(), "{name}: {found:?}");
+                assert!(violations.is_empty(), "{name}: {violations:?}");
             } else {
-                assert_eq!(found.len(), 1, "{name}: {found:?}");
-                assert!(found[0].what.contains(expected), "{name}: {found:?}");
+                assert_eq!(violations.len(), 1, "{name}: {violations:?}");
+                assert!(
+                    violations[0].message.contains(expected),
+                    "{name}: {violations:?}"
+                );
             }
         }
     }
 
     #[test]
-    fn a_runtime_behind_another_crate_is_found() {
-        let mut tree = Tree::of(&[], &[("portal-core", "mock-portal/core", &["somebody"])]);
-        tree.crates[0].reaches = ["somebody".to_owned()].into();
-        assert!(runtimes(&tree).violations.is_empty());
-        tree.crates[0].reaches.insert("tokio".to_owned());
-        assert_eq!(runtimes(&tree).violations.len(), 1);
+    fn reports_transitive_runtime_dependency() {
+        let mut tree = Tree::in_memory(&[], &[("portal-core", "mock-portal/core", &["indirect"])]);
+        tree.crates[0].transitive_dependencies = ["indirect".to_owned()].into();
+        assert!(check_runtimes(&tree).violations.is_empty());
+        tree.crates[0]
+            .transitive_dependencies
+            .insert("tokio".to_owned());
+        assert_eq!(check_runtimes(&tree).violations.len(), 1);
     }
 }

@@ -1,6 +1,7 @@
-//! What documents point at exists, and the code map of `ARCHITECTURE.md` leaves no crate out.
+//! Checks that links and paths in the documentation exist, and that the code map in
+//! `ARCHITECTURE.md` lists every crate.
 
-use super::table::ticked;
+use super::markdown::code_spans;
 use super::{Findings, Tree};
 
 const MAP: &str = "ARCHITECTURE.md";
@@ -8,16 +9,16 @@ const MAP: &str = "ARCHITECTURE.md";
 pub(super) fn check(tree: &Tree) -> Findings {
     let mut findings = Findings::default();
     match tree.file(MAP) {
-        None => findings.broken(MAP, 0, "is missing"),
+        None => findings.report(MAP, 0, "is missing"),
         Some(map) => {
             for krate in &tree.crates {
-                findings.looked_at += 1;
-                let folder = format!("{}/", krate.folder);
-                if !ticked(&map.text).any(|t| t == folder) {
-                    findings.broken(
+                findings.inspected += 1;
+                let dir = format!("{}/", krate.dir);
+                if !code_spans(&map.text).any(|t| t == dir) {
+                    findings.report(
                         MAP,
                         0,
-                        format!("the code map does not name `{folder}` ({})", krate.name),
+                        format!("the code map does not name `{dir}` ({})", krate.name),
                     );
                 }
             }
@@ -26,20 +27,20 @@ pub(super) fn check(tree: &Tree) -> Findings {
     for file in tree.files.iter().filter(|f| f.path.ends_with(".md")) {
         for (line, text) in file.lines() {
             for target in links(text) {
-                findings.looked_at += 1;
-                let path = beside(&file.path, target);
+                findings.inspected += 1;
+                let path = resolve_link(&file.path, target);
                 if !exists(tree, &path) {
-                    findings.broken(
+                    findings.report(
                         &file.path,
                         line,
                         format!("links to `{target}`, which does not exist"),
                     );
                 }
             }
-            for path in ticked(text).filter(|t| is_path(tree, t)) {
-                findings.looked_at += 1;
+            for path in code_spans(text).filter(|t| is_path(tree, t)) {
+                findings.inspected += 1;
                 if !exists(tree, path.trim_end_matches('/')) {
-                    findings.broken(
+                    findings.report(
                         &file.path,
                         line,
                         format!("names `{path}`, which does not exist"),
@@ -59,23 +60,23 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Whether a word between backticks is a path from the root: it begins with one of our folders and holds no blank,
-/// pattern or place-holder.
-fn is_path(tree: &Tree, word: &str) -> bool {
-    let plain = word
+/// Whether a code span is a path from the repository root: it starts with a top-level directory and
+/// has no space, pattern or placeholder.
+fn is_path(tree: &Tree, span: &str) -> bool {
+    let plain = span
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '_' | '-'));
-    let top = word.split('/').next().unwrap_or_default();
+    let top = span.split('/').next().unwrap_or_default();
     plain
-        && word.contains('/')
+        && span.contains('/')
         && tree
             .files
             .iter()
             .any(|f| f.path.split_once('/').is_some_and(|(t, _)| t == top))
 }
 
-/// `target` seen from the folder of `from`.
-fn beside(from: &str, target: &str) -> String {
+/// Resolves `target` relative to the directory of the file `from`.
+fn resolve_link(from: &str, target: &str) -> String {
     let mut parts: Vec<&str> = from.split('/').collect();
     parts.pop();
     for part in target.trim_end_matches('/').split('/') {
@@ -88,13 +89,13 @@ fn beside(from: &str, target: &str) -> String {
     parts.join("/")
 }
 
-/// A file, or a folder with one below it.
+/// Whether `path` is a file, or a directory that contains one.
 fn exists(tree: &Tree, path: &str) -> bool {
-    let below = |f: &str| {
+    let is_within = |f: &str| {
         f.strip_prefix(path)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    tree.files.iter().any(|f| below(&f.path))
+    tree.files.iter().any(|f| is_within(&f.path))
 }
 
 #[cfg(test)]
@@ -102,10 +103,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_pointed_at_must_exist() {
+    fn reports_missing_crates_paths_and_link_targets() {
         let rows: &[(&str, &str)] = &[
             (
-                "`protocol/` is floor 0; see [rules](docs/rules.md#sign) and `protocol/src/sign.rs`.",
+                "`protocol/` is layer 0; see [rules](docs/rules.md#sign) and `protocol/src/sign.rs`.",
                 "",
             ),
             (
@@ -128,20 +129,24 @@ mod tests {
                 ("protocol/src/sign.rs", ""),
                 ("docs/rules.md", ""),
             ];
-            let found = check(&Tree::of(&files, &[("protocol", "protocol", &[])])).violations;
+            let violations =
+                check(&Tree::in_memory(&files, &[("protocol", "protocol", &[])])).violations;
             match *expected {
-                "" => assert!(found.is_empty(), "{text}: {found:?}"),
+                "" => assert!(violations.is_empty(), "{text}: {violations:?}"),
                 part => assert!(
-                    found.len() == 1 && found[0].what.contains(part),
-                    "{text}: {found:?}"
+                    violations.len() == 1 && violations[0].message.contains(part),
+                    "{text}: {violations:?}"
                 ),
             }
         }
     }
 
     #[test]
-    fn links_start_from_their_file() {
-        assert_eq!(beside("docs/a.md", "../ARCHITECTURE.md"), "ARCHITECTURE.md");
-        assert_eq!(beside("README.md", "docs/"), "docs");
+    fn links_resolve_relative_to_their_file() {
+        assert_eq!(
+            resolve_link("docs/a.md", "../ARCHITECTURE.md"),
+            "ARCHITECTURE.md"
+        );
+        assert_eq!(resolve_link("README.md", "docs/"), "docs");
     }
 }

@@ -6,9 +6,9 @@
 mod code;
 mod crates;
 mod documents;
+mod markdown;
 mod purity;
 mod rules;
-mod table;
 mod tree;
 
 use std::fmt;
@@ -22,101 +22,99 @@ use tree::Tree;
 const CHECKS: &[Check] = &[
     Check {
         name: "layers",
-        why: "crates depend only on lower layers",
-        run: crates::floors,
+        description: "crates depend only on lower layers",
+        run: crates::check_layers,
     },
     Check {
         name: "runtimes",
-        why: "layers 0 to 2 depend on no runtime, even transitively",
-        run: crates::runtimes,
+        description: "layers 0 to 2 depend on no runtime, even transitively",
+        run: crates::check_runtimes,
     },
     Check {
         name: "purity",
-        why: "the state machines use no clock, random source or I/O",
+        description: "the state machines use no clock, random source or I/O",
         run: purity::check,
     },
     Check {
         name: "rules",
-        why: "every rule ID is defined, and every implemented rule has a test",
+        description: "every rule ID is defined, and every implemented rule has a test",
         run: rules::check,
     },
     Check {
         name: "documents",
-        why: "the code map lists every crate, and documented links and paths exist",
+        description: "the code map lists every crate, and documented links and paths exist",
         run: documents::check,
     },
 ];
 
 struct Check {
     name: &'static str,
-    why: &'static str,
+    description: &'static str,
     run: fn(&Tree) -> Findings,
 }
 
-/// What a check saw.
+/// The result of one check.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    /// How many things it judged: files, edges, rows.
-    pub(crate) looked_at: usize,
+    /// The number of items inspected, such as files, dependencies or table rows.
+    pub(crate) inspected: usize,
     pub(crate) violations: Vec<Violation>,
 }
 
 impl Findings {
-    /// Notes a violation in a line of a file, counted from 1; 0 for the file as a whole.
-    pub(crate) fn broken(&mut self, path: &str, line: usize, what: impl Into<String>) {
+    /// Records a violation. `line` is one-based, or 0 for the whole file.
+    pub(crate) fn report(&mut self, path: &str, line: usize, message: impl Into<String>) {
         self.violations.push(Violation {
             path: path.to_owned(),
             line,
-            what: what.into(),
+            message: message.into(),
         });
     }
 }
 
-/// One place that breaks a check, with what to do about it.
+/// A violation and its location.
 #[derive(Debug)]
 pub(crate) struct Violation {
     path: String,
     line: usize,
-    what: String,
+    message: String,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.line {
-            0 => write!(f, "{}: {}", self.path, self.what),
-            line => write!(f, "{}:{line}: {}", self.path, self.what),
+            0 => write!(f, "{}: {}", self.path, self.message),
+            line => write!(f, "{}:{line}: {}", self.path, self.message),
         }
     }
 }
 
-/// Runs all checks over the project at `root` and reports each on a line; returns how many there were.
-///
-/// # Errors
-/// When the project cannot be read, or when a check is broken.
+/// Runs all checks on the project at `root`, prints a line for each, and returns the number of
+/// checks. Fails if any check fails.
 pub(crate) fn run(root: &Path, out: &mut dyn std::io::Write) -> Result<usize> {
     let tree = Tree::load(root)?;
-    let mut broken = Vec::new();
+    let mut failed = Vec::new();
     for check in CHECKS {
         let findings = (check.run)(&tree);
-        let word = if findings.violations.is_empty() && findings.looked_at > 0 {
+        let status = if findings.violations.is_empty() && findings.inspected > 0 {
             "ok"
         } else {
             "FAILED"
         };
         writeln!(
             out,
-            "{:<13} {word:<6} {:>5} checked: {}",
-            check.name, findings.looked_at, check.why
+            "{:<13} {status:<6} {:>5} checked: {}",
+            check.name, findings.inspected, check.description
         )?;
         for violation in &findings.violations {
             writeln!(out, "  {violation}")?;
         }
-        if word != "ok" {
-            broken.push(check.name);
+        if status != "ok" {
+            failed.push(check.name);
         }
     }
-    if !broken.is_empty() {
-        bail!("tidy checks failed: {}", broken.join(", "));
+    if !failed.is_empty() {
+        bail!("tidy checks failed: {}", failed.join(", "));
     }
     Ok(CHECKS.len())
 }
@@ -126,12 +124,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_to_look_at_is_a_failure() {
-        let empty = Tree::of(&[], &[]);
+    fn no_check_passes_on_empty_tree() {
+        let empty = Tree::in_memory(&[], &[]);
         for check in CHECKS {
             let findings = (check.run)(&empty);
             assert!(
-                findings.looked_at == 0 || !findings.violations.is_empty(),
+                findings.inspected == 0 || !findings.violations.is_empty(),
                 "{}",
                 check.name
             );

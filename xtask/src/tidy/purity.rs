@@ -1,13 +1,13 @@
-//! Invariant 1 in the sources: floors 0 to 2, and the world in virtual time above them, have no clock, no chance and no IO
-//! of their own.
+//! Checks architecture invariant 1: layers 0 to 2 and the simulator use no clock, random source or
+//! I/O.
 //!
-//! Time, randomness and the world's answers reach the machines as arguments. Test code is exempt from the rules
-//! about files, since vectors and recorded traces are read from them, but not from those about clocks and chance: a
-//! test that cannot be repeated proves nothing.
+//! The state machines receive time, randomness and responses as arguments. Test code may use I/O,
+//! because it reads vectors and recorded traces from files. It may not use clocks or random
+//! sources, because tests must be reproducible.
 
 use super::{Findings, Tree, crates};
 
-/// Paths that a pure crate may not spell, with what it would bring in.
+/// Paths that a pure crate must not use, with the side effect of each.
 const IMPURE: &[(&str, &str, Scope)] = &[
     ("tokio", "a runtime", Scope::Everywhere),
     ("hyper", "IO", Scope::Everywhere),
@@ -40,8 +40,8 @@ const IMPURE: &[(&str, &str, Scope)] = &[
     ),
 ];
 
-/// Time is virtual here: what this crate reads of the real world would be in every run, and none could be repeated.
-const VIRTUAL: &str = "fleet-sim";
+/// The simulator is above the pure layers, but must also be pure for its runs to be reproducible.
+const SIMULATOR: &str = "fleet-sim";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
@@ -52,20 +52,20 @@ enum Scope {
 pub(super) fn check(tree: &Tree) -> Findings {
     let mut findings = Findings::default();
     for (krate, file, code) in tree.sources() {
-        let is_pure = crates::floor(&krate.name).is_some_and(|f| f <= crates::PURE);
-        if !is_pure && krate.name != VIRTUAL {
+        let is_pure = crates::layer(&krate.name).is_some_and(|f| f <= crates::HIGHEST_PURE_LAYER);
+        if !is_pure && krate.name != SIMULATOR {
             continue;
         }
-        findings.looked_at += 1;
+        findings.inspected += 1;
         for path in code.paths() {
             let mut hits = IMPURE.iter().filter(|(part, _, scope)| {
-                path.has(part) && !(path.test && *scope == Scope::OutsideTests)
+                path.contains(part) && !(path.test && *scope == Scope::OutsideTests)
             });
-            if let Some((part, what, _)) = hits.next() {
-                findings.broken(
+            if let Some((part, effect, _)) = hits.next() {
+                findings.report(
                     &file.path,
                     path.line,
-                    format!("{} must be pure, but uses `{part}`: {what}", krate.name),
+                    format!("{} must be pure, but uses `{part}`: {effect}", krate.name),
                 );
             }
         }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_chance_or_io_in_a_machine_is_found() {
+    fn reports_clock_randomness_and_io_in_pure_crate() {
         let rows: &[(&str, bool)] = &[
             ("use std::time::Duration; fn f(now: Duration) {}", true),
             (
@@ -104,7 +104,7 @@ mod tests {
             ("use tokio::sync::Mutex;", false),
         ];
         for (text, clean) in rows {
-            let tree = Tree::of(
+            let tree = Tree::in_memory(
                 &[("agent/core/src/lib.rs", text)],
                 &[("agent-core", "agent/core", &[])],
             );
@@ -113,12 +113,12 @@ mod tests {
     }
 
     #[test]
-    fn a_world_in_virtual_time_may_not_either() {
+    fn simulator_must_be_pure() {
         for (text, clean) in [
             ("fn f() { std::time::Instant::now(); }", false),
             ("use rand_chacha::ChaCha8Rng;", true),
         ] {
-            let tree = Tree::of(
+            let tree = Tree::in_memory(
                 &[("loadgen/sim/src/lib.rs", text)],
                 &[("fleet-sim", "loadgen/sim", &[])],
             );
@@ -127,9 +127,9 @@ mod tests {
     }
 
     #[test]
-    fn other_floors_may() {
+    fn higher_layers_are_exempt() {
         let text = "fn f() { std::time::Instant::now(); }";
-        let tree = Tree::of(
+        let tree = Tree::in_memory(
             &[("loadgen/fleet/src/lib.rs", text)],
             &[("fleet", "loadgen/fleet", &[])],
         );

@@ -1,11 +1,11 @@
-//! `docs/rules.md` against the sources: an ID that a test or a comment names must stand there, a module that the
-//! table names must exist, and a rule that is built must have a test that names it.
+//! Checks `docs/rules.md` against the sources: every rule ID in use is defined there, every module
+//! it names exists, and every implemented rule has a test that names it.
 //!
-//! Whether a test would turn red without its rule cannot be seen from here; that is tried by turning rules off.
+//! This cannot tell whether a test would fail without its rule; disable the rule to check that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::table::{row, ticked};
+use super::markdown::{code_spans, row};
 use super::tree::File;
 use super::{Findings, Tree};
 
@@ -14,19 +14,19 @@ const TABLE: &str = "docs/rules.md";
 /// A row of the table.
 struct Rule<'a> {
     line: usize,
-    home: &'a str,
+    location: &'a str,
 }
 
 pub(super) fn check(tree: &Tree) -> Findings {
     let mut findings = Findings::default();
     let Some(table) = tree.file(TABLE) else {
-        findings.broken(TABLE, 0, "is missing");
+        findings.report(TABLE, 0, "is missing");
         return findings;
     };
-    let rules = read(table, &mut findings);
+    let rules = parse_table(table, &mut findings);
     let families: BTreeSet<&str> = rules.keys().filter_map(|id| id.split('-').next()).collect();
     let mut tested = BTreeSet::new();
-    // This crate speaks about IDs; it proves no rule.
+    // Rule IDs in xtask are examples, not tests of those rules.
     for file in tree
         .files
         .iter()
@@ -35,7 +35,7 @@ pub(super) fn check(tree: &Tree) -> Findings {
         for (line, text) in file.lines() {
             for id in ids(text, &families) {
                 if !rules.contains_key(id.as_str()) {
-                    findings.broken(&file.path, line, format!("{id} is not defined in {TABLE}"));
+                    findings.report(&file.path, line, format!("{id} is not defined in {TABLE}"));
                 } else if file.is_test_line(line) {
                     tested.insert(id);
                 }
@@ -43,27 +43,27 @@ pub(super) fn check(tree: &Tree) -> Findings {
         }
     }
     for (id, rule) in &rules {
-        findings.looked_at += 1;
-        if rule.home == "later" || rule.home.starts_with("later: ") {
+        findings.inspected += 1;
+        if rule.location == "later" || rule.location.starts_with("later: ") {
             continue;
         }
-        let modules: Vec<&str> = ticked(rule.home).collect();
+        let modules: Vec<&str> = code_spans(rule.location).collect();
         if modules.is_empty() {
-            findings.broken(
+            findings.report(
                 TABLE,
                 rule.line,
                 format!("{id} names neither a module nor `later`"),
             );
         }
         for module in modules.iter().filter(|m| !module_exists(tree, m)) {
-            findings.broken(
+            findings.report(
                 TABLE,
                 rule.line,
                 format!("{id} refers to {module}, which does not exist"),
             );
         }
         if !id.starts_with("referee") && !tested.contains(*id) {
-            findings.broken(
+            findings.report(
                 TABLE,
                 rule.line,
                 format!("{id} is implemented, but no test names it"),
@@ -73,13 +73,14 @@ pub(super) fn check(tree: &Tree) -> Findings {
     findings
 }
 
-/// Reads the rows `| ID | rule | where |`; referees have numbers for IDs.
-fn read<'a>(table: &'a File, findings: &mut Findings) -> BTreeMap<&'a str, Rule<'a>> {
+/// Parses the rows `| ID | rule | where |`. Skips the rows of invariants, whose IDs are plain
+/// numbers.
+fn parse_table<'a>(table: &'a File, findings: &mut Findings) -> BTreeMap<&'a str, Rule<'a>> {
     let mut rules = BTreeMap::new();
     for (line, text) in table.lines() {
         let Some(cells) = row(text) else { continue };
-        let [id, rule, home] = cells[..] else {
-            findings.broken(TABLE, line, "a row must have three cells: ID, rule, where");
+        let [id, rule, location] = cells[..] else {
+            findings.report(TABLE, line, "a row must have three cells: ID, rule, where");
             continue;
         };
         let is_id = id.split_once('-').is_some_and(|(family, number)| {
@@ -87,10 +88,10 @@ fn read<'a>(table: &'a File, findings: &mut Findings) -> BTreeMap<&'a str, Rule<
         });
         if is_id {
             if rule.is_empty() {
-                findings.broken(TABLE, line, format!("{id} has no text"));
+                findings.report(TABLE, line, format!("{id} has no text"));
             }
-            if rules.insert(id, Rule { line, home }).is_some() {
-                findings.broken(TABLE, line, format!("{id} is defined twice"));
+            if rules.insert(id, Rule { line, location }).is_some() {
+                findings.report(TABLE, line, format!("{id} is defined twice"));
             }
         }
     }
@@ -99,16 +100,16 @@ fn read<'a>(table: &'a File, findings: &mut Findings) -> BTreeMap<&'a str, Rule<
 
 /// Rule IDs of known families in a line: `SIGN-3` as a word, or `sign_3` in a function's name.
 fn ids(text: &str, families: &BTreeSet<&str>) -> Vec<String> {
-    let mut found = Vec::new();
-    let word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
-    for token in text.split(|c: char| !word(c)) {
+    let mut matches = Vec::new();
+    let is_word_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    for token in text.split(|c: char| !is_word_char(c)) {
         let mut parts = token.split('-');
         if let (Some(family), Some(number), None) = (parts.next(), parts.next(), parts.next())
             && families.contains(family)
             && number.chars().all(|c| c.is_ascii_digit())
             && !number.is_empty()
         {
-            found.push(token.to_owned());
+            matches.push(token.to_owned());
         }
         // In a test's name: `fn sign_3_headers`, `fn rule_sign_3`.
         let names: Vec<&str> = if text.contains("fn ") {
@@ -122,14 +123,14 @@ fn ids(text: &str, families: &BTreeSet<&str>) -> Vec<String> {
                 && !w[1].is_empty()
                 && w[1].chars().all(|c| c.is_ascii_digit())
             {
-                found.push(format!("{family}-{}", w[1]));
+                matches.push(format!("{family}-{}", w[1]));
             }
         }
     }
-    found
+    matches
 }
 
-/// Whether `crate::a::b` is a module: a file, a folder with `mod.rs`, or `mod b` inside its parent.
+/// Whether `crate::a::b` exists as a file or as a directory with `mod.rs`.
 fn module_exists(tree: &Tree, module: &str) -> bool {
     let mut parts = module.split("::");
     let Some(krate) = parts
@@ -138,14 +139,14 @@ fn module_exists(tree: &Tree, module: &str) -> bool {
     else {
         return false;
     };
-    let path = parts.fold(format!("{}/src", krate.folder), |path, part| {
+    let path = parts.fold(format!("{}/src", krate.dir), |path, part| {
         format!("{path}/{part}")
     });
-    let is = |p: String| tree.file(&p).is_some();
+    let is_file = |p: String| tree.file(&p).is_some();
     if path.ends_with("/src") {
-        return is(format!("{path}/lib.rs")) || is(format!("{path}/main.rs"));
+        return is_file(format!("{path}/lib.rs")) || is_file(format!("{path}/main.rs"));
     }
-    is(format!("{path}.rs")) || is(format!("{path}/mod.rs"))
+    is_file(format!("{path}.rs")) || is_file(format!("{path}/mod.rs"))
 }
 
 #[cfg(test)]
@@ -159,8 +160,8 @@ mod tests {
     const TEST: &str =
         "#[cfg(test)]\nmod tests {\n  // rule SIGN-3\n  #[test]\n  fn headers() {}\n}\n";
 
-    fn found(files: &[(&str, &str)]) -> Vec<String> {
-        let tree = Tree::of(files, &[("protocol", "protocol", &[])]);
+    fn violations(files: &[(&str, &str)]) -> Vec<String> {
+        let tree = Tree::in_memory(files, &[("protocol", "protocol", &[])]);
         check(&tree)
             .violations
             .iter()
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_read_as_words() {
+    fn ids_match_whole_words_and_test_names() {
         let families = BTreeSet::from(["SIGN", "KEY"]);
         let rows: &[(&str, &[&str])] = &[
             ("// rule SIGN-3, KEY-2", &["SIGN-3", "KEY-2"]),
@@ -184,14 +185,14 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_fits_the_sources_is_fine() {
+    fn accepts_table_that_matches_sources() {
         assert_eq!(
-            found(&[(TABLE, ROWS), ("protocol/src/sign.rs", TEST)]),
+            violations(&[(TABLE, ROWS), ("protocol/src/sign.rs", TEST)]),
             [""; 0]
         );
         let by_name = "#[test]\nfn rule_sign_3() {}\n";
         assert_eq!(
-            found(&[
+            violations(&[
                 (TABLE, ROWS),
                 ("protocol/src/sign.rs", ""),
                 ("e2e/tests/a.rs", by_name)
@@ -200,7 +201,7 @@ mod tests {
         );
         let python = "def check():  # rule SIGN-3\n    pass\n";
         assert_eq!(
-            found(&[
+            violations(&[
                 (TABLE, ROWS),
                 ("protocol/src/sign.rs", ""),
                 ("protocol/vectors/check.py", python)
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_found() {
+    fn reports_mismatches_between_table_and_sources() {
         let outside = "// rule SIGN-3\nfn f() {}\n";
         let unknown = "#[cfg(test)]\nmod tests {\n  // rule SIGN-3, SIGN-99\n}\n";
         let twice = format!("{ROWS}| SIGN-3 | Again. | later |\n");
@@ -234,10 +235,10 @@ mod tests {
             ),
         ];
         for (files, expected) in rows {
-            let found = found(files);
+            let messages = violations(files);
             assert!(
-                found.iter().any(|f| f.contains(expected)),
-                "{expected}: {found:?}"
+                messages.iter().any(|f| f.contains(expected)),
+                "{expected}: {messages:?}"
             );
         }
     }

@@ -1,7 +1,7 @@
-//! The project as the checks see it: its files and its crates.
+//! The input of the checks: the project's files and crates.
 //!
-//! Read once, from `git ls-files` (with what is new and not ignored) and `cargo metadata`; a test builds one from a
-//! few lines instead.
+//! It is loaded once from `git ls-files` (including untracked files that are not ignored) and
+//! `cargo metadata`. Tests build one in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,7 +12,6 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, PackageId};
 
 use super::code::Code;
 
-/// Everything that is checked.
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
     pub(crate) files: Vec<File>,
@@ -22,30 +21,27 @@ pub(crate) struct Tree {
 /// A text file of the project.
 #[derive(Debug)]
 pub(crate) struct File {
-    /// From the project's root, with `/`.
+    /// Relative to the project root, with `/` separators.
     pub(crate) path: String,
     pub(crate) text: String,
     /// Set for `.rs`.
     pub(crate) code: Option<Result<Code, String>>,
 }
 
-/// One of our own crates.
+/// A workspace crate.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Crate {
     pub(crate) name: String,
-    /// Its folder, from the root.
-    pub(crate) folder: String,
-    /// What its manifest asks for, tests' needs included.
-    pub(crate) uses: Vec<String>,
-    /// Every package its normal dependencies reach.
-    pub(crate) reaches: BTreeSet<String>,
+    /// Relative to the project root.
+    pub(crate) dir: String,
+    /// Direct dependencies, including dev-dependencies.
+    pub(crate) dependencies: Vec<String>,
+    /// All packages reachable through normal dependencies.
+    pub(crate) transitive_dependencies: BTreeSet<String>,
 }
 
 impl Tree {
-    /// Reads the project at `root`.
-    ///
-    /// # Errors
-    /// When git or cargo cannot be asked, or a file cannot be read.
+    /// Loads the project at `root`.
     pub(crate) fn load(root: &Path) -> Result<Self> {
         let metadata = MetadataCommand::new()
             .manifest_path(root.join("Cargo.toml"))
@@ -57,39 +53,40 @@ impl Tree {
             ..Self::default()
         };
         for package in metadata.workspace_packages() {
-            let folder = package
+            let dir = package
                 .manifest_path
                 .parent()
-                .context("a manifest has a folder")?;
+                .context("the manifest path has no parent directory")?;
             tree.crates.push(Crate {
                 name: package.name.to_string(),
-                folder: folder
+                dir: dir
                     .strip_prefix(metadata.workspace_root.as_path())?
                     .to_string(),
-                uses: package
+                dependencies: package
                     .dependencies
                     .iter()
                     .map(|d| d.name.clone())
                     .collect(),
-                reaches: reached(&metadata, &package.id)?,
+                transitive_dependencies: reachable_packages(&metadata, &package.id)?,
             });
         }
         Ok(tree)
     }
 
-    /// The crate that a file belongs to: the one with the deepest folder around it.
+    /// The crate with the innermost directory that contains `path`.
     pub(crate) fn crate_of(&self, path: &str) -> Option<&Crate> {
         let inside = |c: &&Crate| {
-            path.strip_prefix(c.folder.as_str())
+            path.strip_prefix(c.dir.as_str())
                 .is_some_and(|rest| rest.starts_with('/'))
         };
         self.crates
             .iter()
             .filter(inside)
-            .max_by_key(|c| c.folder.len())
+            .max_by_key(|c| c.dir.len())
     }
 
-    /// Files of Rust with their crate and their tokens. What cannot be read is the compiler's to report.
+    /// The Rust files with their crates and tokens. Skips files that do not tokenize, which the
+    /// compiler reports.
     pub(crate) fn sources(&self) -> impl Iterator<Item = (&Crate, &File, &Code)> {
         self.files.iter().filter_map(|file| {
             let code = file.code.as_ref()?.as_ref().ok()?;
@@ -101,9 +98,9 @@ impl Tree {
         self.files.iter().find(|f| f.path == path)
     }
 
-    /// A tree of a few lines: `(path, text)`, and `(crate, folder, dependencies)`.
+    /// Builds a tree from `(path, text)` and `(crate, directory, dependencies)` tuples.
     #[cfg(test)]
-    pub(crate) fn of(files: &[(&str, &str)], crates: &[(&str, &str, &[&str])]) -> Self {
+    pub(crate) fn in_memory(files: &[(&str, &str)], crates: &[(&str, &str, &[&str])]) -> Self {
         Self {
             files: files
                 .iter()
@@ -111,11 +108,11 @@ impl Tree {
                 .collect(),
             crates: crates
                 .iter()
-                .map(|(name, folder, uses)| Crate {
+                .map(|(name, dir, dependencies)| Crate {
                     name: (*name).to_owned(),
-                    folder: (*folder).to_owned(),
-                    uses: uses.iter().map(|u| (*u).to_owned()).collect(),
-                    reaches: BTreeSet::new(),
+                    dir: (*dir).to_owned(),
+                    dependencies: dependencies.iter().map(|u| (*u).to_owned()).collect(),
+                    transitive_dependencies: BTreeSet::new(),
                 })
                 .collect(),
         }
@@ -126,7 +123,7 @@ impl File {
     pub(crate) fn new(path: &str, text: String) -> Self {
         let code = path
             .ends_with(".rs")
-            .then(|| Code::read(&text, is_test_path(path)));
+            .then(|| Code::parse(&text, is_test_path(path)));
         Self {
             path: path.to_owned(),
             text,
@@ -134,12 +131,12 @@ impl File {
         }
     }
 
-    /// Its lines, counted from 1.
+    /// The lines with their one-based numbers.
     pub(crate) fn lines(&self) -> impl Iterator<Item = (usize, &str)> {
         self.text.lines().enumerate().map(|(i, line)| (i + 1, line))
     }
 
-    /// Whether a line is part of a test: of a Rust test, or of a checker in another language.
+    /// Whether a line belongs to a Rust test or a Python checker.
     pub(crate) fn is_test_line(&self, line: usize) -> bool {
         match &self.code {
             Some(Ok(code)) => code.is_test_line(line),
@@ -149,11 +146,11 @@ impl File {
     }
 }
 
-/// Integration tests, benches, and modules that a parent declares under `#[cfg(test)]`, by their names.
+/// Recognizes integration tests, benchmarks and `#[cfg(test)]` module files by their paths.
 fn is_test_path(path: &str) -> bool {
-    let folders: Vec<&str> = path.split('/').collect();
-    let name = folders.last().copied().unwrap_or_default();
-    folders
+    let components: Vec<&str> = path.split('/').collect();
+    let name = components.last().copied().unwrap_or_default();
+    components
         .iter()
         .any(|f| matches!(*f, "tests" | "benches" | "e2e"))
         || matches!(name, "tests.rs" | "testing.rs")
@@ -161,7 +158,7 @@ fn is_test_path(path: &str) -> bool {
 }
 
 fn files(root: &Path) -> Result<Vec<File>> {
-    let listed = Command::new("git")
+    let output = Command::new("git")
         .current_dir(root)
         .args([
             "ls-files",
@@ -172,15 +169,15 @@ fn files(root: &Path) -> Result<Vec<File>> {
         ])
         .output()
         .context("git ls-files")?;
-    if !listed.status.success() {
+    if !output.status.success() {
         bail!(
             "git ls-files failed in {}: {}",
             root.display(),
-            String::from_utf8_lossy(&listed.stderr).trim()
+            String::from_utf8_lossy(&output.stderr).trim()
         );
     }
     let mut files = Vec::new();
-    for path in String::from_utf8_lossy(&listed.stdout).split_terminator('\0') {
+    for path in String::from_utf8_lossy(&output.stdout).split_terminator('\0') {
         let full = root.join(path);
         if !full.is_file() {
             continue; // deleted and not yet committed
@@ -196,13 +193,13 @@ fn files(root: &Path) -> Result<Vec<File>> {
 }
 
 /// Follows normal dependencies from one package through the resolved graph.
-fn reached(metadata: &Metadata, from: &PackageId) -> Result<BTreeSet<String>> {
+fn reachable_packages(metadata: &Metadata, from: &PackageId) -> Result<BTreeSet<String>> {
     let resolve = metadata
         .resolve
         .as_ref()
-        .context("cargo metadata resolved nothing")?;
+        .context("cargo metadata returned no dependency graph")?;
     let nodes: BTreeMap<&PackageId, _> = resolve.nodes.iter().map(|n| (&n.id, n)).collect();
-    let mut seen = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     let mut names = BTreeSet::new();
     let mut todo = vec![from];
     while let Some(id) = todo.pop() {
@@ -214,7 +211,7 @@ fn reached(metadata: &Metadata, from: &PackageId) -> Result<BTreeSet<String>> {
                 .dep_kinds
                 .iter()
                 .any(|k| k.kind == DependencyKind::Normal);
-            if normal && seen.insert(&dep.pkg) {
+            if normal && visited.insert(&dep.pkg) {
                 names.insert(metadata[&dep.pkg].name.to_string());
                 todo.push(&dep.pkg);
             }

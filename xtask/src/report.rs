@@ -1,5 +1,5 @@
-//! What the pages that chores write have in common: where they come from (the commit, the day, the machine), and how a
-//! number is spelled.
+//! Shared parts of the generated documentation pages: provenance (commit, date and machine) and
+//! number formatting.
 
 use std::fmt;
 use std::fs;
@@ -9,9 +9,9 @@ use anyhow::{Context, Result, ensure};
 
 use crate::project::Project;
 
-/// What was measured or proved, and on what.
+/// The commit and environment that produced a result.
 #[derive(Debug, Clone)]
-pub(crate) struct Origin {
+pub(crate) struct Provenance {
     pub(crate) commit: String,
     pub(crate) date: String,
     pub(crate) machine: String,
@@ -19,52 +19,52 @@ pub(crate) struct Origin {
     pub(crate) compiler: String,
 }
 
-impl Origin {
-    /// Of what is committed under these paths.
+impl Provenance {
+    /// Describes this machine and the last commit that changed `paths`.
     ///
     /// # Errors
-    /// When something else than what is committed lies there: nothing can be said about it that somebody could repeat.
-    pub(crate) fn of(project: &Project, paths: &[&str]) -> Result<Self> {
-        let said = |program: &str, arguments: &[&str]| -> Result<String> {
-            let done = Command::new(program)
+    /// Fails if `paths` have uncommitted changes, because the result would not be reproducible.
+    pub(crate) fn collect(project: &Project, paths: &[&str]) -> Result<Self> {
+        let stdout_of = |program: &str, arguments: &[&str]| -> Result<String> {
+            let output = Command::new(program)
                 .args(arguments)
                 .current_dir(&project.root)
                 .output()
                 .with_context(|| format!("start {program}"))?;
             ensure!(
-                done.status.success(),
+                output.status.success(),
                 "{program} {} failed",
                 arguments.join(" ")
             );
-            Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
+            Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
         };
         let mut status = vec!["status", "--porcelain", "--"];
         status.extend(paths);
-        let changed = said("git", &status)?;
+        let changed = stdout_of("git", &status)?;
         ensure!(
             changed.is_empty(),
             "there are uncommitted changes; commit them first\n{changed}"
         );
         Ok(Self {
             commit: {
-                // Commits of documents alone are about the same code.
+                // Skip commits that change only other paths, such as documentation.
                 let mut last = vec!["rev-list", "-1", "HEAD", "--"];
                 last.extend(paths);
-                said("git", &last)?
+                stdout_of("git", &last)?
             },
-            date: said("date", &["-u", "+%Y-%m-%d"])?,
+            date: stdout_of("date", &["-u", "+%Y-%m-%d"])?,
             machine: machine(
                 &fs::read_to_string("/proc/cpuinfo").context("read /proc/cpuinfo")?,
                 &fs::read_to_string("/proc/meminfo").context("read /proc/meminfo")?,
             ),
-            system: said("uname", &["-sr"])?,
-            compiler: said("rustc", &["--version"])?,
+            system: stdout_of("uname", &["-sr"])?,
+            compiler: stdout_of("rustc", &["--version"])?,
         })
     }
 }
 
-impl fmt::Display for Origin {
-    /// As a list of Markdown.
+impl fmt::Display for Provenance {
+    /// Formats as a Markdown list.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             commit,
@@ -82,7 +82,8 @@ impl fmt::Display for Origin {
     }
 }
 
-/// `2 × AMD EPYC, 24 GiB`, from what the kernel says.
+/// Describes the machine, such as `2 × AMD EPYC, 24 GiB`, from the contents of `/proc/cpuinfo` and
+/// `/proc/meminfo`.
 fn machine(cpuinfo: &str, meminfo: &str) -> String {
     let value = |line: &str| {
         line.split_once(':')
@@ -102,11 +103,11 @@ fn machine(cpuinfo: &str, meminfo: &str) -> String {
     format!("{} × {model}{memory}", models.len())
 }
 
-/// `18770` as `18,770`.
-pub(crate) fn grouped(digits: &str) -> String {
+/// Inserts thousands separators: `18770` becomes `18,770`.
+pub(crate) fn group_digits(digits: &str) -> String {
     let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -119,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_is_told_from_the_kernels_files() {
+    fn machine_is_described_from_proc_files() {
         let cpuinfo =
             "processor\t: 0\nmodel name\t: AMD EPYC\nprocessor\t: 1\nmodel name\t: AMD EPYC\n";
         let meminfo = "MemTotal:       24689764 kB\nMemFree: 1 kB\n";

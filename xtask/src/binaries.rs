@@ -1,0 +1,98 @@
+//! Builds the workspace's binaries for the commands that run them.
+//!
+//! All builds reuse the dependencies compiled by `cargo test --workspace`. Selecting fewer
+//! packages, or no test, would change the dependencies' features and make cargo recompile them.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, bail};
+
+use crate::project::{CommandOutput, Project};
+use crate::test::count;
+
+/// A build configuration for the workspace's own crates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Build {
+    /// The same as `cargo test`.
+    Plain,
+    /// Includes all mutants (protocol/src/mutant.rs).
+    Mutants,
+    /// Statically linked like the released agents, with the test hooks of the `lab` feature.
+    Lab,
+    /// With coverage instrumentation for libFuzzer.
+    Fuzz,
+}
+
+impl Build {
+    /// Creates a cargo command for the whole workspace. Each build except `Plain` has a compiler
+    /// wrapper in `xtask/rustc/` and an output directory in `target/`, both named after it.
+    pub(crate) fn cargo(self, project: &Project, subcommand: &str) -> Command {
+        let mut cargo = Command::new("cargo");
+        cargo.args([subcommand, "--workspace"]);
+        let name = match self {
+            Self::Plain => return cargo,
+            Self::Mutants => "mutants",
+            Self::Lab => {
+                cargo.args(["--features", "pbx-agent/lab,opensource-agent/lab"]);
+                "lab"
+            }
+            Self::Fuzz => {
+                cargo.args(["--features", "fuzz/libfuzzer"]);
+                "fuzz"
+            }
+        };
+        cargo
+            .arg("--target-dir")
+            .arg(project.target.join(name))
+            .env("CARGO_BUILD_BUILD_DIR", &project.target);
+        // Cargo keeps the artifacts of different workspace wrappers apart. The lab wrapper changes only binaries with the `lab`
+        // feature, so as a plain wrapper it reuses all other crates.
+        let variable = match self {
+            Self::Lab => "RUSTC_WRAPPER",
+            _ => "RUSTC_WORKSPACE_WRAPPER",
+        };
+        cargo.env(variable, project.root.join("xtask/rustc").join(name));
+        cargo
+    }
+
+    /// A test target that builds quickly. Selecting it gives dependencies the same features as in a
+    /// full test build.
+    fn any_test(self) -> &'static str {
+        match self {
+            Self::Plain | Self::Mutants | Self::Lab => "vectors",
+            // Instrumented code links only into targets that use libFuzzer.
+            Self::Fuzz => "corpus",
+        }
+    }
+
+    /// Builds a binary and returns its path.
+    pub(crate) fn binary(self, project: &Project, name: &str) -> Result<PathBuf> {
+        let mut build = self.cargo(project, "build");
+        build
+            .args(["--quiet", "--message-format=json", "--bin", name])
+            .args(["--test", self.any_test()]);
+        let log = format!("build {name} {self:?}");
+        executable_path(project.run(&log, &mut build)?, name)
+    }
+}
+
+/// Finds an executable's path in cargo's JSON output. Fails if the build failed.
+pub(crate) fn executable_path(output: CommandOutput, name: &str) -> Result<PathBuf> {
+    let output = ensure_compiled(output, &format!("cannot build {name}"))?;
+    let mut executables = count::executables(&output.text).into_iter();
+    let executable = executables.find(|(target, _)| target == name);
+    let (_, path) =
+        executable.with_context(|| format!("cargo produced no executable named {name}"))?;
+    Ok(path.into())
+}
+
+/// Checks that a cargo command with JSON output succeeded. Otherwise prints the compiler's
+/// diagnostics and fails with `message`.
+pub(crate) fn ensure_compiled(output: CommandOutput, message: &str) -> Result<CommandOutput> {
+    if output.success {
+        return Ok(output);
+    }
+    eprintln!("{}", count::diagnostics(&output.text));
+    bail!("{message}");
+}
