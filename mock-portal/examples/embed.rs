@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     // The portal listens on free loopback ports, so tests can run in parallel.
-    let portal = Server::start(Config::new(Settings::from_seed(1))).await?;
+    let portal = Server::start(Config::new(Settings::of_seed(1))).await?;
     let node = serde_json::from_value(json!({"cluster_id": "c1", "node_name": "n1"}))?;
     let (created, _changes) = portal.control().make_tokens(&node)?;
 
@@ -56,8 +56,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let agents = portal.control().agents(&Default::default())?.agents;
     assert_eq!(agents.len(), 1);
-    assert_eq!(enrolled["agent_id"], agents[0].agent_id.as_str());
-    println!("enrolled as {}", agents[0].agent_id);
+    assert_eq!(enrolled["agent_id"], agents[0].id.as_str());
+    println!("enrolled as {}", agents[0].id);
 
     portal.shutdown().await;
     Ok(())

@@ -28,7 +28,7 @@ fn run(host: &Host, arguments: &str, snapshot: &Value) -> (String, Value) {
     host.runtime
         .spawn(async { axum::serve(listener, router).await.unwrap() });
     let output = host.sh(&command);
-    println!("{output:.6000}");
+    eprintln!("{output:.6000}");
     (output, report.lock().unwrap().take())
 }
 
