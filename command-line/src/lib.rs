@@ -1,5 +1,6 @@
 //! Command-line support shared by the binaries: argument parsing, log options, shell completions and manual pages.
 
+mod deprecated;
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -13,6 +14,8 @@ use clap_mangen::Man;
 use protocol::text::{mask_url, mask_urls};
 use roff::{Roff, roman};
 use tracing_subscriber::EnvFilter;
+
+pub use crate::deprecated::in_root::*;
 
 /// The exit code that `clap` uses for usage errors.
 const USAGE: u8 = 2;

@@ -11,7 +11,7 @@ use console::run::{
     create_listener, decision_json, interrupted, not_started, prepare, print_verdict,
     report_write_failure, unless_interrupted,
 };
-use fleet::foreign::TokenCommand;
+use fleet::credentials::TokenCommand;
 use fleet::live::conformance::{Basis, Case, Check, Finding, NOT_COVERED, Session, cases, decide};
 use fleet::run::NotStarted;
 use record::{Exit, Verdict};

@@ -192,7 +192,7 @@ fn optional_invariants(scenario: &Scenario) -> impl Iterator<Item = (InvariantId
 
 /// Returns all invariants with their names.
 fn all_invariants() -> impl Iterator<Item = (InvariantId, &'static str)> {
-    let names = fleet::forecast::REFEREES.iter();
+    let names = fleet::forecast::INVARIANTS.iter();
     names.filter_map(|(number, name)| Some((InvariantId::new(*number)?, *name)))
 }
 

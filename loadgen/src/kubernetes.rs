@@ -13,8 +13,8 @@ use console::run::{
     create_result_directory, interrupted, interrupted_before_start, not_started, prepare,
     set_result_aside,
 };
+use fleet::credentials::TokenCommand;
 use fleet::distributed::{assign, merge, run_id};
-use fleet::foreign::TokenCommand;
 use fleet::run::{Interrupt, NotStarted};
 use fleet::worker::Program;
 use fleet_kubernetes::{Cluster, Outcome, manifests, run_name, run_shard, yaml};

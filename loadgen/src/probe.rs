@@ -12,7 +12,7 @@ use console::run::{
     create_listener, decision_json, interrupted, not_started, prepare, print_verdict,
     unless_interrupted,
 };
-use fleet::foreign::TokenCommand;
+use fleet::credentials::TokenCommand;
 use fleet::live::conformance::probe::{Probe, Report};
 use fleet::run::NotStarted;
 use record::Exit;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use console::options::{ExternalArgs, yes_or_no};
-use fleet::foreign::{TokenCommand, TokenSource};
+use fleet::credentials::{TokenCommand, TokenSource};
 use fleet::run::{ExternalOptions, ExternalPortal, Options};
 
 #[derive(Debug, Args)]

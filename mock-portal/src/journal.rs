@@ -41,6 +41,8 @@ use flag::{AnomalyDetector, RequestTiming};
 use verify::EvictedEntries;
 use wait::Waiters;
 
+pub use crate::deprecated::in_journal::*;
+
 /// The size limits of a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capacity {

@@ -11,6 +11,8 @@ use rand::TryRng as _;
 use rand::rngs::SysRng;
 use zeroize::Zeroizing;
 
+pub use crate::deprecated::in_keys::*;
+
 /// The text is not a valid key file. The message does not include the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyFileError {

@@ -25,6 +25,7 @@ pub mod agent_api;
 pub mod clock;
 pub mod connection_gate;
 pub mod control_api;
+mod deprecated;
 pub mod journal;
 pub mod keys;
 pub mod latency;
@@ -38,3 +39,5 @@ pub mod tls;
 pub mod wire;
 
 pub use server::{Config, RunningServer, Server, StartError};
+
+pub use crate::deprecated::in_root::*;

@@ -33,6 +33,8 @@ use crate::wire::{ConnectionTimeouts, MonitoredStream, Progress, Reset};
 use listener::Listener;
 pub use listener::{BindError, ClosedInterval, ClosedTimes, listen};
 
+pub use crate::deprecated::in_serve::*;
+
 /// The size limit of a request head and of its read buffer. hyper responds with 431 to a longer
 /// head.
 const HEAD_BYTES_MAX: usize = 16 * 1024;

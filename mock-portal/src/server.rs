@@ -35,6 +35,8 @@ use crate::store::{self, Data, DataError, PersistError, Store};
 use crate::tls::{Certificate, TlsError};
 use crate::wire::{ConnectionTimeouts, Progress};
 
+pub use crate::deprecated::in_server::*;
+
 /// The default keep-alive timeout of a Node.js server.
 const NODEJS_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 

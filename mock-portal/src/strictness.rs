@@ -14,6 +14,8 @@ use http::{Method, Version};
 use portal_core::Explanation;
 use scenario::Profile;
 
+pub use crate::deprecated::in_strictness::*;
+
 /// A requirement on HTTP, with the RFC section that motivates it.
 struct Requirement {
     rule: &'static str,

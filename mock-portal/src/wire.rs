@@ -27,6 +27,8 @@ pub use player::Reset;
 use player::ScriptPlayer;
 pub use portal_core::fault::script::Script;
 
+pub use crate::deprecated::in_wire::*;
+
 /// The timeouts of a connection. After a slow response, the idle timeout can start late by the
 /// shorter of `head` and `idle`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

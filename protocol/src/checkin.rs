@@ -28,6 +28,8 @@ pub use crate::pbx::sync::UnitState;
 use crate::string_enum::{closed_enum, serde_as_string};
 use crate::time::UnixSeconds;
 
+pub use crate::deprecated::in_checkin::*;
+
 /// The check-in path, relative to the Manager's root URL. The portal's base path does not apply
 /// (CHK-2).
 pub const PATH: &str = "/api/v1/agents";

@@ -39,6 +39,8 @@ use crate::limits::BODY_BYTES_MAX;
 use crate::sign::Signature;
 use crate::time::{Timestamp, UnixSeconds};
 
+pub use crate::deprecated::in_dialect::*;
+
 /// A validated dialect. `Default` is this protocol, and a clone is cheap.
 ///
 /// Deserializing validates it. To learn which key is invalid, deserialize a [`DialectFile`] and use `try_from`.

@@ -9,6 +9,8 @@ use crate::dialect::Dialect;
 use crate::id::{OperationId, ReleaseVersion};
 use crate::string_enum::closed_enum;
 
+pub use crate::deprecated::in_endpoint::*;
+
 closed_enum! {
     /// An endpoint of either protocol. Its string form is the label used in metrics, matchers and
     /// results.

@@ -7,6 +7,8 @@ use sha2::{Digest, Sha256};
 
 use crate::string_enum::{schema, serde_as_string};
 
+pub use crate::deprecated::in_hash::*;
+
 /// A SHA-256 hash that serializes as 64 lower-case hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sha256Hex([u8; 32]);

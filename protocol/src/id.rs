@@ -17,6 +17,8 @@ use zeroize::Zeroizing;
 
 use crate::string_enum::{closed_enum, schema, serde_as_string};
 
+pub use crate::deprecated::in_id::*;
+
 /// An invalid ID or name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what} {value:?} is invalid: it must be {alphabet}")]

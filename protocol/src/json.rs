@@ -20,6 +20,8 @@ use serde_json::value::RawValue;
 
 pub use scan::{Json, Syntax, SyntaxFault, scan};
 
+pub use crate::deprecated::in_json::*;
+
 /// A JSON syntax or shape error.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum JsonError {

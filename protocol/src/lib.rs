@@ -22,6 +22,7 @@
 //! ```
 
 pub mod checkin;
+mod deprecated;
 pub mod dialect;
 pub mod endpoint;
 pub mod hash;

@@ -9,6 +9,8 @@ use std::str::FromStr;
 use crate::hash::ascii;
 use crate::string_enum::{schema, serde_as_string};
 
+pub use crate::deprecated::in_time::*;
+
 /// The timestamp of a signature: whole seconds since 1970 (SIGN-3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UnixSeconds(pub u64);

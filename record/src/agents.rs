@@ -15,6 +15,8 @@ use crate::micros::Micros;
 use crate::outcome::Outcome;
 use crate::series::Gauge;
 
+pub use crate::deprecated::in_agents::*;
+
 /// Maximum number of events stored for one agent.
 pub const EVENTS_KEPT: usize = 500;
 

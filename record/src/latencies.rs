@@ -24,6 +24,8 @@ use crate::micros::{Micros, Window};
 use crate::series::Width;
 use crate::snapshot::Percentiles;
 
+pub use crate::deprecated::in_latencies::*;
+
 /// The maximum number of time buckets. Beyond it, their width doubles.
 pub const BUCKETS_MAX: usize = 512;
 

@@ -9,6 +9,7 @@ pub mod capacity;
 pub mod catalogue;
 pub mod consistency;
 pub mod counters;
+mod deprecated;
 pub mod evaluation;
 pub mod exposition;
 pub mod fleet;
@@ -52,6 +53,8 @@ pub use series::Series;
 pub use snapshot::{Snapshot, progress_line};
 pub use statistics::Statistics;
 pub use verdict::{Decision, Exit, Findings, Verdict, decide};
+
+pub use crate::deprecated::in_root::*;
 
 /// Keeps a field out of the result file while it has its default value.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -17,6 +17,8 @@ use crate::samples::{Sample, Samples, WindowMetrics};
 use crate::series::{Gauge, Series};
 use crate::snapshot::RecentMetrics;
 
+pub use crate::deprecated::in_recorder::*;
+
 /// Records the requests of one worker.
 #[derive(Debug, Clone)]
 pub struct Recorder {

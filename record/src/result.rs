@@ -34,6 +34,8 @@ use crate::statistics::Statistics;
 use crate::timeline::{self, Step, Unavailable};
 use crate::verdict::{Decision, Exit, Verdict};
 
+pub use crate::deprecated::in_result::*;
+
 /// The version of the file format. Adding a field does not change it.
 pub const SCHEMA: u32 = 1;
 

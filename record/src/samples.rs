@@ -23,6 +23,8 @@ use crate::label::ByLabel;
 use crate::micros::{Micros, Window};
 use crate::outcome::Outcome;
 
+pub use crate::deprecated::in_samples::*;
+
 /// The timing of one finished request. All times are relative to the start of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sample {

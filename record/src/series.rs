@@ -21,6 +21,8 @@ use crate::latencies::Latencies;
 use crate::micros::{Micros, Window};
 use crate::outcome::Outcome;
 
+pub use crate::deprecated::in_series::*;
+
 /// The longest run that is stored with a resolution of one second.
 pub const FULL_RESOLUTION_MAX: Micros = Micros::from_seconds(7_200);
 

@@ -22,6 +22,8 @@ use crate::series::Gauge;
 use crate::timeline::Step;
 use crate::verdict::Verdict;
 
+pub use crate::deprecated::in_snapshot::*;
+
 /// The state of a run at one second.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Snapshot {

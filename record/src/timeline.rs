@@ -10,6 +10,8 @@ use crate::evaluation::grouped;
 use crate::label::labels;
 use crate::micros::Micros;
 
+pub use crate::deprecated::in_timeline::*;
+
 /// Maximum number of rejection reasons stored per step. All rejections are counted.
 pub const REASONS_KEPT: usize = 20;
 
@@ -141,7 +143,7 @@ impl StepStatus {
         match (&mut *self, other) {
             (StepStatus::Done(ours), StepStatus::Done(theirs)) => ours.add(theirs),
             (StepStatus::ToCome | StepStatus::LeftOut, theirs @ StepStatus::Done(_)) => {
-                *self = theirs
+                *self = theirs;
             }
             (_, StepStatus::ToCome | StepStatus::LeftOut) => {}
         }

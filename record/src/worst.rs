@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::agents::AgentName;
 use crate::micros::Micros;
 
+pub use crate::deprecated::in_worst::*;
+
 /// The maximum number of named agents.
 pub const NAMED: usize = 5;
 

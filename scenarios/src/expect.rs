@@ -44,6 +44,8 @@ pub use self::limit::{Headcount, Limit, PeakLimit};
 pub use self::time_range::TimeRange;
 use crate::share::Share;
 
+pub use crate::deprecated::in_expect::*;
+
 /// A pass criterion of a scenario, with its scope.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Expectation {

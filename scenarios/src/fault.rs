@@ -34,6 +34,8 @@ use crate::population::{Population, protocol_of};
 use crate::share::Share;
 use crate::validation::{Origin, PendingError, Suggestion, ValidationErrors, sanitize};
 
+pub use crate::deprecated::in_fault::*;
+
 /// A number of requests.
 type Requests = Count<1, 1_000_000_000>;
 

@@ -5,6 +5,7 @@
 //! are embedded.
 
 pub mod capacity;
+mod deprecated;
 pub mod evaluation;
 pub mod expect;
 mod failures;
@@ -37,3 +38,5 @@ pub use scenario::{GeneratorLimits, Overrides, Scenario, schema};
 pub use share::Share;
 pub use timeline::{Action, Condition, OperationSpec, ReleaseSpec, ServerSelector, TimelineEntry};
 pub use validation::{ValidationError, ValidationErrors};
+
+pub use crate::deprecated::in_root::*;

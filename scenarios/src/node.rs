@@ -18,6 +18,8 @@ use crate::raw;
 use crate::share::Share;
 use crate::validation::Suggestion;
 
+pub use crate::deprecated::in_node::*;
+
 /// The timing, failure rates and clock errors of a simulated node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeModel {

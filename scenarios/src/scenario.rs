@@ -367,7 +367,7 @@ fn apply_overrides(raw: &mut raw::Scenario, overrides: &Overrides, reader: &mut 
     if let Some(text) = &overrides.duration {
         match read_duration(text) {
             Ok(Duration::ZERO) => {
-                report_option(reader, DURATION, "must be longer than zero".to_owned())
+                report_option(reader, DURATION, "must be longer than zero".to_owned());
             }
             Ok(duration) if duration > DURATION_MAX => {
                 report_option(reader, DURATION, "is longer than 31 days".to_owned());

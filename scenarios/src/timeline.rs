@@ -25,6 +25,8 @@ use crate::raw;
 use crate::share::Share;
 use crate::validation::{Origin, PendingError, Suggestion, sanitize, suggest};
 
+pub use crate::deprecated::in_timeline::*;
+
 /// One step of the timeline.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TimelineEntry {

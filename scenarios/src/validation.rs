@@ -143,7 +143,7 @@ impl fmt::Display for ValidationErrors {
             }
             match error.place {
                 SourceLocation::File { line, column } => {
-                    write!(f, "{}:{line}:{column}: ", self.file)?
+                    write!(f, "{}:{line}:{column}: ", self.file)?;
                 }
                 SourceLocation::Option(option) => write!(f, "{option}: ")?,
             }

@@ -36,3 +36,5 @@ pub mod values;
 pub mod volumes;
 
 pub use pass::{Agent, rejection_reason, report};
+
+pub use crate::deprecated::in_checkin::*;

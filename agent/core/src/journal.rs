@@ -14,6 +14,8 @@ use protocol::mutant;
 use crate::effect::{Evidence, StoreFailure, Ticket};
 pub use crate::work::Work;
 
+pub use crate::deprecated::in_journal::*;
+
 /// The record that is persisted before a task is issued. Each machine has its own work type; the
 /// default is the portal protocol's.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

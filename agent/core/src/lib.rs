@@ -9,6 +9,7 @@
 
 pub mod backoff;
 pub mod checkin;
+mod deprecated;
 mod effect;
 pub mod journal;
 pub mod limits;
@@ -21,3 +22,5 @@ pub mod seed;
 mod severity;
 pub mod time;
 mod work;
+
+pub use crate::deprecated::in_root::*;

@@ -13,6 +13,8 @@ use http::uri::{PathAndQuery, Scheme};
 use protocol::dialect::Dialect;
 use protocol::text::mask_url;
 
+pub use crate::deprecated::in_base_url::*;
+
 /// A base URL that an agent may call, for example `https://agents.example.com` or `https://example.com/prefix`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BaseUrl {

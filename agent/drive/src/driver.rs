@@ -24,6 +24,8 @@ use protocol::limits::LOG_TAIL_LINES_MAX;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
+pub use crate::deprecated::in_driver::*;
+
 /// The I/O implementations that a machine runs against.
 #[derive(Debug)]
 pub struct World<P, H, S, C, W> {

@@ -16,6 +16,8 @@ use crate::intercept::{Intercepted, Interceptor};
 use crate::meter::{InFlightCall, Meter};
 use crate::transport::{Connection, Exchange, TimeoutMode, Transport};
 
+pub use crate::deprecated::in_http_manager::*;
+
 /// One agent's HTTP client for its Manager.
 #[derive(Debug)]
 pub struct HttpManager<M = ()> {

@@ -22,6 +22,8 @@ use crate::intercept::{Intercepted, Interceptor};
 use crate::meter::{InFlightCall, Meter};
 use crate::transport::{Connection, Exchange, RawResponse, TimeoutMode, Transport};
 
+pub use crate::deprecated::in_http_portal::*;
+
 /// Holds an agent's private keys.
 pub trait Signer: Send {
     /// Signs `bytes`. Returns `None` if the key is unknown.

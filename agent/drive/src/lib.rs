@@ -8,6 +8,7 @@ pub mod base_url;
 pub mod client;
 pub mod clock;
 pub mod crash;
+mod deprecated;
 pub mod dns;
 pub mod driver;
 pub mod failure;
@@ -35,3 +36,5 @@ pub use observe::Observer;
 pub use transport::{
     Connection, Exchange, RawResponse, Settings, TimeoutMode, Timeouts, Transport,
 };
+
+pub use crate::deprecated::in_root::*;

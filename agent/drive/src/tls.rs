@@ -19,6 +19,8 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConfig, NamedGroup, RootCertStore, SupportedCipherSuite};
 use rustls_platform_verifier::{BuilderVerifierExt, Verifier};
 
+pub use crate::deprecated::in_tls::*;
+
 /// The certificate authorities trusted for the portal.
 #[derive(Debug, Clone, Default)]
 pub enum Trust {

@@ -48,6 +48,8 @@ use crate::keep_alive::IdleTimeout;
 use crate::observe::Observer;
 use crate::{dns, tcp, tls};
 
+pub use crate::deprecated::in_transport::*;
+
 /// The size limit of a response head. It leaves room for a proxy's cookies.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 

@@ -12,6 +12,8 @@ use protocol::dialect::Dialect;
 use protocol::id::{ClusterId, EnrollmentToken, NodeName};
 use serde_json::{Map, Value};
 
+pub use crate::deprecated::in_config::*;
+
 pub const PATH: &str = "/etc/pbx-agent/config.yaml";
 
 const BYTES_MAX: usize = 64 * 1024;

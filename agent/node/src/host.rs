@@ -91,6 +91,8 @@ use crate::records::Records;
 use crate::server_id::Binding;
 use crate::state::{LoadedRecord, StateDir};
 
+pub use crate::deprecated::in_host::*;
+
 const BOOTSTRAP: &str = "bootstrap.json";
 
 /// The provider's metadata endpoint for the server ID (ENR-2).

@@ -7,6 +7,7 @@
 pub mod checkin;
 mod child;
 pub mod config;
+mod deprecated;
 pub mod host;
 pub mod records;
 pub mod server_id;

@@ -21,6 +21,8 @@ use zeroize::Zeroizing;
 
 use crate::state::{self, LoadedRecord, RecordFile, StateDir, StateError, parse_record};
 
+pub use crate::deprecated::in_records::*;
+
 const IDENTITY: &str = "identity.json";
 const STATE: &str = "state.json";
 

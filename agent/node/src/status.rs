@@ -28,6 +28,8 @@ use crate::records::{self, RecoveredState, RecoveryError};
 use crate::server_id::Binding;
 use crate::state::{StateDir, StateError};
 
+pub use crate::deprecated::in_status::*;
+
 /// The running agent's last successful sync report.
 pub(crate) const REPORT: &str = "/run/pbx-agent/report.json";
 

@@ -18,6 +18,8 @@ use crate::server_id::Binding;
 use crate::state::{self, StateDir, StateError};
 use crate::status::{FAILURE, REPORT};
 
+pub use crate::deprecated::in_uninstall::*;
+
 /// The name prefixes of the agent's units: its own service, the update rollback and the upgrade
 /// rollback.
 const UNIT_PREFIXES: [&str; 3] = ["pbx-agent.", "pbx-agent-rollback.", "pbx-upgrade-return."];

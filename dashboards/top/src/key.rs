@@ -3,6 +3,8 @@
 //! Only the escape sequences that the dashboard uses are recognized, and others are ignored. Ctrl-C
 //! is not a key: it still raises SIGINT.
 
+pub use crate::deprecated::in_key::*;
+
 /// A key that the dashboard recognizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Key {

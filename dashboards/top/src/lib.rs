@@ -2,6 +2,7 @@
 //!
 //! It renders one snapshot per second from the `record` crate, and restores the terminal however the run ends.
 
+mod deprecated;
 pub mod history;
 pub mod key;
 pub mod replay;
@@ -17,3 +18,5 @@ pub use replay::Replay;
 pub use screen::{Screen, UserCommand};
 pub use terminal::Terminal;
 pub use theme::Theme;
+
+pub use crate::deprecated::in_root::*;

@@ -14,6 +14,8 @@ use crate::text::Scroll;
 use crate::theme::Theme;
 use crate::views::{self, AgentBrowser, KeyHints, View};
 
+pub use crate::deprecated::in_screen::*;
+
 /// The maximum number of log lines.
 pub const LOG_LINES_MAX: usize = 1_000;
 /// The number of rows that Page Up and Page Down scroll.

@@ -292,7 +292,7 @@ fn handle_signal(signal: i32) {
     let mut active = lock_active();
     match (signal, &mut *active) {
         (SIGCONT, Some(active)) if active.visibility == Visibility::Visible => {
-            active.visibility = Visibility::Unknown
+            active.visibility = Visibility::Unknown;
         }
         (SIGCONT, _) => {}
         // Without a shell, the process could never be resumed. The kernel does not stop such a

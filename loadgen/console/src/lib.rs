@@ -2,6 +2,7 @@
 //!
 //! `pbx-agent simulate` uses it directly, and `loadgen run` adds the dashboard.
 
+mod deprecated;
 mod interrupts;
 pub mod mode;
 pub mod options;
@@ -15,6 +16,8 @@ pub mod worker;
 use std::process::ExitCode;
 
 use record::Exit;
+
+pub use crate::deprecated::in_root::*;
 
 /// A usage error, with one line of text per problem. The exit code is 2.
 #[derive(Debug)]

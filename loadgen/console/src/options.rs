@@ -7,7 +7,7 @@ use std::time::Duration;
 use agent_drive::client::ClientOptions;
 use clap::builder::FalseyValueParser;
 use clap::{Args, ValueEnum};
-use fleet::foreign::{TokenCommand, TokenSource};
+use fleet::credentials::{TokenCommand, TokenSource};
 use fleet::run::{ControlSource, ExternalOptions, ExternalPortal, Options, Sharding};
 use fleet::worker::Program;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fleet::foreign::TokenCommand;
+use fleet::credentials::TokenCommand;
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep_until};
 

@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 use crate::Usage;
 use crate::options::ScenarioOptions;
 
+pub use crate::deprecated::in_read::*;
+
 /// The names of the shipped scenarios whose agents all use the portal protocol, for a binary's help
 /// text.
 pub fn shipped_names() -> String {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
 use agent_drive::files::{Durability, replace, set_aside};
-use fleet::foreign::TokenCommand;
+use fleet::credentials::TokenCommand;
 use fleet::run::{ExternalOptions, NotStarted, Options, Run};
 use fleet::usage::check_thread_capacity;
 use fleet::worker::Program;
@@ -34,6 +34,8 @@ use crate::output::{self, one_line, print_diagnostic, print_line};
 pub use crate::preparation::{prepare, unless_interrupted};
 use crate::read::scenario;
 use crate::reports;
+
+pub use crate::deprecated::in_run::*;
 
 /// The width of the load sparkline.
 const LOAD_COLUMNS: usize = 60;

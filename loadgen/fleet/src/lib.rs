@@ -15,6 +15,7 @@
 //! | [`virtual_time`] | runs without a clock or connections, with the virtual backend |
 
 mod content;
+mod deprecated;
 pub mod live;
 mod metrics;
 mod plan;
@@ -26,5 +27,7 @@ pub mod worker;
 
 pub use live::{capacity, distributed, manifest_cache, node, run, shard};
 pub use metrics::{agent_problems, collector};
-pub use plan::{credentials as foreign, forecast, identities, population, preflight};
+pub use plan::{credentials, forecast, identities, population, preflight};
 pub use target::embedded;
+
+pub use crate::deprecated::in_root::*;

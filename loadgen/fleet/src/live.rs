@@ -21,3 +21,5 @@ mod shard_handle;
 pub use self::agent::{
     Arrivals, Clusters, Outage, PopulationContext, Stage, run_check_in_agent, run_pbx_agent,
 };
+
+pub use crate::deprecated::in_live::*;

@@ -13,6 +13,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
+pub use crate::deprecated::in_usage::*;
+
 /// A group of threads, identified by the prefix of their names. The kernel truncates thread names
 /// to 15 characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

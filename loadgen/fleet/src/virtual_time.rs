@@ -43,6 +43,8 @@ use crate::target::embedded::ControlError;
 use crate::timeline::agenda::{Agenda, DueStep};
 use crate::usage;
 
+pub use crate::deprecated::in_virtual_time::*;
+
 /// The differences between virtual time and a live run. Everything else uses the same code,
 /// including fault injection.
 pub const DIFFERENCES_FROM_LIVE: &str = "requests take a simulated 10 to 80 ms and never start late, connections survive broken responses and idle periods, and \

@@ -23,6 +23,8 @@ use tokio::time::timeout;
 
 use crate::usage::{self, ProcessUsage};
 
+pub use crate::deprecated::in_worker::*;
+
 /// The timeout for a response. The slowest response is the final report, which adds up all metrics.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The exit code of a worker that cannot start its threads.

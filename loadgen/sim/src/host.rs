@@ -61,6 +61,8 @@ use crate::cluster::{ApiDown, Data, SimCluster};
 use crate::faults::NodeFaults;
 use crate::signing::NodeKey;
 
+pub use crate::deprecated::in_host::*;
+
 /// The fixed properties of a server.
 #[derive(Debug, Clone)]
 pub struct Server {

@@ -8,6 +8,7 @@ pub mod addons;
 pub mod boxes;
 pub mod clock;
 pub mod cluster;
+mod deprecated;
 pub mod disk;
 pub mod faults;
 pub mod host;
@@ -16,3 +17,5 @@ pub mod signing;
 pub mod simulation;
 pub mod site;
 pub mod trace;
+
+pub use crate::deprecated::in_root::*;

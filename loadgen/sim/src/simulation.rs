@@ -76,6 +76,8 @@ use crate::clock::VirtualClock;
 use crate::cluster::SimCluster;
 use crate::host::SimHost;
 
+pub use crate::deprecated::in_simulation::*;
+
 /// A fleet in virtual time, with its observer.
 pub struct Simulation<O> {
     settings: Settings,

@@ -25,6 +25,8 @@ use protocol::pbx::sync::SyncReport;
 use protocol::time::Timestamp;
 use serde::Serialize;
 
+pub use crate::deprecated::in_trace::*;
+
 /// An event at one agent.
 #[derive(Debug, Clone)]
 pub enum Event {

@@ -44,6 +44,8 @@ use crate::response::{Content, EncodedResponse, Explanation, PortalResponse, Rej
 use crate::state::Changes;
 use script::{Script, Step};
 
+pub use crate::deprecated::in_fault::*;
+
 /// The default `Retry-After` for an error code that requires one.
 const RETRY_AFTER_SECONDS: u64 = 30;
 /// How often a request that a fault is blocking checks whether the rule has been removed.

@@ -6,6 +6,7 @@
 
 pub mod clock;
 pub mod control;
+mod deprecated;
 pub mod fault;
 pub mod known_secrets;
 pub mod manager;
@@ -45,3 +46,5 @@ pub use secret::{ClearOrSealed, ClearSecret};
 pub use shard::Shards;
 pub use snapshot::{ShardCountMismatch, Snapshot};
 pub use state::{Change, Changes};
+
+pub use crate::deprecated::in_root::*;

@@ -31,6 +31,8 @@ pub use checks::{ManagerRequest, ManagerResponse, ManagerRoute};
 use mail::MailInput;
 use site::{InvalidSite, SiteInput};
 
+pub use crate::deprecated::in_manager::*;
+
 /// The length limit of a volume's message in the original's database.
 const MESSAGE_CHARS_MAX: usize = 2_000;
 

@@ -43,6 +43,8 @@ use calls::{CALLS, Call, Verb};
 use error::suggestion;
 use parse::Query;
 
+pub use crate::deprecated::in_control_api::*;
+
 /// The prefix of all control API paths.
 pub const BASE_PATH: &str = "/_lab/v1";
 /// The size limit of a request body. A desired-state document with all its plaintext secrets is far

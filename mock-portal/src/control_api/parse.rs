@@ -103,7 +103,7 @@ fn find_unknown(value: &Value, fields: &Fields, path: &str, unknown: &mut Vec<St
             )),
             Some((_, Shape::Any)) => {}
             Some((_, Shape::Object(fields))) => {
-                find_unknown(field_value, fields, &field_path, unknown)
+                find_unknown(field_value, fields, &field_path, unknown);
             }
             Some((_, Shape::ArrayOf(fields))) => {
                 for (index, value) in field_value.as_array().into_iter().flatten().enumerate() {

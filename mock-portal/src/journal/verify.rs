@@ -12,6 +12,8 @@ use serde::Serialize;
 use super::matching::Mismatch;
 use super::{Entry, Journal, Line, Match, Ring};
 
+pub use crate::deprecated::in_journal_verify::*;
+
 /// The maximum number of sample entries in a result.
 const SAMPLES_MAX: usize = 5;
 

@@ -16,6 +16,8 @@ use tokio::sync::oneshot;
 use super::verify::{EvictedEntries, ExpectedCount, MatchResult, VerificationError};
 use super::{Entry, Journal, Match};
 
+pub use crate::deprecated::in_journal_wait::*;
+
 /// The pending waits.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
@@ -160,7 +162,7 @@ impl Journal {
                 id,
                 matching: matching.clone(),
                 remaining,
-                sender: sender,
+                sender,
             }),
         }
         drop(ring);

@@ -31,6 +31,8 @@ pub use file::{DataError, SCHEMA};
 use file::{DataFile, Metadata};
 use writer::{WriteCommand, Writer};
 
+pub use crate::deprecated::in_store::*;
+
 /// The options of a data file.
 #[derive(Debug, Clone)]
 pub struct Data {

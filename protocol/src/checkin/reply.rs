@@ -9,6 +9,8 @@ use super::snapshot::RawSnapshot;
 use super::{EntityTag, RESPONSE_BYTES_MAX};
 use crate::text::{describe_compression, describe_redirect};
 
+pub use crate::deprecated::in_checkin_reply::*;
+
 /// Error codes and messages are truncated to this length.
 const MESSAGE_CHARS_MAX: usize = 300;
 

@@ -25,6 +25,8 @@ use crate::limits::BODY_BYTES_MAX;
 use crate::seal::{SecretPaths, find_unsealed_secret};
 use crate::verified::SignedManifest;
 
+pub use crate::deprecated::in_pbx_call::*;
+
 /// A request of the portal protocol. Cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Request {

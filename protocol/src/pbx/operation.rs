@@ -28,6 +28,8 @@ use crate::string_enum::{closed_enum, open_enum, schema};
 use crate::time::Timestamp;
 use crate::verified::base64_text;
 
+pub use crate::deprecated::in_pbx_operation::*;
+
 open_enum! {
     /// The type of an operation. An unknown kind is reported as `unsupported` (OPS-5, WIRE-5).
     pub enum OperationKind ("operation kind") {

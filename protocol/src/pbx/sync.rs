@@ -28,6 +28,8 @@ use crate::seal::{Sealed, SecretPaths, find_unsealed_secret};
 use crate::string_enum::{closed_enum, open_enum, schema, serde_as_string};
 use crate::time::Timestamp;
 
+pub use crate::deprecated::in_pbx_sync::*;
+
 /// An agent's status report. A retry after a 400 is byte-identical.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct SyncReport {

@@ -15,6 +15,8 @@ use crate::node::Cost;
 use crate::share::Share;
 use crate::validation::Suggestion;
 
+pub use crate::deprecated::in_fault_kind::*;
+
 /// A byte offset in a response, from 0, including the status line.
 type Byte = Count<0, 1_048_576>;
 /// A final HTTP status.

@@ -9,6 +9,8 @@ use super::Injection;
 use crate::form::leaf::keyword_enum;
 use crate::form::{FromToml as _, Located, form, syntax};
 
+pub use crate::deprecated::in_fault_profile::*;
+
 keyword_enum! {
     /// A portal's behaviour profile.
     pub enum Profile ("profile") {

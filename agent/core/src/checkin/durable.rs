@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::task::FileReplacement;
 use crate::journal::{Ledger, StepRecord};
 
+pub use crate::deprecated::in_checkin_durable::*;
+
 /// The delay after the first failure, in seconds (CHK-6).
 const RETRY_SECONDS_FIRST: u64 = 30;
 /// The maximum delay, in seconds (CHK-6).

@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::deprecated::in_checkin_mailboxes::*;
+
 /// The interval at which an otherwise unchanged record is rewritten, in seconds.
 const WRITE_INTERVAL_SECONDS: u64 = 60 * 60;
 

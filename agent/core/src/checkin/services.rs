@@ -7,6 +7,8 @@ pub use super::render::{DesiredFiles, RenderError};
 use super::task::{File, FileReplacement, HostState, InspectRequest, Load, staged};
 use super::{dnsmasq, mail, nginx};
 
+pub use crate::deprecated::in_checkin_services::*;
+
 /// Describes how to render, test and load one service's configuration.
 #[derive(Debug)]
 pub struct ManagedService {

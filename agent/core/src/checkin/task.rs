@@ -11,6 +11,8 @@ use super::certificate::certificate_files;
 use super::mailboxes::{CollectionPlan, MailboxScan};
 use super::volumes::Directory;
 
+pub use crate::deprecated::in_checkin_task::*;
+
 /// The owner string that stands for the agent's own user and group, regardless of their real names.
 pub const AGENT: &str = "root:root";
 

@@ -4,6 +4,8 @@
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+pub use crate::deprecated::in_checkin_values::*;
+
 /// A value that is not safe to write to a file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field} is {value:?}, which is not a valid {expected}")]

@@ -7,6 +7,8 @@
 
 use protocol::checkin::snapshot::Volume;
 
+pub use crate::deprecated::in_checkin_volumes::*;
+
 /// A directory below a mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Directory {

@@ -17,3 +17,5 @@ pub mod render;
 mod table;
 
 pub(super) use plan::AddonReconciler;
+
+pub use crate::deprecated::in_pbx_addon::*;

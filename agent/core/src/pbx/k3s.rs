@@ -11,6 +11,8 @@ use super::addon::object::MANAGED_LABEL;
 use super::cron;
 use super::task::DropIns;
 
+pub use crate::deprecated::in_pbx_k3s::*;
+
 /// A complete file in k3s's configuration directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DropIn {

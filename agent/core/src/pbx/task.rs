@@ -26,6 +26,8 @@ use crate::machine::{Deadline, KeyHandle};
 use crate::time::Monotonic;
 pub use crate::work::DocumentStep;
 
+pub use crate::deprecated::in_pbx_task::*;
+
 /// A task for the host.
 #[derive(Debug, Clone, PartialEq, Hash)]
 pub enum Task {

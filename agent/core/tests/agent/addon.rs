@@ -710,7 +710,7 @@ fn add_5_crash_at_any_point_leaves_no_orphans() {
                     };
                     match sent.endpoint() {
                         protocol::endpoint::Endpoint::Sync => {
-                            world.respond_to_sync(Some(&raw), None)
+                            world.respond_to_sync(Some(&raw), None);
                         }
                         _ => world.respond(ResponseBody::Manifest(Arc::clone(&release))),
                     }

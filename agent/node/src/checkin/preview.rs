@@ -19,6 +19,8 @@ use similar::TextDiff;
 
 use super::host::Host;
 
+pub use crate::deprecated::in_checkin_preview::*;
+
 /// The changes that a run would make to one service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Preview {

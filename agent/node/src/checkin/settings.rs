@@ -13,6 +13,8 @@ use protocol::checkin::snapshot::PlaintextSecret;
 use protocol::checkin::{Group, SiteId};
 use protocol::seal::Secret;
 
+pub use crate::deprecated::in_checkin_settings::*;
+
 /// The services that are managed by default.
 const DEFAULT_GROUPS: &str = "nginx,dnsmasq";
 

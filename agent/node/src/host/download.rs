@@ -21,6 +21,8 @@ use reqwest::header::LOCATION;
 use reqwest::{Client, Method, Response, StatusCode};
 use sha2::{Digest as _, Sha256};
 
+pub use crate::deprecated::in_host_download::*;
+
 /// The HTTP clients for downloads.
 #[derive(Debug, Clone)]
 pub struct Downloads {

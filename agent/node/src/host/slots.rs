@@ -33,6 +33,8 @@ use super::hash_file;
 use super::systemd::{self, UNITS, UnitError, Units};
 use crate::state::{self, StateDir, StateError};
 
+pub use crate::deprecated::in_host_slots::*;
+
 /// The timer that rolls back an uncommitted image.
 const RETURN_TIMER: &str = "pbx-upgrade-return.timer";
 /// The service that the timer starts.

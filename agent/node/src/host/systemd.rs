@@ -22,6 +22,8 @@ use zbus::{ObjectPath, OwnedObjectPath};
 
 use crate::child;
 
+pub use crate::deprecated::in_host_systemd::*;
+
 /// The directory for unit files written by an administrator or the agent.
 pub const UNITS: &str = "/etc/systemd/system";
 

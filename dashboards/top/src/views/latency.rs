@@ -162,7 +162,7 @@ pub(super) fn charts(
             let columns = sides.each_ref().map(|(percentiles, top, values)| {
                 let last = or_none(percentiles.as_ref().map(|it| quantile.of(it)));
                 let any = values[index].iter().flatten().next();
-                let max = any.map(|_| Micros(text::max_value([&values[index]]) as u64));
+                let max = any.map(|_| Micros(max_value([&values[index]]) as u64));
                 let max = or_none(max);
                 let bars = bar_chart(&values[index], *top, Aggregation::Max, chart_width, height);
                 ([(quantile.name(), last), ("max", max)], bars)

@@ -12,8 +12,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use fleet::credentials::{TokenCommand, TokenSource};
 use fleet::embedded::{EmbeddedPortal, MakeTokens, PortalSetup, SetDocuments};
-use fleet::foreign::{TokenCommand, TokenSource};
 use fleet::run::ExternalPortal;
 use fleet::usage::raise_files_limit;
 use fleet::worker::WorkerHandle;

@@ -31,6 +31,8 @@ use tokio::sync::Notify;
 use crate::plan::population::AgentSpec;
 pub use crate::plan::population::CrashRemnants;
 
+pub use crate::deprecated::in_node::*;
+
 /// A simulated node and its disk. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct Node(Arc<NodeState>);

@@ -33,6 +33,8 @@ use crate::plan::secrets::canaries;
 pub use crate::target::external::adapter::ControlSource;
 use crate::usage::{ThreadGroup, check_thread_capacity, runtime_threads};
 
+pub use crate::deprecated::in_run::*;
+
 /// A run that passed its preflight checks and is ready to start.
 pub struct PreparedRun {
     /// Present if this is a capacity search.

@@ -50,6 +50,8 @@ use crate::target::external::interceptor::Interception;
 use crate::usage::{self, ThreadGroup};
 use crate::worker::{InternalCommand as _, Worker, unknown_command, worker_commands};
 
+pub use crate::deprecated::in_shard::*;
+
 /// The configuration of a shard.
 #[derive(Serialize, Deserialize)]
 pub struct ShardSetup {

@@ -12,7 +12,9 @@ use scenario::{Population, Scenario};
 use serde::Serialize;
 
 /// The description of each invariant, by number.
-pub use fleet_sim::invariants::NAMES as REFEREES;
+pub use fleet_sim::invariants::NAMES as INVARIANTS;
+
+pub use crate::deprecated::in_forecast::*;
 
 /// The requests of a starting agent: an enrollment and a sync.
 const FIRST_CALLS: f64 = 2.0;

@@ -34,6 +34,8 @@ use crate::plan::population::{AgentSeed, AgentSpec};
 use crate::plan::stored_agent::PreviousState;
 pub use crate::plan::stored_agent::StoredAgent;
 
+pub use crate::deprecated::in_identities::*;
+
 /// The version of the file format.
 const SCHEMA: u32 = 1;
 /// The size limit of a file. An enrollment response and the persisted state take a few hundred KiB

@@ -28,6 +28,8 @@ use scenario::{Action, Population, Scenario};
 use crate::plan::names::name_prefix;
 use crate::plan::stored_agent::StoredAgent;
 
+pub use crate::deprecated::in_population::*;
+
 /// The first loopback address of a simulated node.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const ADDRESS_COUNT: u64 = (1 << 24) - 3;

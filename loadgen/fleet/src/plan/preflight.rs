@@ -11,6 +11,8 @@ use scenario::Population;
 use crate::plan::forecast::sync_rate;
 use crate::usage;
 
+pub use crate::deprecated::in_preflight::*;
+
 /// Open files reserved for uses other than agent connections.
 const FILES_SPARE: u64 = 200;
 /// Memory of a connected agent: engine, node model, HTTP and TLS (measured, docs/component-benchmarks.md).

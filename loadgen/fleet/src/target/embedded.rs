@@ -43,6 +43,8 @@ use crate::plan::population::{artifact_hash, first_release};
 use crate::usage::{self, ThreadGroup, check_thread_capacity, runtime_threads};
 use crate::worker::{InternalCommand, Worker, WorkerRequest, unknown_command, worker_commands};
 
+pub use crate::deprecated::in_embedded::*;
+
 /// A running embedded portal, with its counters from before any reset.
 pub struct EmbeddedPortal {
     runtime: Option<Runtime>,

@@ -145,13 +145,13 @@ fn sign_3_key_2_rejects_malformed_headers() {
         ("no timestamp", |raw| raw.remove("Pbx-Timestamp")),
         ("no signature", |raw| raw.remove("Pbx-Signature")),
         ("the agent ID twice", |raw| {
-            duplicate_header(raw, "Pbx-Agent-Id")
+            duplicate_header(raw, "Pbx-Agent-Id");
         }),
         ("the timestamp twice", |raw| {
-            duplicate_header(raw, "Pbx-Timestamp")
+            duplicate_header(raw, "Pbx-Timestamp");
         }),
         ("the signature twice", |raw| {
-            duplicate_header(raw, "Pbx-Signature")
+            duplicate_header(raw, "Pbx-Signature");
         }),
         ("an empty agent ID", |raw| raw.set("Pbx-Agent-Id", "")),
         ("an agent ID of 65 characters", |raw| {

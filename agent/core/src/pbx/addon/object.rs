@@ -15,6 +15,8 @@ use protocol::seal::{Sealed, Secret};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+pub use crate::deprecated::in_pbx_addon_object::*;
+
 /// The namespace of all namespaced add-on objects. helm-controller lets a chart read Secrets only
 /// from its own namespace.
 pub const NAMESPACE: &str = "kube-system";

@@ -30,6 +30,8 @@ use super::object::{
     SecretForm, SecretText, labels_of, platform_name, secret_name,
 };
 
+pub use crate::deprecated::in_pbx_addon_render::*;
+
 /// A template's budget. One unit pays for about one instruction, or 64 bytes of memory.
 const FUEL: u64 = 50_000;
 /// The maximum size of a template's output.

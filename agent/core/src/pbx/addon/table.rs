@@ -667,7 +667,7 @@ mod tests {
             match decision.action {
                 AddonAction::Apply | AddonAction::Compare => assert!(is_enabled),
                 AddonAction::Delete | AddonAction::EmptyPlatform | AddonAction::ObserveAgain => {
-                    assert!(!is_enabled)
+                    assert!(!is_enabled);
                 }
                 AddonAction::Nothing => {}
             }
