@@ -52,7 +52,7 @@ pub(crate) fn run(
     let frontend = Frontend {
         version: VERSION,
         commit: COMMIT,
-        program: program,
+        program,
         keeps_results: true,
         show: |run: &fleet::run::Run, out: &_| {
             if let Some((runtime, listener)) = runtime.as_ref().zip(listener) {

@@ -13,32 +13,32 @@ pub(crate) mod in_root {
         pub use crate::output::*;
         #[deprecated(since = "0.2.0", note = "use `print_diagnostic`")]
         pub fn tell(line: &str) {
-            crate::output::print_diagnostic(line);
+            print_diagnostic(line);
         }
         #[deprecated(since = "0.2.0", note = "use `start_buffering`")]
         pub fn keep() {
-            crate::output::start_buffering();
+            start_buffering();
         }
         #[deprecated(since = "0.2.0", note = "use `take_new_lines`")]
         pub fn fresh() -> Vec<String> {
-            crate::output::take_new_lines()
+            take_new_lines()
         }
         #[deprecated(since = "0.2.0", note = "use `stop_buffering`")]
         pub fn release() {
-            crate::output::stop_buffering();
+            stop_buffering();
         }
         pub use crate::output::LogWriter as Logged;
         #[deprecated(since = "0.2.0", note = "use `print_line`")]
         pub fn answer(line: &str) {
-            crate::output::print_line(line);
+            print_line(line);
         }
         #[deprecated(since = "0.2.0", note = "use `print_bytes`")]
         pub fn answer_all(bytes: &[u8]) {
-            crate::output::print_bytes(bytes);
+            print_bytes(bytes);
         }
         #[deprecated(since = "0.2.0", note = "use `is_stdout_open`")]
         pub fn is_heard() -> bool {
-            crate::output::is_stdout_open()
+            is_stdout_open()
         }
     }
     #[deprecated(since = "0.2.0", note = "use `exit_code`")]

@@ -182,7 +182,7 @@ fn start(
             set_result_aside(out);
         }
         Destination::Generated => {
-            check_result_directory(Path::new(RESULTS)).map_err(preflight_error)?
+            check_result_directory(Path::new(RESULTS)).map_err(preflight_error)?;
         }
         Destination::Discard => {}
     }

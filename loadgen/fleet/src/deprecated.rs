@@ -51,25 +51,25 @@ pub(crate) mod in_root {
     pub mod shelf {
         pub use crate::manifest_cache::*;
         #[deprecated(since = "0.2.0", note = "use `ManifestCache`")]
-        pub type Shelf = crate::manifest_cache::ManifestCache;
+        pub type Shelf = ManifestCache;
         #[deprecated(since = "0.2.0", note = "use `CachingPortal`")]
-        pub type Shelved = crate::manifest_cache::CachingPortal;
+        pub type Shelved = CachingPortal;
     }
     #[deprecated(since = "0.2.0", note = "use `agent_problems`")]
     pub mod complaint {
         pub use crate::agent_problems::*;
         #[deprecated(since = "0.2.0", note = "use `AgentProblems`")]
-        pub type Complaints = crate::agent_problems::AgentProblems;
+        pub type Complaints = AgentProblems;
     }
     #[deprecated(since = "0.2.0", note = "use `collector`")]
     pub mod tally {
         pub use crate::collector::*;
         #[deprecated(since = "0.2.0", note = "use `AgentRecorder`")]
-        pub type Place = crate::collector::AgentRecorder;
+        pub type Place = AgentRecorder;
         #[deprecated(since = "0.2.0", note = "use `MetricsCollector`")]
-        pub type Tally = crate::collector::MetricsCollector;
+        pub type Tally = MetricsCollector;
         #[deprecated(since = "0.2.0", note = "use `AcceptedOperation`")]
-        pub type TakenOperation = crate::collector::AcceptedOperation;
+        pub type TakenOperation = AcceptedOperation;
     }
 }
 
@@ -96,9 +96,9 @@ pub(crate) mod in_live {
     pub mod shelf {
         pub use crate::manifest_cache::*;
         #[deprecated(since = "0.2.0", note = "use `ManifestCache`")]
-        pub type Shelf = crate::manifest_cache::ManifestCache;
+        pub type Shelf = ManifestCache;
         #[deprecated(since = "0.2.0", note = "use `CachingPortal`")]
-        pub type Shelved = crate::manifest_cache::CachingPortal;
+        pub type Shelved = CachingPortal;
     }
     #[deprecated(since = "0.2.0", note = "use `PopulationContext`")]
     pub type Home = crate::live::PopulationContext;

@@ -37,11 +37,11 @@ pub(crate) mod in_root {
     pub mod referee {
         pub use crate::invariants::*;
         #[deprecated(since = "0.2.0", note = "use `ConvergenceTarget`")]
-        pub type Peace = crate::invariants::ConvergenceTarget;
+        pub type Peace = ConvergenceTarget;
         #[deprecated(since = "0.2.0", note = "use `InvariantCheckers`")]
-        pub type Referees = crate::invariants::InvariantCheckers;
+        pub type Referees = InvariantCheckers;
         #[deprecated(since = "0.2.0", note = "use `AgentMonitor`")]
-        pub type Seat = crate::invariants::AgentMonitor;
+        pub type Seat = AgentMonitor;
     }
 }
 

@@ -9,7 +9,7 @@ use record::{Endpoint, Micros};
 
 use super::Scene;
 use crate::history::{Quantile, Time};
-use crate::text::{self, Aggregation, bar_chart, line, max_value, or_none, rule, span};
+use crate::text::{Aggregation, bar_chart, line, max_value, or_none, rule, span};
 use crate::theme::Tone;
 
 /// The width of the table, without its chart.

@@ -107,7 +107,7 @@ impl Watch<Agent> for LatestMessages {
         match input {
             Input::Observed(_, observation) => self.observation = Some(observation.clone()),
             Input::Performed(_, Ok(TaskOutput::AddonsSeen(addons))) => {
-                self.addons = Some(addons.clone())
+                self.addons = Some(addons.clone());
             }
             Input::Reply(_, Ok(Reply::Done(ResponseBody::Sync(response)))) => {
                 self.response = Some(Arc::clone(response));

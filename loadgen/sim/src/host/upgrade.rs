@@ -27,7 +27,7 @@ impl SimHost {
             boot_bytes_free: self.slots.bytes_free(),
             helm_jobs: Vec::new(),
             node_ready: is_up,
-            deployments: deployments,
+            deployments,
         })))
     }
 

@@ -108,19 +108,19 @@ impl TraceDigest {
         match input {
             Input::Tick => self.add(EntryKind::Tick, origin, ()),
             Input::Observed(ticket, observation) => {
-                self.add(EntryKind::Observed, origin, (ticket, observation))
+                self.add(EntryKind::Observed, origin, (ticket, observation));
             }
             Input::Reply(ticket, reply) => self.reply(origin, *ticket, reply),
             Input::Stored(ticket, result) => self.add(EntryKind::Stored, origin, (ticket, result)),
             Input::Opened(ticket, result) => self.add(EntryKind::Opened, origin, (ticket, result)),
             Input::Progress(ticket, lines) => {
-                self.add(EntryKind::Progress, origin, (ticket, lines))
+                self.add(EntryKind::Progress, origin, (ticket, lines));
             }
             Input::Performed(ticket, result) => {
-                self.add(EntryKind::Performed, origin, (ticket, result))
+                self.add(EntryKind::Performed, origin, (ticket, result));
             }
             Input::Probed(ticket, evidence) => {
-                self.add(EntryKind::Probed, origin, (ticket, evidence))
+                self.add(EntryKind::Probed, origin, (ticket, evidence));
             }
             Input::Leased(ticket, reply) => self.add(EntryKind::Leased, origin, (ticket, reply)),
         }

@@ -128,7 +128,7 @@ impl Wire {
                 key: stamp.key.signing,
                 at: stamp.at,
                 request_hash,
-                request: request,
+                request,
             },
             Some(_) => return Err(missing_key()),
             None => ClaimedIdentity {
@@ -136,7 +136,7 @@ impl Wire {
                 key: SigningPublicKey([0; 32]),
                 at: UnixSeconds(0),
                 request_hash,
-                request: request,
+                request,
             },
         };
         Ok(match self {
@@ -286,7 +286,7 @@ fn typed(claim: ClaimedIdentity) -> TypedCall {
         agent,
         key,
         at,
-        request: request,
+        request,
     }
 }
 

@@ -134,7 +134,7 @@ pub(crate) const CASES: &[Case] = &[
             match FinalState::of(view) {
                 FinalState::Succeeded => assert_eq!(names, [OLD, NEW], "two entries are kept"),
                 end if end == FinalState::rolled_back() => {
-                    assert_eq!(names, [OLD], "the new entry is removed")
+                    assert_eq!(names, [OLD], "the new entry is removed");
                 }
                 // The simulated node removes an untried image only at its next boot.
                 _ => assert!(names == [OLD, NEW] || names == [OLD], "{names:?}"),

@@ -173,7 +173,7 @@ impl MetricsCollector {
                 self.set_state(index, Gauge::Healthy, at);
             }
             LogEvent::BootstrapUnopenable { field } => {
-                self.record_unopenable_secret(index, &field.to_string())
+                self.record_unopenable_secret(index, &field.to_string());
             }
             LogEvent::Document {
                 result: DocumentResult::UnopenableSecret,

@@ -330,7 +330,7 @@ impl<S: Signer> AgentInterceptor<S> {
 
     fn attribute(&self, delay: Micros, origin: Origin) {
         self.recorder.record(|collector, index, _| {
-            collector.interfere(index, Interference { delay, origin })
+            collector.interfere(index, Interference { delay, origin });
         });
     }
 }
