@@ -24,6 +24,7 @@ use crate::outcome::{Class, Outcome};
 /// Request counters, by endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
+#[schemars(rename = "Account")]
 pub struct RequestCounters {
     lines: ByLabel<Endpoint, EndpointCounters>,
 }
