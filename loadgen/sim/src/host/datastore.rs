@@ -59,7 +59,9 @@ impl SimHost {
         self.check_bucket_keys(s3)?;
         let cluster = self.cluster();
         let data = (cluster.in_bucket(name)).ok_or("the bucket has no object of that name")?;
-        let bytes = format!("{data:?}");
+        // `LiteMap` prints the module path of its key type. The hash enters the run's digest, so
+        // use the module's earlier name, with which seeds keep their digests.
+        let bytes = format!("{data:?}").replace("::addon::observed::", "::addon::seen::");
         Ok(TaskOutput::SnapshotConfirmed {
             size: bytes.len() as u64,
             sha256: Sha256Hex::of(bytes.as_bytes()),
