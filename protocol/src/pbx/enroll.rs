@@ -46,6 +46,7 @@ pub struct EnrollRequest {
 /// The enrollment response. A repeated request gets the same decrypted content, except for `portal_time` (ENR-10).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "EnrollAnswer")]
+#[serde(expecting = "struct EnrollAnswer")]
 pub struct EnrollResponse {
     /// The assigned agent ID.
     pub agent_id: AgentId,

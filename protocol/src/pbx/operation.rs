@@ -904,6 +904,7 @@ open_enum! {
 /// The response to events (OPS-8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "EventsAnswer")]
+#[serde(expecting = "struct EventsAnswer")]
 pub struct EventsResponse {
     /// The highest sequence up to which there is no gap.
     pub accepted_sequence: u64,

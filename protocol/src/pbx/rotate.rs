@@ -23,6 +23,7 @@ pub struct RotateKeyRequest {
 /// The response to a key rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "RotateKeyAnswer")]
+#[serde(expecting = "struct RotateKeyAnswer")]
 pub struct RotateKeyResponse {
     /// The ID of the new signing key.
     pub active_key_id: KeyId,

@@ -225,6 +225,7 @@ pub struct LastError {
 /// The sync response. `desired` is parsed separately.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "SyncAnswer")]
+#[serde(expecting = "struct SyncAnswer")]
 pub struct SyncResponse {
     /// The portal's time.
     pub portal_time: Timestamp,
