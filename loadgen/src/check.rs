@@ -22,6 +22,9 @@ pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
                 for reason in scenario.no_data_warnings(PortalKind::Embedded) {
                     print_line(&format!("{file}: will end in NO_DATA: {reason}"));
                 }
+                for warning in scenario.fault_warnings() {
+                    print_line(&format!("{file}: warning: {warning}"));
+                }
             }
             Ok(Exit::Held)
         }

@@ -14,6 +14,7 @@ use record::timeline::{StepStatus, Unavailable};
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 
 use crate::expect::{Evidence, Expectation};
+use crate::fault::{Audit, FaultRule};
 use crate::invariants::{InvariantId, InvariantSet, PortalKind};
 use crate::scenario::Scenario;
 use crate::timeline::Action;
@@ -23,7 +24,8 @@ impl Scenario {
     /// Evaluates a run of this scenario, writes each expectation's evaluation and the verdict into
     /// `result`, and returns the verdict. Any earlier evaluation is replaced.
     pub fn evaluate(&self, result: &mut RunResult) -> Decision {
-        self.count_injections(result);
+        let audit = self.audit_faults(Some(&*result));
+        self.count_injections(result, &audit);
         let unavailable = self.unavailable_in(result);
         let skips = self.skips(&unavailable);
         let mut evaluations: Vec<_> = {
@@ -41,7 +43,7 @@ impl Scenario {
             .steps()
             .filter(|(_, skip)| !skip.is_optional);
         let mut step_problems: Vec<String> = required_steps.map(|(text, _)| text).collect();
-        step_problems.extend(self.ineffective_steps(result));
+        step_problems.extend(self.ineffective_steps(result, &audit));
         let stopped = result
             .stopped
             .as_ref()
@@ -97,8 +99,17 @@ impl Scenario {
             for clause in failures::describe(result).iter().chain(&slowdown) {
                 decision.reason.push_str(&format!("; {clause}"));
             }
+            if let [first, rest @ ..] = &audit.warnings[..] {
+                decision.reason.push_str(&format!("; {first}"));
+                if !rest.is_empty() {
+                    decision
+                        .reason
+                        .push_str("; the notes have more warnings about faults");
+                }
+            }
         }
         result.notes.extend(slowdown);
+        result.notes.extend(audit.warnings);
         // Without this note, a reader would assume that the whole timeline took effect.
         if let (Exit::NotHeld, Some(first)) = (decision.exit, step_problems.first()) {
             let more = match step_problems.len() - 1 {
@@ -135,46 +146,67 @@ impl Scenario {
     }
 
     /// Writes each fault rule's injection count into its timeline step.
-    fn count_injections(&self, result: &mut RunResult) {
+    fn count_injections(&self, result: &mut RunResult, audit: &Audit) {
+        let with_refusals = self.periods_with_refusals(result);
         let at_portal = result.portal.as_ref().map(|portal| &portal.struck);
         let (at_portal, at_nodes) = (at_portal.cloned(), &result.fleet.struck);
         for (entry, step) in self.timeline.iter().zip(&mut result.timeline) {
             if let (Action::Inject(injection), StepStatus::Done(execution)) =
                 (&entry.action, &mut step.became)
-                && injection.rule.fault.is_counted()
             {
                 let name = &injection.rule.name;
-                let at_portal = at_portal.as_ref().and_then(|counts| counts.get(name));
-                let at_nodes = at_nodes.get(name);
-                execution.struck = Some(at_portal.unwrap_or(&0) + at_nodes.unwrap_or(&0));
+                let is_never_active = audit.never_active.contains_key(name);
+                execution.struck = if !injection.rule.fault.is_counted() {
+                    (is_never_active || !with_refusals.contains(name)).then_some(0)
+                } else if is_never_active && audit.shared_names.contains(name) {
+                    Some(0)
+                } else {
+                    let at_portal = at_portal.as_ref().and_then(|counts| counts.get(name));
+                    Some(at_portal.unwrap_or(&0) + at_nodes.get(name).unwrap_or(&0))
+                };
             }
         }
     }
 
+    /// The most likely reason why a rule never triggered.
+    fn no_trigger_reason(&self, rule: &FaultRule, audit: &Audit) -> String {
+        if let Some(reason) = audit.never_active.get(&rule.name) {
+            reason.clone()
+        } else if let Some(other) = audit.hidden_by.get(&rule.name) {
+            format!("fault `{other}` hides it")
+        } else if rule.may_never_trigger(self.agents()) {
+            "it is random and may have missed; try more `--agents` or another `--seed`".to_owned()
+        } else {
+            "it found nothing to change while it was active; check its time and its `when`"
+                .to_owned()
+        }
+    }
+
     /// Describes the timeline steps that had no effect: their condition was never met, they were
-    /// rejected, or their fault never triggered. Random faults that may plausibly miss a small
-    /// fleet are exempt.
-    fn ineffective_steps(&self, result: &RunResult) -> Vec<String> {
+    /// rejected, or their fault never triggered.
+    fn ineffective_steps(&self, result: &RunResult, audit: &Audit) -> Vec<String> {
         let steps = self.timeline.iter().zip(&result.timeline);
-        let ineffective = steps.filter(|(entry, step)| {
-            let is_random = match &entry.action {
-                Action::Inject(injection) => injection.rule.may_never_trigger(self.agents()),
-                _ => false,
-            };
+        let ineffective = steps.filter(|(_, step)| {
             // A control adapter that rejects some of its calls leaves part of the fleet untested.
             let is_partial = result.run.portal.is_some()
                 && matches!(&step.became, StepStatus::Done(execution) if execution.refused > 0);
             let ended_early = result.interrupted || result.stopped.is_some();
-            (step.became.had_no_effect() || is_partial) && !ended_early && !is_random
+            (step.became.had_no_effect() || is_partial) && !ended_early
         });
-        let messages = ineffective.map(|(_, step)| match &step.became {
+        let messages = ineffective.map(|(entry, step)| match &step.became {
             StepStatus::Done(execution) if execution.refused > 0 => {
                 format!("timeline: {}: {execution}", step.what)
             }
             StepStatus::Done(execution) if execution.meant == 0 => {
                 format!("a timeline step selected no agents: {}", step.what)
             }
-            StepStatus::Done(_) => format!("a fault never triggered: {}", step.what),
+            StepStatus::Done(_) => {
+                let reason = match &entry.action {
+                    Action::Inject(it) => format!(": {}", self.no_trigger_reason(&it.rule, audit)),
+                    _ => String::new(),
+                };
+                format!("a fault never triggered: {}{reason}", step.what)
+            }
             _ => format!("a timeline step was never reached: {}", step.what),
         });
         messages.collect()

@@ -4,10 +4,14 @@
 //! - This file: [`FaultRule`], which selects the affected agents and the frequency.
 //! - [`rules`]: the active rules, and the decision whether one triggers.
 //! - [`profile`]: the rules with which a portal starts.
+//! - `lifetime`, `overlap` and `audit`: when a timeline's rules are active, and where that differs from what it suggests.
 //!
 //! This module only describes faults. The portal, the transport and the nodes inject them.
 
+mod audit;
 pub mod kind;
+pub(crate) mod lifetime;
+mod overlap;
 pub mod profile;
 pub mod rules;
 
@@ -22,8 +26,9 @@ use record::result::Protocol;
 use serde_json::Value;
 use toml::de::DeValue;
 
+pub(crate) use audit::Audit;
 pub use kind::Fault;
-use kind::{Bit, Cut, Http, Json};
+use kind::{Bit, Cut, Document, Http, Json};
 pub use profile::Profile;
 pub use rules::{ActiveRule, FaultContext, FaultId, FaultRules, TriggeredFault};
 
@@ -51,7 +56,8 @@ table! {
         fault: Fault as Fault, required;
         /// The maximum number of injections per agent. Default: unlimited.
         times: Option<u64> as Requests, maybe;
-        /// How long the rule is active, or "until_cleared". Default 10m.
+        /// How long the rule is active, or "until_cleared". Default: until a later step of the scenario clears it, or 10m if
+        /// there is no such step.
         lasts: RuleDuration as RuleDuration, or(RuleDuration::For(DEFAULT_DURATION));
     }
     checked by check
@@ -211,8 +217,19 @@ impl Fault {
                 replaces_response || alters_content || alters_encoding
             }
             (Self::Snapshot(_), _) => matches!(other, Self::Snapshot(_)),
+            (Self::Manifest(_), _) => matches!(other, Self::Manifest(_)),
+            (Self::ContentType(_), _) => matches!(other, Self::ContentType(_)),
+            (Self::Json(Json::Empty), _) => matches!(other, Self::Json(_)),
+            // The second would undo or overwrite the first.
+            (Self::Document(first), _) => matches!(
+                (first, other),
+                (Document::Stale, Self::Document(Document::Ahead))
+                    | (Document::Ahead, Self::Document(Document::Stale))
+                    | (Document::ClearSecret, Self::Document(Document::OtherKey))
+                    | (Document::OtherKey, Self::Document(Document::ClearSecret))
+            ),
             (Self::Http(Http::NoDate), _) => matches!(other, Self::DateOffsetMs(_)),
-            (Self::Framing(_), _) => *other == Self::Http(Http::Chunked),
+            (Self::Framing(_), _) => matches!(other, Self::Framing(_) | Self::Http(Http::Chunked)),
             _ => false,
         }
     }
@@ -384,7 +401,8 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
         let message = format!(
             "`when.after` is {after}, but the rule expires after {lasts}: it would never trigger"
         );
-        reader.report(node, message, None);
+        let fix = format!("a longer `lasts`, or `lasts = \"{UNTIL_CLEARED}\"`");
+        reader.report(node, message, Some(Suggestion::Write(fix)));
         is_valid = false;
     }
     if let Some(endpoint) = endpoint

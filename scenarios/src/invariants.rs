@@ -202,6 +202,7 @@ impl Scenario {
     /// is not exercised.
     pub fn no_data_warnings(&self, portal: PortalKind) -> Vec<String> {
         let mut warnings = self.embedded_only_warnings(portal);
+        warnings.extend(self.never_active_faults());
         warnings.extend(
             self.invariant_warnings(|invariant| self.exercises(invariant, portal) == Some(false)),
         );

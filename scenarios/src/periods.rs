@@ -3,7 +3,8 @@
 use record::micros::Window;
 use record::{Micros, RunResult};
 
-use crate::fault::{Fault, RuleDuration};
+use crate::fault::Fault;
+use crate::fault::lifetime::lifetimes;
 use crate::scenario::Scenario;
 use crate::timeline::Action;
 
@@ -16,71 +17,51 @@ pub struct FaultPeriod {
     pub window: Window,
     /// Whether the fault can make successful responses slower.
     pub(crate) delays: bool,
+    /// Whether the fault closes the portal's port.
+    pub(crate) refuses: bool,
 }
 
 impl Scenario {
     /// The fault periods of a run. The result has the time of each step, and the scenario has the faults' durations.
     pub fn fault_periods(&self, result: &RunResult) -> Vec<FaultPeriod> {
         let end = result.run.window.until;
-        let rules = self.portal.profile.rules(self.portal.chance);
-        let profile: Vec<_> = rules
-            .into_iter()
-            .map(|it| Action::Inject(Box::new(it)))
-            .collect();
-        let performed = self
-            .timeline
-            .iter()
-            .zip(&result.timeline)
-            .filter_map(|(entry, step)| Some((step.outcome_at(end)?.at, &entry.action)));
-        let mut steps: Vec<_> = profile
-            .iter()
-            .map(|it| (Micros::ZERO, it))
-            .chain(performed)
+        let performed = self.timeline.iter().zip(&result.timeline);
+        let mut steps: Vec<_> = performed
+            .filter_map(|(entry, step)| Some((step.outcome_at(end)?.at, &entry.action)))
             .collect();
         steps.sort_by_key(|(at, _)| *at);
-        let mut periods = Vec::<FaultPeriod>::new();
-        for (at, action) in steps {
-            match action {
-                Action::Inject(injection) => {
-                    let rule = &injection.rule;
-                    let until = match rule.lasts {
-                        RuleDuration::For(duration) => end.min(at + duration.into()),
-                        RuleDuration::UntilCleared => end,
-                    };
-                    periods.push(FaultPeriod {
-                        name: rule.name.to_string(),
-                        window: Window {
-                            from: at + rule.when.after.into(),
-                            until,
-                        },
-                        delays: matches!(
-                            rule.fault,
-                            Fault::Delay(_) | Fault::Slow(_) | Fault::Hang(_) | Fault::Pause
-                        ),
-                    });
-                }
-                Action::Clear(name) => {
-                    for period in periods
-                        .iter_mut()
-                        .filter(|it| name.as_ref().is_none_or(|name| *name == it.name))
-                    {
-                        period.window.until = period.window.until.min(at);
-                    }
-                }
-                Action::Crash { .. } | Action::ResetPortal | Action::RestartPortal { .. } => {
-                    periods.push(FaultPeriod {
-                        name: action.text(),
-                        window: Window {
-                            from: at,
-                            until: at,
-                        },
-                        delays: false,
-                    });
-                }
-                _ => {}
-            }
-        }
-        periods.retain(|it| it.window.from <= it.window.until);
-        periods
+        let profile = self.portal.profile.rules(self.portal.chance);
+        let rules = lifetimes(&profile, &steps, end).into_iter().map(|it| {
+            let period = FaultPeriod {
+                name: it.rule().name.clone(),
+                window: it.window,
+                delays: matches!(
+                    it.rule().fault,
+                    Fault::Delay(_) | Fault::Slow(_) | Fault::Hang(_) | Fault::Pause
+                ),
+                refuses: it.rule().fault == Fault::Refuse,
+            };
+            (it.added_at, period)
+        });
+        let instants = steps.iter().filter_map(|&(at, action)| {
+            let is_disruptive = matches!(
+                action,
+                Action::Crash { .. } | Action::ResetPortal | Action::RestartPortal { .. }
+            );
+            let period = is_disruptive.then(|| FaultPeriod {
+                name: action.text(),
+                window: Window {
+                    from: at,
+                    until: at,
+                },
+                delays: false,
+                refuses: false,
+            });
+            Some((at, period?))
+        });
+        let mut periods: Vec<(Micros, FaultPeriod)> = rules.chain(instants).collect();
+        periods.retain(|(_, it)| it.window.from <= it.window.until);
+        periods.sort_by_key(|(at, _)| *at);
+        periods.into_iter().map(|(_, period)| period).collect()
     }
 }

@@ -38,9 +38,26 @@ An agent therefore sees the same faults alone as in a fleet. TLS faults use the 
 counting connections that send data. Each simulated node has its own address if the portal is on 127.0.0.0/8; otherwise, and for
 check-in hosts, agents share one address and one count.
 
-Delays add up. The first rule that replaces the response wins. A lost response is lost after the portal has processed the request.
-A rule counts as triggered (`struck`) only if it changed something, even if another fault then overwrote that change. Corrupting
-JSON on an HTML error page, or flipping a bit past the end of the response, does not count.
+A rule without `lasts` is active until the scenario step that clears it. If there is no such step, and always in the control API, it
+expires after ten minutes. `reset_portal` removes the rules at the portal and restores the profile's.
+
+When several rules select the same request or node:
+
+| Faults | Result |
+|---|---|
+| `delay`, `boot_delay`, `clock`, `node_clock`, `date_offset_ms` | They add up. |
+| `api_down`, `unhealthy`, `refuse` | The fault lasts while any of the rules is active. |
+| `partition` or `refuse`, and a fault at the portal | The request does not arrive, so the other fault does not trigger. |
+| A cut at `before` or `after`, and a change to the response | The cut wins. At `after`, the portal has processed the request. |
+| `problem`, `page`, `redirect` | The earliest rule wins, and hides changes to the content. |
+| Two of `task` and `crash`; `stale` and `ahead`; `clear_secret` and `other_key` | The earliest rule wins. |
+| Two `tls`, `slow`, `framing`, `content_type`, `manifest`, `snapshot`, `partition`, `fetch` or `disk` | The earliest rule wins. |
+| Others | They apply in the order of their rules. |
+
+A hidden rule still counts the request for `from`, `to` and `every`, but not for `times`. A rule counts as triggered (`struck`) only
+if it changed something, even if a later fault then overwrote that change. Corrupting JSON on an HTML error page, or flipping a bit
+past the end of the response, does not count. A scenario with a fault that never triggers
+[does not pass](verdicts.md#faults-that-do-not-happen-as-written).
 ";
 
 /// The reference of all scenario keys, in Markdown.

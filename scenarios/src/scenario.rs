@@ -527,6 +527,7 @@ fn parse_timeline(
     if let Some(entries) = &mut entries {
         // The sort is stable, so steps with the same time keep their file order.
         entries.sort_by_key(|entry| entry.at);
+        crate::fault::lifetime::extend_until_cleared(entries);
     }
     entries
 }

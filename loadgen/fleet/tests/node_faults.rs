@@ -184,3 +184,220 @@ fn rules_select_nodes_by_label_and_number() {
     let rule = r#"fault = "partition", when.node = "nodes-2""#;
     assert_eq!(run(Some(rule), "").0.result.fleet.struck["it"], 0);
 }
+
+/// Simulates 20 nodes for 20 minutes, with timeline steps given as a time and the rest of the step.
+fn run_timeline(steps: &[(&str, String)], expect: &str) -> (Scenario, record::RunResult) {
+    let steps: String = (steps.iter())
+        .map(|(at, step)| format!("[[timeline]]\nat = \"{at}\"\n{step}\n"))
+        .collect();
+    let text = format!(
+        "name = \"timeline\"\nduration = \"20m\"\npopulation = [{{ name = \"n\", count = 20 }}]\n{steps}[[expect]]\n{expect}"
+    );
+    let scenario = Scenario::parse("timeline.toml", &text).unwrap();
+    let options = Options {
+        wire: Wire::Typed,
+        processors: Processors::default(),
+        trace: None,
+        versions: BTreeMap::new(),
+        commit: None,
+    };
+    let outcome = simulate(&scenario, &options, &Progress::default()).unwrap();
+    (scenario, outcome.result)
+}
+
+const ENROLLED: &str = r#"enrolled = { at_least = 1 }"#;
+
+fn inject(name: &str, rule: &str) -> String {
+    format!("do.inject = {{ name = \"{name}\", {rule} }}")
+}
+
+fn clear(name: &str) -> String {
+    format!("do.clear = \"{name}\"")
+}
+
+#[test]
+fn rule_without_lasts_is_active_until_cleared() {
+    let silent = r#"count = { outcome = "ok", exactly = 0, from = "2m", to = "15m" }"#;
+    let conditional = format!("once.requests = {{ count = 1 }}\n{}", clear("a"));
+    for fault in [r#"fault = "refuse""#, r#"fault = "partition""#] {
+        for ending in [&clear("a"), "do = \"clear_faults\"", &conditional] {
+            let steps = [("1m", inject("a", fault)), ("15m", ending.to_owned())];
+            let (scenario, result) = run_timeline(&steps, silent);
+            assert_eq!(result.exit_code, 0, "{fault}, {ending}: {}", result.reason);
+            assert_eq!(scenario.fault_warnings(), [""; 0]);
+            let until = scenario.fault_periods(&result)[0].window.until;
+            assert_eq!(until.as_seconds().round() as u64 / 10, 90);
+        }
+    }
+}
+
+#[test]
+fn overlapping_node_clocks_add_up() {
+    // Each offset alone is within the portal's tolerance.
+    let ahead = r#"fault.node_clock = { offset_ms = 40_000 }, lasts = "5m""#;
+    let skewed = r#"count = { outcome = "clock_skew", at_least = 20 }"#;
+    let steps = [("1m", inject("a", ahead)), ("1m", inject("b", ahead))];
+    assert_eq!(run_timeline(&steps[..1], skewed).1.exit_code, 1);
+    let (_, result) = run_timeline(&steps, skewed);
+    assert_eq!(result.exit_code, 0, "{}", result.reason);
+    assert_eq!(
+        [result.fleet.struck["a"], result.fleet.struck["b"]],
+        [20, 20]
+    );
+}
+
+#[test]
+fn overlapping_boot_delays_add_up() {
+    let second = inject("second", r#"fault.boot_delay = "30s""#);
+    let steps = format!("{CRASH}[[timeline]]\nat = \"16s\"\n{second}\n");
+    let usual = starts(&run(None, CRASH).1)[1];
+    let slow = starts(&run(Some(r#"fault.boot_delay = "90s""#), &steps).1)[1];
+    assert_eq!(slow, usual + 120_000);
+}
+
+#[test]
+fn overlapping_api_outages_both_count() {
+    let down = |lasts| format!("fault = \"api_down\", lasts = \"{lasts}\"");
+    let steps = [
+        ("1m", inject("a", &down("5m"))),
+        ("2m", inject("b", &down("1m"))),
+    ];
+    let (_, result) = run_timeline(&steps, ENROLLED);
+    assert_eq!(
+        [result.fleet.struck["a"], result.fleet.struck["b"]],
+        [20, 20]
+    );
+}
+
+#[test]
+fn hidden_node_rule_still_counts_events() {
+    let first = inject("a", r#"fault = "partition", when.to = 1, lasts = "5m""#);
+    let both = inject("b", r#"fault = "partition", when.to = 2, lasts = "5m""#);
+    let (_, result) = run_timeline(&[("1m", first), ("1m", both)], ENROLLED);
+    assert_eq!(
+        [result.fleet.struck["a"], result.fleet.struck["b"]],
+        [20, 20]
+    );
+}
+
+#[test]
+fn fault_without_effect_is_no_pass() {
+    let late_refuse = r#"fault = "refuse", when.after = "5m""#;
+    let first = |fault: &str| ("1m", inject("first", &format!("{fault}, lasts = \"5m\"")));
+    let second = |fault: &str| ("2m", inject("a", &format!("{fault}, lasts = \"1m\"")));
+    let pair = |a, b| (vec![first(a), second(b)], "fault `first` hides it");
+    let rows = [
+        (
+            vec![("16m", inject("a", late_refuse))],
+            "it would start at 21 min, but the run ends at 20 min",
+        ),
+        (
+            vec![("1m", inject("a", late_refuse)), ("2m", clear("a"))],
+            "it would start at 6 min, but it is cleared at 2 min",
+        ),
+        (
+            vec![second(
+                r#"fault.page = 502, when = { node = "typo-1", probability = 0.5 }"#,
+            )],
+            "it is random and may have missed",
+        ),
+        (
+            vec![second(r#"fault = "partition", when.node = "typo-*""#)],
+            "it found nothing to change",
+        ),
+        pair(r#"fault = "partition""#, r#"fault = "refuse""#),
+        pair(r#"fault = "refuse""#, "fault.page = 502"),
+        pair(
+            r#"fault.content_type = "a/b""#,
+            r#"fault.content_type = "c/d""#,
+        ),
+        pair(
+            r#"fault.framing = "endless_body""#,
+            r#"fault.framing = "twice""#,
+        ),
+        pair(
+            r#"fault.json = "empty""#,
+            r#"fault.json = "byte_order_mark""#,
+        ),
+    ];
+    for (steps, reason) in rows {
+        let (scenario, result) = run_timeline(&steps, ENROLLED);
+        assert_eq!(result.exit_code, 5, "{steps:?}: {}", result.reason);
+        assert!(result.reason.contains(reason), "{}", result.reason);
+        let predicted = scenario.no_data_warnings(scenario::PortalKind::Embedded);
+        assert_eq!(predicted.len(), usize::from(reason.contains("would start")));
+    }
+}
+
+#[test]
+fn fault_that_ends_early_or_is_partly_hidden_qualifies_pass() {
+    let slow = |rest: &str| ("1m", inject("a", &format!("fault.delay = \"1s\"{rest}")));
+    let page = |name, rest: &str| inject(name, &format!("fault.page = 502, lasts = \"5m\"{rest}"));
+    let rows = [
+        (
+            vec![slow(r#", lasts = "2m""#), ("5m", clear("a"))],
+            Some("fault `a` expires at 3 min, before the step that clears it at 5 min"),
+        ),
+        (vec![slow(r#", lasts = "4m""#), ("5m", clear("a"))], None),
+        (
+            vec![slow("")],
+            Some("fault `a` expires at 11 min, after the default of 10m"),
+        ),
+        (
+            vec![
+                ("1m", page("a", ", when.share = 0.5")),
+                ("2m", page("b", "")),
+            ],
+            Some("fault `a` hides fault `b` from 2 min to 6 min"),
+        ),
+        (
+            vec![
+                ("1m", page("a", r#", when.node = "n-1*""#)),
+                ("2m", page("b", r#", when.node = "n-2*""#)),
+            ],
+            None,
+        ),
+    ];
+    for (steps, warning) in rows {
+        let (scenario, result) = run_timeline(&steps, ENROLLED);
+        assert_eq!(result.exit_code, 0, "{}", result.reason);
+        let warnings = scenario.fault_warnings();
+        assert_eq!(warnings.len(), warning.iter().len(), "{warnings:?}");
+        for (actual, expected) in warnings.iter().zip(warning) {
+            assert!(actual.starts_with(expected), "{actual}");
+            assert!(result.reason.contains(actual) && result.notes.contains(actual));
+        }
+    }
+}
+
+#[test]
+fn portal_reset_ends_rules_at_portal_only() {
+    let steps = [
+        (
+            "1m",
+            inject("portal", r#"fault.delay = "1s", lasts = "5m""#),
+        ),
+        ("1m", inject("node", r#"fault = "api_down", lasts = "5m""#)),
+        ("2m", "do = \"reset_portal\"".to_owned()),
+    ];
+    let (scenario, result) = run_timeline(&steps, ENROLLED);
+    let warning = "fault `portal` ends at 2 min, because `reset_portal` removes the portal's rules";
+    assert!(result.notes.contains(warning), "{:?}", result.notes);
+    let periods = scenario.fault_periods(&result);
+    let ends: Vec<u64> = periods
+        .iter()
+        .map(|it| it.window.until.0 / 1_000_000)
+        .collect();
+    assert_eq!(ends, [120, 360, 120]);
+}
+
+#[test]
+fn numeric_name_does_not_clear_another_rule() {
+    let steps = [
+        ("1m", inject("outage", r#"fault = "refuse", lasts = "5m""#)),
+        ("2m", inject("1", r#"fault = "api_down", lasts = "1m""#)),
+    ];
+    let silent = r#"count = { outcome = "ok", exactly = 0, from = "2m", to = "6m" }"#;
+    let (_, result) = run_timeline(&steps, silent);
+    assert_eq!(result.exit_code, 0, "{}", result.reason);
+}

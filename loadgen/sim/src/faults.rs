@@ -93,8 +93,7 @@ impl NodeFaults {
         Monotonic::from_ms(last.max().unwrap_or_default())
     }
 
-    /// The first rule that triggers at this site. API faults match the node's cluster, not the
-    /// node.
+    /// The first rule that triggers at this site.
     pub(crate) fn trigger(
         &self,
         site: FaultSite,
@@ -102,6 +101,29 @@ impl NodeFaults {
         activity: Activity,
         now: Monotonic,
     ) -> Option<TriggeredFault> {
+        let context = self.context(site, target, activity, now)?;
+        self.rules().trigger_first(&context)
+    }
+
+    /// Every rule that triggers at a site whose faults add up.
+    pub(crate) fn trigger_all(
+        &self,
+        site: FaultSite,
+        target: TargetNode<'_>,
+        now: Monotonic,
+    ) -> Vec<TriggeredFault> {
+        let context = self.context(site, target, Activity::default(), now);
+        context.map_or_else(Vec::new, |it| self.rules().trigger(&it, |_| true))
+    }
+
+    /// The event to match, or `None` if there are no rules. API faults match the node's cluster, not the node.
+    fn context<'a>(
+        &self,
+        site: FaultSite,
+        target: TargetNode<'a>,
+        activity: Activity,
+        now: Monotonic,
+    ) -> Option<FaultContext<'a>> {
         if !self.0.has_rules.load(Relaxed) {
             return None;
         }
@@ -110,14 +132,13 @@ impl NodeFaults {
             node: (site != FaultSite::Api).then(|| target.node.as_str()),
             cluster: Some(target.cluster.as_str()),
         };
-        let query = FaultContext {
+        Some(FaultContext {
             site,
             who: subject,
             endpoint: activity.endpoint,
             step: activity.step,
             at_ms: now.as_ms(),
-        };
-        self.rules().trigger_first(&query)
+        })
     }
 
     fn cleared_counts(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {

@@ -401,7 +401,7 @@ impl RequestFaults {
         let portal_time = self.shifted_now(now).wall;
         let date = self.faults().fold(portal_time, |date, fault| match fault {
             Fault::DateOffsetMs(offset_ms) => {
-                Timestamp::from_unix_ms(portal_time.unix_ms().saturating_add(*offset_ms))
+                Timestamp::from_unix_ms(date.unix_ms().saturating_add(*offset_ms))
             }
             _ => date,
         });

@@ -74,9 +74,9 @@ choice! {
             ContentType(String as HeaderLine) = "content_type";
             /// Alters the response's JSON.
             Json(Json) = "json";
-            /// Shifts the portal's clock for the affected requests.
+            /// Shifts the portal's clock for the affected requests. Shifts of several rules add up.
             Clock(Clock) = "clock";
-            /// Shifts the `Date` header by this many milliseconds. Times in the body stay correct.
+            /// Shifts the `Date` header by this many milliseconds. Times in the body stay correct. Offsets add up.
             DateOffsetMs(i64 as Offset) = "date_offset_ms";
             /// Alters the document in a sync response. Unless the fault changes the generation, an agent that already applied
             /// it ignores the change.
@@ -95,9 +95,9 @@ choice! {
             Fetch(Fetch) = "fetch";
             /// A node cannot write its files.
             Disk(Disk) = "disk";
-            /// Delays the node's boot; same forms as `delay`.
+            /// Delays the node's boot; same forms as `delay`. Delays of several rules add up.
             BootDelay(Cost) = "boot_delay";
-            /// Shifts the node's clock while the rule is active.
+            /// Shifts the node's clock while the rule is active. Shifts of several rules add up.
             NodeClock(Clock) = "node_clock";
         }
     }

@@ -243,11 +243,17 @@ impl FaultRules {
         }
     }
 
-    /// Triggers only the first matching rule, for sites at which a single fault can apply. Later
-    /// rules are not counted.
+    /// Returns only the first rule that triggers, for sites at which a single fault can apply. The event still advances the
+    /// `from`, `to` and `every` of later rules. They count as triggered only if they are continuous, and so in effect too.
     pub fn trigger_first(&mut self, context: &FaultContext<'_>) -> Option<TriggeredFault> {
-        let first = self.candidates(context, |_| true)?.next();
-        first.map(Candidate::commit)
+        let mut candidates = self.candidates(context, |_| true)?;
+        let first = candidates.next().map(Candidate::commit);
+        for later in candidates {
+            if context.site.is_continuous() {
+                later.commit();
+            }
+        }
+        first
     }
 
     /// Returns the faults that trigger for a request, in the order of the rules. A fault is not
@@ -282,8 +288,11 @@ impl FaultRules {
         };
         let active = &mut self.rules[index];
         active.struck = active.struck.saturating_sub(1);
+        // A rule that has replaced the triggered one inherits its count, but not its `times`.
         let counters = self.counters.get_mut(&triggered.target_key);
-        if let Some(counters) = counters.and_then(|counters| counters.get_mut(index)) {
+        if active.cleared == triggered.taken_back
+            && let Some(counters) = counters.and_then(|counters| counters.get_mut(index))
+        {
             counters.triggered = counters.triggered.saturating_sub(1);
         }
         true

@@ -316,14 +316,20 @@ async fn run_boots(
         let mut outages = context.outages.clone();
         outages.mark_unchanged();
         let boot_time = context.kind.boot_time(&spec.lineage, boot);
-        let mut up_at = match std::mem::take(&mut is_restart) {
-            true => down_at + node.restart_time(),
-            false => down_at + boot_time + node.boot_delay(),
+        // A `boot_delay` rule applies if it is active when the boot would complete, as in virtual time.
+        let mut is_booting = !std::mem::take(&mut is_restart);
+        let mut up_at = match is_booting {
+            true => down_at + boot_time,
+            false => down_at + node.restart_time(),
         };
         loop {
             tokio::select! {
                 biased;
                 is_alive = presence.sleep_unless_stopped(up_at) => match is_alive {
+                    true if std::mem::take(&mut is_booting) => match node.boot_delay() {
+                        Duration::ZERO => break,
+                        delay => up_at += delay,
+                    },
                     true => break,
                     false => return,
                 },
@@ -334,6 +340,7 @@ async fn run_boots(
                     down_at = down_at.max(now + duration);
                     node.crash(crash_remnants(spec), down_at - now);
                     up_at = down_at + boot_time;
+                    is_booting = true;
                 }
             }
         }

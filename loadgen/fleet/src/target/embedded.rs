@@ -482,6 +482,11 @@ impl Clear {
     pub(crate) fn apply(&self, control: Control<'_>) -> Result<(), ControlError> {
         match &self.0 {
             None => drop(control.clear_faults()),
+            // The control API would take a numeric name for the number of another rule.
+            Some(name) if !control.faults().iter().any(|rule| rule.name == *name) => {
+                let unknown = portal_core::control::ControlError::UnknownFault(name.clone());
+                return Err(ControlError::embedded(unknown));
+            }
             Some(name) => drop(control.clear_fault(name).map_err(ControlError::embedded)?),
         }
         Ok(())

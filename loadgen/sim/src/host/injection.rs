@@ -90,11 +90,14 @@ impl SimHost {
         activity: Activity,
         now: Monotonic,
     ) -> Option<TriggeredFault> {
-        let target = TargetNode {
+        (self.server.faults).trigger(site, self.fault_target(), activity, now)
+    }
+
+    fn fault_target(&self) -> TargetNode<'_> {
+        TargetNode {
             node: &self.server.node,
             cluster: &self.server.cluster,
-        };
-        self.server.faults.trigger(site, target, activity, now)
+        }
     }
 
     /// Checks whether the disk accepts a write. Call it once per file.
@@ -125,23 +128,26 @@ impl SimHost {
 
     /// The injected extra delay of a boot, in milliseconds. Call it once per boot.
     pub fn boot_delay_ms(&self, now: Monotonic) -> u64 {
-        let triggered = self.trigger_fault(FaultSite::Start, Activity::default(), now);
-        triggered.map_or(0, |triggered| match &triggered.rule.fault {
-            Fault::BootDelay(cost) => ms(cost.at(triggered.draw)),
+        let triggered =
+            (self.server.faults).trigger_all(FaultSite::Start, self.fault_target(), now);
+        let delays = triggered.iter().map(|it| match &it.rule.fault {
+            Fault::BootDelay(cost) => ms(cost.at(it.draw)),
             _ => 0,
-        })
+        });
+        delays.fold(0, u64::saturating_add)
     }
 
-    /// The injected wall clock error in milliseconds, in addition to the clock's own offset and
-    /// drift.
+    /// The sum of the injected wall clock errors in milliseconds, in addition to the clock's own offset and drift.
     pub fn clock_off_ms(&self, now: Monotonic) -> i64 {
-        let triggered = self.trigger_fault(FaultSite::NodeClock, Activity::default(), now);
-        triggered.map_or(0, |triggered| match &triggered.rule.fault {
+        let triggered =
+            (self.server.faults).trigger_all(FaultSite::NodeClock, self.fault_target(), now);
+        let offsets = triggered.iter().map(|it| match &it.rule.fault {
             Fault::NodeClock(clock) => {
-                clock.total_offset_ms(now.as_ms().saturating_sub(triggered.since_ms))
+                clock.total_offset_ms(now.as_ms().saturating_sub(it.since_ms))
             }
             _ => 0,
-        })
+        });
+        offsets.fold(0, i64::saturating_add)
     }
 }
 
