@@ -150,7 +150,10 @@ impl fmt::Display for Quantity {
             Quantity::Count(count) => f.pad(&grouped(*count)),
             Quantity::Share(share) => write!(f, "{} %", percent(*share)),
             Quantity::PerSecond(rate) => write!(f, "{}/s", format_rounded(*rate)),
-            Quantity::Ratio(ratio) => write!(f, "{} times", format_rounded(*ratio)),
+            Quantity::Ratio(ratio) => match format_rounded(*ratio).as_str() {
+                "1" => f.write_str("1.0 times"),
+                factor => write!(f, "{factor} times"),
+            },
         }
     }
 }

@@ -68,7 +68,7 @@ pub fn snapshots(result: &RunResult) -> Vec<Snapshot> {
             verdict: result.verdict,
             reason: match result.figures.suspect {
                 true => format!(
-                    "{}; the run may be unreliable, see its notes",
+                    "{}; many requests failed to connect or timed out, see the notes",
                     result.reason
                 ),
                 false => result.reason.clone(),
@@ -242,7 +242,7 @@ mod tests {
         // One sync in ten was reset.
         assert!(
             end.reason
-                .ends_with("; the run may be unreliable, see its notes")
+                .ends_with("; many requests failed to connect or timed out, see the notes")
         );
     }
 

@@ -171,6 +171,7 @@ impl fmt::Display for StepOutcome {
                 return match self.struck {
                     None => Ok(()),
                     Some(0) => f.write_str(", never triggered"),
+                    Some(1) => f.write_str(", triggered once"),
                     Some(injections) => write!(f, ", triggered {} times", grouped(injections)),
                 };
             }
@@ -219,6 +220,7 @@ mod tests {
             ),
             (outcome_of(1, 1, &["why"]), "refused: why"),
             (with_injections(0), "done, never triggered"),
+            (with_injections(1), "done, triggered once"),
             (with_injections(1_200), "done, triggered 1,200 times"),
             (
                 outcome_of(1, 50, &["why", "why", "z"]),

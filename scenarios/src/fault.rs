@@ -9,6 +9,7 @@
 //! This module only describes faults. The portal, the transport and the nodes inject them.
 
 mod audit;
+mod describe;
 pub mod kind;
 pub(crate) mod lifetime;
 mod overlap;
@@ -608,14 +609,7 @@ impl FaultRule {
             RuleDuration::For(duration) => format!("for {}", duration_text(duration)),
             RuleDuration::UntilCleared => "until it is cleared".to_owned(),
         };
-        let mut text = format!("fault `{}`: {}", self.name, self.fault.name());
-        if let Some(endpoint) = self.when.endpoint {
-            text.push_str(&format!(" at `{}`", endpoint.label()));
-        }
-        if let Some(share) = self.when.share {
-            text.push_str(&format!(" for about {share} of the agents"));
-        }
-        format!("{text}, {lasts}")
+        format!("fault `{}`: {}, {lasts}", self.name, self.description())
     }
 }
 

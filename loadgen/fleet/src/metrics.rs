@@ -1,6 +1,7 @@
 //! Collects measurements while a fleet runs, and merges them into one result.
 
 pub mod agent_problems;
+mod attribution;
 pub mod collector;
 pub(crate) mod headroom;
 mod intent;

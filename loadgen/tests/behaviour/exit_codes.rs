@@ -101,7 +101,7 @@ const FAILING: &[(&str, &str)] = &[
     ),
     (
         "retries = { at_most = 0.5 }",
-        "there are at most 0.5 times as many requests as successes: 1 times",
+        "there are at most 0.5 times as many requests as successes: 1.0 times",
     ),
     (
         "results = { once = 0 }",

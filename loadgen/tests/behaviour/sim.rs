@@ -169,20 +169,41 @@ fn fault_scenario(steps_and_expectations: &str) -> String {
     )
 }
 
-// case L27: every summary of a run warns about a high share of failed connections.
+// case L27: every summary of a run explains a high share of failed connections.
 #[test]
-fn warns_about_many_failed_connections() {
-    let outage = "[[timeline]]\nat = \"2m\"\ndo.inject = { name = \"x\", fault = \"refuse\", lasts = \"2m\" }\n";
-    let dir = TestDir::with_scenario(&fault_scenario(&format!(
-        "{outage}[[expect]]\n{ENROLLED}\n"
-    )));
-    let output = dir.call(&["sim", "s.toml", "--out", "out"]);
-    output.assert_verdict(0, "PASS");
-    let viewed = dir.call(&["view", "out"]);
-    for text in [output.stderr, viewed.stdout] {
-        let warning =
-            "note: this run may be unreliable: more than 1 % of its requests failed to connect";
-        assert!(text.contains(warning), "{text}");
+fn notes_attribute_injected_failures_to_their_fault() {
+    let inject =
+        |rule: &str| format!("at = \"2m\"\ndo.inject = {{ name = \"x\", lasts = \"2m\", {rule} }}");
+    let problem = |code: &str| inject(&format!("fault.problem.code = \"{code}\""));
+    let outage = "requests failed to connect or timed out during injected faults (`x`)";
+    let rows = [
+        (inject("fault = \"refuse\""), outage),
+        (inject("fault = \"partition\""), outage),
+        (inject("fault.hang = \"after\""), outage),
+        (
+            problem("bad_signature"),
+            "20 agents have stopped on `bad_signature` because of injected faults (`x`)",
+        ),
+        (
+            problem("unknown_agent"),
+            "refused with `unknown_agent` because of injected faults (`x`)",
+        ),
+        (
+            "at = \"2m\"\ndo = \"reset_portal\"".to_owned(),
+            "refused with `unknown_agent` because of injected faults (portal reset)",
+        ),
+    ];
+    for (step, note) in rows {
+        let dir = TestDir::with_scenario(&fault_scenario(&format!(
+            "[[timeline]]\n{step}\n[[expect]]\n{ENROLLED}\n"
+        )));
+        let output = dir.call(&["sim", "s.toml", "--out", "out"]);
+        let viewed = dir.call(&["view", "out"]);
+        for text in [output.stderr, viewed.stdout] {
+            assert!(text.contains(note), "{text}");
+            let blame = ["unreliable", "--dialect", "--identities"];
+            assert!(!blame.iter().any(|it| text.contains(it)), "{text}");
+        }
     }
 }
 

@@ -75,6 +75,7 @@ fn format_rules(response: &Value, cleared: bool) -> String {
         let trigger_count = match rule["fault"].as_str() {
             // The server cannot count connections while its port is closed.
             Some("refuse") => String::new(),
+            _ if fault["struck"] == 1 => ", triggered once".to_owned(),
             _ => format!(", triggered {} times", fault["struck"]),
         };
         let when = match &rule["when"] {

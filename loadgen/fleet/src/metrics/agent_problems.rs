@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::endpoint::Endpoint;
 use protocol::pbx::operation::OperationKind;
 use protocol::pbx::sync::{DocumentResult, OperationState};
 use protocol::problem::ProblemCode;
@@ -11,6 +12,17 @@ use protocol::text::printable;
 use record::agents::IdleWhy;
 use record::{Label as _, Outcome};
 use serde::{Deserialize, Serialize};
+
+use crate::metrics::attribution::Attribution;
+
+/// A count with the singular or plural form of the words that follow it.
+pub(super) fn counted(count: u64, one: &str, many: &str) -> String {
+    format!(
+        "{} {}",
+        record::evaluation::grouped(count),
+        if count == 1 { one } else { many }
+    )
+}
 
 /// The count and the first message for each kind of problem.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -121,26 +133,51 @@ impl AgentProblems {
 
     /// One line of text for each kind of problem.
     pub fn lines(&self) -> impl Iterator<Item = String> {
-        self.0.iter().map(|(problem, (count, first))| {
+        self.notes(None)
+    }
+
+    /// The same lines. A problem that the scenario's faults explain names them instead of another cause.
+    pub(super) fn notes(
+        &self,
+        attribution: Option<&Attribution<'_>>,
+    ) -> impl Iterator<Item = String> + use<'_> {
+        let cause = |only: Option<Endpoint>, code: ProblemCode| {
+            let failures = attribution?.failures(|endpoint, outcome| {
+                only.is_none_or(|it| it == endpoint) && outcome == Outcome::Problem(code)
+            });
+            failures.cause()
+        };
+        let bad_signature = cause(None, ProblemCode::BadSignature);
+        let no_manifest = cause(Some(Endpoint::Manifest), ProblemCode::NotFound);
+        self.0.iter().map(move |(problem, (count, first))| {
+            let agents = |one: &str, many: &str| counted(*count, &format!("agent {one}"), &format!("agents {many}"));
             let summary = match problem {
                 ProblemKind::Operation(kind, state) => {
-                    format!("{count} `{kind}` operations ended as `{state}`")
+                    let operations = counted(*count, &format!("`{kind}` operation"), &format!("`{kind}` operations"));
+                    format!("{operations} ended as `{state}`")
                 }
                 ProblemKind::Document(result) => {
-                    format!("{count} agents report `{result}` for their last document")
+                    let their = if *count == 1 { "its" } else { "their" };
+                    format!("{} `{result}` for {their} last document", agents("reports", "report"))
                 }
-                ProblemKind::NotEnrolled(last) => {
-                    format!("{count} agents are not enrolled; their last attempt ended as `{last}`")
-                }
-                ProblemKind::BadSignature => format!(
-                    "{count} agents have stopped because the portal rejected their signature (`bad_signature`); check --dialect, \
-                     and that no proxy changes the path, headers or body"
+                ProblemKind::NotEnrolled(last) => format!(
+                    "{} last attempt ended as `{last}`",
+                    agents("is not enrolled; its", "are not enrolled; their")
                 ),
-                ProblemKind::NoManifest => {
-                    format!("{count} agents were sent an unpublished release")
-                }
+                ProblemKind::BadSignature => match &bad_signature {
+                    Some(cause) => format!("{} stopped on `bad_signature` because of {cause}", agents("has", "have")),
+                    None => format!(
+                        "{} signature (`bad_signature`); check --dialect, and that no proxy changes the path, headers or body",
+                        agents("has stopped because the portal rejected its", "have stopped because the portal rejected their")
+                    ),
+                },
+                ProblemKind::NoManifest => match &no_manifest {
+                    Some(cause) => format!("{} no manifest because of {cause}", agents("got", "got")),
+                    None => format!("{} sent an unpublished release", agents("was", "were")),
+                },
                 ProblemKind::GivenUp(reason) => {
-                    format!("{count} agents have given up (`{reason}`) and send no more requests")
+                    let send = if *count == 1 { "sends" } else { "send" };
+                    format!("{} given up (`{reason}`) and {send} no more requests", agents("has", "have"))
                 }
             };
             match first {
@@ -175,9 +212,9 @@ mod tests {
             local.lines().collect::<Vec<_>>(),
             [
                 "2 `cluster.restore` operations ended as `failed`; the first: no snapshot `a`",
-                "1 `cluster.restore` operations ended as `refused`",
-                "1 agents report `manifest_rejected` for their last document; the first: no such key",
-                "1 agents have given up (`unknown_agent`) and send no more requests; the first: its last request ended as `unknown_agent`",
+                "1 `cluster.restore` operation ended as `refused`",
+                "1 agent reports `manifest_rejected` for its last document; the first: no such key",
+                "1 agent has given up (`unknown_agent`) and sends no more requests; the first: its last request ended as `unknown_agent`",
             ]
         );
     }

@@ -10,17 +10,17 @@ use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
 use record::evaluation::Quantity;
 use record::micros::Window;
+use record::outcome::Class;
 use record::responses::Responses;
 use record::result::RunInfo;
 use record::statistics::SUSPECT_SHARE;
 use record::timeline::{Step, StepStatus, Unavailable};
-use record::{
-    Fleet, Outcome, PortalCounters, RequestCounters, RequestMetrics, RunResult, Statistics,
-};
+use record::{Fleet, Outcome, PortalCounters, RequestMetrics, RunResult};
 use scenario::Scenario;
 
 use crate::metrics::GRACE;
-use crate::metrics::agent_problems::AgentProblems;
+use crate::metrics::agent_problems::{AgentProblems, counted};
+use crate::metrics::attribution::Attribution;
 use crate::metrics::sum::ShardReport;
 use crate::usage;
 
@@ -44,8 +44,9 @@ pub(crate) const STOP_POLL_INTERVAL_MS: u64 = 20;
 /// The note about agents whose last request did not finish within the grace period.
 pub(crate) fn no_response_note(agents: u64) -> String {
     format!(
-        "no response {} s after the end for {agents} agents; their requests count as `timed_out_answer`",
+        "no response {} s after the end for {}; their requests count as `timed_out_answer`",
         GRACE.as_secs(),
+        counted(agents, "agent", "agents"),
     )
 }
 
@@ -141,11 +142,13 @@ impl ResultMerger {
     /// Completes the result, after all parts have been added.
     pub(crate) fn finish(mut self) -> RunResult {
         self.result.fill(self.recorded, self.fleet);
+        let attribution = Attribution::of(&self.result);
+        let mut found: Vec<_> = self.problems.notes(Some(&attribution)).collect();
+        found.extend(transport_note(&self.result, &attribution));
+        found.extend(enrollment_conflict_note(&attribution));
+        found.extend(unknown_agent_note(&attribution));
         let notes = &mut self.result.notes;
-        notes.extend(unreliable_run_note(&self.result.figures));
-        notes.extend(self.problems.lines());
-        notes.extend(enrollment_conflict_note(&self.result.account));
-        notes.extend(unknown_agent_note(&self.result.account));
+        notes.extend(found);
         let responses = &self.result.fleet.responses;
         if self.result.run.portal.is_some() {
             notes.extend(idle_timeout_note(responses));
@@ -171,52 +174,83 @@ impl ResultMerger {
     }
 }
 
-/// A warning if so many requests failed to connect or timed out that the other statistics are
-/// unreliable.
-fn unreliable_run_note(statistics: &Statistics) -> Option<String> {
-    statistics.suspect.then(|| {
-        format!(
-            "this run may be unreliable: more than {} of its requests failed to connect or timed out",
-            Quantity::Share(SUSPECT_SHARE)
-        )
-    })
+/// Explains a high share of requests that failed to connect or timed out. Unless the scenario caused them, they make the other
+/// statistics unreliable.
+fn transport_note(result: &RunResult, attribution: &Attribution<'_>) -> Option<String> {
+    if !result.figures.suspect {
+        return None;
+    }
+    let failures = attribution
+        .failures(|_, outcome| matches!(outcome.class(), Class::Transport | Class::TimedOut));
+    let measured: u64 = result.figures.endpoints.values().map(|it| it.ended).sum();
+    Some(
+        if failures.unexplained as f64 > SUSPECT_SHARE * measured as f64 {
+            format!(
+                "this run may be unreliable: more than {} of its requests failed to connect or timed out{}",
+                Quantity::Share(SUSPECT_SHARE),
+                if failures.injected > 0 {
+                    ", not counting injected faults"
+                } else {
+                    ""
+                }
+            )
+        } else {
+            format!(
+                "{} failed to connect or timed out during {}",
+                counted(failures.injected, "request", "requests"),
+                failures.causes()
+            )
+        },
+    )
 }
 
 /// Explains `stale_connection` errors of an external target that announces no idle timeout.
 fn idle_timeout_note(responses: &Responses) -> Option<String> {
-    let errors = responses.errors.iter().map(|error| &error.occurrences);
+    let errors = responses.errors.iter().filter(|it| !it.kind.injected);
     let count: u64 = errors
+        .map(|error| &error.occurrences)
         .filter(|it| (it.example.as_ref()).is_some_and(|text| text.ends_with(NO_KEEP_ALIVE)))
         .map(|it| it.count)
         .sum();
     (count > 0).then(|| {
         format!(
-            "{count} requests ended as `stale_connection`: the likely cause is the idle timeout of the target or its proxy; \
-             announce it in a `Keep-Alive: timeout=SECONDS` response header, or raise it well above the sync interval"
+            "{} ended as `stale_connection`: the likely cause is the idle timeout of the target or its proxy; \
+             announce it in a `Keep-Alive: timeout=SECONDS` response header, or raise it well above the sync interval",
+counted(count, "request", "requests")
         )
     })
 }
 
-/// Explains `unknown_agent` responses, which are not caused by a revocation.
-fn unknown_agent_note(counters: &RequestCounters) -> Option<String> {
+/// Explains `unknown_agent` responses that neither a revocation nor the scenario caused.
+fn unknown_agent_note(attribution: &Attribution<'_>) -> Option<String> {
     let unknown = Outcome::Problem(ProblemCode::UnknownAgent);
-    let count = counters.total().ended[unknown];
-    (count > 0).then(|| {
-        format!(
-            "{count} requests were refused with `unknown_agent`: the portal has forgotten these agents, or those of --identities are \
-             another portal's; agents without an identity take a token"
-        )
-    })
+    let failures = attribution.failures(|_, outcome| outcome == unknown);
+    let rejected = |count| counted(count, "request was", "requests were");
+    match (failures.unexplained, failures.cause()) {
+        (_, Some(cause)) => Some(format!(
+            "{} refused with `unknown_agent` because of {cause}",
+            rejected(failures.injected)
+        )),
+        (0, None) => None,
+        (count, None) => Some(format!(
+            "{} refused with `unknown_agent`: the portal has forgotten these agents, or those of --identities are \
+             another portal's; agents without an identity take a token",
+            rejected(count)
+        )),
+    }
 }
 
-/// Explains `conflict` responses to enrollments.
-fn enrollment_conflict_note(counters: &RequestCounters) -> Option<String> {
-    let conflict = Outcome::Problem(ProblemCode::Conflict);
-    let count = counters.endpoint(Endpoint::Enroll).ended[conflict];
+/// Explains `conflict` responses to enrollments that the scenario did not inject.
+fn enrollment_conflict_note(attribution: &Attribution<'_>) -> Option<String> {
+    let conflict = (Endpoint::Enroll, Outcome::Problem(ProblemCode::Conflict));
+    let count = attribution
+        .failures(|endpoint, outcome| (endpoint, outcome) == conflict)
+        .unexplained;
     (count > 0).then(|| {
         format!(
-            "{count} enrollments were refused with `conflict`: the portal may already know these nodes or keys; use fresh \
-             tokens, or the --identities of the earlier run"
+            "{} refused with `conflict`: the portal may already know these nodes or keys; use fresh \
+             tokens, or the --identities of the earlier run",
+            counted(count, "enrollment was", "enrollments were")
         )
     })
 }
