@@ -2,10 +2,14 @@
 
 mod charts;
 pub mod compare;
+mod distribution;
+mod faults;
 pub mod junit;
 mod spreadsheet;
 mod tables;
 mod text;
+
+use std::collections::BTreeMap;
 
 use record::RunResult;
 use record::micros::Window;
@@ -24,10 +28,15 @@ pub struct FaultBand {
 
 /// A self-contained page without scripts.
 pub fn html(result: &RunResult, faults: &[FaultBand]) -> String {
-    let bands: Vec<_> = faults
-        .iter()
-        .map(|it| format!("{}, {} to {}", it.name, it.window.from, it.window.until))
-        .collect();
+    html_with_descriptions(result, faults, &BTreeMap::new())
+}
+
+/// Like [`html`], with a description of each fault's effect by the fault's name.
+pub fn html_with_descriptions(
+    result: &RunResult,
+    faults: &[FaultBand],
+    descriptions: &BTreeMap<String, String>,
+) -> String {
     text::markup(
         include_str!("report.html"),
         &json!({
@@ -40,7 +49,11 @@ pub fn html(result: &RunResult, faults: &[FaultBand]) -> String {
             "charts": charts::all(result, faults),
             "capacity": result.capacity.as_ref().map(charts::by_agents),
             "steps": tables::capacity(result),
-            "bands": bands,
+            "lanes": faults::lanes(faults, result.run.window.until),
+            "faults": faults::table(faults, descriptions),
+            "bins": distribution::bins(&distribution::successes(result, None)),
+            "percentiles": charts::by_percentile(result),
+            "window": tables::window(result),
             "tables": tables::details(result),
         }),
     )

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use record::capacity::Measurement;
 use record::evaluation::grouped;
+use record::fleet::OperationEnd;
 use record::responses::ErrorKind;
 use record::series::Gauge;
 use record::timeline::StepStatus;
@@ -17,10 +18,35 @@ pub(crate) struct Table {
     pub(crate) title: &'static str,
     pub(crate) columns: Vec<&'static str>,
     pub(crate) rows: Vec<Vec<String>>,
+    /// The highlighting of each cell, by row and column. Missing entries mean none.
+    tones: Vec<Vec<Option<Tone>>>,
+}
+
+/// How the HTML report highlights a result: with a colour and a symbol.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Tone {
+    Good,
+    Bad,
+    Warn,
+}
+
+impl Tone {
+    fn of_result(text: &str) -> Self {
+        match text
+            .split([' ', ':', ','])
+            .next()
+            .and_then(Verdict::from_label)
+        {
+            Some(Verdict::Pass) => Self::Good,
+            Some(Verdict::Fail) => Self::Bad,
+            _ => Self::Warn,
+        }
+    }
 }
 
 impl Table {
-    fn new<const N: usize>(
+    pub(crate) fn new<const N: usize>(
         title: &'static str,
         columns: [&'static str; N],
         rows: impl IntoIterator<Item = [String; N]>,
@@ -29,7 +55,24 @@ impl Table {
             title,
             columns: columns.into(),
             rows: rows.into_iter().map(Vec::from).collect(),
+            tones: Vec::new(),
         }
+    }
+
+    /// Highlights cells. `tone` receives the row index, the column's title and the cell.
+    fn toned(mut self, tone: impl Fn(usize, &str, &str) -> Option<Tone>) -> Self {
+        let rows = self.rows.iter().enumerate().map(|(index, row)| {
+            let cells = self.columns.iter().zip(row);
+            cells
+                .map(|(column, cell)| tone(index, column, cell))
+                .collect()
+        });
+        self.tones = rows.collect();
+        self
+    }
+
+    fn with_toned_results(self) -> Self {
+        self.toned(|_, column, cell| (column == "Result").then(|| Tone::of_result(cell)))
     }
 }
 
@@ -95,6 +138,7 @@ fn check_table(title: &'static str, result: &RunResult, passed: bool) -> Table {
         ["Result", "Check", "Measured"],
         checks.map(|it| [it.verdict.to_string(), it.name, it.detail]),
     )
+    .with_toned_results()
 }
 
 pub(crate) fn problems(result: &RunResult) -> Table {
@@ -118,6 +162,7 @@ pub(crate) fn capacity(result: &RunResult) -> Table {
         ],
         steps.map(Measurement::cells),
     )
+    .with_toned_results()
 }
 
 /// Only in virtual time do requests succeed without any connection.
@@ -165,8 +210,15 @@ pub(crate) fn details(result: &RunResult) -> Vec<Table> {
     vec![
         endpoints(result),
         whole_run(result),
+        operations(result),
         Table::new("Errors", ["Count", "Error", "Example"], errors),
-        Table::new("Timeline", ["Time", "Step", "Status"], steps),
+        Table::new("Timeline", ["Time", "Step", "Status"], steps).toned(|row, column, _| {
+            let is_complete = matches!(
+                &result.timeline[row].became,
+                StepStatus::Done(it) if it.meant > 0 && it.refused == 0 && it.struck != Some(0)
+            );
+            (column == "Status" && !is_complete).then_some(Tone::Warn)
+        }),
         generator(result),
         check_table("Passed checks", result, true),
         Table::new(
@@ -175,6 +227,56 @@ pub(crate) fn details(result: &RunResult) -> Vec<Table> {
             result.notes.iter().map(|it| [it.clone()]),
         ),
     ]
+}
+
+/// Operations by kind and final state, with some of the agents on which they did not succeed.
+fn operations(result: &RunResult) -> Table {
+    let fleet = &result.fleet;
+    let kinds = fleet.operations.iter().filter(|(_, ends)| ends.total() > 0);
+    let rows = kinds.map(|(kind, ends)| {
+        let agents = fleet.unsuccessful[kind].values().flat_map(|it| it.names());
+        let agents: Vec<_> = agents.take(3).map(|it| it.node).collect();
+        let unfinished = grouped(ends[OperationEnd::Unfinished]);
+        [
+            format!("`{}`", kind.label()),
+            grouped(ends.total()),
+            grouped(ends[OperationEnd::Succeeded]),
+            grouped(ends[OperationEnd::Failed]),
+            grouped(ends[OperationEnd::Refused]),
+            grouped(ends[OperationEnd::Unsupported]),
+            match fleet.cut_off[kind] {
+                0 => unfinished,
+                running => format!("{unfinished} ({} still running)", grouped(running)),
+            },
+            or_dash((!agents.is_empty()).then(|| agents.join(", "))),
+        ]
+    });
+    let columns = [
+        "Kind",
+        "Assigned",
+        "Succeeded",
+        "Failed",
+        "Refused",
+        "Unsupported",
+        "Unfinished",
+        "Unsuccessful, for example",
+    ];
+    Table::new("Operations", columns, rows).toned(|_, column, cell| match column {
+        _ if cell == "0" => None,
+        "Succeeded" => Some(Tone::Good),
+        "Failed" => Some(Tone::Bad),
+        "Refused" | "Unsupported" | "Unfinished" => Some(Tone::Warn),
+        _ => None,
+    })
+}
+
+/// The requests that the measurement window covers.
+pub(crate) fn window(result: &RunResult) -> &'static str {
+    match result.capacity {
+        Some(_) => "Requests in the last measurement",
+        None if result.run.window.from == Micros::ZERO => "Requests in the whole run",
+        None => "Requests after the warm-up",
+    }
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {
@@ -206,10 +308,7 @@ fn endpoints(result: &RunResult) -> Table {
             ]
         });
     Table::new(
-        match result.capacity {
-            Some(_) => "Requests in the last measurement",
-            None => "Requests after the warm-up",
-        },
+        window(result),
         [
             "Endpoint",
             "Requests",

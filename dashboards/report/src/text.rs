@@ -13,10 +13,21 @@ fn printable(text: &str) -> String {
     text.replace("\r\n", "\n").replace(is_unsafe, "\u{fffd}")
 }
 
+/// Splits a message at its backticks, so that every second part is code. A message with an unpaired backtick stays whole.
+fn spans(text: &str) -> Vec<&str> {
+    let parts: Vec<_> = text.split('`').collect();
+    if parts.len() % 2 == 1 {
+        parts
+    } else {
+        vec![text]
+    }
+}
+
 /// Renders an HTML or XML template with every value escaped.
 pub(crate) fn markup(template: &str, values: &serde_json::Value) -> String {
     let mut environment = Environment::new();
     environment.set_auto_escape_callback(|_| AutoEscape::Html);
+    environment.add_filter("spans", |text: String| Value::from(Serde(&spans(&text))));
     printable(
         &environment
             .render_str(template, Value::from(Serde(values)))
@@ -24,9 +35,23 @@ pub(crate) fn markup(template: &str, values: &serde_json::Value) -> String {
     ) + "\n"
 }
 
+/// Escapes all markup, except backticks around a plain name.
 pub(crate) fn markdown(text: &str) -> String {
+    let text = printable(text).replace(['\n', '\t'], " ");
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.*".contains(c);
+    let parts = spans(&text).into_iter().enumerate();
+    parts
+        .map(|(index, part)| match index % 2 {
+            0 => escape_markdown(part),
+            _ if !part.is_empty() && part.chars().all(is_plain) => format!("`{part}`"),
+            _ => escape_markdown(&format!("`{part}`")),
+        })
+        .collect()
+}
+
+fn escape_markdown(text: &str) -> String {
     let mut escaped = String::new();
-    for c in printable(text).replace(['\n', '\t'], " ").chars() {
+    for c in text.chars() {
         if r"\`*_[]<>|&~#$@".contains(c) {
             escaped.push('\\');
         }
@@ -42,5 +67,17 @@ pub(crate) fn cell(text: &str) -> String {
         format!("'{text}")
     } else {
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_paired_backticks_mark_code() {
+        assert_eq!(spans("fault `a` ends"), ["fault ", "a", " ends"]);
+        assert_eq!(spans("it`s `a`"), ["it`s `a`"]);
+        assert_eq!(markdown("a_b `a_b` `|<b>`"), r"a\_b `a_b` \`\|\<b\>\`");
     }
 }

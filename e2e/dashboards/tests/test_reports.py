@@ -25,14 +25,54 @@ expect = [{{ enrolled = {{ exactly = "all" }} }}, {{ share = {{ endpoint = "sync
     return "s.toml"
 
 
+def rows_of(browser, table):
+    return [[cell.text for cell in row.find_elements("css selector", "td")] for row in browser.all(f"{table} tr")[1:]]
+
+
 def test_report_of_a_storm(loadgen, browser):
     loadgen("sim", "storm-426", "--out=out")
     browser.get(Path("out/report.html").resolve().as_uri())
     assert browser.one("h1").text == "PASS storm-426"
     assert "protocol_too_old" in browser.all("figure")[2].text
-    assert [bool(it.find_elements("css selector", "rect")) for it in browser.all("svg")] == [True] * 4
+    assert [bool(it.find_elements("css selector", "rect")) for it in browser.all("[role=img] svg")] == [True] * 4 + [False]
+    first, second = browser.one(".lanes").find_elements("css selector", "text")
+    assert [first.text, second.text] == ["tampered", "too-old, too-old-bad, too-old-none"]
+    assert first.rect["y"] + first.rect["height"] <= second.rect["y"]
+    assert "HTTP 426 protocol_too_old (release 2027.1.1) on sync requests for nodes none-*" in browser.one("#faults").text
+    assert "`" not in browser.one("body").text and browser.one("#timeline code").text == "tampered"
+
+    bins = rows_of(browser, ".bins")
+    endpoints = json.loads(Path("out/result.json").read_text())["figures"]["endpoints"]
+    assert sum(int(row[2].replace(",", "")) for row in bins) == sum(it["successes"] for it in endpoints.values())
+    assert bins[-1][3] == "100 %"
+    assert "p99.9" in browser.one("#distribution svg").text
     assert browser.execute_script("return performance.getEntriesByType('resource').length") == 0
     assert browser.get_log("browser") == []
+    browser.check_layouts()
+
+
+def test_operations_table(loadgen, browser):
+    Path("s.toml").write_text("""
+name = "test"
+duration = "10m"
+population = [{ name = "nodes", count = 10 }]
+portal.document = { release = "2026.11.1", agent_version = "1.4.0" }
+timeline = [
+  { at = "2m", do.inject = { name = "f", fault.task = "fails", when.node = "nodes-*", lasts = "3m" } },
+  { at = "3m", do.operation = { kind = "snapshot.save", params.name = "a" } },
+  { at = "6m", do.operation = { kind = "snapshot.save", params.name = "b", share = 0.5 } },
+]
+expect = [{ enrolled = { exactly = "all" } }]
+""")
+    loadgen("sim", "s.toml", "--out=out")
+    browser.get(Path("out/report.html").resolve().as_uri())
+    [row] = rows_of(browser, "#operations")
+    assert row[:7] == ["snapshot.save", "15", "5", "10", "0", "0", "0"] and row[7].startswith("nodes-")
+    cells = [browser.one(f"#operations .{tone}") for tone in ("good", "bad")]
+    assert len({it.value_of_css_property("color") for it in [*cells, browser.one("body")]}) == 3
+    symbols = [browser.execute_script("return getComputedStyle(arguments[0], '::before').content", it) for it in cells]
+    assert symbols == ['"✓ "', '"✗ "']
+    assert "| `snapshot.save` | 15 | 5 | 10 |" in loadgen("report", "out", "--format=markdown").stdout
     browser.check_layouts()
 
 
@@ -43,6 +83,7 @@ def test_failures_come_first_and_text_stays_text(loadgen, browser):
     result = json.loads(Path("out/result.json").read_text())
     result["fleet"]["responses"]["errors"][0]["example"] = result["run"]["portal"] = HOSTILE
     result["expectations"][0]["text"] = result["timeline"][0]["what"] = HOSTILE
+    result["notes"] = ["`<img src=x>` is code", "one ` stays"]
     Path("result.json").write_text(json.dumps(result))
     reports = {it: loadgen("report", ".", "--format", it).stdout for it in ("html", "junit", "markdown", "csv")}
     warning = loadgen("compare", "out", ".").stderr
@@ -50,8 +91,10 @@ def test_failures_come_first_and_text_stays_text(loadgen, browser):
 
     Path("page.html").write_text(reports["html"])
     browser.get(Path("page.html").resolve().as_uri())
-    assert browser.one("td").text == "fail"
-    assert "f, 60 s to 8 min" in browser.one("#faults").text
+    assert browser.one("td") == browser.one("td.bad") and browser.one("td").text == "fail"
+    assert rows_of(browser, "#faults") == [["f", "60 s to 8 min", "HTTP 503 internal"]]
+    assert rows_of(browser, "#notes") == [["<img src=x> is code"], ["one ` stays"]]
+    assert browser.one("#notes code").text == "<img src=x>"
     assert browser.all("img, script") == [] and HOSTILE[:50] in browser.one("main").text
     browser.check_layouts()
     suite = ElementTree.fromstring(reports["junit"])[0]
@@ -70,7 +113,7 @@ def test_failures_come_first_and_text_stays_text(loadgen, browser):
 def test_result_of_63906f7(loadgen, kind):
     report = loadgen("report", OLD_RESULT, "--format", kind).stdout
     assert "muddled-portal" in report and "invariant pacing" in report
-    assert kind != "html" or "Shaded faults" in report
+    assert kind != "html" or all(it in report for it in ("HTTP 400 invalid_request", "Latency distribution", "Operations"))
 
 
 @pytest.mark.parametrize(

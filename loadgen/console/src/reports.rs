@@ -1,5 +1,6 @@
 //! The reports that accompany a result file.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
@@ -15,7 +16,14 @@ pub const JUNIT: &str = "junit.xml";
 
 /// The HTML report, with the scenario's faults as bands.
 pub fn html(result: &RunResult) -> String {
-    report::html(result, &fault_bands(result))
+    match Scenario::of_run(&result.run) {
+        Ok(scenario) => report::html_with_descriptions(
+            result,
+            &fault_bands(&scenario, result),
+            &descriptions(&scenario),
+        ),
+        Err(_) => report::html(result, &[]),
+    }
 }
 
 pub(crate) fn write(result: &RunResult, directory: &Path) -> io::Result<()> {
@@ -31,11 +39,27 @@ pub(crate) fn write(result: &RunResult, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn fault_bands(result: &RunResult) -> Vec<FaultBand> {
-    let periods = Scenario::of_run(&result.run).map(|scenario| scenario.fault_periods(result));
-    let bands = periods.into_iter().flatten().map(|it| FaultBand {
-        name: it.name,
-        window: it.window,
-    });
+fn fault_bands(scenario: &Scenario, result: &RunResult) -> Vec<FaultBand> {
+    let bands = scenario
+        .fault_periods(result)
+        .into_iter()
+        .map(|it| FaultBand {
+            name: it.name,
+            window: it.window,
+        });
     bands.collect()
+}
+
+/// The effect of each rule by name. A name that is used for different rules gets all their descriptions.
+fn descriptions(scenario: &Scenario) -> BTreeMap<String, String> {
+    let mut texts = BTreeMap::<String, Vec<String>>::new();
+    for injection in scenario.fault_rules() {
+        let texts = texts.entry(injection.rule.name.clone()).or_default();
+        texts.push(injection.rule.description());
+        texts.dedup();
+    }
+    texts
+        .into_iter()
+        .map(|(name, texts)| (name, texts.join("; then ")))
+        .collect()
 }
