@@ -79,6 +79,7 @@ Examples:
     --i-own-this-target                     test your own portal
   loadgen capacity large-fleet              find the largest fleet that passes
   loadgen sim steady                        run in virtual time
+  loadgen explore steady                    search random faults for a failure
   loadgen list                              list the shipped scenarios
   loadgen explain steady                    preview a scenario
   loadgen show steady > my.toml             start a scenario of your own
@@ -189,6 +190,12 @@ pub(crate) enum Command {
     /// Run a scenario in virtual time: fast, without a network, and repeatable by seed.
     #[command(after_help = format!("{SIM_EXAMPLES}\n\nUnlike in a live run, {DIFFERENCES_FROM_LIVE}.\n\n{EXIT_CODES}"))]
     Sim(SimOptions),
+    /// Search random schedules of faults and operations for a failure, and shrink it.
+    #[command(after_help = format!("{}\n\n{EXIT_CODES}", crate::explore::EXPLORE_EXAMPLES))]
+    Explore(crate::explore::ExploreOptions),
+    /// Reduce a failing scenario to the fewest agents and steps that fail in the same way.
+    #[command(after_help = format!("{}\n\n{EXIT_CODES}", crate::explore::SHRINK_EXAMPLES))]
+    Shrink(crate::explore::ShrinkOptions),
     /// Validate a scenario and list all errors.
     #[command(after_help = CHECK_EXAMPLES)]
     Check(CheckOptions),

@@ -8,6 +8,7 @@ mod compare;
 mod conformance;
 mod docs;
 mod explain;
+mod explore;
 mod export;
 mod kubernetes;
 mod list;
@@ -65,6 +66,8 @@ fn dispatch(
         Command::Kubernetes(options) => kubernetes::command(options, worker_program),
         Command::Merge(options) => merge::merge(options),
         Command::Sim(options) => sim::sim(options),
+        Command::Explore(options) => explore::explore(options),
+        Command::Shrink(options) => explore::shrink(&options),
         Command::Check(options) => check::check(options),
         Command::Explain(options) => explain::explain(&options),
         Command::List(options) => Ok(list::list(&options)),

@@ -6,10 +6,12 @@
 
 pub mod capacity;
 mod deprecated;
+pub mod draft;
 pub mod evaluation;
 pub mod expect;
 mod failures;
 pub mod fault;
+pub mod finding;
 mod form;
 pub mod invariants;
 pub mod node;
@@ -21,6 +23,7 @@ pub mod reference;
 pub mod scenario;
 pub mod share;
 pub mod shipped;
+pub mod shrink;
 pub mod skip;
 mod slowdown;
 pub mod timeline;

@@ -13,9 +13,11 @@
 //! | `timeline` | the interpreter that performs a scenario's steps on any backend |
 //! | [`live`] | runs over real connections, with the embedded and the external backend |
 //! | [`virtual_time`] | runs without a clock or connections, with the virtual backend |
+//! | [`explore`] | searching random schedules for failures, and shrinking them |
 
 mod content;
 mod deprecated;
+pub mod explore;
 pub mod live;
 mod metrics;
 mod plan;

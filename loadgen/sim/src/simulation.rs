@@ -11,6 +11,7 @@
 //! - [`Wire`]: how much of the real wire format is exercised.
 //! - [`Nodes`]: populations of similar nodes.
 //! - [`PlannedCrash`]: crashes at chosen points.
+//! - [`schedule`]: the work and faults of a seed, for the property tests and `loadgen explore`.
 //!
 //! This file has [`Simulation`], its queries and its main loop. The submodules divide the rest:
 //!
@@ -38,6 +39,7 @@ mod observer;
 mod random_faults;
 mod restarts;
 mod rng;
+pub mod schedule;
 mod settings;
 mod tasks;
 mod wire;

@@ -17,6 +17,7 @@
 //! | [`commands`] | the commands other than `run` and `check` |
 //! | [`screen`] | the live screen: terminal restoration, the report and hang-ups |
 //! | [`sim`] | virtual time, with one seed and with many |
+//! | [`explore`] | searching for failures, and shrinking them |
 //! | [`live_vs_sim`] | agreement between live and simulated runs |
 //! | [`shards`] | a fleet in several processes, and the loss of one |
 //! | [`merge`] | shards on several machines, and their merged result |
@@ -36,6 +37,7 @@ mod bad_input;
 mod capacity;
 mod commands;
 mod exit_codes;
+mod explore;
 mod external;
 mod faulty_portals;
 mod interrupts;

@@ -15,6 +15,7 @@ use agent_core::time::{Monotonic, Now};
 use fleet_sim::clock::NodeClock;
 use fleet_sim::host::{Defect, Quirks, TOKEN_MARK};
 use fleet_sim::invariants::{AgentMonitor, Context, ConvergenceTarget, InvariantCheckers};
+use fleet_sim::simulation::schedule::{UPGRADES, other_operation};
 use fleet_sim::simulation::{Nodes, Settings, Simulation, TightLoop};
 use portal_core::control::{DesiredInput, OperationInput, OperationView};
 use portal_core::{Portal, PortalNow};
@@ -24,7 +25,6 @@ use protocol::pbx::call::{Reply, Request};
 use protocol::pbx::operation::{Consent, EventState, OperationKind, SnapshotSaveResult};
 use protocol::pbx::release::AgentArtifact;
 use protocol::pbx::sync::{AddonReport, UnitState};
-use protocol::seal::SealingSecretKey;
 use protocol::sign::VerifyingKey;
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
@@ -222,11 +222,15 @@ impl Lab {
     /// Posts two operations that need no preparation to each cluster. `number` selects their kinds.
     pub(crate) fn operate_other_kinds(&mut self, number: u64) {
         for offset in [0, 1] {
-            let index = usize::try_from((number + offset) % OTHER_KINDS).unwrap();
-            let (kind, _, consent) = other_kinds("any").swap_remove(index);
+            let (kind, _) = other_operation(number + offset, "any");
+            let consent = (kind == OperationKind::DiagCollect).then(|| Consent {
+                by: "ann".to_owned(),
+                at: Timestamp::from_unix_ms(1_796_000_000_000),
+                text: "collect".to_owned(),
+            });
             self.operate_with(kind, consent, |lab, cluster| {
                 let last = lab.agents_of(cluster).last()?;
-                Some(other_kinds(lab.nodes[last].as_str()).swap_remove(index).1)
+                Some(other_operation(number + offset, lab.nodes[last].as_str()).1)
             });
         }
     }
@@ -273,9 +277,6 @@ impl Lab {
 fn modelled_ms(settings: &Settings, nodes: &Nodes) -> u64 {
     settings.boot_ms.most + nodes.costs.longest_ms(&nodes.limits)
 }
-
-/// The releases that nodes upgrade to. The second never becomes healthy.
-pub(crate) const UPGRADES: [&str; 2] = ["2026.11.2", "2026.11.3"];
 
 /// The releases that documents name in turn, with their agent versions.
 pub(crate) const AGENTS: [(&str, &str); 3] = [
@@ -336,51 +337,6 @@ fn publish(portal: &Portal) {
 fn release_keys(portal: &Portal) -> Arc<ReleaseKeys> {
     let key = VerifyingKey::parse(&portal.settings().release_key.public()).unwrap();
     Arc::new(ReleaseKeys::new([key]).unwrap())
-}
-
-/// The number of operations that [`Lab::operate_other_kinds`] chooses from.
-pub(crate) const OTHER_KINDS: u64 = 11;
-
-fn other_kinds(node: &str) -> Vec<(OperationKind, Value, Option<Consent>)> {
-    let recipient = SealingSecretKey::from_seed([5; 32]).public();
-    let consent = Consent {
-        by: "ann".to_owned(),
-        at: Timestamp::from_unix_ms(1_796_000_000_000),
-        text: "collect".to_owned(),
-    };
-    let s3 = json!({"endpoint": "https://fsn1.example", "region": "fsn1", "bucket": "snapshots", "folder": "lab",
-                    "access_key": "canary-s3-access-key", "secret_key": "canary-s3-secret-key"});
-    let plain = |kind, params| (kind, params, None);
-    let kinds = vec![
-        plain(
-            OperationKind::AccessIssue,
-            json!({"subject": "ann", "role": "edit", "recipient_key": recipient, "lifetime_seconds": 3600}),
-        ),
-        plain(OperationKind::AccessRevoke, json!({"subject": "ann"})),
-        plain(OperationKind::AccessRevoke, json!({"everyone": true})),
-        plain(OperationKind::S3Verify, s3),
-        (OperationKind::DiagCollect, json!({}), Some(consent)),
-        plain(
-            OperationKind::ServerRejoin,
-            json!({"server_url": "https://10.0.0.2:6443", "token": "canary-join-token"}),
-        ),
-        plain(
-            OperationKind::ClusterUpgrade,
-            json!({"release": UPGRADES[0]}),
-        ),
-        plain(
-            OperationKind::ClusterUpgrade,
-            json!({"release": UPGRADES[1]}),
-        ),
-        plain(OperationKind::NodeDrain, json!({"node": node})),
-        plain(
-            OperationKind::NodeForget,
-            json!({"node": "a-node-that-never-was"}),
-        ),
-        plain(OperationKind::NodeForget, json!({"node": node})),
-    ];
-    assert_eq!(kinds.len() as u64, OTHER_KINDS);
-    kinds
 }
 
 /// All secrets in a run.

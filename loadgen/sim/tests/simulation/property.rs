@@ -10,6 +10,9 @@ use agent_core::time::Monotonic;
 use fleet_sim::clock::NodeClock;
 use fleet_sim::host::Defect;
 use fleet_sim::invariants::NAMES;
+use fleet_sim::simulation::schedule::{
+    FAULT_MINUTES, OTHER_KINDS, RECOVERY_MINUTES, Work, is_checkable, workload,
+};
 use fleet_sim::simulation::{Digest, Nodes, RandomFault, RandomFaults, Settings, Wire};
 use portal_core::control::{AgentsQuery, OperationStatus};
 use protocol::id::ClusterId;
@@ -17,14 +20,8 @@ use protocol::pbx::operation::OperationKind;
 use record::result::InvariantReport;
 use serde_json::{Value, json};
 
-use crate::lab::{Lab, MINUTE_MS, OTHER_KINDS, quirks};
+use crate::lab::{Lab, MINUTE_MS, quirks};
 use crate::seeds::{checks_key, for_each_seed, print_counts, seeds};
-
-/// Faults stop after this minute.
-const FAULT_MINUTES: u64 = 40;
-/// The recovery time after the last fault: the longest backoff, the longest `Retry-After`, and the
-/// current work, which can be an upgrade that rolls back after 20 minutes.
-const RECOVERY_MINUTES: u64 = 45;
 
 fn settings(seed: u64, wire: Wire) -> Settings {
     let end = Monotonic::from_ms(FAULT_MINUTES * MINUTE_MS);
@@ -61,30 +58,24 @@ fn nodes(seed: u64) -> Nodes {
 fn run_seed(seed: u64, wire: Wire) -> Lab {
     let mut lab = Lab::new(settings(seed, wire), &[nodes(seed)]);
     let run_to = |lab: &mut Lab, minute| lab.run_until_minute(minute).unwrap();
-    run_to(&mut lab, 2 + seed % 3);
-    lab.set_document();
-    run_to(&mut lab, 5);
-    lab.tamper(seed);
-    run_to(&mut lab, 6);
-    lab.operate(OperationKind::SnapshotSave, |_, _| {
-        Some(json!({"name": "nightly"}))
-    });
-    run_to(&mut lab, 10);
-    lab.operate(OperationKind::AgentRotateKey, |_, _| Some(json!({})));
-    run_to(&mut lab, 16);
-    lab.operate(OperationKind::ClusterRestore, restore_params);
-    lab.set_document();
-    lab.tamper(seed + 1);
-    run_to(&mut lab, 24);
-    lab.set_document();
-    lab.operate(OperationKind::AgentRotateKey, |_, _| Some(json!({})));
-    run_to(&mut lab, 28);
-    lab.tamper(seed + 2);
-    run_to(&mut lab, 30);
-    lab.operate_other_kinds(seed);
-    lab.operate(OperationKind::SnapshotSave, |_, _| {
-        Some(json!({"name": "weekly"}))
-    });
+    for (minute, work) in workload(seed) {
+        if lab.simulation.now() < Monotonic::from_ms(minute * MINUTE_MS) {
+            run_to(&mut lab, minute);
+        }
+        match work {
+            Work::Document => lab.set_document(),
+            Work::Tamper(number) => lab.tamper(number),
+            Work::Snapshot(name) => {
+                lab.operate(OperationKind::SnapshotSave, |_, _| {
+                    Some(json!({"name": name}))
+                });
+            }
+            Work::RotateKey => lab.operate(OperationKind::AgentRotateKey, |_, _| Some(json!({}))),
+            Work::Restore => lab.operate(OperationKind::ClusterRestore, restore_params),
+            Work::OtherOperations(number) => lab.operate_other_kinds(number),
+            other => panic!("{other:?} is not implemented"),
+        }
+    }
     run_to(&mut lab, FAULT_MINUTES);
     start_recovery(&mut lab);
     run_to(&mut lab, FAULT_MINUTES + RECOVERY_MINUTES);
@@ -286,18 +277,6 @@ fn may_drop_events(fault: RandomFault) -> bool {
     match fault {
         RandomFault::Refused(code) => matches!(code.status(), 400 | 404),
         _ => false,
-    }
-}
-
-/// Whether an invariant's checker is reliable under this fault. Checker 5 cannot see a revocation
-/// that a crash kept from the disk, 6 cannot attribute a task failure, and 12 does not expect a
-/// clock to repeat a second.
-fn is_checkable(invariant: u8, fault: RandomFault) -> bool {
-    match invariant {
-        5 => !matches!(fault, RandomFault::Crash(..) | RandomFault::StoreFails),
-        6 => fault != RandomFault::TaskFails,
-        12 => fault != RandomFault::ClockJumps,
-        _ => true,
     }
 }
 

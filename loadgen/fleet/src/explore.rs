@@ -1,0 +1,244 @@
+//! Searches random schedules for failures, and shrinks failing scenarios, in virtual time on all
+//! CPUs.
+//!
+//! `fleet_sim` generates the schedules and `scenario` chooses how to shrink them. This module runs
+//! them. The results depend on the seeds, but not on the number of CPUs.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread;
+
+use fleet_sim::simulation::schedule::Schedule;
+use record::result::Protocol;
+use scenario::Scenario;
+use scenario::draft::Draft;
+use scenario::finding::{Check, Failure};
+use scenario::shrink::{Case, Runner};
+
+use crate::plan::NotStarted;
+use crate::usage::runtime_threads;
+use crate::virtual_time::{Options, Processors, Progress, Wire, simulate};
+
+/// Runs scenarios, and lets another thread follow or stop the work.
+#[derive(Debug, Default)]
+pub struct Explorer(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// The runs in progress, by their number.
+    running: BTreeMap<u64, Progress>,
+    runs: u64,
+    is_out_of_time: bool,
+    is_stopped: bool,
+    /// The agents and steps of the smallest failing scenario so far.
+    smallest: Option<(u64, usize)>,
+}
+
+/// The result of a search.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Search {
+    /// The number of schedules that ran to their end.
+    pub schedules: u64,
+    /// The number of those that failed.
+    pub failed: u64,
+    /// For each failed check, the first seed and its scenario.
+    pub findings: Vec<(u64, Case)>,
+}
+
+impl Explorer {
+    /// Lets the search finish its current schedules, but start no others.
+    pub fn end_search(&self) {
+        self.state().is_out_of_time = true;
+    }
+
+    /// Abandons the runs in progress, and starts no others.
+    pub fn stop(&self) {
+        let mut state = self.state();
+        state.is_stopped = true;
+        state.running.values().for_each(Progress::end);
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.state().is_stopped
+    }
+
+    /// A progress line.
+    pub fn status(&self) -> String {
+        let state = self.state();
+        match state.smallest {
+            None => format!("runs: {}", state.runs),
+            Some((agents, steps)) => {
+                let runs = state.runs;
+                format!("runs: {runs}; shrinking, agents: {agents}, steps: {steps}")
+            }
+        }
+    }
+
+    /// Runs the schedule of each seed on the fleet of `scenario`, whose file is `fleet`. Stops at the
+    /// first failure unless `keep_going` is set.
+    ///
+    /// # Errors
+    /// If the schedules cannot run on this fleet.
+    pub fn search(
+        &self,
+        scenario: &Scenario,
+        fleet: &Draft,
+        seeds: RangeInclusive<u64>,
+        keep_going: bool,
+    ) -> Result<Search, String> {
+        let mut populations = scenario.populations.iter();
+        if let Some(population) = populations.find(|it| it.protocol != Protocol::Pbx) {
+            return Err(format!(
+                "population `{}` uses the check-in protocol, but schedules are only generated for `pbx` agents; remove it",
+                population.name
+            ));
+        }
+        let (first, last) = seeds.into_inner();
+        let count = usize::try_from(last - first).map_or(usize::MAX, |it| it.saturating_add(1));
+        let case_of = |seed| -> Result<Option<Option<Case>>, String> {
+            let schedule = Schedule::new(seed, scenario, fleet);
+            let failures = self.failures(schedule.draft()).map_err(|error| {
+                format!("the schedule of seed {seed} cannot run on this fleet: {error}")
+            })?;
+            Ok(failures.map(|failures| {
+                let failure = failures.into_iter().find(|it| match it.check {
+                    Check::Invariant(number) => schedule.checks(number),
+                    _ => true,
+                });
+                failure.map(|failure| Case::new(schedule.draft().clone(), failure))
+            }))
+        };
+        let search = Mutex::new(Search::default());
+        let end = self.first(count, |index| {
+            if index > 0 && self.state().is_out_of_time {
+                return Some(Ok(false));
+            }
+            let seed = first + index as u64;
+            let case = match case_of(seed) {
+                Ok(Some(case)) => case,
+                Ok(None) => return Some(Ok(false)),
+                Err(error) => return Some(Err(error)),
+            };
+            let mut search = lock(&search);
+            search.schedules += 1;
+            search.add(seed, case?);
+            (!keep_going).then_some(Ok(true))
+        });
+        let mut search = search.into_inner().unwrap_or_else(PoisonError::into_inner);
+        // Other CPUs may have run later seeds, which must not change the result.
+        if let Some((index, has_failed)) = end
+            && has_failed?
+        {
+            (search.schedules, search.failed) = (index as u64 + 1, 1);
+            search.findings.truncate(1);
+        }
+        Ok(search)
+    }
+
+    /// Runs a scenario and returns its failures, or `None` if it was stopped.
+    ///
+    /// # Errors
+    /// If the scenario is invalid or cannot start.
+    pub fn failures(&self, draft: &Draft) -> Result<Option<Vec<Failure>>, String> {
+        let progress = Progress::default();
+        let scenario = draft.parse().map_err(|errors| errors.to_string())?;
+        let number = {
+            let mut state = self.state();
+            if state.is_stopped {
+                return Ok(None);
+            }
+            state.runs += 1;
+            let number = state.runs;
+            state.running.insert(number, progress.clone());
+            number
+        };
+        let options = Options {
+            wire: Wire::Typed,
+            processors: Processors::default(),
+            trace: None,
+            versions: BTreeMap::new(),
+            commit: None,
+        };
+        let run = AssertUnwindSafe(|| simulate(&scenario, &options, &progress));
+        let outcome = catch_unwind(run);
+        self.state().running.remove(&number);
+        match outcome {
+            Ok(Ok(outcome)) if outcome.result.interrupted => Ok(None),
+            Ok(Ok(outcome)) => Ok(Some(Failure::all_in(&outcome.result))),
+            Ok(Err(NotStarted::Usage(reasons) | NotStarted::Preflight(reasons))) => {
+                Err(reasons.join("; "))
+            }
+            Err(panic) => {
+                let message = panic.downcast_ref::<String>().map(String::as_str);
+                let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
+                Ok(Some(vec![Failure::panic(message.unwrap_or("no message"))]))
+            }
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.0)
+    }
+}
+
+impl Search {
+    /// Counts a failure, and keeps the lowest seed of each check.
+    fn add(&mut self, seed: u64, case: Case) {
+        self.failed += 1;
+        let mut findings = self.findings.iter_mut();
+        match findings.find(|(_, known)| known.name() == case.name()) {
+            Some(known) if known.0 < seed => {}
+            Some(known) => *known = (seed, case),
+            None => self.findings.push((seed, case)),
+        }
+        self.findings.sort_by_key(|(seed, _)| *seed);
+    }
+}
+
+impl Runner for Explorer {
+    fn run(&self, draft: &Draft) -> Option<Vec<Failure>> {
+        self.failures(draft).ok().flatten()
+    }
+
+    fn first<T: Send>(
+        &self,
+        count: usize,
+        test: impl Fn(usize) -> Option<T> + Sync,
+    ) -> Option<(usize, T)> {
+        let (next, found) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+        // Indices are taken in order and every test finishes, so the lowest match is never missed.
+        let work = || {
+            while lock(&found).is_empty() && !self.is_stopped() {
+                let index = next.fetch_add(1, Relaxed);
+                if index >= count {
+                    return;
+                }
+                if let Some(value) = test(index) {
+                    lock(&found).insert(index, value);
+                }
+            }
+        };
+        thread::scope(|scope| {
+            for _ in 1..runtime_threads().min(count) {
+                // If no thread can be started, this one does all the work.
+                if thread::Builder::new().spawn_scoped(scope, work).is_err() {
+                    break;
+                }
+            }
+            work();
+        });
+        lock(&found).pop_first()
+    }
+
+    fn progress(&self, draft: &Draft) {
+        self.state().smallest = Some((draft.agents(), draft.steps()));
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,337 @@
+//! `loadgen explore` and `loadgen shrink`: find a failure in virtual time, and write the smallest
+//! scenario that shows it.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::panic::resume_unwind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use console::Usage;
+use console::options::{ScenarioOptions, yes_or_no};
+use console::output::{self, one_line, print_diagnostic, print_line};
+use console::read::scenario_with_source;
+use console::run::{
+    RESULTS, check_result_directory, create_listener, create_result_directory, decision_json,
+    not_started, print_verdict,
+};
+use fleet::explore::Explorer;
+use record::{Exit, Findings, Micros, decide};
+use scenario::draft::Draft;
+use scenario::finding::Check;
+use scenario::shrink::Case;
+use scenario::{Overrides, Scenario, read_duration};
+use serde_json::{Value, json};
+use tokio::time::{Instant, interval_at, sleep_until};
+
+use crate::check::pluralize;
+use crate::sim::quoted;
+
+pub(crate) const EXPLORE_EXAMPLES: &str = "\
+Examples:
+  loadgen explore two-servers
+  loadgen explore my.toml --runs 100000 --time 10m --keep-going
+  loadgen explore my.toml --seed 17 --runs 1    repeat one schedule
+
+Only the scenario's populations and initial document are used. A finding is a
+violated invariant, a panic, or a fleet that does not recover (exit code 1).";
+
+pub(crate) const SHRINK_EXAMPLES: &str = "\
+Examples:
+  loadgen shrink my.toml
+  loadgen shrink my.toml --seed 17 --out small
+
+The exit code is that of the failure, or 5 if the scenario does not fail.";
+
+/// The size to which a larger fleet is scaled by default. Many small runs find more than a few
+/// large ones.
+const DEFAULT_AGENTS: u64 = 12;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Options of `loadgen explore`.
+#[derive(Debug, Args)]
+pub(crate) struct ExploreOptions {
+    /// A scenario file, or the name of a shipped scenario.
+    #[arg(value_name = "FILE|NAME")]
+    scenario: String,
+    /// Total number of agents. Populations keep their proportions [default: at most 12].
+    #[arg(long, value_name = "N", env = "LOADGEN_AGENTS")]
+    agents: Option<u64>,
+    /// Seed of the first schedule; the others count up from it [default: the scenario's].
+    #[arg(long, value_name = "N", env = "LOADGEN_SEED")]
+    seed: Option<u64>,
+    /// Maximum number of schedules.
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..), env = "LOADGEN_RUNS")]
+    runs: u64,
+    /// Start no schedule after this much real time, such as 10m. Shrinking is not limited.
+    #[arg(long, value_name = "D", value_parser = read_duration, env = "LOADGEN_TIME")]
+    time: Option<Duration>,
+    /// Continue after a failure, and shrink the first failure of each check.
+    #[arg(long, env = "LOADGEN_KEEP_GOING", value_parser = yes_or_no())]
+    keep_going: bool,
+    #[command(flatten)]
+    common: CommonOptions,
+}
+
+/// Options of `loadgen shrink`.
+#[derive(Debug, Args)]
+pub(crate) struct ShrinkOptions {
+    #[command(flatten)]
+    scenario: ScenarioOptions,
+    #[command(flatten)]
+    common: CommonOptions,
+}
+
+#[derive(Debug, Args)]
+struct CommonOptions {
+    /// Directory for the shrunk scenarios. No file is overwritten [default: a new one under loadgen-results].
+    #[arg(long, value_name = "DIR", env = "LOADGEN_OUT")]
+    out: Option<PathBuf>,
+    /// Print the verdict and the findings as one JSON object.
+    #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
+    json: bool,
+    /// Enable a deliberate defect in the agent or portal (protocol/src/mutant.rs).
+    #[cfg(mutants)]
+    #[arg(long, value_name = "NAME")]
+    mutant: Option<String>,
+}
+
+/// The failures that a command found, before they are shrunk.
+struct Found {
+    /// Each failure with its seed.
+    cases: Vec<(u64, Case)>,
+    /// The number of scenarios that ran, and the number that failed.
+    counts: (u64, u64),
+}
+
+pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
+    let (mut scenario, source) = scenario_with_source(&ScenarioOptions {
+        scenario: options.scenario,
+        agents: None,
+        duration: None,
+        seed: options.seed,
+    })?;
+    let mut fleet = Draft::new(&scenario, &source).map_err(Usage)?;
+    // The scenario's own steps and expectations might not be valid for a smaller fleet.
+    fleet.remove("/timeline");
+    fleet.set("expect", json!([{"duplicate_identities": {"at_most": 0}}]));
+    let default = DEFAULT_AGENTS.max(scenario.populations.len() as u64);
+    let overrides = Overrides {
+        agents: (options.agents).or((scenario.agents() > default).then_some(default)),
+        ..Overrides::default()
+    };
+    let source = fleet.to_string();
+    scenario = Scenario::parse_with(&scenario.name, &source, overrides)
+        .map_err(|errors| Usage(errors.to_string()))?;
+    let fleet = Draft::new(&scenario, &source).map_err(Usage)?;
+    let last = scenario.seed.saturating_add(options.runs - 1);
+    let seeds = scenario.seed..=last.min(i64::MAX as u64);
+    let (name, agents) = (scenario.name.clone(), pluralize(scenario.agents(), "agent"));
+    let search = move |explorer: &Explorer| {
+        let search = explorer.search(&scenario, &fleet, seeds, options.keep_going)?;
+        Ok(Found {
+            counts: (search.schedules, search.failed),
+            cases: search.findings,
+        })
+    };
+    let without_failure = |schedules| {
+        let schedules = pluralize(schedules, "schedule");
+        (
+            Exit::Held,
+            format!("no failure in {schedules} with {agents}"),
+        )
+    };
+    execute(
+        &options.common,
+        &name,
+        options.time,
+        search,
+        without_failure,
+    )
+}
+
+pub(crate) fn shrink(options: &ShrinkOptions) -> Result<Exit, Usage> {
+    let (scenario, source) = scenario_with_source(&options.scenario)?;
+    let (draft, seed) = (
+        Draft::new(&scenario, &source).map_err(Usage)?,
+        scenario.seed,
+    );
+    let run = move |explorer: &Explorer| {
+        let failures = explorer.failures(&draft)?;
+        let ran = u64::from(failures.is_some());
+        let failure = failures.into_iter().flatten().next();
+        let cases = Vec::from_iter(failure.map(|failure| (seed, Case::new(draft, failure))));
+        let counts = (ran, cases.len() as u64);
+        Ok(Found { cases, counts })
+    };
+    let without_failure = |_| {
+        let reason = format!(
+            "nothing to shrink: no check fails in virtual time with seed {seed}; look for a failing seed with `loadgen sim --seeds`"
+        );
+        (Exit::NothingToJudge, reason)
+    };
+    execute(&options.common, &scenario.name, None, run, without_failure)
+}
+
+/// Finds failures with `find`, shrinks and writes them, and prints the verdict.
+fn execute(
+    options: &CommonOptions,
+    name: &str,
+    time: Option<Duration>,
+    find: impl FnOnce(&Explorer) -> Result<Found, String> + Send + 'static,
+    without_failure: impl FnOnce(u64) -> (Exit, String),
+) -> Result<Exit, Usage> {
+    #[cfg(mutants)]
+    if let Some(mutant) = options.mutant.clone() {
+        protocol::mutant::choose(mutant);
+    }
+    let directory = options.out.as_deref().unwrap_or(Path::new(RESULTS));
+    let listener = check_result_directory(directory).and_then(|()| create_listener());
+    let (mut interrupts, runtime) = match listener {
+        Ok(listener) => listener,
+        Err(problem) => return Ok(not_started(vec![problem], options.json)),
+    };
+    print_first_panic_only();
+    let explorer = Arc::new(Explorer::default());
+    let worker = Arc::clone(&explorer);
+    let mut work = runtime.spawn_blocking(move || {
+        let found = find(&worker)?;
+        let cases = found.cases.iter();
+        let shrunk = cases.map(|(_, case)| scenario::shrink::shrink(case.clone(), &*worker));
+        let shrunk: Vec<Case> = shrunk.collect();
+        Ok((found, shrunk))
+    });
+    let joined = runtime.block_on(async {
+        let mut ticks = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+        let mut deadline = time.and_then(|time| Instant::now().checked_add(time));
+        loop {
+            tokio::select! {
+                biased;
+                joined = &mut work => break joined,
+                _ = interrupts.next() => explorer.stop(),
+                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                    explorer.end_search();
+                    deadline = None;
+                }
+                _ = ticks.tick() => output::progress(&explorer.status()),
+            }
+        }
+    });
+    let joined = joined.unwrap_or_else(|error| resume_unwind(error.into_panic()));
+    let (found, shrunk) = joined.map_err(Usage)?;
+
+    let (mut findings, mut reports, mut out) = (Findings::default(), Vec::new(), None);
+    for ((seed, original), case) in found.cases.iter().zip(&shrunk) {
+        let out = out.get_or_insert_with(|| create_result_directory(options.out.clone(), name));
+        let text = format!("# {}\n{}", one_line(&case.failure.message), case.draft);
+        let file = out
+            .clone()
+            .and_then(|out| write_new(&out, case.name(), &text));
+        let file = file.inspect_err(|reason| print_diagnostic(&one_line(reason)));
+        let report = report(*seed, original, case, file.ok().as_deref(), options);
+        if !options.json {
+            print_finding(&report, original, case);
+        }
+        reports.push(report);
+        match case.failure.check {
+            Check::Expectation(_) => findings.not_held.push(case.failure.message.clone()),
+            _ => findings.broken.push(case.failure.message.clone()),
+        }
+    }
+    let (runs, failed) = found.counts;
+    if explorer.is_stopped() {
+        findings.interrupted.push(match shrunk.len() {
+            0 => format!("interrupted after {}", pluralize(runs, "run")),
+            _ => "interrupted; the scenarios above fail, but may not be the smallest".to_owned(),
+        });
+    }
+    let mut decision = decide(&findings);
+    if decision.exit == Exit::Held {
+        (decision.exit, decision.reason) = without_failure(runs);
+    }
+    if options.json {
+        let mut object = decision_json(&decision, None);
+        object["runs"] = runs.into();
+        object["failed_runs"] = failed.into();
+        object["findings"] = reports.into();
+        print_line(&object.to_string());
+    } else {
+        print_verdict(&decision);
+    }
+    Ok(decision.exit)
+}
+
+/// Shrinking repeats a panic many times, but its location is needed only once.
+fn print_first_panic_only() {
+    let (print, once) = (std::panic::take_hook(), std::sync::Once::new());
+    std::panic::set_hook(Box::new(move |panic| once.call_once(|| print(panic))));
+}
+
+/// Writes a scenario to the first unused file with this stem.
+fn write_new(directory: &Path, stem: &str, text: &str) -> Result<PathBuf, String> {
+    let (mut path, mut number) = (directory.join(format!("{stem}.toml")), 1);
+    loop {
+        match File::create_new(&path).and_then(|mut file| file.write_all(text.as_bytes())) {
+            Ok(()) => return Ok(path),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
+            Err(error) => return Err(format!("{}: cannot write: {error}", path.display())),
+        }
+        path = directory.join(format!("{stem}-{number}.toml"));
+    }
+}
+
+#[cfg_attr(
+    not(mutants),
+    expect(unused_variables, reason = "only `--mutant` is repeated")
+)]
+fn report(
+    seed: u64,
+    original: &Case,
+    case: &Case,
+    file: Option<&Path>,
+    options: &CommonOptions,
+) -> Value {
+    let size = |draft: &Draft| json!({"agents": draft.agents(), "steps": draft.steps(), "seconds": draft.duration().as_secs()});
+    let file = file.map(Path::to_string_lossy);
+    let command = (file.as_deref()).map(|file| format!("loadgen sim {}", quoted(file)));
+    #[cfg(mutants)]
+    let command = match &options.mutant {
+        Some(mutant) => command.map(|command| format!("{command} --mutant {mutant}")),
+        None => command,
+    };
+    json!({
+        "check": case.name(),
+        "seed": seed,
+        "reason": case.failure.message,
+        "original": size(&original.draft),
+        "shrunk": size(&case.draft),
+        "file": file,
+        "command": command,
+    })
+}
+
+fn print_finding(report: &Value, original: &Case, case: &Case) {
+    let size = |draft: &Draft| {
+        let agents = pluralize(draft.agents(), "agent");
+        let steps = pluralize(draft.steps() as u64, "step");
+        format!("{agents}, {steps}, {}", Micros::from(draft.duration()))
+    };
+    print_line(&format!(
+        "seed {}: {}",
+        report["seed"], original.failure.message
+    ));
+    let (from, to) = (size(&original.draft), size(&case.draft));
+    print_line(&format!("  shrunk from {from} to {to}"));
+    for step in case.draft.parse().iter().flat_map(|it| &it.timeline) {
+        print_line(&format!(
+            "    at {}: {}",
+            Micros::from(step.at),
+            step.text()
+        ));
+    }
+    if let Some(command) = report["command"].as_str() {
+        print_line(&format!("  again: {command}"));
+    }
+}

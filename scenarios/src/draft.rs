@@ -1,0 +1,220 @@
+//! An editable scenario file, for commands that write scenarios.
+//!
+//! A draft is the file's tree of values. It is validated by rendering and parsing it, so a scenario
+//! that ran is exactly the scenario that is written.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+
+use crate::form::leaf::{duration_text, read_duration};
+use crate::scenario::Scenario;
+use crate::validation::ValidationErrors;
+
+/// A scenario file without its comments and layout. `Display` renders it as TOML.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Draft(pub(crate) Value);
+
+/// The keys that are rendered first, in this order. Others follow alphabetically.
+const KEY_ORDER: &str = "name about seed duration warm_up invariants population portal timeline \
+                         expect count at once kind version release fault when";
+
+impl Draft {
+    /// The draft of `scenario`, which was parsed from `source`, with its overrides written out.
+    ///
+    /// # Errors
+    /// If `source` is not TOML.
+    pub fn new(scenario: &Scenario, source: &str) -> Result<Self, String> {
+        let source = source.trim_start_matches('\u{feff}');
+        let tree: Map<String, Value> = toml::from_str(source).map_err(|error| error.to_string())?;
+        let mut draft = Self(Value::Object(tree));
+        draft.set("seed", scenario.seed.into());
+        draft.set("duration", duration_value(scenario.duration));
+        for (index, population) in scenario.populations.iter().enumerate() {
+            draft.set_count(index, population.count);
+        }
+        Ok(draft)
+    }
+
+    /// Validates the draft.
+    ///
+    /// # Errors
+    /// If it is not a valid scenario.
+    pub fn parse(&self) -> Result<Scenario, ValidationErrors> {
+        Scenario::parse("generated scenario", &self.to_string())
+    }
+
+    /// The value at a JSON pointer, such as `/portal/document`.
+    pub fn get(&self, pointer: &str) -> Option<&Value> {
+        self.0.pointer(pointer)
+    }
+
+    /// Sets a top-level key.
+    pub fn set(&mut self, key: &str, value: Value) {
+        self.0[key] = value;
+    }
+
+    /// Removes the key at a JSON pointer, if it exists.
+    pub fn remove(&mut self, pointer: &str) {
+        if let Some((parent, key)) = pointer.rsplit_once('/')
+            && let Some(Value::Object(table)) = self.0.pointer_mut(parent)
+        {
+            table.remove(key);
+        }
+    }
+
+    /// The total number of agents.
+    pub fn agents(&self) -> u64 {
+        let populations = self.list("population").iter();
+        populations.filter_map(|it| it["count"].as_u64()).sum()
+    }
+
+    /// The number of timeline entries.
+    pub fn steps(&self) -> usize {
+        self.list("timeline").len()
+    }
+
+    /// The duration of the run.
+    pub fn duration(&self) -> Duration {
+        duration_of(&self.0["duration"]).unwrap_or_default()
+    }
+
+    /// The entries of a top-level array.
+    pub(crate) fn list(&self, key: &str) -> &[Value] {
+        self.0[key].as_array().map_or(&[], Vec::as_slice)
+    }
+
+    /// Keeps the entries of a top-level array for whose index and value `keep` is true.
+    pub(crate) fn retain(&mut self, key: &str, keep: impl Fn(usize, &Value) -> bool) {
+        let entries = self.list(key).iter().enumerate();
+        let kept = entries.filter(|(index, entry)| keep(*index, entry));
+        let kept = kept.map(|(_, entry)| entry.clone()).collect();
+        self.set(key, Value::Array(kept));
+    }
+
+    /// Resizes a population. Its arrival stages keep their proportions.
+    pub(crate) fn set_count(&mut self, index: usize, count: u64) {
+        let Some(population) = self.0.pointer_mut(&format!("/population/{index}")) else {
+            return;
+        };
+        let before = population["count"].as_u64().unwrap_or(count);
+        population["count"] = count.into();
+        if before != count
+            && let Some(Value::Array(stages)) = population.pointer_mut("/arrival/stages")
+        {
+            for stage in stages.iter_mut().filter_map(Value::as_object_mut) {
+                if let Some(agents) = stage.remove("count").and_then(|it| it.as_f64()) {
+                    stage.insert("share".to_owned(), json!(agents / before as f64));
+                }
+            }
+        }
+    }
+}
+
+/// A duration as it is written in a scenario file.
+pub fn duration_value(duration: Duration) -> Value {
+    duration_text(duration).into()
+}
+
+pub(crate) fn duration_of(value: &Value) -> Option<Duration> {
+    read_duration(value.as_str()?).ok()
+}
+
+impl fmt::Display for Draft {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let is_section = |key: &str| matches!(key, "population" | "portal" | "timeline" | "expect");
+        let (sections, settings): (Vec<_>, Vec<_>) =
+            (entries(&self.0).into_iter()).partition(|(key, _)| is_section(key));
+        for (key, value) in settings {
+            writeln!(f, "{key} = {}", inline(value))?;
+        }
+        for (key, section) in sections {
+            let (header, tables) = match section {
+                Value::Array(tables) => (format!("[[{key}]]"), tables.as_slice()),
+                table => (format!("[{key}]"), std::slice::from_ref(table)),
+            };
+            for table in tables {
+                writeln!(f, "\n{header}")?;
+                for (key, value) in entries(table) {
+                    match (key.as_str(), entries(value).as_slice()) {
+                        ("do" | "once", [(kind, value)]) => {
+                            writeln!(f, "{key}.{kind} = {}", inline(value))?;
+                        }
+                        _ => writeln!(f, "{key} = {}", inline(value))?,
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The entries of a table in rendering order, with their keys quoted where necessary.
+fn entries(table: &Value) -> Vec<(String, &Value)> {
+    let mut entries: Vec<_> = table.as_object().into_iter().flatten().collect();
+    entries.sort_by_key(|(key, _)| {
+        let rank = KEY_ORDER.split(' ').position(|it| it == key.as_str());
+        (rank.unwrap_or(usize::MAX), *key)
+    });
+    let is_bare = |char: char| char.is_ascii_alphanumeric() || "_-".contains(char);
+    let render = |key: &str| match !key.is_empty() && key.chars().all(is_bare) {
+        true => key.to_owned(),
+        false => quoted(key),
+    };
+    let entries = entries.into_iter();
+    entries.map(|(key, value)| (render(key), value)).collect()
+}
+
+/// A TOML basic string. It has the escapes of JSON, and must also escape DEL.
+fn quoted(text: &str) -> String {
+    Value::from(text).to_string().replace('\u{7f}', "\\u007f")
+}
+
+fn inline(value: &Value) -> String {
+    match value {
+        Value::String(text) => quoted(text),
+        Value::Array(items) => {
+            let items: Vec<String> = items.iter().map(inline).collect();
+            format!("[{}]", items.join(", "))
+        }
+        Value::Object(table) if !table.is_empty() => {
+            let entries = entries(value).into_iter();
+            let entries = entries.map(|(key, value)| format!("{key} = {}", inline(value)));
+            format!("{{ {} }}", entries.collect::<Vec<_>>().join(", "))
+        }
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Overrides, shipped};
+
+    #[test]
+    fn shipped_scenarios_survive_rendering_with_their_overrides() {
+        for shipped in shipped::shipped() {
+            let overrides = Overrides {
+                agents: Some(200),
+                seed: Some(9),
+                duration: None,
+            };
+            let scenario = Scenario::parse_with(shipped.name, shipped.text, overrides).unwrap();
+            let draft = Draft::new(&scenario, shipped.text).unwrap();
+            let rendered = Scenario {
+                text: scenario.text.clone(),
+                overrides: scenario.overrides.clone(),
+                ..draft.parse().unwrap()
+            };
+            assert_eq!(rendered, scenario, "{draft}");
+        }
+    }
+
+    #[test]
+    fn unusual_keys_and_strings_are_escaped() {
+        let tree = json!({"about": "a\n\"b\"\u{7f}\u{1b}", "portal": {"a b": {"": [1, 0.5, {}]}}});
+        let text = Draft(tree.clone()).to_string();
+        assert_eq!(toml::from_str::<Value>(&text).unwrap(), tree, "{text}");
+    }
+}
