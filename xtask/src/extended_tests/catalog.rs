@@ -24,6 +24,8 @@ pub(super) enum Workload {
     Mutants,
     /// The unmodified agent and portal in all scenarios.
     Baseline,
+    /// `loadgen explore` with each mutant, and without one.
+    Explore,
     /// Each target in `fuzz/`, for a minute.
     Fuzz,
     /// Each scenario of `scenarios/herds/` in real time, over real connections.
@@ -211,6 +213,13 @@ pub(super) const EXTENDED_TESTS: &[ExtendedTest] = &[
             total: MUTANTS.len() as u64,
             per_part: 9,
         }),
+    },
+    ExtendedTest {
+        name: "explore",
+        description: "`loadgen explore` finds most one-line defects unaided, and nothing in the unmodified code",
+        workload: Workload::Explore,
+        paths: PRODUCT_PATHS,
+        cases: None,
     },
     ExtendedTest {
         name: "truth",

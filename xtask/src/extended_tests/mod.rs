@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 
 use crate::binaries::{Build, executable_path};
 use crate::fuzz::{Fuzzer, TARGETS};
-use crate::mutants::{MUTANTS, MutantRunner};
+use crate::mutants::{MUTANTS, MutantRunner, explore};
 use crate::project::{Project, Stopwatch, parallel_map};
 use crate::report::Provenance;
 use catalog::{CargoTest, EXTENDED_TESTS, ExtendedTest, HERDS, Part, Profile, Workload};
@@ -146,6 +146,7 @@ enum Executor<'a> {
     Test(&'static CargoTest, PathBuf),
     Mutants(MutantRunner<'a>),
     Baseline(MutantRunner<'a>),
+    Explore(MutantRunner<'a>),
     Fuzz(Fuzzer),
     Live(PathBuf),
 }
@@ -171,6 +172,7 @@ impl<'a> PreparedTest<'a> {
             Workload::Test(test) => Executor::Test(test, copy_binary(&build(project, test)?)?),
             Workload::Mutants => Executor::Mutants(build_runner()?),
             Workload::Baseline => Executor::Baseline(build_runner()?),
+            Workload::Explore => Executor::Explore(build_runner()?),
             Workload::Fuzz => Executor::Fuzz(Fuzzer::build(project)?),
             Workload::Live => {
                 Executor::Live(copy_binary(&Build::Plain.binary(project, "loadgen")?)?)
@@ -209,6 +211,7 @@ fn run_part(
         Executor::Test(test, binary) => run_cargo_test(project, part, test, binary)?,
         Executor::Mutants(runner) => run_mutants(runner, part)?,
         Executor::Baseline(runner) => run_baseline(runner, part)?,
+        Executor::Explore(runner) => explore::measure(runner)?,
         Executor::Fuzz(fuzzer) => run_fuzzer(project, fuzzer, part)?,
         Executor::Live(loadgen) => run_live(project, loadgen, part)?,
     };

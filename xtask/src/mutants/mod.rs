@@ -6,6 +6,7 @@
 //! read from its result. `cargo xtask test` runs each mutant in its own scenario;
 //! `cargo xtask prove` runs it in all scenarios.
 
+pub(crate) mod explore;
 mod table;
 
 use std::collections::BTreeSet;
