@@ -39,7 +39,7 @@ impl From<LoadError> for Usage {
 }
 
 impl LoadError {
-    /// The errors as a JSON array, in the format of [`Mistakes::to_json`].
+    /// The errors as a JSON array, in the format of [`scenario::ValidationErrors::to_json`].
     pub fn to_json(&self, file: &str) -> Value {
         match self {
             Self::Mistakes(errors) => errors.to_json(),
