@@ -98,6 +98,7 @@ const SIM_EXAMPLES: &str = "\
 Examples:
   loadgen sim steady --agents 100
   loadgen sim two-servers --seeds 1..1000    a run for each of these seeds
+  loadgen sim storm-426 --agents 30 --history bad-1
   loadgen sim steady --seed 17 --agents 10 --trace trace.jsonl
   loadgen sim steady --seeds 1..50 --json | jq -c 'select(.exit_code != 0)'
 
@@ -314,9 +315,12 @@ pub(crate) struct SimOptions {
         env = "LOADGEN_WIRE"
     )]
     pub wire: WireChoice,
-    /// Write every event to FILE as JSON Lines with at_ms, agent, kind and what.
+    /// Write every event to FILE as JSON Lines with at_ms, agent, event and the event's fields.
     #[arg(long, value_name = "FILE", env = "LOADGEN_TRACE")]
     pub trace: Option<PathBuf>,
+    /// Print the whole history of one agent, such as nodes-7, before the summary.
+    #[arg(long, value_name = "AGENT", conflicts_with_all = ["seeds", "trace", "json"])]
+    pub history: Option<String>,
     /// Directory for the results; with --seeds, of the first failing seed [default: a new one under loadgen-results].
     #[arg(long, value_name = "DIR", env = "LOADGEN_OUT")]
     pub out: Option<PathBuf>,

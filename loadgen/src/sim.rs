@@ -6,7 +6,7 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::BufWriter;
+use std::io::{self, BufWriter, LineWriter};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -121,6 +121,11 @@ fn run_single(
     mut interrupts: Interrupts,
     runtime: &Runtime,
 ) -> Result<Exit, Usage> {
+    let history = options.history.as_deref().map(|agent| {
+        Trace::history(&scenario, agent, LineWriter::new(Stdout))
+            .map_err(|error| Usage(format!("--history: {error}")))
+    });
+    let history = history.transpose()?;
     // Create the output directory first, because the trace file may be inside it.
     let out = match create_result_directory(options.out.clone(), &scenario.name) {
         Ok(out) => out,
@@ -132,7 +137,7 @@ fn run_single(
         Err(missing) => return Ok(abort(options, scenario.seed, vec![missing])),
     };
     let fleet_options = Options {
-        trace: trace.clone(),
+        trace: trace.clone().or(history),
         ..fleet_options(options.wire)
     };
     let (seed, duration) = (scenario.seed, Micros::from(scenario.duration));
@@ -182,6 +187,20 @@ fn run_single(
     let repeat = repeat_command(options, seed);
     print_line(&seed_json(seed, &decision, file.as_deref(), &repeat));
     Ok(decision.exit)
+}
+
+/// Writes to standard output like the summary, whose write errors set the exit code.
+struct Stdout;
+
+impl io::Write for Stdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        output::print_bytes(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 fn open_trace(path: &Path) -> Result<Trace, String> {

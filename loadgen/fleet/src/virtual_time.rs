@@ -7,13 +7,15 @@
 //! cache. Their metrics are merged like those of shards.
 //!
 //! - `partition`: one partition, and the timeline backend for it.
-//! - `observer`: the metrics of a partition, and the [`Trace`].
+//! - `observer`: the metrics of a partition.
+//! - `trace`: the [`Trace`] of all events, or of one agent.
 //!
 //! Partitions have about 100 agents, regardless of the number of CPUs, so a seed gives the same run
 //! on every machine.
 
 mod observer;
 mod partition;
+mod trace;
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
@@ -35,8 +37,8 @@ use scenario::{Population, Scenario};
 use fleet_sim::simulation::STARTED_AT;
 pub use fleet_sim::simulation::{Digest, Wire};
 
-pub use self::observer::Trace;
 use self::partition::Partition;
+pub use self::trace::Trace;
 use crate::metrics::report::{PartReport, ResultMerger, run_info};
 use crate::plan::NotStarted;
 use crate::target::embedded::ControlError;

@@ -51,4 +51,5 @@ mod screen;
 mod shards;
 mod sim;
 mod statistics;
+mod trace;
 mod verdicts;

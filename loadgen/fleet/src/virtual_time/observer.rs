@@ -1,9 +1,5 @@
 //! Passes a partition's events to its collectors, and to the trace if there is one.
 
-use std::fmt::{self, Debug};
-use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
-
 use agent_core::machine::{Action, Input, Wake};
 use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
@@ -16,9 +12,9 @@ use protocol::id::NodeName;
 use protocol::pbx::call::ResponseBody;
 use record::series::Gauge;
 use record::{Micros, Outcome, Sample};
-use serde::Serialize;
 use tracing::error_span;
 
+use super::trace::{Entry, Trace};
 use crate::metrics::collector::{MetricsCollector, run_time};
 
 /// Observes the simulation of one partition.
@@ -89,22 +85,22 @@ impl PartitionObserver {
     }
 
     #[inline]
-    fn trace_event(&self, agent: usize, at: Monotonic, kind: EventKind, detail: &dyn Debug) {
+    fn trace_event(&self, agent: usize, at: Monotonic, entry: impl FnOnce() -> Entry) {
         if let Some(trace) = &self.trace {
-            trace.event(at, &self.names[agent], kind, detail);
+            trace.write(at, &self.names[agent], entry);
         }
     }
 }
 
 impl Observer for PartitionObserver {
     fn boot(&mut self, agent: usize, now: Now, durable: &Durable) {
-        self.trace_event(agent, now.monotonic, EventKind::Starts, durable);
+        self.trace_event(agent, now.monotonic, || Entry::boot::<Agent>(durable));
         let (collector, index) = self.collector(agent);
         collector.boot(index, now, durable);
     }
 
     fn input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
-        self.trace_event(agent, now.monotonic, EventKind::Hears, input);
+        self.trace_event(agent, now.monotonic, || Entry::input(input));
         let (collector, index) = self.collector(agent);
         collector.input(index, now, input);
     }
@@ -117,17 +113,17 @@ impl Observer for PartitionObserver {
     }
 
     fn action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
-        self.trace_event(agent, now.monotonic, EventKind::Wants, action);
+        self.trace_event(agent, now.monotonic, || Entry::action(action));
         if let Action::Note(event) = action {
-            let node = &self.names[agent];
-            error_span!(target: "agent_drive", "agent", %node).in_scope(|| log_event(event));
+            let (node, at_ms) = (&self.names[agent], now.monotonic.as_ms());
+            error_span!(target: "agent_drive", "agent", %node, at_ms).in_scope(|| log_event(event));
         }
         let (collector, index) = self.collector(agent);
         collector.action(index, now, action);
     }
 
     fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>) {
-        self.trace_event(agent, now.monotonic, EventKind::Waits, &wake);
+        self.trace_event(agent, now.monotonic, || Entry::wait(wake));
         let (collector, index) = self.collector(agent);
         collector.wake(index, now, wake);
     }
@@ -168,91 +164,9 @@ impl Observer for PartitionObserver {
     }
 
     fn gone(&mut self, agent: usize, at: Monotonic) {
-        self.trace_event(agent, at, EventKind::Ends, &());
+        self.trace_event(agent, at, Entry::stop);
         self.call_ended(agent, at, Outcome::Aborted);
         let (collector, index) = self.collector(agent);
         collector.set_state(index, Gauge::Down, run_time(at));
-    }
-}
-
-/// Writes the events of a run as JSON lines. Each is written before it is handled, so after a panic
-/// the last line shows the cause.
-#[derive(Clone)]
-pub struct Trace(Arc<Mutex<TraceWriter>>);
-
-struct TraceWriter {
-    writer: Box<dyn Write + Send>,
-    /// The first write error. Nothing is written after it.
-    error: Option<io::Error>,
-}
-
-/// One line of the trace.
-#[derive(Serialize)]
-struct TraceLine<'a> {
-    /// The time since the start of the run.
-    at_ms: u64,
-    /// The node's name.
-    agent: &'a NodeName,
-    kind: EventKind,
-    /// The `Debug` output of the engine's value.
-    what: String,
-}
-
-/// The kind of a traced event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-enum EventKind {
-    /// The agent boots from this persisted state.
-    Starts,
-    /// The agent receives this input.
-    Hears,
-    /// The agent requests this action.
-    Wants,
-    /// The agent is idle until this wake-up.
-    Waits,
-    /// The node crashes, or the agent process exits.
-    Ends,
-}
-
-impl Trace {
-    /// Creates a trace that writes to `writer`. The caller is responsible for buffering.
-    pub fn to(writer: impl Write + Send + 'static) -> Self {
-        Self(Arc::new(Mutex::new(TraceWriter {
-            writer: Box::new(writer),
-            error: None,
-        })))
-    }
-
-    fn event(&self, at: Monotonic, agent: &NodeName, kind: EventKind, detail: &dyn Debug) {
-        let line = TraceLine {
-            at_ms: at.as_ms(),
-            agent,
-            kind,
-            what: format!("{detail:?}"),
-        };
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.error.is_none() {
-            let text = serde_json::to_string(&line).map_err(io::Error::from);
-            let written = text.and_then(|text| writeln!(state.writer, "{text}"));
-            state.error = written.err();
-        }
-    }
-
-    /// Flushes the writer.
-    ///
-    /// # Errors
-    /// Returns the first error that occurred while writing the trace.
-    pub fn finish(&self) -> io::Result<()> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match state.error.take() {
-            Some(error) => Err(error),
-            None => state.writer.flush(),
-        }
-    }
-}
-
-impl Debug for Trace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Trace").finish_non_exhaustive()
     }
 }
