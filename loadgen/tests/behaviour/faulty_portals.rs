@@ -182,6 +182,9 @@ fn hanging_portal_does_not_hang_run() {
     let expected = "no response 10 s after the end for 5 agents; ";
     let is_expected = |note: &String| note.starts_with(expected);
     assert!(result.notes.iter().any(is_expected), "{:?}", result.notes);
+    // No fault of the scenario explains these timeouts.
+    let is_warning = |note: &String| note.starts_with("this run may be unreliable");
+    assert!(result.notes.iter().any(is_warning), "{:?}", result.notes);
 }
 
 /// Requests in flight at the end may finish, but their effects do not count toward the run's
