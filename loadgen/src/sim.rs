@@ -465,7 +465,7 @@ impl Sweep<'_> {
             );
             self.findings.interrupted.push(message);
         }
-        let mut decision = decide(&self.findings);
+        let mut decision = record::verdict::decide_runs(&self.findings);
         if decision.exit == Exit::Held {
             decision.reason = format!("{} passed", pluralize(self.findings.held, "seed"));
             if let Some(first) = &self.first_qualified {

@@ -107,6 +107,7 @@ fn to_lines(result: &RunResult, style: Theme) -> Vec<String> {
     lines.extend(screen.text_summary());
     lines.extend(latencies(result));
     lines.extend(record::summary::errors(result));
+    lines.extend(record::summary::histories(result));
     lines.extend(evaluation_lines(result));
     lines
 }

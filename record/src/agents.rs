@@ -30,7 +30,7 @@ pub struct AgentQuery {
     pub skip: u64,
     /// The maximum number of agents to return.
     pub rows: u64,
-    /// The agent whose events are recorded from now on.
+    /// The agent whose history is returned.
     pub followed: Option<AgentName>,
 }
 
@@ -95,7 +95,7 @@ pub struct AgentRow {
     pub clock_offset_ms: i64,
 }
 
-/// An agent's events since it was selected for following.
+/// The history of the followed agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentLog {
     pub name: AgentName,

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agents::AgentName;
+use crate::history::AgentHistory;
 use crate::micros::Micros;
 use crate::verdict::Verdict;
 use crate::worst::WorstAgents;
@@ -47,6 +48,12 @@ pub struct ViolationDetails {
     /// Agents that violated it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     by: Option<Violators>,
+    /// The cause, if the scenario and the result show it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cause: Option<String>,
+    /// The histories of up to three of the agents.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    histories: Vec<AgentHistory>,
 }
 
 /// Agents that violated an expectation.
@@ -57,6 +64,9 @@ struct Violators {
     agents: Vec<AgentName>,
     /// The number of further agents.
     more: u64,
+    /// Whether the agents are only examples, because the fleet as a whole violated the expectation.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    examples: bool,
 }
 
 /// A value with its unit.
@@ -169,6 +179,11 @@ impl fmt::Display for Bound {
 }
 
 impl Evaluation {
+    /// The histories that explain a failure.
+    pub fn histories(&self) -> &[AgentHistory] {
+        self.broke.as_ref().map_or(&[], |it| &it.histories)
+    }
+
     /// Formats the measured value, such as `12.4 ms` or `9 of 10`. Returns `None` without data.
     pub fn formatted_value(&self) -> Option<String> {
         let value = self.figure.as_ref()?;
@@ -191,8 +206,46 @@ impl ViolationDetails {
     /// number of agents. Returns `None` if neither a time nor a name is known.
     pub fn new(at: Option<Micros>, (agents, count): (Vec<AgentName>, u64)) -> Option<Self> {
         let more = count.saturating_sub(agents.len() as u64);
-        let by = (!agents.is_empty()).then_some(Violators { agents, more });
-        (at.is_some() || by.is_some()).then_some(ViolationDetails { at, by })
+        let by = (!agents.is_empty()).then_some(Violators {
+            agents,
+            more,
+            examples: false,
+        });
+        (at.is_some() || by.is_some()).then_some(ViolationDetails {
+            at,
+            by,
+            cause: None,
+            histories: Vec::new(),
+        })
+    }
+
+    /// Adds histories to the details. If those name no agents, the agents of the histories are named as examples.
+    pub fn with_histories(details: Option<Self>, histories: Vec<AgentHistory>) -> Option<Self> {
+        let agents = Vec::from_iter(histories.iter().map(|it| it.agent.clone()));
+        let examples = (!agents.is_empty()).then_some(Violators {
+            agents,
+            more: 0,
+            examples: true,
+        });
+        let (at, by, cause) = details.map_or((None, None, None), |it| (it.at, it.by, it.cause));
+        let by = by.or(examples);
+        (at.is_some() || by.is_some()).then_some(ViolationDetails {
+            at,
+            by,
+            cause,
+            histories,
+        })
+    }
+
+    /// Sets the cause.
+    #[must_use]
+    pub fn with_cause(self, cause: Option<String>) -> Self {
+        Self { cause, ..self }
+    }
+
+    /// The named agents, the worst first.
+    pub fn agents(&self) -> &[AgentName] {
+        self.by.as_ref().map_or(&[], |it| &it.agents)
     }
 
     /// Builds the details from a ranking in which every agent violated the expectation.
@@ -207,17 +260,27 @@ impl fmt::Display for ViolationDetails {
         if let Some(at) = self.at {
             write!(f, "first at {at}")?;
         }
-        let Some(Violators { agents, more }) = &self.by else {
-            return Ok(());
-        };
-        if self.at.is_some() {
-            f.write_str(", ")?;
+        if let Some(Violators {
+            agents,
+            more,
+            examples,
+        }) = &self.by
+        {
+            let separator = if self.at.is_some() { ", " } else { "" };
+            let whole = if *examples {
+                "the fleet as a whole, for example "
+            } else {
+                ""
+            };
+            let names: Vec<&str> = agents.iter().map(|name| name.node.as_str()).collect();
+            write!(f, "{separator}by {whole}{}", names.join(", "))?;
+            if *more > 0 {
+                write!(f, " and {} more", grouped(*more))?;
+            }
         }
-        let names: Vec<&str> = agents.iter().map(|name| name.node.as_str()).collect();
-        write!(f, "by {}", names.join(", "))?;
-        match more {
-            0 => Ok(()),
-            more => write!(f, " and {} more", grouped(*more)),
+        match &self.cause {
+            Some(cause) => write!(f, "; {cause}"),
+            None => Ok(()),
         }
     }
 }

@@ -14,6 +14,7 @@ pub mod evaluation;
 pub mod exposition;
 pub mod fleet;
 pub mod histogram;
+pub mod history;
 pub mod invariant;
 pub mod label;
 pub mod latencies;

@@ -1,16 +1,51 @@
-//! The text summary of a finished run: requests by endpoint, errors, and invariants.
+//! The text summary of a finished run: requests by endpoint, errors, invariants and agent histories.
 //!
 //! Lines can contain text from the target. The caller removes control characters before printing them.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use crate::evaluation::{Quantity, grouped};
+use crate::history::{AgentHistory, HistoryEvent};
 use crate::requests::{Row, has_warm_up, measured, whole_run};
 use crate::responses::ErrorCount;
 use crate::result::RunResult;
 
 /// Error kinds listed under each heading. The result file has the rest.
 const ERRORS_SHOWN: usize = 12;
+
+/// The number of histories in the summary, and of entries in each.
+const BRIEF_HISTORIES: usize = 3;
+const BRIEF_EVENTS: usize = 12;
+
+/// The abridged history of the first agent of each failed expectation. No agent appears twice.
+pub fn brief_histories(result: &RunResult) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let firsts = (result.expectations.iter()).filter_map(|it| Some((it, it.histories().first()?)));
+    firsts
+        .filter(|(_, history)| seen.insert(history.agent.clone()))
+        .take(BRIEF_HISTORIES)
+        .flat_map(|(it, history)| history_lines(&it.text, &history.abridged(BRIEF_EVENTS)))
+        .collect()
+}
+
+/// All stored histories, by failed expectation.
+pub fn histories(result: &RunResult) -> Vec<String> {
+    let expectations = result.expectations.iter();
+    expectations
+        .flat_map(|it| (it.histories().iter()).flat_map(|history| history_lines(&it.text, history)))
+        .collect()
+}
+
+fn history_lines(expectation: &str, history: &AgentHistory) -> Vec<String> {
+    let mut lines = vec![format!(
+        "history of {}, for: {expectation}",
+        history.title()
+    )];
+    lines.extend(history.events.iter().map(HistoryEvent::line));
+    lines.push(String::new());
+    lines
+}
 
 /// A table with one row per endpoint for the whole run and for the time after the warm-up, followed by the errors.
 pub fn requests(result: &RunResult) -> Vec<String> {

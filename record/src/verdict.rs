@@ -133,11 +133,25 @@ pub(crate) const PRECEDENCE: [Exit; 7] = [
 
 /// Selects the exit status. With several kinds of finding, the precedence is 130, 2, 4, 6, 3, 1, 5.
 pub fn decide(findings: &Findings) -> Decision {
+    decide_counting(findings, |exit| match exit {
+        Exit::NotHeld => "failed expectation",
+        _ => "problem",
+    })
+}
+
+/// Like [`decide`], for the findings of several runs; see [`Findings::add`].
+pub fn decide_runs(findings: &Findings) -> Decision {
+    decide_counting(findings, |_| "such run")
+}
+
+/// The reason is the first finding, followed by the number of the others, which `noun` names.
+fn decide_counting(findings: &Findings, noun: fn(Exit) -> &'static str) -> Decision {
     for exit in PRECEDENCE {
         if let [first, rest @ ..] = findings.messages_for(exit) {
             let reason = match rest.len() {
                 0 => first.clone(),
-                more => format!("{first} (and {more} more)"),
+                1 => format!("{first} (and 1 more {})", noun(exit)),
+                more => format!("{first} (and {more} more {}s)", noun(exit)),
             };
             return Decision { exit, reason };
         }
@@ -259,8 +273,11 @@ mod tests {
             findings.add(run, &Decision { exit, reason });
         }
         assert_eq!(findings.held, 2);
-        let decision = decide(&findings);
-        assert_eq!(decision.line().unwrap(), "FAIL 3: why (and 1 more)");
+        let decision = decide_runs(&findings);
+        assert_eq!(
+            decision.line().unwrap(),
+            "FAIL 3: why (and 1 more such run)"
+        );
         for exit in PRECEDENCE {
             let mut findings = Findings::default();
             let reason = "why".to_owned();
@@ -275,7 +292,10 @@ mod tests {
             not_held: vec!["p99".to_owned(), "share".to_owned(), "count".to_owned()],
             ..Findings::default()
         });
-        assert_eq!(decision.line().unwrap(), "FAIL p99 (and 2 more)");
+        assert_eq!(
+            decision.line().unwrap(),
+            "FAIL p99 (and 2 more failed expectations)"
+        );
         let one = decide(&Findings {
             held: 1,
             ..Findings::default()

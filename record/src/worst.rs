@@ -3,11 +3,13 @@
 //! The ranking does not depend on the order in which agents are recorded, so shards merge exactly.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agents::AgentName;
+use crate::history::{AgentHistory, HISTORIES_MAX};
 use crate::micros::Micros;
 
 pub use crate::deprecated::in_worst::*;
@@ -26,6 +28,12 @@ pub struct WorstAgents {
     since: Option<Micros>,
     /// The five worst agents, the worst first.
     named: Vec<RankedAgent>,
+    /// The counted agents by the version that they run, if that matters.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    versions: BTreeMap<String, u64>,
+    /// The agents without the problem, such as the enrolled ones. An upper limit names these.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    complement: Option<Box<WorstAgents>>,
 }
 
 /// An agent and the duration of its violation; zero if no duration applies.
@@ -34,11 +42,14 @@ pub struct WorstAgents {
 struct RankedAgent {
     span: Micros,
     agent: AgentName,
+    /// Present for the first agents, until the run is evaluated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    history: Option<AgentHistory>,
 }
 
 impl RankedAgent {
-    fn rank(&self) -> (Reverse<Micros>, &AgentName) {
-        (Reverse(self.span), &self.agent)
+    fn rank(&self) -> (Reverse<Micros>, &AgentName, bool) {
+        (Reverse(self.span), &self.agent, self.history.is_none())
     }
 }
 
@@ -49,7 +60,11 @@ impl WorstAgents {
         let qualifies = |last: &RankedAgent| self.named.len() < NAMED || span >= last.span;
         if self.named.last().is_none_or(qualifies) {
             let agent = agent();
-            self.named.push(RankedAgent { span, agent });
+            self.named.push(RankedAgent {
+                span,
+                agent,
+                history: None,
+            });
             self.sort_and_truncate();
         }
     }
@@ -66,6 +81,52 @@ impl WorstAgents {
         self.since = earlier(self.since, other.since);
         self.named.extend(other.named.iter().cloned());
         self.sort_and_truncate();
+        for (version, count) in &other.versions {
+            *self.versions.entry(version.clone()).or_default() += count;
+        }
+        if let Some(theirs) = &other.complement {
+            self.complement_mut().add(theirs);
+        }
+    }
+
+    /// Counts the version of an agent that was recorded.
+    pub fn record_version(&mut self, version: &str) {
+        *self.versions.entry(version.to_owned()).or_default() += 1;
+    }
+
+    /// The number of agents by version, as far as versions were recorded.
+    pub fn versions(&self) -> &BTreeMap<String, u64> {
+        &self.versions
+    }
+
+    /// The ranking of the agents without the problem, if any were recorded.
+    pub fn complement(&self) -> Option<&WorstAgents> {
+        self.complement.as_deref()
+    }
+
+    /// The ranking in which to record an agent without the problem.
+    pub fn complement_mut(&mut self) -> &mut WorstAgents {
+        self.complement.get_or_insert_default()
+    }
+
+    /// Looks up the missing histories of the first agents, here and in the complement.
+    pub fn attach_histories(&mut self, find: &mut dyn FnMut(&AgentName) -> Option<AgentHistory>) {
+        for entry in self.named.iter_mut().take(HISTORIES_MAX) {
+            entry.history = entry.history.take().or_else(|| find(&entry.agent));
+        }
+        if let Some(complement) = &mut self.complement {
+            complement.attach_histories(find);
+        }
+    }
+
+    /// Removes and returns all histories, including those of the complement.
+    pub fn take_histories(&mut self) -> Vec<AgentHistory> {
+        let own = self.named.iter_mut().filter_map(|it| it.history.take());
+        let others = self
+            .complement
+            .iter_mut()
+            .flat_map(|it| it.take_histories());
+        own.chain(others).collect()
     }
 
     /// The number of agents counted.
@@ -93,6 +154,9 @@ impl WorstAgents {
         self.named
             .sort_by(|one, other| one.rank().cmp(&other.rank()));
         self.named.truncate(NAMED);
+        for entry in self.named.iter_mut().skip(HISTORIES_MAX) {
+            entry.history = None;
+        }
     }
 }
 

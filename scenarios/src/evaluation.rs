@@ -38,6 +38,7 @@ impl Scenario {
             };
             self.expect.iter().map(|e| evaluate(e, &evidence)).collect()
         };
+        self.explain_failures(result, &mut evaluations);
         let required_steps = self
             .skips(&result.unavailable)
             .steps()

@@ -9,6 +9,7 @@ mod deprecated;
 pub mod draft;
 pub mod evaluation;
 pub mod expect;
+mod explanation;
 mod failures;
 pub mod fault;
 pub mod finding;

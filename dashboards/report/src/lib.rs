@@ -4,6 +4,7 @@ mod charts;
 pub mod compare;
 mod distribution;
 mod faults;
+mod histories;
 pub mod junit;
 mod spreadsheet;
 mod tables;
@@ -45,6 +46,7 @@ pub fn html_with_descriptions(
             "verdict": result.verdict,
             "reason": result.reason,
             "about": tables::about(result),
+            "histories": histories::by_expectation(result),
             "problems": tables::problems(result),
             "charts": charts::all(result, faults),
             "capacity": result.capacity.as_ref().map(charts::by_agents),

@@ -206,7 +206,8 @@ impl Screen {
 
     fn press_in_browser(&mut self, key: Key) -> bool {
         let displayed = self.frozen.as_deref().unwrap_or(&self.data);
-        self.browser.press(key, displayed.now.agents_shown.as_ref())
+        !views::has_histories(&displayed.now)
+            && self.browser.press(key, displayed.now.agents_shown.as_ref())
     }
 
     fn scroll(&self) -> &Scroll {

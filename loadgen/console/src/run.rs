@@ -421,8 +421,14 @@ pub fn report(result: &RunResult, saved: Option<SavedResult>, decision: Decision
         None => summary::requests(result),
         Some(_) => summary::errors(result),
     };
-    for line in requests.iter().chain(&evaluation_lines(result)) {
-        print_line(line);
+    for line in [
+        requests,
+        summary::brief_histories(result),
+        evaluation_lines(result),
+    ]
+    .concat()
+    {
+        print_line(&line);
     }
     let decision = print_notes(result, saved, decision);
     print_verdict(&decision);

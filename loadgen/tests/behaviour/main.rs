@@ -24,6 +24,7 @@
 //! | [`capacity`] | the search for the largest fleet |
 //! | [`abort`] | `--abort-on-failure` |
 //! | [`statistics`] | percentiles and verdict lines that must not mislead |
+//! | [`histories`] | the agent histories that explain a failure |
 //! | [`verdicts`] | verdicts on fleets that lose agents |
 //! | [`program`], [`portal`] | helpers: the binary in a temporary directory; a portal and a proxy |
 
@@ -40,6 +41,7 @@ mod exit_codes;
 mod explore;
 mod external;
 mod faulty_portals;
+mod histories;
 mod interrupts;
 mod live_vs_sim;
 mod load;

@@ -447,7 +447,7 @@ fn follows_agent_and_pauses_arrivals() {
     pty.wait_for_screen("Agents: 5 ");
     pty.press("\r");
     pty.wait_for_screen("Events of nodes-1 in clu_nodes-1");
-    pty.wait_for_screen("s sync: ok, ");
+    pty.wait_for_screen("s sync: ok (");
     pty.press("p");
     pty.wait_for_screen("ARRIVALS HELD");
     pty.press("pQ");

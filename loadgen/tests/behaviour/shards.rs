@@ -302,6 +302,6 @@ fn detects_duplicate_identity_across_shards_6() {
     let last = output.assert_verdict(6, "FAIL");
     assert_eq!(
         last,
-        "FAIL 4 identities are duplicated or shared between agents (and 1 more)"
+        "FAIL 4 identities are duplicated or shared between agents (and 1 more problem)"
     );
 }

@@ -302,16 +302,22 @@ fn failing_seeds_print_command_to_reproduce() {
         dir.call(&[&arguments, extra].concat())
     };
     let output = run(&["--seeds", "7..9"]);
-    let reason = "exactly 3 agents are enrolled: 4 of 4 (at the end)";
+    let reason = dir.result().reason;
+    let failure = "exactly 3 agents are enrolled: 4 of 4 (at the end), broken by nodes-";
+    assert!(reason.starts_with(failure), "{reason}");
     let last = output.assert_verdict(1, "FAIL");
-    assert_eq!(last, format!("FAIL seed 7: {reason} (and 2 more)"));
+    assert_eq!(
+        last,
+        format!("FAIL seed 7: {reason} (and 2 more such runs)")
+    );
     let lines: Vec<&str> = output.stdout.lines().collect();
     for (line, seed) in lines.iter().zip(7..=9) {
         let command = format!("loadgen sim s.toml --seed {seed} --agents 4");
-        assert_eq!(
-            *line,
-            format!("seed {seed}: FAIL {reason}; again: {command}")
+        assert!(
+            line.starts_with(&format!("seed {seed}: FAIL {failure}")),
+            "{line}"
         );
+        assert!(line.ends_with(&format!("; again: {command}")), "{line}");
     }
     assert_eq!(lines.len(), 4, "{output:#?}");
     let first = dir.result();

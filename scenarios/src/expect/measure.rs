@@ -174,8 +174,7 @@ impl Expected {
                     Quantity::Count(required) if fleet.enrolled < required => {
                         ViolationDetails::from_agents(&fleet.not_enrolled)
                     }
-                    // Too many agents enrolled, so there are no offenders.
-                    _ => None,
+                    _ => ViolationDetails::from_agents(fleet.not_enrolled.complement()?),
                 };
             }
             Expected::Staleness { .. } | Expected::Convergence { .. } => {
@@ -208,8 +207,12 @@ impl Expected {
                             (all.names(), shortfall),
                         )
                     }
-                    // There are no offenders if too many operations succeeded or too few failed.
-                    (OperationEnd::Succeeded, None) | (_, Some(_)) => None,
+                    // Too many operations succeeded, or too few failed.
+                    (OperationEnd::Succeeded, None) | (_, Some(_)) => {
+                        ViolationDetails::from_agents(
+                            end_states[OperationEnd::Succeeded].complement()?,
+                        )
+                    }
                     (_, None) => ViolationDetails::new(
                         first_violation(&end_states[*state], 0),
                         names_and_count(&end_states[*state]),
@@ -217,9 +220,13 @@ impl Expected {
                 };
             }
             Expected::Updated { to, .. } => {
-                let shortfall = shortfall_of(bound, self.measure(evidence)?)?;
                 let others = fleet.not_updated.get(to.as_str())?;
-                return ViolationDetails::new(others.since(), (others.names(), shortfall));
+                return match shortfall_of(bound, self.measure(evidence)?) {
+                    Some(shortfall) => {
+                        ViolationDetails::new(others.since(), (others.names(), shortfall))
+                    }
+                    None => ViolationDetails::from_agents(others.complement()?),
+                };
             }
             // Find the bucket in which the count exceeded the limit.
             Expected::Count {

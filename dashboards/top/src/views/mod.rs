@@ -6,6 +6,7 @@
 mod agents;
 mod endpoints;
 mod generator;
+mod histories;
 mod latency;
 mod log;
 mod overview;
@@ -14,6 +15,7 @@ mod timeline;
 use std::collections::VecDeque;
 
 pub(crate) use self::agents::AgentBrowser;
+pub(crate) use self::histories::has_histories;
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -134,6 +136,7 @@ pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
         (View::Overview, _) => page(overview::text_lines(scene, body)),
         (View::Endpoints, _) => page(endpoints::lines(scene, body.width)),
         (View::Timeline, _) => page(timeline::lines(scene, body.width)),
+        (View::Agents, _) if has_histories(scene.now) => page(histories::lines(scene, body.width)),
         (View::Agents, _) => agents::lines(scene, body),
         (View::Generator, _) => page(generator::lines(scene, body)),
         (View::Log, _) => log::lines(scene, body.width, body.height),

@@ -34,6 +34,7 @@ pub(super) use self::content::{CollectContent, ExpectContent};
 pub use self::external::{UpdateRelay, UseExternal};
 pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
 pub use self::progress::{Look, Scrape, ShardSample, ShardTotals, Show, Violations, Weigh};
+pub(super) use self::results::AttachHistories;
 pub use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
 pub use self::steps::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
@@ -133,6 +134,7 @@ impl Worker for Shard {
         match name {
             ExpectContent::NAME => ExpectContent::run_json(arguments, self).await,
             CollectContent::NAME => CollectContent::run_json(arguments, self).await,
+            AttachHistories::NAME => AttachHistories::run_json(arguments, self).await,
             _ => Err(unknown_command(name)),
         }
     }

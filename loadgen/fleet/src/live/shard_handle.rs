@@ -6,7 +6,9 @@ use record::{Micros, PortalCounters};
 use scenario::{Action, Scenario};
 
 use super::backend::{Backend, External};
-use super::shard::{ActiveOperations, CollectContent, CountOperations, Report, Shard, Taken};
+use super::shard::{
+    ActiveOperations, AttachHistories, CollectContent, CountOperations, Report, Shard, Taken,
+};
 use crate::content::{Invariant, violated_by_faults};
 use crate::metrics::report::PartReport;
 use crate::target::embedded::{Count, CpuTime, EmbeddedPortal};
@@ -147,7 +149,7 @@ impl ShardHandle {
         }
         let mut report = PartReport {
             shard: agents.request(Report { at, finals }).await?,
-            operations,
+            operations: agents.run(AttachHistories(operations)).await?,
             portal: None,
             portal_cpu_us: None,
             timeline: Vec::new(),

@@ -11,6 +11,7 @@ mod close;
 mod content;
 mod documents;
 mod exported;
+mod history;
 mod operations;
 mod pbx;
 mod requests;
@@ -37,12 +38,14 @@ use record::offenders::{Offenders, ViolationRule};
 use record::series::Gauge;
 use record::{Micros, Recorder};
 use scenario::Scenario;
+use scenario::expect::Expected;
 
 use self::agent::{AgentState, AgentViolations, SyncCoverage};
 pub(crate) use self::agent::{Interference, Origin};
 pub use self::agent_recorder::AgentRecorder;
 use crate::content::Checker;
 use crate::metrics::agent_problems::AgentProblems;
+use crate::metrics::history::Histories;
 use crate::metrics::intent::Intent;
 
 /// Collects the metrics of one part of a fleet.
@@ -66,7 +69,9 @@ pub struct MetricsCollector {
     /// Each agent's handle to the invariant checkers.
     checker_handles: Vec<AgentMonitor>,
     window: Window,
-    /// The index and event log of the agent that the dashboard follows.
+    /// Shared, so that the copy for the final report does not double their memory.
+    histories: Arc<Histories>,
+    /// The index and the formatted history of the agent that the dashboard follows.
     followed: Option<(usize, AgentLog)>,
     /// The population of all its agents, if an expectation needs separate metrics for it.
     pub(crate) scope: Option<String>,
@@ -124,13 +129,14 @@ impl MetricsCollector {
             agents: Vec::new(),
             checker_handles: Vec::new(),
             window,
+            histories: Arc::default(),
             followed: None,
         }
     }
 
     /// An empty collector for a scenario, limited to one population if `scope` names it.
     pub(crate) fn for_scenario(scenario: &Scenario, scope: Option<&str>, context: Context) -> Self {
-        Self {
+        let mut collector = Self {
             scope: scope.map(str::to_owned),
             intent: Intent::from_scenario(scenario),
             content: Checker::new(scenario),
@@ -141,7 +147,18 @@ impl MetricsCollector {
                 scenario.violation_criteria(),
                 context,
             )
+        };
+        // Agents must be named even if none of them starts the expected update.
+        for expectation in &scenario.expect {
+            if let Expected::Updated { to, .. } = &expectation.expected {
+                collector
+                    .fleet
+                    .not_updated
+                    .entry(to.to_string())
+                    .or_default();
+            }
         }
+        collector
     }
 
     /// Marks the target as external, and adds the credentials that are sent to it to the secrets.
@@ -165,7 +182,7 @@ impl MetricsCollector {
         Some(identity)
     }
 
-    /// A copy without the invariant checkers, which are larger than all other state together.
+    /// A copy without the invariant checkers, which are larger than all other state together, and without histories.
     pub fn without_checkers(&self) -> Self {
         Self {
             recorder: self.recorder.clone(),
@@ -179,6 +196,7 @@ impl MetricsCollector {
             agents: self.agents.clone(),
             checker_handles: Vec::new(),
             window: self.window,
+            histories: Arc::default(),
             followed: None,
             scope: self.scope.clone(),
             intent: self.intent.clone(),
@@ -201,6 +219,7 @@ impl MetricsCollector {
         let checker_index = (self.referees).admit(node.clone(), cluster_number, Arc::clone(limits));
         self.checker_handles.push(AgentMonitor::new(checker_index));
         self.content.register(cluster.clone(), node.clone());
+        Arc::make_mut(&mut self.histories).register();
         self.gauges[Gauge::Waiting] += 1;
         self.fleet.agents += 1;
         let windows = 1 + self.recorder.windows_mut().len();
@@ -212,6 +231,7 @@ impl MetricsCollector {
             connected: false,
             in_flight: false,
             request_started: Micros::ZERO,
+            request_ended: Micros::ZERO,
             operating: false,
             set_up: false,
             identity: None,
@@ -229,6 +249,7 @@ impl MetricsCollector {
             syncs: vec![SyncCoverage::default(); windows],
             last_sync: None,
             gap_started_at: None,
+            longest_gap: Micros::ZERO,
             recoveries_passed: 0,
             pending_recoveries: Vec::new(),
             reported_generation: Generation(0),

@@ -69,6 +69,7 @@ impl Report {
         for agent in agents {
             not_once.record(Micros::ZERO, || agent);
         }
+        not_once.attach_histories(&mut |name| collectors.iter().find_map(|it| it.history_of(name)));
         let mut sum = CollectorTotals::new(collectors, self.at);
         sum.fleet.not_once = not_once;
         for (operation, results) in &self.finals {
@@ -116,6 +117,8 @@ impl CollectorTotals {
                     sum.fleet.doubled.record(Micros::ZERO, name);
                 }
             }
+            collector.attach_histories();
+            (sum.fleet.doubled).attach_histories(&mut |name| collector.history_of(name));
             sum.recorded.add(collector.recorder.metrics());
             sum.fleet.add(&collector.fleet);
             if let Some(name) = &collector.scope {

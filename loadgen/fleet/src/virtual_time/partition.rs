@@ -325,7 +325,7 @@ impl<'a> Partition<'a> {
         let now = NodeClock::accurate(started_at).read(end_time);
         self.report_fault_free_periods();
         let OperationSummary {
-            fleet: operations,
+            fleet: mut operations,
             finals,
             mut content,
             ..
@@ -341,6 +341,9 @@ impl<'a> Partition<'a> {
         let injection_counts = self.simulation.settings().node_faults.injection_counts();
         let (digest, ended_at) = (self.simulation.digest(), self.simulation.wall());
         let collectors = self.simulation.into_observer().collectors;
+        for collector in &collectors {
+            collector.attach_histories_to(&mut operations);
+        }
         let report = Report {
             at: run_time(end_time),
             finals,

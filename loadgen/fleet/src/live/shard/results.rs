@@ -14,7 +14,7 @@ use super::{Report, Shard, ShardReport};
 use crate::metrics::collector::lock;
 use crate::plan::roster::populations;
 use crate::usage::{self, ThreadGroup};
-use crate::worker::WorkerRequest;
+use crate::worker::{InternalCommand, WorkerRequest};
 
 /// Returns the operations that the shard's agents accepted, with their state at the agent.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -112,5 +112,21 @@ impl WorkerRequest<Shard> for CountOperations {
             lock(collector).count_operations(self.0, &mut fleet);
         }
         fleet
+    }
+}
+
+/// Adds the histories of the agents that these operation statistics name.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AttachHistories(pub(crate) Fleet);
+
+impl InternalCommand<Shard> for AttachHistories {
+    const NAME: &'static str = "attach_histories";
+    type Response = Fleet;
+
+    async fn run(mut self, shard: &mut Shard) -> Fleet {
+        for collector in &shard.collectors {
+            lock(collector).attach_histories_to(&mut self.0);
+        }
+        self.0
     }
 }

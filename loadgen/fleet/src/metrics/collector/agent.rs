@@ -50,6 +50,7 @@ pub(super) struct AgentState {
     pub(super) in_flight: bool,
     /// When its latest request started.
     pub(super) request_started: Micros,
+    pub(super) request_ended: Micros,
     pub(super) operating: bool,
     /// Whether the node has been set up after enrollment. The agent syncs from then on.
     pub(super) set_up: bool,
@@ -79,6 +80,7 @@ pub(super) struct AgentState {
     /// The start of the current gap between syncs: the agent's start, its node's setup or its last
     /// sync. `None` if no sync is expected.
     pub(super) gap_started_at: Option<Micros>,
+    pub(super) longest_gap: Micros,
     /// The number of recovery points that have passed for this agent.
     pub(super) recoveries_passed: usize,
     /// The indices of the recovery points after which the agent has not synced yet.
@@ -118,6 +120,11 @@ impl AgentState {
             cluster: self.cluster.to_string(),
             node: self.node.to_string(),
         }
+    }
+
+    /// The duration of its latest request, once that has ended.
+    pub(super) fn request_duration(&self) -> Micros {
+        self.request_ended.since(self.request_started)
     }
 
     /// Whether it has given up, or its attempts to enroll have failed so far.

@@ -51,7 +51,7 @@ impl MetricsCollector {
         event: &checkin::log_event::LogEvent,
         at: Micros,
     ) {
-        self.log_event(index, at, || event.to_string());
+        self.remember_check_in(index, event, at);
         if let checkin::log_event::LogEvent::Leaves(ending) = event {
             self.check_in_ended(index, ending, at);
         }

@@ -50,8 +50,13 @@ impl MetricsCollector {
                 .iter_mut()
                 .filter(|_| can_self_update)
             {
-                if (agent.updated.as_ref()).is_none_or(|to| to.as_str() != version) {
-                    not_updated.record(Micros::ZERO, name);
+                if (agent.updated.as_ref()).is_some_and(|to| to.as_str() == version) {
+                    not_updated.complement_mut().record(Micros::ZERO, name);
+                    continue;
+                }
+                not_updated.record(Micros::ZERO, name);
+                if let Some(running) = self.histories.version(index) {
+                    not_updated.record_version(running.as_str());
                 }
             }
             let windows = sync_windows(self.window, &mut self.fleet.syncs, &mut self.recorder);
@@ -73,7 +78,11 @@ impl MetricsCollector {
             // capacity for others.
             let in_time = |at: Micros| at <= self.window.until;
             match agent.enrolled && agent.enrolled_at.is_some_and(in_time) {
-                true => self.fleet.enrolled += 1,
+                true => {
+                    self.fleet.enrolled += 1;
+                    let enrolled = self.fleet.not_enrolled.complement_mut();
+                    enrolled.record(agent.longest_gap, name);
+                }
                 false => self.fleet.not_enrolled.record(Micros::ZERO, name),
             }
             for violation in &agent.violations.0 {
@@ -118,10 +127,13 @@ impl MetricsCollector {
             agent_index,
         } in operations
         {
-            if *end != OperationEnd::Succeeded && listed.insert((kind, *end, *agent_index)) {
-                let unsuccessful = &mut self.fleet.unsuccessful[Kind::from(kind)];
+            if listed.insert((kind, *end, *agent_index)) {
+                let agents = &mut self.fleet.unsuccessful[Kind::from(kind)][*end];
                 let name = || self.agents[*agent_index].name();
-                unsuccessful[*end].record_at(*since, Micros::ZERO, name);
+                match end {
+                    OperationEnd::Succeeded => agents.complement_mut().record(Micros::ZERO, name),
+                    _ => agents.record_at(*since, Micros::ZERO, name),
+                }
             }
         }
         let counters = &self.recorder.metrics().account;

@@ -73,6 +73,11 @@ impl MetricsCollector {
 
     pub(super) fn handle_request(&mut self, index: usize, request: &Request, now: Monotonic) {
         self.content.request(index, request);
+        match request {
+            Request::Enroll(it) => self.remember_version(index, &it.agent_version, run_time(now)),
+            Request::Sync(it) => self.remember_version(index, &it.agent_version, run_time(now)),
+            _ => {}
+        }
         let agent = &mut self.agents[index];
         if agent
             .must_wait_until
@@ -139,7 +144,7 @@ impl MetricsCollector {
     }
 
     pub(super) fn handle_log_event(&mut self, index: usize, event: &LogEvent, at: Micros) {
-        self.log_event(index, at, || event.to_string());
+        self.remember_log_event(index, event, at);
         self.export_event(event);
         match event {
             LogEvent::UpdateBegun {

@@ -50,6 +50,7 @@ impl MetricsCollector {
         agent.unlisted_error = !outcome.is_success() && outcome != Outcome::Aborted;
         agent.rejection_expected |=
             (is_injected || !self.is_external) && self.intent.stops(outcome);
+        agent.request_ended = call.ended;
         agent.last_call = Some((call.endpoint, call.outcome));
         agent.missed_manifest |= agent.last_call == Some(NO_MANIFEST);
         let measure = |condition: &ViolationRule| {
@@ -58,14 +59,10 @@ impl MetricsCollector {
         };
         agent.violations.check(&self.fleet.unwanted, measure);
         self.export_request(call, is_injected);
-        self.log_event(index, call.ended, || {
-            format!(
-                "{}: {}, {} after it was due",
-                call.endpoint,
-                call.outcome,
-                call.ended.since(call.intended)
-            )
-        });
+        // A failure is added together with the details of its response.
+        if !self.agents[index].unlisted_error {
+            self.remember_request(index);
+        }
         self.set_in_flight(index, false);
     }
 
@@ -143,6 +140,7 @@ impl MetricsCollector {
             return;
         };
         let injected = agent.interference.caused(outcome);
+        self.remember_error(index, status, code, example);
         let [code, example] = [code, example].map(|text| Some(self.redact_secrets(index, text?)));
         self.fleet.responses.error(
             ErrorKind {
@@ -156,7 +154,7 @@ impl MetricsCollector {
         );
     }
 
-    fn redact_secrets(&self, index: usize, text: &str) -> String {
+    pub(super) fn redact_secrets(&self, index: usize, text: &str) -> String {
         let token = self.agents[index]
             .token
             .as_ref()

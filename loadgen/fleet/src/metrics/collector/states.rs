@@ -44,7 +44,7 @@ impl MetricsCollector {
         if from == to {
             return;
         }
-        self.log_event(index, at, || format!("is {to}"));
+        self.remember_state(index, to, at);
         self.gauges[from] -= 1;
         self.gauges[to] += 1;
         match to {

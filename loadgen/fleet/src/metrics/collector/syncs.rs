@@ -54,6 +54,7 @@ impl MetricsCollector {
         let Some(since) = std::mem::replace(&mut agent.gap_started_at, next) else {
             return;
         };
+        agent.longest_gap = agent.longest_gap.max(at.since(since));
         let run = Window {
             from: Micros::ZERO,
             ..self.window

@@ -397,3 +397,34 @@ fn agents_without_a_document_count_against_convergence() {
         Some(0.5)
     );
 }
+
+#[test]
+fn followed_history_starts_before_selection_and_has_no_secrets() {
+    let mut collector = new_collector(1);
+    collector.use_external(&["hunter2-secret".to_owned()]);
+    let request = Sample {
+        endpoint: Endpoint::Sync,
+        outcome: Outcome::Status5xx,
+        intended: seconds(1),
+        started: seconds(1),
+        first_byte_out: None,
+        ended: seconds(1),
+        connect: None,
+    };
+    collector
+        .recorder
+        .planned(request.endpoint, request.intended);
+    collector.started(0, request.endpoint, request.started);
+    collector.ended(0, &request);
+    collector.list_error(0, Some(502), None, Some("bad hunter2-secret\n\u{1b}[2J"));
+    collector.follow(Some((0, collector.name(0))));
+    collector.set_state(0, Gauge::Down, seconds(2));
+    let events = &collector.followed().unwrap().events;
+    assert_eq!(
+        Vec::from_iter(events.iter().map(|it| it.what.as_str())),
+        [
+            r"sync: HTTP 502 other_5xx: bad [redacted]\n\u001b[2J",
+            "state: down"
+        ]
+    );
+}

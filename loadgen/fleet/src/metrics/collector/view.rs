@@ -1,4 +1,4 @@
-//! Per-agent rows and event logs for the dashboard.
+//! Per-agent rows and histories for the dashboard.
 
 use std::collections::VecDeque;
 
@@ -9,37 +9,26 @@ use record::series::Gauge;
 use super::MetricsCollector;
 
 impl MetricsCollector {
-    /// Appends an event to the log, if this agent is being followed.
-    pub(super) fn log_event(
-        &mut self,
-        index: usize,
-        at: Micros,
-        describe: impl FnOnce() -> String,
-    ) {
-        if let Some((followed, log)) = &mut self.followed
-            && *followed == index
-        {
-            log.push(at, describe());
+    /// Formats the history of the followed agent again, if that is the agent at `index`.
+    pub(super) fn refresh_followed(&mut self, index: usize) {
+        if self.followed.as_ref().is_some_and(|it| it.0 == index) {
+            self.follow(Some((index, self.name(index))));
         }
     }
 
-    /// Selects the one agent whose events are logged, or with `None` stops logging.
+    /// Selects the one agent whose history [`Self::followed`] returns.
     pub fn follow(&mut self, target: Option<(usize, AgentName)>) {
-        let is_followed = |index: usize| {
-            let followed = self.followed.as_ref();
-            followed.is_some_and(|(followed, _)| *followed == index)
-        };
-        match target {
-            None => self.followed = None,
-            Some((index, _)) if is_followed(index) => {}
-            Some((index, name)) => {
-                let events = VecDeque::new();
-                self.followed = Some((index, AgentLog { name, events }));
+        self.followed = target.map(|(index, name)| {
+            let events = VecDeque::new();
+            let mut log = AgentLog { name, events };
+            for event in self.history(index).iter().flat_map(|it| &it.events) {
+                log.push(event.at, event.to_string());
             }
-        }
+            (index, log)
+        });
     }
 
-    /// The event log of the followed agent.
+    /// The history of the followed agent.
     pub fn followed(&self) -> Option<&AgentLog> {
         self.followed.as_ref().map(|(_, log)| log)
     }

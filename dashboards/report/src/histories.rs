@@ -1,0 +1,22 @@
+//! The histories of the agents that failed expectations name, as values for the HTML template.
+
+use record::RunResult;
+use record::history::{AgentHistory, HistoryEvent};
+use serde_json::{Value, json};
+
+/// One entry for each expectation that has histories.
+pub(crate) fn by_expectation(result: &RunResult) -> Vec<Value> {
+    let event =
+        |it: &HistoryEvent| json!({"time": it.time(), "kind": it.kind, "text": it.to_string()});
+    let history = |it: &AgentHistory| {
+        let events = Vec::from_iter(it.events.iter().map(event));
+        json!({"title": it.title(), "events": events})
+    };
+    let failed = (result.expectations.iter()).filter(|it| !it.histories().is_empty());
+    failed
+        .map(|it| {
+            let agents = Vec::from_iter(it.histories().iter().map(history));
+            json!({"expectation": it.text, "agents": agents})
+        })
+        .collect()
+}

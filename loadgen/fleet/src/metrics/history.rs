@@ -1,0 +1,462 @@
+//! Stores the history of every agent in at most 1 KiB, and in about 100 bytes for a steady one.
+//!
+//! A history is a byte string of variable-length entries. Texts that agents have in common are stored once, in a table of fixed
+//! size. An event or a short cycle of events that repeats only increments counts, so the cause of a failure is not pushed out.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use protocol::endpoint::Endpoint;
+use protocol::id::AgentVersion;
+use record::history::{HistoryEvent, HistoryEventKind};
+use record::{Label as _, Micros, Outcome};
+
+/// The size of one agent's entries. The rest of its 1 KiB is left for fixed fields.
+const BYTES_MAX: usize = 960;
+/// The size to which a full history is reduced, so that this is rarely needed.
+const BYTES_AFTER_SHRINKING: usize = 768;
+const TEXT_BYTES_MAX: usize = 200;
+const SHARED_TEXTS_MAX: usize = 128;
+/// The number of entries in the longest cycle that is collapsed.
+const CYCLE_MAX: usize = 8;
+/// The number of latest entries that shrinking leaves as they are, if it can.
+const RECENT: usize = 8;
+/// A successful request that takes this long is a problem, and is not counted with the fast ones.
+const SLOW: Micros = Micros::from_seconds(1);
+
+const KINDS: [HistoryEventKind; 3] = [
+    HistoryEventKind::Routine,
+    HistoryEventKind::State,
+    HistoryEventKind::Problem,
+];
+
+/// The histories of a collector's agents, by index.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Histories {
+    agents: Vec<History>,
+    texts: Vec<Arc<str>>,
+    text_numbers: HashMap<Arc<str>, usize>,
+    versions: Vec<AgentVersion>,
+    /// A reused buffer for encoding.
+    scratch: Vec<u8>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct History {
+    bytes: Box<[u8]>,
+    /// The offset of the last entry.
+    tail: u16,
+    /// The index of the version that the agent last reported, plus one.
+    version: u16,
+    omitted: u32,
+}
+
+/// An event with a description that is free of secrets.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Event<'a> {
+    pub(super) at: Micros,
+    pub(super) kind: HistoryEventKind,
+    pub(super) text: &'a str,
+    /// Zero if no duration applies.
+    pub(super) duration: Micros,
+    /// Whether other agents are likely to have the same text.
+    pub(super) is_common: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Text<'a> {
+    /// An endpoint and an outcome, as one index.
+    Request(usize),
+    /// An index into the table of texts.
+    Shared(usize),
+    Inline(&'a [u8]),
+}
+
+/// A decoded entry. Times are in milliseconds.
+#[derive(Debug, Clone, Copy)]
+struct Entry<'a> {
+    kind: HistoryEventKind,
+    text: Text<'a>,
+    first: u64,
+    last: u64,
+    count: u64,
+    longest: u64,
+}
+
+impl Histories {
+    pub(super) fn register(&mut self) {
+        self.agents.push(History::default());
+    }
+
+    /// Records a request that has no error details. A repeat of the last entry neither formats nor allocates.
+    pub(super) fn request(
+        &mut self,
+        index: usize,
+        at: Micros,
+        (endpoint, outcome): (Endpoint, Outcome),
+        duration: Micros,
+    ) {
+        let kind = match outcome.is_success() && duration < SLOW {
+            true => HistoryEventKind::Routine,
+            false => HistoryEventKind::Problem,
+        };
+        let text = Text::Request(outcome.index() * Endpoint::all().len() + endpoint.index());
+        self.agents[index].push(Entry::new(at, kind, text, duration), &mut self.scratch);
+    }
+
+    /// Whether a text is in the table, and so has been redacted before.
+    pub(super) fn is_shared(&self, text: &str) -> bool {
+        self.text_numbers.contains_key(text)
+    }
+
+    pub(super) fn event(&mut self, index: usize, event: Event<'_>) {
+        let shortened;
+        let mut text = event.text;
+        if text.len() > TEXT_BYTES_MAX {
+            shortened = format!("{}…", &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
+            text = &shortened;
+        }
+        let text = match self.text_numbers.get(text) {
+            Some(number) => Text::Shared(*number),
+            None if event.is_common && self.texts.len() < SHARED_TEXTS_MAX => {
+                let (text, number) = (Arc::<str>::from(text), self.texts.len());
+                self.texts.push(Arc::clone(&text));
+                self.text_numbers.insert(text, number);
+                Text::Shared(number)
+            }
+            None => Text::Inline(text.as_bytes()),
+        };
+        let entry = Entry::new(event.at, event.kind, text, event.duration);
+        self.agents[index].push(entry, &mut self.scratch);
+    }
+
+    /// The version that the agent last reported.
+    pub(super) fn version(&self, index: usize) -> Option<&AgentVersion> {
+        let number = self.agents.get(index)?.version.checked_sub(1)?;
+        self.versions.get(usize::from(number))
+    }
+
+    pub(super) fn set_version(&mut self, index: usize, version: &AgentVersion) {
+        let known = self.versions.iter().position(|it| it == version);
+        let number = known.unwrap_or_else(|| {
+            self.versions.push(version.clone());
+            self.versions.len() - 1
+        });
+        self.agents[index].version = u16::try_from(number + 1).unwrap_or(0);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.agents.is_empty()
+    }
+
+    /// The agent's events, and the number of omitted ones.
+    pub(super) fn events(&self, index: usize) -> Option<(Vec<HistoryEvent>, u64)> {
+        let history = self.agents.get(index)?;
+        let events = decode(&history.bytes).map(|entry| {
+            let text = match entry.text {
+                Text::Request(number) => {
+                    let endpoints = Endpoint::all();
+                    let outcome = Outcome::ALL[number / endpoints.len()];
+                    format!("{}: {outcome}", endpoints[number % endpoints.len()])
+                }
+                Text::Shared(number) => self.texts[number].to_string(),
+                Text::Inline(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+            };
+            let mut event = HistoryEvent::new(Micros::from_ms(entry.first), entry.kind, text);
+            (event.until, event.count) = (Micros::from_ms(entry.last), entry.count);
+            event.longest = (entry.longest > 0).then(|| Micros::from_ms(entry.longest));
+            event
+        });
+        Some((events.collect(), history.omitted.into()))
+    }
+}
+
+impl History {
+    fn push(&mut self, new: Entry<'_>, scratch: &mut Vec<u8>) {
+        let tail = usize::from(self.tail);
+        let last = decode(&self.bytes[tail..]).next();
+        if let Some(last) = last.filter(|last| last.is_like(&new)) {
+            let mut merged = new;
+            merged.absorb(&last);
+            scratch.clear();
+            merged.encode(scratch);
+            if scratch.len() == self.bytes.len() - tail {
+                return self.bytes[tail..].copy_from_slice(scratch);
+            }
+        }
+        let mut entries: Vec<Entry<'_>> = decode(&self.bytes).collect();
+        entries.push(new);
+        while collapse_cycle(&mut entries) {}
+        let mut tail = encode(&entries, scratch);
+        if scratch.len() > BYTES_MAX {
+            while scratch.len() > BYTES_AFTER_SHRINKING {
+                let dropped = u32::try_from(shrink(&mut entries)).unwrap_or(u32::MAX);
+                self.omitted = self.omitted.saturating_add(dropped);
+                tail = encode(&entries, scratch);
+            }
+        }
+        (self.bytes, self.tail) = (scratch.as_slice().into(), tail as u16);
+    }
+}
+
+/// Merges the last entries into those before them, if they repeat them. A cycle with a change of state stays as it is, so that two
+/// outages remain distinct.
+fn collapse_cycle(entries: &mut Vec<Entry<'_>>) -> bool {
+    for period in 1..=CYCLE_MAX.min(entries.len() / 2) {
+        let start = entries.len() - period;
+        let (earlier, repeat) = entries[start - period..].split_at_mut(period);
+        let repeats = |(one, other): (&Entry<'_>, &Entry<'_>)| {
+            one.is_like(other) && one.kind != HistoryEventKind::State
+        };
+        if earlier.iter().zip(repeat.iter()).all(repeats) {
+            for (one, other) in earlier.iter_mut().zip(repeat.iter()) {
+                one.absorb(other);
+            }
+            entries.truncate(start);
+            return true;
+        }
+    }
+    false
+}
+
+/// Removes one entry, and returns the number of events that are lost. It prefers to count an old entry with an equal one, then to
+/// drop the oldest routine entry, and then the one in the middle. The first problems and the latest events remain.
+fn shrink(entries: &mut Vec<Entry<'_>>) -> u64 {
+    let old = &entries[..entries.len().saturating_sub(RECENT)];
+    let duplicate = old.iter().enumerate().find_map(|(index, entry)| {
+        Some((old[..index].iter().position(|it| it.is_like(entry))?, index))
+    });
+    let routine = (old.iter()).position(|it| it.kind == HistoryEventKind::Routine);
+    if let Some((first, second)) = duplicate {
+        let removed = entries.remove(second);
+        entries[first].absorb(&removed);
+        return 0;
+    }
+    let mut problems = entries
+        .iter()
+        .map(|it| it.kind == HistoryEventKind::Problem);
+    let first_problem = problems.position(|is_problem| is_problem);
+    let middle = match entries.len() / 2 {
+        middle if Some(middle) == first_problem => middle.saturating_sub(1),
+        middle => middle,
+    };
+    entries.remove(routine.unwrap_or(middle)).count
+}
+
+impl<'a> Entry<'a> {
+    fn new(at: Micros, kind: HistoryEventKind, text: Text<'a>, duration: Micros) -> Self {
+        Self {
+            kind,
+            text,
+            first: at.0 / 1_000,
+            last: at.0 / 1_000,
+            count: 1,
+            longest: duration.0.div_ceil(1_000),
+        }
+    }
+
+    fn is_like(&self, other: &Entry<'_>) -> bool {
+        self.kind == other.kind && self.text == other.text
+    }
+
+    fn absorb(&mut self, other: &Entry<'_>) {
+        self.first = self.first.min(other.first);
+        self.last = self.last.max(other.last);
+        self.count += other.count;
+        self.longest = self.longest.max(other.longest);
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        let (form, number, inline) = match self.text {
+            Text::Request(number) => (0, number, &[][..]),
+            Text::Shared(number) => (1, number, &[][..]),
+            Text::Inline(bytes) => (2, bytes.len(), bytes),
+        };
+        let kind = KINDS.iter().position(|it| *it == self.kind).unwrap_or(0);
+        write_number(out, ((number << 4) | (form << 2) | kind) as u64);
+        out.extend_from_slice(inline);
+        for number in [self.first, self.longest, self.count] {
+            write_number(out, number);
+        }
+        if self.count > 1 {
+            write_number(out, self.last - self.first);
+        }
+    }
+}
+
+/// Replaces the content of `out` with the entries, and returns the offset of the last one.
+fn encode(entries: &[Entry<'_>], out: &mut Vec<u8>) -> usize {
+    out.clear();
+    let mut tail = 0;
+    for entry in entries {
+        tail = out.len();
+        entry.encode(out);
+    }
+    tail
+}
+
+fn decode(mut bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
+    std::iter::from_fn(move || {
+        let header = read_number(&mut bytes)? as usize;
+        let text = match ((header >> 2) & 3, header >> 4) {
+            (0, number) => Text::Request(number),
+            (1, number) => Text::Shared(number),
+            (_, length) => {
+                let (text, rest) = bytes.split_at_checked(length)?;
+                bytes = rest;
+                Text::Inline(text)
+            }
+        };
+        let first = read_number(&mut bytes)?;
+        let longest = read_number(&mut bytes)?;
+        let count = read_number(&mut bytes)?;
+        let span = match count {
+            1 => 0,
+            _ => read_number(&mut bytes)?,
+        };
+        Some(Entry {
+            kind: *KINDS.get(header & 3)?,
+            text,
+            first,
+            last: first + span,
+            count,
+            longest,
+        })
+    })
+}
+
+/// Appends a number in LEB128.
+fn write_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+fn read_number(bytes: &mut &[u8]) -> Option<u64> {
+    let length = bytes.iter().position(|byte| *byte < 0x80)? + 1;
+    let (digits, rest) = bytes.split_at(length);
+    *bytes = rest;
+    Some((digits.iter().rev()).fold(0, |number, byte| (number << 7) | u64::from(byte & 0x7f)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::HistoryEventKind::{Problem, Routine, State};
+    use super::*;
+
+    /// One agent, with one event every second.
+    struct Agent(Histories, u64);
+
+    impl Agent {
+        fn new() -> Self {
+            let mut histories = Histories::default();
+            histories.register();
+            Self(histories, 0)
+        }
+
+        fn sync(&mut self, ms: u64) {
+            self.1 += 1;
+            let (at, request) = (Micros::from_seconds(self.1), (Endpoint::Sync, Outcome::Ok));
+            self.0.request(0, at, request, Micros::from_ms(ms));
+        }
+
+        fn event(&mut self, kind: HistoryEventKind, text: &str) {
+            self.1 += 1;
+            let event = Event {
+                at: Micros::from_seconds(self.1),
+                kind,
+                text,
+                duration: Micros::ZERO,
+                is_common: true,
+            };
+            self.0.event(0, event);
+            assert!(self.bytes() <= 1_000, "{} bytes", self.bytes());
+        }
+
+        fn bytes(&self) -> usize {
+            size_of::<History>() + self.0.agents[0].bytes.len()
+        }
+
+        fn lines(&self) -> Vec<String> {
+            let (events, _) = self.0.events(0).unwrap();
+            events.iter().map(ToString::to_string).collect()
+        }
+
+        /// The number of events, including omitted ones.
+        fn count(&self) -> u64 {
+            let (events, omitted) = self.0.events(0).unwrap();
+            events.iter().map(|it| it.count).sum::<u64>() + omitted
+        }
+    }
+
+    #[test]
+    fn steady_agent_needs_about_100_bytes() {
+        let mut agent = Agent::new();
+        for step in 0..10 {
+            agent.event(Routine, &format!("startup step {step}"));
+        }
+        (0..100_000).for_each(|_| agent.sync(40));
+        assert!(agent.bytes() <= 112, "{} bytes", agent.bytes());
+        assert_eq!(agent.count(), 100_010);
+    }
+
+    #[test]
+    fn repeats_collapse_but_outages_and_slow_requests_stay_distinct() {
+        let mut agent = Agent::new();
+        for _ in 0..2 {
+            for _ in 0..3 {
+                agent.event(Problem, "failed");
+                agent.event(Problem, "backing off");
+            }
+            agent.event(State, "healthy");
+            (0..3).for_each(|ms| agent.sync(40 + ms));
+        }
+        agent.sync(2_000);
+        assert_eq!(
+            agent.lines(),
+            [
+                "failed (3 times until 0:05.0)",
+                "backing off (3 times until 0:06.0)",
+                "healthy",
+                "sync: ok (3 times until 0:10.0, longest 42 ms)",
+                "failed (3 times until 0:15.0)",
+                "backing off (3 times until 0:16.0)",
+                "healthy",
+                "sync: ok (3 times until 0:20.0, longest 42 ms)",
+                "sync: ok (2 s)",
+            ]
+        );
+    }
+
+    #[test]
+    fn flapping_does_not_push_out_the_cause() {
+        let mut agent = Agent::new();
+        for round in 0..1_000 {
+            if round == 500 {
+                agent.event(Problem, "the cause");
+            }
+            agent.event(Problem, "failed");
+            agent.event(State, "healthy");
+            agent.sync(40);
+        }
+        assert!(agent.lines().contains(&"the cause".to_owned()));
+        assert_eq!((agent.count(), agent.0.agents[0].omitted), (3_001, 0));
+    }
+
+    #[test]
+    fn long_distinct_texts_stay_within_1_kib() {
+        let mut agent = Agent::new();
+        agent.event(Problem, "the cause");
+        for number in 0..2_000 {
+            let text = format!("{number} {}", "é".repeat(number % 300));
+            agent.event(KINDS[number % 3], &text);
+        }
+        let lines = agent.lines();
+        assert_eq!(lines[0], "the cause");
+        assert!(lines.last().unwrap().starts_with("1999 é"));
+        assert_eq!(agent.count(), 2_001);
+        assert_eq!(agent.0.texts.len(), SHARED_TEXTS_MAX);
+    }
+}

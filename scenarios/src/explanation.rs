@@ -1,0 +1,188 @@
+//! Explains failed expectations: adds agent histories, the timeline steps that concern those agents, and a cause if one is known.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::id::AgentVersion;
+use record::agents::AgentName;
+use record::evaluation::{ViolationDetails, grouped};
+use record::history::{
+    AgentHistory, HISTORIES_MAX, HistoryEvent, HistoryEventKind, visit_rankings,
+};
+use record::{Evaluation, Fleet, Micros, RunResult, Verdict};
+
+use crate::expect::Expected;
+use crate::fault::FaultRule;
+use crate::scenario::Scenario;
+use crate::timeline::Action;
+
+/// The maximum number of timeline entries in one history.
+const STEPS_MAX: usize = 24;
+
+impl Scenario {
+    /// Completes the failed `evaluations`, and removes all other histories from `result`. A shard keeps them for the merge.
+    pub(crate) fn explain_failures(&self, result: &mut RunResult, evaluations: &mut [Evaluation]) {
+        let mut recorded = BTreeMap::new();
+        let is_shard = result.shard.is_some();
+        visit_rankings(&mut result.fleet, &mut result.excerpts, &mut |ranking| {
+            let histories = match is_shard {
+                true => ranking.clone().take_histories(),
+                false => ranking.take_histories(),
+            };
+            recorded.extend(histories.into_iter().map(|it| (it.agent.clone(), it)));
+        });
+        // After an earlier evaluation, only its expectations have histories.
+        let mut complete: BTreeMap<AgentName, AgentHistory> = (result.expectations.iter())
+            .flat_map(Evaluation::histories)
+            .map(|it| (it.agent.clone(), it.clone()))
+            .collect();
+        let mut history_of = |agent: &AgentName| {
+            if let Some(history) = recorded.remove(agent) {
+                complete.insert(agent.clone(), self.with_steps(history, result));
+            }
+            complete.get(agent).cloned()
+        };
+        for (expectation, evaluation) in self.expect.iter().zip(evaluations) {
+            let fleet = match &expectation.population {
+                None => Some(&result.fleet),
+                Some(name) => result.fleet.populations.get(name).map(|it| &it.fleet),
+            };
+            let (Verdict::Fail, Some(fleet)) = (evaluation.verdict, fleet) else {
+                continue;
+            };
+            let mut histories_of = |agents: &[AgentName]| -> Vec<AgentHistory> {
+                let mut seen = BTreeSet::new();
+                let distinct = agents.iter().filter(|agent| seen.insert(*agent));
+                let histories = distinct.filter_map(&mut history_of);
+                histories.take(HISTORIES_MAX).collect()
+            };
+            let histories = match evaluation.broke.as_ref().map(ViolationDetails::agents) {
+                None | Some([]) => histories_of(&examples(fleet)),
+                Some(named) => histories_of(named),
+            };
+            let details = ViolationDetails::with_histories(evaluation.broke.take(), histories);
+            evaluation.broke = match &expectation.expected {
+                Expected::Updated { to, .. } => {
+                    details.map(|it| it.with_cause(self.update_cause(to, fleet, result)))
+                }
+                _ => details,
+            };
+        }
+    }
+
+    /// Why agents did not update to `version`, as far as the scenario shows it, and the versions that they run.
+    fn update_cause(
+        &self,
+        version: &AgentVersion,
+        fleet: &Fleet,
+        result: &RunResult,
+    ) -> Option<String> {
+        let running = fleet.not_updated.get(version.as_str())?.versions();
+        let release = self.timeline.iter().find_map(|entry| match &entry.action {
+            Action::Release(release) if release.agent_version == *version => Some(&release.version),
+            _ => None,
+        });
+        let was_attempted = fleet.updated.contains_key(version.as_str());
+        let has_updates = fleet.updated.get(version.as_str()) > Some(&0);
+        let cause = match release {
+            _ if has_updates || running.contains_key(version.as_str()) => None,
+            Some(_) if was_attempted => None,
+            Some(release) => Some(format!(
+                "release {release} has agent version {version}, but no agent started that update"
+            )),
+            None if result.run.portal.is_some() => Some(format!(
+                "no release in the scenario has agent version {version}"
+            )),
+            None => Some(format!(
+                "no release has agent version {version} (publish one with a `release` step)"
+            )),
+        };
+        let running = running.iter().map(|(running, count)| {
+            let agents = match count {
+                1 => "1 agent runs".to_owned(),
+                count => format!("{} agents run", grouped(*count)),
+            };
+            match running == version.as_str() {
+                true => format!("{agents} {running} without having committed an update"),
+                false => format!("{agents} {running}"),
+            }
+        });
+        let clauses: Vec<String> = cause.into_iter().chain(running).collect();
+        (!clauses.is_empty()).then(|| clauses.join("; "))
+    }
+
+    /// Adds the timeline steps and the ends of faults to a history, without the faults that select other nodes.
+    fn with_steps(&self, history: AgentHistory, result: &RunResult) -> AgentHistory {
+        let end = result.run.window.until;
+        // Rules refer to the scenario's names, and an external target's tokens give agents other ones.
+        let applies =
+            |rule: &FaultRule| result.run.portal.is_some() || self.may_select(rule, &history.agent);
+        let (mut steps, mut faults) = (Vec::new(), BTreeSet::new());
+        for injection in self.portal.profile.rules(self.portal.chance) {
+            steps.push((Micros::ZERO, injection.rule.text()));
+            faults.insert(injection.rule.name);
+        }
+        for (entry, step) in self.timeline.iter().zip(&result.timeline) {
+            let Some(outcome) = step.outcome_at(end) else {
+                continue;
+            };
+            match &entry.action {
+                Action::Clear(_) => continue,
+                Action::Inject(injection) if !applies(&injection.rule) => continue,
+                Action::Inject(injection) => {
+                    faults.insert(injection.rule.name.clone());
+                }
+                _ => {}
+            }
+            steps.push((outcome.at, step.what.clone()));
+        }
+        let periods = self.fault_periods(result).into_iter();
+        let ended = periods.filter(|it| it.window.until < end && faults.contains(&it.name));
+        steps.splice(
+            ..0,
+            ended.map(|it| (it.window.until, format!("fault `{}` ends", it.name))),
+        );
+        steps.sort_by_key(|(at, _)| *at);
+        let (mut events, omitted) = bounded(steps);
+        events.extend(history.events);
+        AgentHistory::new(history.agent, events, history.omitted + omitted)
+    }
+
+    /// Whether the rule's names and labels include the agent. Its `share` and `probability` may still spare it.
+    fn may_select(&self, rule: &FaultRule, agent: &AgentName) -> bool {
+        let prefix = agent.node.rsplit_once('-').map(|(prefix, _)| prefix);
+        let mut populations = self.populations.iter();
+        let population = populations.find(|it| Some(it.name.as_str()) == prefix);
+        let when = &rule.when;
+        (when.node.as_ref()).is_none_or(|names| names.matches(&agent.node))
+            && (when.cluster.as_ref()).is_none_or(|names| names.matches(&agent.cluster))
+            && (when.label.as_ref().zip(population))
+                .is_none_or(|(labels, it)| it.has_labels(labels))
+    }
+}
+
+/// Agents that illustrate a failure of the whole fleet: those that are not enrolled, then those with the longest gap between syncs.
+fn examples(fleet: &Fleet) -> Vec<AgentName> {
+    let enrolled = fleet.not_enrolled.complement().map(|it| it.names());
+    [fleet.not_enrolled.names(), enrolled.unwrap_or_default()].concat()
+}
+
+/// Turns steps into at most [`STEPS_MAX`] events, by collapsing equal ones and then dropping the middle. Also returns the number of
+/// dropped steps.
+fn bounded(steps: Vec<(Micros, String)>) -> (Vec<HistoryEvent>, u64) {
+    let collapses = steps.len() > STEPS_MAX;
+    let (mut events, mut positions) = (Vec::<HistoryEvent>::new(), BTreeMap::new());
+    for (at, text) in steps {
+        let position = *positions.entry(text.clone()).or_insert(events.len());
+        match events.get_mut(position).filter(|_| collapses) {
+            Some(event) => (event.until, event.count) = (at, event.count + 1),
+            None => events.push(HistoryEvent::new(at, HistoryEventKind::Timeline, text)),
+        }
+    }
+    let omitted = match events.len() {
+        ..=STEPS_MAX => 0,
+        length => (events.drain(STEPS_MAX / 2..length - STEPS_MAX / 2))
+            .map(|event| event.count)
+            .sum(),
+    };
+    (events, omitted)
+}
