@@ -56,7 +56,7 @@ fn to_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Valu
         "forecast": forecast,
         "preflight": { "told": fit.told, "missing": fit.missing, "processes": fit.parts() },
         "timeline": timeline
-            .map(|entry| json!({ "at_seconds": entry.at.as_secs_f64(), "what": entry.text() }))
+            .map(|entry| json!({ "at_seconds": entry.at.as_secs_f64(), "what": entry.text_in(&scenario.populations) }))
             .collect::<Vec<_>>(),
         "expectations": expectations(scenario),
         "referees": required_invariants(scenario)
@@ -91,7 +91,7 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Vec
     add_section("Resources, including the mock portal", machine);
     let timeline = scenario.timeline.iter().map(|entry| {
         let at = Micros::from(entry.at).to_string();
-        format!("{at:<11} {}", entry.text())
+        format!("{at:<11} {}", entry.text_in(&scenario.populations))
     });
     add_section("Timeline", timeline.collect());
     add_section("Expected", expectations(scenario));

@@ -11,6 +11,7 @@
 
 pub(crate) mod leaf;
 pub(crate) mod syntax;
+pub(crate) mod time;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,6 +21,9 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::validation::{Origin, PendingError, Suggestion, sanitize, suggest};
+
+/// The number of errors that get a suggestion. Finding one is slow, and far fewer errors are printed.
+const SUGGESTIONS_MAX: usize = 500;
 
 /// A type that can be parsed from a scenario file.
 pub(crate) trait FromToml: Sized {
@@ -103,6 +107,29 @@ impl Reader {
         });
     }
 
+    /// The closest of the `known` names, unless there are very many errors already.
+    pub(crate) fn suggest<'a>(
+        &self,
+        input: &str,
+        known: impl IntoIterator<Item = &'a str>,
+    ) -> Option<Suggestion> {
+        let mut known = known.into_iter().peekable();
+        (self.errors.len() < SUGGESTIONS_MAX && known.peek().is_some())
+            .then(|| suggest(input, known))
+    }
+
+    /// Reports a reference to a `kind` of thing, such as a population, that the scenario does not define.
+    pub(crate) fn report_unknown<'a, T>(
+        &mut self,
+        at: &Located<T>,
+        kind: &str,
+        name: &str,
+        known: impl IntoIterator<Item = &'a str>,
+    ) {
+        let suggestion = self.suggest(name, known);
+        self.report_at(at, format!("there is no {kind} `{name}`"), suggestion);
+    }
+
     /// Reports a value of the wrong type.
     pub(crate) fn report_type_error(&mut self, node: &Node<'_>, expected: &str) {
         let message = format!("expected {expected}, found {}", describe_value(node.value));
@@ -160,6 +187,18 @@ impl<T> Slot<T> {
         }
     }
 
+    /// Converts a valid value. `convert` returns `None` after it has reported an error.
+    pub(crate) fn and_then<U>(self, convert: impl FnOnce(&Located<T>) -> Option<U>) -> Slot<U> {
+        match self {
+            Slot::Absent => Slot::Absent,
+            Slot::Invalid => Slot::Invalid,
+            Slot::Valid(located) => match convert(&located) {
+                Some(value) => Slot::Valid(located).map(|_| value),
+                None => Slot::Invalid,
+            },
+        }
+    }
+
     /// The value, `default` if the field is absent, or `None` if it is invalid.
     pub(crate) fn or(self, default: T) -> Option<T> {
         match self {
@@ -197,13 +236,18 @@ impl<'a> Table<'a> {
             return None;
         };
         let fields = table_fields(table);
-        for (key, (span, _)) in &fields {
-            if !keys.contains(key) {
-                reader.report(
-                    &node.field_at(key, span.clone()),
-                    "unknown key",
-                    Some(suggest(key, keys.iter().copied())),
-                );
+        for (key, (span, value)) in &fields {
+            if keys.contains(key) {
+                continue;
+            }
+            let field = node.field_at(key, span.clone());
+            if *key == "population" && matches!(value.get_ref(), DeValue::String(_)) {
+                let message = "unknown key: only expectations, `operation`, `crash`, `revoke` and the `when` of a \
+                               scenario's fault can select a population";
+                reader.report(&field, message, None);
+            } else {
+                let suggestion = reader.suggest(key, keys.iter().copied());
+                reader.report(&field, "unknown key", suggestion);
             }
         }
         Some(Table {
@@ -289,6 +333,20 @@ pub(crate) fn table_fields<'a>(
         .collect()
 }
 
+/// The approximate size of a value in bytes. Its span cannot tell, because a table's keys may be spread over the file.
+pub(crate) fn size_of_value(value: &DeValue<'_>) -> u64 {
+    const OVERHEAD: u64 = 8;
+    OVERHEAD
+        + match value {
+            DeValue::String(text) => text.len() as u64,
+            DeValue::Array(array) => array.iter().map(|it| size_of_value(it.get_ref())).sum(),
+            DeValue::Table(table) => (table.iter())
+                .map(|(key, it)| key.get_ref().len() as u64 + size_of_value(it.get_ref()))
+                .sum(),
+            _ => 0,
+        }
+}
+
 /// Describes a value for an error message: its type, and for numbers and booleans the value.
 pub(crate) fn describe_value(value: &DeValue<'_>) -> String {
     match value {
@@ -331,9 +389,9 @@ pub(crate) fn read_choice_keyword<'a>(
         let suggestion = Suggestion::Write(format!("{{ {text} = … }}"));
         reader.report(node, format!("`{text}` needs parameters"), Some(suggestion));
     } else {
-        let suggestion = suggest(text, keywords.iter().chain(keys).copied());
+        let suggestion = reader.suggest(text, keywords.iter().chain(keys).copied());
         let message = format!("unknown value `{}`", sanitize(text));
-        reader.report(node, message, Some(suggestion));
+        reader.report(node, message, suggestion);
     }
     Some(None)
 }

@@ -49,7 +49,7 @@ impl Scenario {
                 Action::Crash { .. } | Action::ResetPortal | Action::RestartPortal { .. }
             );
             let period = is_disruptive.then(|| FaultPeriod {
-                name: action.text(),
+                name: action.text_in(&self.populations),
                 window: Window {
                     from: at,
                     until: at,

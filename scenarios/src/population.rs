@@ -1,11 +1,14 @@
 //! Agent populations and their start times.
 
+mod index;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use record::result::Protocol;
 
+pub(crate) use self::index::PopulationIndex;
 use crate::form::leaf::{Count, duration_text};
 use crate::form::{Located, Reader};
 use crate::node::NodeModel;
@@ -40,24 +43,17 @@ pub struct Population {
     pub node: NodeModel,
 }
 
+/// The sizes of the populations in the file, before `--agents` scales them.
+pub(crate) struct AgentCounts {
+    pub(crate) by_population: BTreeMap<String, u64>,
+    pub(crate) total: u64,
+}
+
 /// The protocol to which `endpoint` belongs.
 pub(crate) fn protocol_of(endpoint: Endpoint) -> Protocol {
     match endpoint {
         Endpoint::CheckIn => Protocol::CheckIn,
         _ => Protocol::Pbx,
-    }
-}
-
-/// Reports a setting that applies only to `protocol` if no population uses that protocol.
-pub(crate) fn check_protocol_used<T>(
-    protocol: Protocol,
-    at: &Located<T>,
-    populations: &[Population],
-    reader: &mut Reader,
-) {
-    if !populations.iter().any(|it| it.protocol == protocol) {
-        let message = format!("applies to `{protocol}` agents, and there are none");
-        reader.report_at(at, message, None);
     }
 }
 

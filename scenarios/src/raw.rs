@@ -14,14 +14,16 @@ use record::series::Gauge;
 use record::timeline::Capability;
 
 use crate::expect::{Headcount, Time};
-use crate::fault::{Injection, Profile};
+use crate::fault::Profile;
 use crate::form::leaf::{
     ByKeyword, ByName, Count, JsonTable, Name, Percentile, Positive, Rate, Ratio, Span,
 };
+use crate::form::time::{EndTime, StartTime};
 use crate::form::{Located, choice, form};
 use crate::node::{Cost, Spread};
 use crate::portal::ClearText;
 use crate::share::Share;
+use crate::timeline::inject::Inject;
 use crate::timeline::{Condition, Defect, ServerSelector};
 
 /// A non-negative count.
@@ -39,7 +41,7 @@ form! {
         /// The duration of the run.
         duration: Positive, required;
         /// The initial period excluded from evaluation, except for counts and fleet statistics. Default 0s.
-        warm_up: Span, optional;
+        warm_up: StartTime, optional;
         /// Required invariants, by name or number. One that is never checked makes the verdict NO_DATA. Default: those of
         /// `pacing`, `no-secret-leak` and `unique-signatures` that apply (see `loadgen explain`).
         invariants: Vec<Located<crate::invariants::InvariantId>>, optional;
@@ -261,9 +263,25 @@ form! {
 /// `do` is a Rust keyword.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
-    pub(crate) at: crate::form::Slot<Span>,
+    pub(crate) name: crate::form::Slot<Name>,
+    pub(crate) at: crate::form::Slot<StartTime>,
+    pub(crate) repeat: crate::form::Slot<Repeat>,
     pub(crate) once: crate::form::Slot<Condition>,
     pub(crate) action: crate::form::Slot<Action>,
+    /// The approximate size of the action, which limits how often it can repeat.
+    pub(crate) action_bytes: u64,
+}
+
+form! {
+    /// Repeats a step. All repeated steps together may expand to 10,000 steps.
+    pub(crate) struct Repeat {
+        /// The interval from one repetition's start to the next.
+        every: Positive, required;
+        /// The number of repetitions, including the first.
+        times: Count<1, 10_000>, optional;
+        /// The time before which the last repetition starts. Default: the end of the run.
+        until: EndTime, optional;
+    }
 }
 
 choice! {
@@ -289,7 +307,7 @@ choice! {
             /// A release is published.
             Release(Release) = "release";
             /// Adds a fault rule.
-            Inject(Box<Injection>) = "inject";
+            Inject(Box<Inject>) = "inject";
             /// Removes the named fault rule.
             Clear(Name) = "clear";
             /// A share of the nodes loses power and reboots.
@@ -331,16 +349,20 @@ form! {
 form! {
     /// A share of the agents is revoked.
     pub(crate) struct Revoke {
-        /// The share of all agents. Successive steps select different agents until all have had a turn.
+        /// The share of the agents. Successive steps select different agents until all have had a turn.
         share: Share, required;
+        /// Selects only among the agents of this population. Default: the whole fleet.
+        population: Name, optional;
     }
 }
 
 form! {
     /// A share of the nodes loses power and reboots.
     pub(crate) struct Crash {
-        /// The share of all agents. Successive steps select different agents until all have had a turn.
+        /// The share of the agents. Successive steps select different agents until all have had a turn.
         share: Share, required;
+        /// Selects only among the agents of this population. Default: the whole fleet.
+        population: Name, optional;
         /// The duration of the outage. Default 0s.
         lasts: Span, optional;
     }
@@ -435,9 +457,9 @@ form! {
         /// The upper limit.
         at_most: Positive, required;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
-        from: Span, optional;
+        from: StartTime, optional;
         /// The end of the window. Default: the end of the run.
-        to: Positive, optional;
+        to: EndTime, optional;
         /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
@@ -459,9 +481,9 @@ form! {
         /// The exact number of requests, fleet-wide.
         exactly: Number, optional;
         /// The start of the evaluated window, in whole seconds. Default: the start of the run.
-        from: Span, optional;
+        from: StartTime, optional;
         /// The end of the window. Default: the end of the run.
-        to: Positive, optional;
+        to: EndTime, optional;
         /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
@@ -481,9 +503,9 @@ form! {
         /// The maximum share of requests, fleet-wide.
         at_most: Share, optional;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
-        from: Span, optional;
+        from: StartTime, optional;
         /// The end of the window. Default: the end of the run.
-        to: Positive, optional;
+        to: EndTime, optional;
         /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
@@ -501,9 +523,9 @@ form! {
         /// The maximum requests per second, fleet-wide.
         at_most: Rate, optional;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
-        from: Span, optional;
+        from: StartTime, optional;
         /// The end of the window. Default: the end of the run.
-        to: Positive, optional;
+        to: EndTime, optional;
         /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
@@ -548,9 +570,9 @@ form! {
         at_most: Positive, required;
         /// The start of the evaluated window, in whole seconds. A gap that overlaps it counts in full. Default: the start of
         /// the run.
-        from: Span, optional;
+        from: StartTime, optional;
         /// The end of the window. Default: the end of the run.
-        to: Positive, optional;
+        to: EndTime, optional;
         /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
@@ -565,9 +587,9 @@ form! {
         /// during stops and waits that the scenario intended.
         at_most: Share, required;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
-        from: Span, optional;
+        from: StartTime, optional;
         /// The end of the window. Default: the end of the run.
-        to: Positive, optional;
+        to: EndTime, optional;
         /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
@@ -628,8 +650,8 @@ form! {
 form! {
     /// How fast agents sync again after a point in time, such as the end of an outage.
     pub(crate) struct Recovery {
-        /// The point in time, since the start of the run. Agents that start later, or that the scenario stopped, are excluded.
-        after: Span, required;
+        /// The point in time, such as "90s" or "outage.end". Agents that start later, or that the scenario stopped, are excluded.
+        after: StartTime, required;
         /// The share of agents that must sync in time. Default 1.
         share: Share, optional;
         /// The time limit after that point.
@@ -651,9 +673,9 @@ form! {
         /// The maximum share of all agents at any time.
         at_most: Share, optional;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
-        from: Span, optional;
+        from: StartTime, optional;
         /// The end of the window. Default: the end of the run.
-        to: Positive, optional;
+        to: EndTime, optional;
         /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
@@ -669,9 +691,9 @@ form! {
         /// The maximum ratio of requests to successes; 1 means no failures.
         at_most: Ratio, required;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
-        from: Span, optional;
+        from: StartTime, optional;
         /// The end of the window. Default: the end of the run.
-        to: Positive, optional;
+        to: EndTime, optional;
         /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
@@ -689,9 +711,9 @@ form! {
         /// The baseline period for the mean. Default: the evaluated window.
         steady: Steady, optional;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
-        from: Span, optional;
+        from: StartTime, optional;
         /// The end of the window. Default: the end of the run.
-        to: Positive, optional;
+        to: EndTime, optional;
         /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
@@ -703,9 +725,9 @@ form! {
     /// The baseline period for the mean rate.
     pub(crate) struct Steady {
         /// The start, in whole seconds. Default: the end of the warm-up.
-        from: Span, optional;
+        from: StartTime, optional;
         /// The end of the window. Default: the end of the run.
-        to: Positive, optional;
+        to: EndTime, optional;
     }
 }
 
@@ -723,8 +745,12 @@ form! {
 
 impl crate::form::FromToml for Entry {
     fn read(node: &crate::form::Node<'_>, reader: &mut crate::form::Reader) -> Option<Self> {
-        let table = crate::form::Table::open(node, &["at", "once", "do"], reader)?;
+        let table =
+            crate::form::Table::open(node, &["name", "at", "repeat", "once", "do"], reader)?;
         Some(Entry {
+            name: table.optional("name", reader),
+            repeat: table.optional("repeat", reader),
+            action_bytes: crate::form::size_of_value(node.value),
             at: match table.has("once") {
                 true => table.optional("at", reader),
                 false => table.required("at", reader),
@@ -740,8 +766,21 @@ impl crate::form::FromToml for Entry {
             vec![
                 (
                     "at",
-                    Span::schema(),
-                    "Time since the start of the run. With `once`, the earliest time; default 0s.",
+                    StartTime::schema(),
+                    "Time since the start of the run, or relative to a named step or fault, such as \"outage.end + 30s\". \
+                     With `once`, the earliest time; default 0s.",
+                    false,
+                ),
+                (
+                    "name",
+                    Name::schema(),
+                    "A name for times such as \"NAME.start\". A fault's name works too.",
+                    false,
+                ),
+                (
+                    "repeat",
+                    Repeat::schema(),
+                    "Repeats the step, starting at `at`.",
                     false,
                 ),
                 (

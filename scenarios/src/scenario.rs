@@ -18,13 +18,14 @@ use crate::form::leaf::{Count, DURATION_MAX, Positive, Span, duration_text, read
 use crate::form::{FromToml, Located, Reader, Slot, syntax};
 use crate::invariants::InvariantSet;
 use crate::population::{
-    AGENTS_MAX, Population, apportion, check_arrival, check_protocol_used, protocol_of,
+    AGENTS_MAX, AgentCounts, Population, PopulationIndex, apportion, check_arrival, protocol_of,
 };
 use crate::portal::PortalSpec;
 use crate::raw;
 use crate::share::Share;
+use crate::timeline::schedule::Schedule;
 use crate::timeline::{Action, TimelineEntry};
-use crate::validation::{Origin, PendingError, Suggestion, ValidationErrors, suggest};
+use crate::validation::{Origin, PendingError, Suggestion, ValidationErrors, describe_invisible};
 
 pub use crate::form::syntax::BYTES_MAX;
 
@@ -245,14 +246,16 @@ impl Scenario {
 
     /// Validates a parsed scenario. `counts` has the population sizes before `--agents` was
     /// applied.
-    fn from_raw(raw: raw::Scenario, counts: &[(String, u64)], reader: &mut Reader) -> Option<Self> {
+    fn from_raw(raw: raw::Scenario, counts: &AgentCounts, reader: &mut Reader) -> Option<Self> {
         let duration = raw.duration.valid().map(|at| Located {
             value: at.value.0,
             path: at.path.clone(),
             origin: at.origin.clone(),
         });
-        let warm_up = raw.warm_up.valid();
-        if let (Some(warm_up), Some(duration)) = (warm_up, raw.duration.valid())
+        check_keys(&raw, reader);
+        let schedule = Schedule::new(&raw.timeline, duration.as_ref(), reader);
+        let warm_up = schedule.start_time(raw.warm_up, reader);
+        if let (Some(warm_up), Some(duration)) = (warm_up.valid(), raw.duration.valid())
             && warm_up.value.0 >= duration.value.0
         {
             // Point to `--duration` if it overrode the file.
@@ -268,36 +271,29 @@ impl Scenario {
             reader.report_at(&location, message, None);
         }
 
-        check_keys(&raw, reader);
         let populations = parse_populations(raw.population, duration.as_ref(), reader);
+        let index = PopulationIndex::new(populations.as_deref().unwrap_or_default());
         let portal = match raw.portal.optional() {
             Some(None) => Some(PortalSpec::default()),
             Some(Some(portal)) => PortalSpec::from_raw(portal),
             None => None,
         };
-        let timeline = match raw.timeline.optional() {
+        let timeline = match raw.timeline.clone().optional() {
             Some(entries) => {
                 let entries = entries.unwrap_or_default();
-                let populations = populations.as_deref().unwrap_or_default();
                 let profile = portal.as_ref().map(|portal| portal.profile);
                 let initial_rules = profile.map_or_else(Vec::new, |profile| profile.rules(true));
-                parse_timeline(
-                    entries,
-                    duration.as_ref(),
-                    populations,
-                    &initial_rules,
-                    reader,
-                )
+                parse_timeline(entries, &schedule, &index, &initial_rules, reader)
             }
             None => None,
         };
         if let (Some(duration), Some(timeline)) = (&duration, &timeline) {
             check_convergence(&raw.expect, timeline, duration, reader);
         }
-        if let Some(populations) = &populations {
-            check_measurable(&raw.expect, populations, reader);
+        if populations.is_some() {
+            check_measurable(&raw.expect, &index, reader);
         }
-        let expect = parse_expectations(raw.expect, duration.as_ref(), counts, reader);
+        let expect = parse_expectations(raw.expect, &schedule, counts, reader);
         let listed = match (raw.invariants, raw.referees) {
             (listed, Slot::Absent) | (Slot::Absent, listed) => listed,
             (_, Slot::Valid(alias)) => {
@@ -325,7 +321,7 @@ impl Scenario {
             about: raw.about.or(String::new())?,
             seed: raw.seed.or(Count(1))?.get(),
             duration: duration?.value,
-            warm_up: raw.warm_up.or(Span(Duration::ZERO))?.0,
+            warm_up: warm_up.or(Span(Duration::ZERO))?.0,
             populations: populations?,
             portal: portal?,
             timeline: timeline?,
@@ -345,15 +341,19 @@ impl Scenario {
 }
 
 /// The name and size of each population in the file, before `--agents` scales it.
-fn counts_of(raw: &raw::Scenario) -> Vec<(String, u64)> {
+fn counts_of(raw: &raw::Scenario) -> AgentCounts {
     let populations = raw.population.valid().map_or(&[][..], |at| &at.value);
-    populations
+    let by_population: BTreeMap<String, u64> = populations
         .iter()
         .filter_map(|at| {
             let count = at.value.count.valid().map_or(0, |count| count.value.get());
             Some((at.value.name.valid()?.value.0.clone(), count))
         })
-        .collect()
+        .collect();
+    AgentCounts {
+        total: by_population.values().sum(),
+        by_population,
+    }
 }
 
 /// Applies the overrides, and reports their errors under the option's name.
@@ -374,6 +374,10 @@ fn apply_overrides(raw: &mut raw::Scenario, overrides: &Overrides, reader: &mut 
             }
             Ok(duration) => raw.duration = from_option(DURATION, Positive(duration)),
             Err(reason) => {
+                let reason = match describe_invisible(text) {
+                    Some(character) => format!("it contains the invisible character {character}"),
+                    None => reason.to_owned(),
+                };
                 let text = crate::validation::sanitize(text);
                 reader.errors.push(PendingError {
                     origin: Origin::Option(DURATION),
@@ -500,26 +504,29 @@ fn parse_populations(
 
 fn parse_timeline(
     raw: Vec<Located<raw::Entry>>,
-    duration: Option<&Located<Duration>>,
-    populations: &[Population],
+    schedule: &Schedule<'_>,
+    populations: &PopulationIndex<'_>,
     initial_rules: &[Injection],
     reader: &mut Reader,
 ) -> Option<Vec<TimelineEntry>> {
     check_cleared(&raw, initial_rules, reader);
     let mut entries = Some(Vec::new());
     let mut faults = BTreeSet::new();
-    for at in raw {
-        TimelineEntry::check(&at.value, duration, populations, reader);
+    for (index, at) in raw.into_iter().enumerate() {
+        TimelineEntry::check(&at.value, populations, reader);
         if let Some(action) = at.value.action.valid()
-            && let raw::Action::Inject(injection) = &action.value
-            && !faults.insert(injection.rule.name.clone())
+            && let raw::Action::Inject(inject) = &action.value
+            && !faults.insert(inject.injection.rule.name.clone())
         {
-            let message = format!("there are two faults `{}`", injection.rule.name);
+            let message = format!("there are two faults `{}`", inject.injection.rule.name);
             let fix = "a unique name; injections are counted by name";
             reader.report_at(action, message, Some(Suggestion::Write(fix.to_owned())));
         }
-        match (TimelineEntry::from_raw(at.value, reader), &mut entries) {
-            (Some(entry), Some(entries)) => entries.push(entry),
+        match (
+            TimelineEntry::from_raw(at.value, schedule.times(index), populations, reader),
+            &mut entries,
+        ) {
+            (Some(steps), Some(entries)) => entries.extend(steps),
             (None, _) => entries = None,
             (Some(_), None) => {}
         }
@@ -555,19 +562,17 @@ fn check_keys(raw: &raw::Scenario, reader: &mut Reader) {
 fn check_cleared(raw: &[Located<raw::Entry>], initial_rules: &[Injection], reader: &mut Reader) {
     let actions = || raw.iter().filter_map(|at| at.value.action.valid());
     let injected = actions().filter_map(|action| match &action.value {
-        raw::Action::Inject(injection) => Some(&**injection),
+        raw::Action::Inject(inject) => Some(&inject.injection),
         _ => None,
     });
-    let known: Vec<&str> = (initial_rules.iter().chain(injected))
+    let known: BTreeSet<&str> = (initial_rules.iter().chain(injected))
         .map(|injection| injection.rule.name.as_str())
         .collect();
     for action in actions() {
         if let raw::Action::Clear(name) = &action.value
-            && !known.contains(&name.0.as_str())
+            && !known.contains(name.0.as_str())
         {
-            let message = format!("there is no fault `{}`", name.0);
-            let suggestion = suggest(&name.0, known.iter().copied());
-            reader.report_at(action, message, (!known.is_empty()).then_some(suggestion));
+            reader.report_unknown(action, "fault", &name.0, known.iter().copied());
         }
     }
 }
@@ -609,11 +614,11 @@ fn check_convergence(
 /// Reports expectations about a protocol that no agent uses, or about more agents than exist.
 fn check_measurable(
     raw: &Slot<Vec<Located<raw::Expect>>>,
-    populations: &[Population],
+    populations: &PopulationIndex<'_>,
     reader: &mut Reader,
 ) {
     use raw::Expect as Raw;
-    let agents: u64 = populations.iter().map(|population| population.count).sum();
+    let agents = populations.agents;
     for at in raw.valid().map_or(&[][..], |at| &at.value) {
         let endpoint = match &at.value {
             Raw::Latency(spec) => spec.endpoint.valid(),
@@ -622,7 +627,7 @@ fn check_measurable(
             Raw::Throughput(spec) => spec.endpoint.valid(),
             Raw::Retries(spec) => spec.endpoint.valid(),
             Raw::Operations(_) | Raw::Results(_) | Raw::Updated(_) => {
-                check_protocol_used(Protocol::Pbx, at, populations, reader);
+                populations.check_protocol_used(Protocol::Pbx, at, reader);
                 None
             }
             Raw::Enrolled(spec) => {
@@ -640,15 +645,15 @@ fn check_measurable(
             _ => None,
         };
         if let Some(endpoint) = endpoint {
-            check_protocol_used(protocol_of(endpoint.value), endpoint, populations, reader);
+            populations.check_protocol_used(protocol_of(endpoint.value), endpoint, reader);
         }
     }
 }
 
 fn parse_expectations(
     raw: Slot<Vec<Located<raw::Expect>>>,
-    duration: Option<&Located<Duration>>,
-    counts: &[(String, u64)],
+    schedule: &Schedule<'_>,
+    counts: &AgentCounts,
     reader: &mut Reader,
 ) -> Option<Vec<Expectation>> {
     let Slot::Valid(raw) = raw else {
@@ -663,7 +668,7 @@ fn parse_expectations(
     for at in raw.value {
         let location = at.location();
         match (
-            Expectation::from_raw(at.value, &location, duration, counts, reader),
+            Expectation::from_raw(at.value, &location, schedule, counts, reader),
             &mut expectations,
         ) {
             (Some(expectation), Some(expectations)) => expectations.push(expectation),

@@ -2,21 +2,31 @@
 
 use std::fmt;
 
-/// A fraction from 0 to 1.
-#[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
-pub struct Share(f64);
+/// A fraction from 0 to 1. The share of a `crash` or `revoke` step may be limited to one [population](Self::population).
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+pub struct Share(f64, Option<u32>);
 
 impl Share {
-    pub const NONE: Share = Share(0.0);
-    pub const ALL: Share = Share(1.0);
+    pub const NONE: Share = Share(0.0, None);
+    pub const ALL: Share = Share(1.0, None);
 
     /// Returns `None` for a number outside 0 to 1.
     pub fn new(share: f64) -> Option<Self> {
-        (0.0..=1.0).contains(&share).then_some(Share(share))
+        (0.0..=1.0).contains(&share).then_some(Share(share, None))
     }
 
     pub const fn get(self) -> f64 {
         self.0
+    }
+
+    /// The index in `Scenario::populations` of the population that this is a share of. `None` means the whole fleet.
+    pub fn population(self) -> Option<usize> {
+        usize::try_from(self.1?).ok()
+    }
+
+    /// The same fraction of the population with this index.
+    pub(crate) fn of_population(self, index: usize) -> Option<Self> {
+        Some(Share(self.0, Some(u32::try_from(index).ok()?)))
     }
 
     /// Whether the share includes item `index` of a sequence. The selection is evenly spaced and
@@ -30,6 +40,17 @@ impl Share {
     pub fn of(self, count: u64) -> u64 {
         // The epsilon compensates for shares such as 0.1 that are inexact in binary.
         (self.0 * count as f64 + 1e-9).floor() as u64
+    }
+}
+
+impl fmt::Debug for Share {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut tuple = f.debug_tuple("Share");
+        tuple.field(&self.0);
+        if let Some(population) = &self.1 {
+            tuple.field(population);
+        }
+        tuple.finish()
     }
 }
 
@@ -67,7 +88,7 @@ mod tests {
         }
         assert_eq!(
             (0..40)
-                .filter(|i| Share(0.1).selects(*i))
+                .filter(|i| Share(0.1, None).selects(*i))
                 .collect::<Vec<_>>(),
             [9, 19, 29, 39]
         );

@@ -161,7 +161,7 @@ impl<'a> Skips<'a> {
                 format!(
                     "skipped step at {}: {} ({})",
                     duration_text(step.at),
-                    step.text(),
+                    step.text_in(&self.scenario.populations),
                     skip.reason
                 ),
                 skip,

@@ -1,5 +1,8 @@
 //! The timeline: actions that run at a given time or once a condition is met.
 
+pub(crate) mod inject;
+pub(crate) mod schedule;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -17,13 +20,13 @@ use record::series::Gauge;
 use record::{Outcome, RequestCounters};
 
 use crate::fault::Injection;
-use crate::form::leaf::{Count, Span, duration_text, keyword_enum};
-use crate::form::{Located, Reader, choice, table};
-use crate::population::{Population, check_protocol_used};
+use crate::form::leaf::{Count, Name, Span, duration_text, keyword_enum};
+use crate::form::{Located, Reader, Slot, choice, table};
+use crate::population::{Population, PopulationIndex};
 use crate::portal::{DocumentSpec, SiteSpec};
 use crate::raw;
 use crate::share::Share;
-use crate::validation::{Origin, PendingError, Suggestion, sanitize, suggest};
+use crate::validation::{Origin, PendingError, Suggestion, describe_invisible, sanitize};
 
 pub use crate::deprecated::in_timeline::*;
 
@@ -141,7 +144,7 @@ pub enum Action {
     Operation(OperationSpec),
     /// A share of the agents is revoked.
     Revoke {
-        /// The share of all agents.
+        /// The share of all agents, or of [one population](Share::population).
         share: Share,
     },
     /// Clears the portal's state, except its addresses and keys.
@@ -159,7 +162,7 @@ pub enum Action {
     Clear(Option<String>),
     /// A share of the nodes loses power and reboots.
     Crash {
-        /// The share of all agents.
+        /// The share of all agents, or of [one population](Share::population).
         share: Share,
         /// The duration of the outage.
         lasts: Duration,
@@ -238,8 +241,17 @@ keyword_enum! {
 }
 
 impl TimelineEntry {
-    pub(crate) fn from_raw(raw: raw::Entry, reader: &mut Reader) -> Option<Self> {
-        let at = raw.at.or(Span(Duration::ZERO))?.0;
+    /// Builds a step for each of `times`.
+    pub(crate) fn from_raw(
+        raw: raw::Entry,
+        times: &[Duration],
+        populations: &PopulationIndex<'_>,
+        reader: &mut Reader,
+    ) -> Option<Vec<Self>> {
+        let scoped = |share: Slot<Share>, population: Slot<Name>| match population.optional()? {
+            None => share.value(),
+            Some(name) => share.value()?.of_population(populations.position(&name.0)?),
+        };
         let once = raw.once.optional()?;
         let action = match raw.action.value()? {
             raw::Action::ResetPortal => Some(Action::ResetPortal),
@@ -250,86 +262,80 @@ impl TimelineEntry {
                 OperationSpec::from_raw(*operation, reader).map(Action::Operation)
             }
             raw::Action::Revoke(revoke) => {
-                revoke.share.value().map(|share| Action::Revoke { share })
+                scoped(revoke.share, revoke.population).map(|share| Action::Revoke { share })
             }
             raw::Action::RestartPortal(restart) => restart
                 .with_data
                 .value()
                 .map(|with_data| Action::RestartPortal { with_data }),
             raw::Action::Release(release) => ReleaseSpec::from_raw(release).map(Action::Release),
-            raw::Action::Inject(injection) => Some(Action::Inject(injection)),
+            raw::Action::Inject(inject) => Some(Action::Inject(Box::new(inject.injection))),
             raw::Action::Clear(name) => Some(Action::Clear(Some(name.0))),
             raw::Action::ClearFaults => Some(Action::Clear(None)),
             raw::Action::Crash(crash) => {
                 let lasts = crash.lasts.or(Span(Duration::ZERO))?.0;
-                let share = crash.share.value();
+                let share = scoped(crash.share, crash.population);
                 share.map(|share| Action::Crash { share, lasts })
             }
         };
-        Some(TimelineEntry {
-            at,
+        let action = action.filter(|_| !times.is_empty())?;
+        let step = |at: &Duration| TimelineEntry {
+            at: *at,
             once,
-            action: action?,
-        })
+            action: action.clone(),
+        };
+        Some(times.iter().map(step).collect())
     }
 
     /// A human-readable description.
     pub fn text(&self) -> String {
+        self.text_in(&[])
+    }
+
+    /// Like [`Self::text`], with the names of the scenario's `populations`.
+    pub fn text_in(&self, populations: &[Population]) -> String {
+        let action = self.action.text_in(populations);
         match &self.once {
-            None => self.action.text(),
-            Some(condition) => format!("once {}: {}", condition.text(), self.action.text()),
+            None => action,
+            Some(condition) => format!("once {}: {action}", condition.text()),
         }
     }
 
-    /// Reports steps after the end of the run, and steps that select no existing agents.
-    pub(crate) fn check(
-        raw: &raw::Entry,
-        duration: Option<&Located<Duration>>,
-        populations: &[Population],
-        reader: &mut Reader,
-    ) {
-        if let (Some(at), Some(duration)) = (raw.at.valid(), duration)
-            && at.value.0 >= duration.value
-        {
-            let message = format!(
-                "{} is not before the end of the run, {}",
-                duration_text(at.value.0),
-                duration_text(duration.value)
-            );
-            reader.report_at(&at.location_with(duration), message, None);
-        }
+    /// Reports steps that select no existing agents.
+    pub(crate) fn check(raw: &raw::Entry, populations: &PopulationIndex<'_>, reader: &mut Reader) {
         // If there are no valid populations, that error must be fixed first.
         let (Some(action), false) = (raw.action.valid(), populations.is_empty()) else {
             return;
         };
-        let protocol = match &action.value {
-            raw::Action::Operation(_)
-            | raw::Action::SetDocument(_)
-            | raw::Action::Revoke(_)
-            | raw::Action::Release(_) => Some(Protocol::Pbx),
-            raw::Action::SetSite(_) => Some(Protocol::CheckIn),
-            raw::Action::Inject(injection) => injection.rule.protocol(),
-            _ => None,
+        let (protocol, name) = match &action.value {
+            raw::Action::Operation(operation) => {
+                (Some(Protocol::Pbx), operation.population.valid())
+            }
+            raw::Action::Revoke(revoke) => (Some(Protocol::Pbx), revoke.population.valid()),
+            raw::Action::Crash(crash) => (None, crash.population.valid()),
+            raw::Action::SetDocument(_) | raw::Action::Release(_) => (Some(Protocol::Pbx), None),
+            raw::Action::SetSite(_) => (Some(Protocol::CheckIn), None),
+            raw::Action::Inject(inject) => {
+                (inject.injection.rule.protocol(), inject.population.as_ref())
+            }
+            _ => (None, None),
         };
-        if let Some(protocol) = protocol {
-            check_protocol_used(protocol, action, populations, reader);
+        let population = name.and_then(|name| populations.find(name, reader));
+        match (protocol, name.zip(population)) {
+            (Some(protocol), Some((name, population))) if population.protocol != protocol => {
+                let message = format!(
+                    "the step applies to `{protocol}` agents, but `{}` has `{}` agents",
+                    population.name, population.protocol
+                );
+                reader.report_at(name, message, None);
+            }
+            (Some(protocol), _) => populations.check_protocol_used(protocol, action, reader),
+            (None, _) => {}
         }
         match &action.value {
-            raw::Action::Operation(operation) => {
-                let mut names = populations
-                    .iter()
-                    .map(|population| population.name.as_str());
-                if let Some(name) = operation.population.valid()
-                    && !names.clone().any(|known| known == name.value.0)
-                {
-                    let message = format!("there is no population `{}`", name.value.0);
-                    let suggestion = suggest(&name.value.0, &mut names);
-                    reader.report_at(name, message, Some(suggestion));
-                }
-            }
-            raw::Action::Revoke(raw::Revoke { share })
+            raw::Action::Revoke(raw::Revoke { share, .. })
             | raw::Action::Crash(raw::Crash { share, .. }) => {
-                let agents: u64 = populations.iter().map(|it| it.count).sum();
+                let agents = population.map_or(populations.agents, |it| it.count);
                 if let Some(share) = share.valid()
                     && share.value.of(agents) == 0
                 {
@@ -337,11 +343,15 @@ impl TimelineEntry {
                     reader.report_at(share, message, None);
                 }
             }
-            raw::Action::Inject(injection) => {
-                if let Some(labels) = &injection.rule.when.label
-                    && !populations.iter().any(|it| it.has_labels(labels))
+            raw::Action::Inject(inject) => {
+                if let Some(labels) = &inject.injection.rule.when.label
+                    && !populations.has_labels(labels)
                 {
-                    let message = "`when.label`: no population has these labels";
+                    let mut message = "`when.label`: no population has these labels".to_owned();
+                    let mut texts = labels.iter().flat_map(|(label, value)| [label, value]);
+                    if let Some(character) = texts.find_map(|text| describe_invisible(text)) {
+                        message += &format!("; they contain the invisible character {character}");
+                    }
                     reader.report_at(action, message, None);
                 }
             }
@@ -365,6 +375,18 @@ impl Action {
 
     /// A human-readable description.
     pub fn text(&self) -> String {
+        self.text_in(&[])
+    }
+
+    /// Like [`Self::text`], with the names of the scenario's `populations`.
+    pub fn text_in(&self, populations: &[Population]) -> String {
+        let scope = |share: &Share| match share.population() {
+            None => String::new(),
+            Some(index) => match populations.get(index) {
+                Some(population) => format!(" of `{}`", population.name),
+                None => format!(" of population {}", index + 1),
+            },
+        };
         match self {
             Action::SetDocument(document) => {
                 format!(
@@ -374,7 +396,9 @@ impl Action {
             }
             Action::SetSite(site) => site.text(),
             Action::Operation(operation) => operation.text(),
-            Action::Revoke { share } => format!("{share} of the agents are revoked"),
+            Action::Revoke { share } => {
+                format!("{share} of the agents{} are revoked", scope(share))
+            }
             Action::ResetPortal => {
                 "the portal is reset, except for its addresses and keys".to_owned()
             }
@@ -403,7 +427,7 @@ impl Action {
                     true => "briefly".to_owned(),
                     false => format!("for {}", duration_text(*lasts)),
                 };
-                format!("{share} of the nodes lose power {lasts}")
+                format!("{share} of the nodes{} lose power {lasts}", scope(share))
             }
         }
     }
@@ -445,7 +469,7 @@ impl OperationSpec {
 
     fn from_raw(raw: raw::Operation, reader: &mut Reader) -> Option<Self> {
         let params = match raw.params {
-            crate::form::Slot::Absent => raw.kind.valid().map(|kind| Located {
+            Slot::Absent => raw.kind.valid().map(|kind| Located {
                 value: Map::new(),
                 path: kind.path.replace(".kind", ".params"),
                 origin: kind.origin.clone(),
@@ -544,11 +568,17 @@ fn check_params(kind: &OperationKind, params: &Located<Map<String, Value>>, read
     let unknown = params.value.keys().filter(|name| !reported.contains(*name));
     for name in unknown.filter(|name| !known.contains_key(*name)) {
         let message = format!("is not a parameter of `{kind}`, or has no effect with the others");
-        let suggestion = match known.is_empty() {
-            true => Suggestion::Write("`params = {}`: it has none".to_owned()),
-            false => suggest(name, known.keys().map(String::as_str)),
+        let message = match describe_invisible(name) {
+            Some(character) => {
+                format!("{message}; its name contains the invisible character {character}")
+            }
+            None => message,
         };
-        report_param(params, &sanitize(name), message, Some(suggestion), reader);
+        let suggestion = match known.is_empty() {
+            true => Some(Suggestion::Write("`params = {}`: it has none".to_owned())),
+            false => reader.suggest(name, known.keys().map(String::as_str)),
+        };
+        report_param(params, &sanitize(name), message, suggestion, reader);
     }
 }
 

@@ -1,10 +1,17 @@
 //! Validation errors of a scenario. Each is printed on one line, with its location and a suggested
 //! fix.
 
+mod invisible;
+
 use std::fmt;
 use std::ops::Range;
 
 use serde_json::{Value, json};
+
+pub use self::invisible::describe_invisible;
+
+/// The prefix of syntax errors.
+pub(crate) const NOT_TOML: &str = "not TOML: ";
 
 /// The maximum number of errors to print. A file with more is probably not a scenario at all.
 const PRINTED_MAX: usize = 100;
@@ -70,27 +77,35 @@ pub(crate) struct PendingError {
 }
 
 impl ValidationErrors {
-    pub(crate) fn new(file: &str, text: &str, pending: Vec<PendingError>) -> Self {
-        let mut located: Vec<(usize, ValidationError)> = pending
-            .into_iter()
-            .map(|pending| {
-                let (offset, location) = match pending.origin {
-                    Origin::File(span) => (span.start, location_of(text, span.start)),
-                    Origin::Option(option) => (usize::MAX, SourceLocation::Option(option)),
-                };
-                let error = ValidationError {
-                    place: location,
-                    key: pending.key,
-                    what: pending.message,
-                    suggestion: pending.suggestion,
-                };
-                (offset, error)
-            })
-            .collect();
-        located.sort_by_key(|(offset, _)| *offset);
+    pub(crate) fn new(file: &str, text: &str, mut pending: Vec<PendingError>) -> Self {
+        pending.sort_by_key(|error| match &error.origin {
+            Origin::File(span) => span.start,
+            Origin::Option(_) => usize::MAX,
+        });
+        let mut cursor = Cursor::new(text);
+        let errors = pending.into_iter().map(|mut pending| {
+            let place = match pending.origin {
+                Origin::File(span) => {
+                    let is_syntax = pending.message.starts_with(NOT_TOML);
+                    if let Some(character) = invisible_near(text, &span, is_syntax) {
+                        let subject = if is_syntax { "the line" } else { "it" };
+                        pending.message +=
+                            &format!("; {subject} contains the invisible character {character}");
+                    }
+                    cursor.advance_to(span.start)
+                }
+                Origin::Option(option) => SourceLocation::Option(option),
+            };
+            ValidationError {
+                place,
+                key: pending.key,
+                what: pending.message,
+                suggestion: pending.suggestion,
+            }
+        });
         ValidationErrors {
             file: file.to_owned(),
-            errors: located.into_iter().map(|(_, error)| error).collect(),
+            errors: errors.collect(),
         }
     }
 
@@ -175,8 +190,16 @@ impl fmt::Display for ValidationError {
 pub(crate) fn suggest<'a>(input: &str, known: impl IntoIterator<Item = &'a str>) -> Suggestion {
     // An input with at least half of its letters right is treated as a typo.
     const SIMILARITY_MIN: f64 = 0.5;
-    let known: Vec<&str> = known.into_iter().collect();
-    let similarity = |k: &str| strsim::normalized_damerau_levenshtein(&input.to_lowercase(), k);
+    // A scenario can define thousands of names.
+    const CANDIDATES_MAX: usize = 200;
+    let known: Vec<&str> = known.into_iter().take(CANDIDATES_MAX).collect();
+    // No name is similar to a longer input, and comparing takes time and memory in proportion to both lengths.
+    let input: String = input
+        .chars()
+        .take(100)
+        .flat_map(char::to_lowercase)
+        .collect();
+    let similarity = |k: &str| strsim::normalized_damerau_levenshtein(&input, k);
     let nearest = known
         .iter()
         .map(|k| (similarity(k), *k))
@@ -199,17 +222,67 @@ pub(crate) fn sanitize(text: &str) -> String {
     escaped
 }
 
-fn location_of(text: &str, offset: usize) -> SourceLocation {
-    // The parser's offset may be past the end or inside a character.
+/// The largest character boundary up to `offset`. The parser's offsets may be past the end or inside a character.
+fn boundary(text: &str, offset: usize) -> usize {
     let mut offset = offset.min(text.len());
     while !text.is_char_boundary(offset) {
         offset -= 1;
     }
-    let before = &text[..offset];
-    let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
-    SourceLocation::File {
-        line: before.matches('\n').count() + 1,
-        column: before[line_start..].chars().count() + 1,
+    offset
+}
+
+/// Describes an invisible character in the key or value at `span`, or with `whole_line`, in the line around it.
+fn invisible_near(text: &str, span: &Range<usize>, whole_line: bool) -> Option<String> {
+    // Many errors can share one long line.
+    const REACH: usize = 200;
+    let start = boundary(text, span.start);
+    let after = &text[start..boundary(text, start + REACH)];
+    if !whole_line {
+        let value = after.get(..span.len()).unwrap_or(after);
+        // An error about a table or an array is not caused by the strings in it.
+        return describe_invisible(value).filter(|_| !value.starts_with(['{', '[']));
+    }
+    // A byte order mark is valid at the start of the file.
+    let first = text.len() - text.strip_prefix('\u{feff}').unwrap_or(text).len();
+    let before = text.get(boundary(text, start.saturating_sub(REACH)).max(first)..start);
+    let after = text
+        .get(start.max(first)..start + after.len())
+        .unwrap_or_default();
+    describe_invisible(after.split('\n').next()?)
+        .or_else(|| describe_invisible(before?.rsplit('\n').next()?))
+}
+
+/// Converts ascending byte offsets to lines and columns in one pass.
+struct Cursor<'a> {
+    text: &'a str,
+    offset: usize,
+    line: usize,
+    column: usize,
+}
+
+impl<'a> Cursor<'a> {
+    fn new(text: &'a str) -> Self {
+        Self {
+            text,
+            offset: 0,
+            line: 1,
+            column: 1,
+        }
+    }
+
+    fn advance_to(&mut self, offset: usize) -> SourceLocation {
+        let offset = boundary(self.text, offset);
+        for char in self.text[self.offset..offset].chars() {
+            (self.line, self.column) = match char {
+                '\n' => (self.line + 1, 1),
+                _ => (self.line, self.column + 1),
+            };
+        }
+        self.offset = offset;
+        SourceLocation::File {
+            line: self.line,
+            column: self.column,
+        }
     }
 }
 
@@ -230,7 +303,7 @@ mod tests {
         ];
         for (offset, line, column) in rows {
             assert_eq!(
-                location_of(text, offset),
+                Cursor::new(text).advance_to(offset),
                 SourceLocation::File { line, column },
                 "{offset}"
             );

@@ -9,18 +9,22 @@ use serde_json::{Value, json};
 use super::parse_limit::{Bounded, check_can_fail, check_nonzero_share, exactly_one, parse_limit};
 use super::time_range::report_after_end;
 use super::{Expectation, Expected, PeakLimit, Time, TimeRange};
-use crate::form::leaf::{Count, Keyword, Percentile, duration_text, impl_keyword, read_keyword};
+use crate::form::leaf::{
+    Count, Keyword, Percentile, Positive, Span, duration_text, impl_keyword, read_keyword,
+};
 use crate::form::{FromToml, Located, Node, Reader, Slot};
+use crate::population::AgentCounts;
 use crate::raw;
 use crate::share::Share;
-use crate::validation::{Suggestion, suggest};
+use crate::timeline::schedule::Schedule;
+use crate::validation::Suggestion;
 
 impl Expectation {
     pub(crate) fn from_raw(
         raw: raw::Expect,
         location: &Located<()>,
-        duration: Option<&Located<Duration>>,
-        counts: &[(String, u64)],
+        schedule: &Schedule<'_>,
+        counts: &AgentCounts,
         reader: &mut Reader,
     ) -> Option<Self> {
         use raw::Expect as Raw;
@@ -43,20 +47,19 @@ impl Expectation {
             Raw::DuplicateIdentities(spec) => (&spec.allow_empty, &spec.population),
         };
         let allow_empty = allow_empty.clone().or(false);
-        let names = || counts.iter().map(|(name, _)| name.as_str());
         if let Some(name) = population.valid()
-            && !names().any(|known| known == name.value.0)
+            && !counts.by_population.contains_key(&name.value.0)
         {
-            let message = format!("there is no population `{}`", name.value.0);
-            reader.report_at(name, message, Some(suggest(&name.value.0, names())));
+            let known = counts.by_population.keys().map(String::as_str);
+            reader.report_unknown(name, "population", &name.value.0, known);
         }
         let population = population.valid().map(|name| name.value.0.clone());
-        let counts = counts
-            .iter()
-            .filter(|(name, _)| population.as_ref().is_none_or(|named| named == name));
-        let agents = counts.map(|(_, count)| count).sum();
+        let named = population
+            .as_ref()
+            .and_then(|name| counts.by_population.get(name));
+        let agents = named.copied().unwrap_or(counts.total);
         Some(Expectation {
-            expected: Expected::from_raw(raw, location, duration, reader)?,
+            expected: Expected::from_raw(raw, location, schedule, reader)?,
             allow_empty: allow_empty?,
             population,
             agents,
@@ -68,15 +71,16 @@ impl Expected {
     fn from_raw(
         raw: raw::Expect,
         location: &Located<()>,
-        duration: Option<&Located<Duration>>,
+        schedule: &Schedule<'_>,
         reader: &mut Reader,
     ) -> Option<Self> {
         use raw::Expect as Raw;
+        let duration = schedule.duration;
         Some(match raw {
             Raw::Latency(spec) => {
                 let spec = *spec;
                 check_latency(&spec, reader);
-                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
                 Expected::Latency {
                     of: spec.of.value()?,
                     endpoint: spec.endpoint.optional()?,
@@ -87,7 +91,7 @@ impl Expected {
                 }
             }
             Raw::Count(spec) => {
-                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
                 let limit = parse_limit(
                     location,
                     Some(spec.at_least),
@@ -103,7 +107,7 @@ impl Expected {
                 }
             }
             Raw::Share(spec) => {
-                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
                 let limit = parse_limit(
                     location,
                     Some(spec.at_least),
@@ -119,7 +123,7 @@ impl Expected {
                 }
             }
             Raw::Throughput(spec) => {
-                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
                 let limit = parse_limit(
                     location,
                     Some(spec.at_least),
@@ -154,7 +158,7 @@ impl Expected {
                     let is_whole_run = at_most.value.0 >= duration.value;
                     check_can_fail(is_whole_run, &at_most.location_with(duration), reader);
                 }
-                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
                 Expected::Staleness {
                     percentile: spec.percentile.or(Percentile(100.0))?.0,
                     at_most: spec.at_most.value()?.0,
@@ -165,7 +169,7 @@ impl Expected {
                 if let Some(at_most) = spec.at_most.valid() {
                     check_can_fail(at_most.value.is_max(), at_most, reader);
                 }
-                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
                 Expected::SyncDeficit {
                     at_most: spec.at_most.value()?,
                     during: during?,
@@ -203,17 +207,18 @@ impl Expected {
                 once: spec.once.value()?,
             },
             Raw::Recovery(spec) => {
-                check_recovery(&spec, duration, reader);
+                let after = schedule.start_time(spec.after, reader);
+                check_recovery(&after, &spec.within, duration, reader);
                 check_nonzero_share(&spec.share, reader);
                 Expected::Recovery {
-                    after: spec.after.value()?.0,
+                    after: after.value()?.0,
                     share: spec.share.or(Share::ALL)?,
                     within: spec.within.value()?.0,
                 }
             }
             Raw::Agents(spec) => {
                 check_seconds(location, duration, reader);
-                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
                 let limit = parse_limit(
                     location,
                     Some(spec.at_least),
@@ -228,7 +233,7 @@ impl Expected {
                 }
             }
             Raw::Retries(spec) => {
-                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
+                let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
                 Expected::Retries {
                     endpoint: spec.endpoint.optional()?,
                     at_most: spec.at_most.value()?.0,
@@ -238,8 +243,8 @@ impl Expected {
             Raw::Peak(spec) => {
                 let spec = *spec;
                 check_seconds(location, duration, reader);
-                let during = TimeRange::from_raw(spec.from, spec.to, duration, reader);
-                let steady = parse_baseline(spec.steady, &spec.at_most_of_fleet, duration, reader)?;
+                let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
+                let steady = parse_baseline(spec.steady, &spec.at_most_of_fleet, schedule, reader)?;
                 let times = spec.at_most.map(|times| PeakLimit::Times(times.0, steady));
                 let of_fleet = spec.at_most_of_fleet.map(PeakLimit::OfFleet);
                 let limits = vec![("at_most", times), ("at_most_of_fleet", of_fleet)];
@@ -286,8 +291,13 @@ fn check_seconds(
 }
 
 /// Reports a recovery deadline after the end of the run, which could not be evaluated.
-fn check_recovery(raw: &raw::Recovery, duration: Option<&Located<Duration>>, reader: &mut Reader) {
-    let (Some(after), Some(duration)) = (raw.after.valid(), duration) else {
+fn check_recovery(
+    after: &Slot<Span>,
+    within: &Slot<Positive>,
+    duration: Option<&Located<Duration>>,
+    reader: &mut Reader,
+) {
+    let (Some(after), Some(duration)) = (after.valid(), duration) else {
         return;
     };
     let Some(remaining) = duration
@@ -297,7 +307,7 @@ fn check_recovery(raw: &raw::Recovery, duration: Option<&Located<Duration>>, rea
     else {
         return report_after_end(&after.location(), after.value.0, duration, reader);
     };
-    if let Some(within) = raw.within.valid()
+    if let Some(within) = within.valid()
         && within.value.0 > remaining
     {
         let message = format!(
@@ -315,7 +325,7 @@ fn check_recovery(raw: &raw::Recovery, duration: Option<&Located<Duration>>, rea
 fn parse_baseline(
     raw: Slot<raw::Steady>,
     of_fleet: &Slot<Share>,
-    duration: Option<&Located<Duration>>,
+    schedule: &Schedule<'_>,
     reader: &mut Reader,
 ) -> Option<TimeRange> {
     if let (Some(steady), Some(_)) = (raw.valid(), of_fleet.valid()) {
@@ -324,7 +334,7 @@ fn parse_baseline(
     }
     match raw.optional()? {
         None => Some(TimeRange::default()),
-        Some(steady) => TimeRange::from_raw(steady.from, steady.to, duration, reader),
+        Some(steady) => TimeRange::from_raw(steady.from, steady.to, schedule, reader),
     }
 }
 

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use record::micros::{Micros, Window};
 
-use crate::form::leaf::{Positive, Span, duration_text};
+use crate::form::leaf::duration_text;
+use crate::form::time::{EndTime, StartTime};
 use crate::form::{Located, Reader, Slot};
+use crate::timeline::schedule::Schedule;
 use crate::validation::Suggestion;
 
 /// A time range, relative to the start of the run.
@@ -36,11 +38,16 @@ impl TimeRange {
 
     /// Validates a range. Reports bounds outside the run, fractional seconds and an empty range.
     pub(super) fn from_raw(
-        from: Slot<Span>,
-        to: Slot<Positive>,
-        duration: Option<&Located<Duration>>,
+        from: Slot<StartTime>,
+        to: Slot<EndTime>,
+        schedule: &Schedule<'_>,
         reader: &mut Reader,
     ) -> Option<Self> {
+        let (from, to) = (
+            schedule.start_time(from, reader),
+            schedule.end_time(to, reader),
+        );
+        let duration = schedule.duration;
         if let (Some(from), Some(duration)) = (from.valid(), duration)
             && from.value.0 >= duration.value
         {

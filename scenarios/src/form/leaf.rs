@@ -21,7 +21,7 @@ use record::series::Gauge;
 use super::{FromToml, Node, Reader, table_fields};
 use crate::portal::ClearText;
 use crate::timeline::ServerSelector;
-use crate::validation::{Suggestion, sanitize, suggest};
+use crate::validation::{Suggestion, sanitize};
 
 /// The longest duration in a scenario: 31 days.
 pub(crate) const DURATION_MAX: Duration = Duration::from_secs(31 * 86_400);
@@ -357,8 +357,8 @@ impl<K: Keyword + Ord, V: FromToml> FromToml for ByKeyword<K, V> {
             let Some((_, keyword)) = keywords.iter().find(|(keyword, _)| *keyword == key) else {
                 let key_node = Node { span, ..field };
                 let message = format!("unknown {}", K::DESCRIPTION);
-                let suggestion = suggest(key, keywords.iter().map(|(keyword, _)| *keyword));
-                reader.report(&key_node, message, Some(suggestion));
+                let suggestion = reader.suggest(key, keywords.iter().map(|(keyword, _)| *keyword));
+                reader.report(&key_node, message, suggestion);
                 map = None;
                 continue;
             };
@@ -549,8 +549,8 @@ pub(crate) fn read_keyword<W: Keyword>(node: &Node<'_>, reader: &mut Reader) -> 
         .find(|(keyword, _)| *keyword == text.as_ref());
     if entry.is_none() {
         let message = format!("unknown {} `{}`", W::DESCRIPTION, sanitize(text));
-        let suggestion = suggest(text, keywords.iter().map(|(keyword, _)| *keyword));
-        reader.report(node, message, Some(suggestion));
+        let suggestion = reader.suggest(text, keywords.iter().map(|(keyword, _)| *keyword));
+        reader.report(node, message, suggestion);
     }
     entry.map(|(_, value)| value.clone())
 }
@@ -728,7 +728,11 @@ fn number(node: &Node<'_>) -> Option<f64> {
 
 /// Converts a TOML value to JSON. Dates and non-finite numbers are errors.
 pub(crate) fn as_json(node: &Node<'_>, reader: &mut Reader) -> Option<Value> {
-    reader.spans.insert(node.path.clone(), node.span.clone());
+    // No validated key has a longer path, and storing every path would multiply the file's size by its depth.
+    const PATH_BYTES_MAX: usize = 256;
+    if node.path.len() <= PATH_BYTES_MAX {
+        reader.spans.insert(node.path.clone(), node.span.clone());
+    }
     match node.value {
         DeValue::String(text) => Some(text.as_ref().into()),
         DeValue::Boolean(boolean) => Some((*boolean).into()),

@@ -4,7 +4,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
 use super::{Node, Reader};
-use crate::validation::{Origin, PendingError};
+use crate::validation::{NOT_TOML, Origin, PendingError};
 
 /// The maximum size of a scenario file. It is ample, because the size does not grow with the number
 /// of agents.
@@ -44,7 +44,7 @@ pub(crate) fn with_tree<T>(
         reader.errors.push(PendingError {
             origin: Origin::File(error.span().unwrap_or(0..0)),
             key: String::new(),
-            message: format!("not TOML: {}", error.message().trim()),
+            message: format!("{NOT_TOML}{}", error.message().trim()),
             suggestion: None,
         });
     }

@@ -55,7 +55,7 @@ pub(crate) fn no_response_note(agents: u64) -> String {
 pub(crate) fn timeline(scenario: &Scenario, unavailable: &Unavailable) -> Vec<Step> {
     let steps = scenario.timeline.iter().map(|entry| Step {
         due: entry.at.into(),
-        what: entry.text(),
+        what: entry.text_in(&scenario.populations),
         became: match scenario.skips(unavailable).step(&entry.action).is_some() {
             true => StepStatus::LeftOut,
             false => StepStatus::ToCome,

@@ -1,12 +1,17 @@
 //! Parses enrollment tokens from JSON lines, a JSON array, a `{"tokens": […]}` object or CSV.
 //!
-//! Errors name the line and the field but never a value, which might be a token.
+//! Errors name the line and the field but never a value, which might be a token. Records are read one at a time and have a
+//! size limit, so that memory grows only with the number of valid tokens.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
+use std::{fmt, io};
 
 use portal_core::control::TokenLine;
 use protocol::id::ServerId;
+use scenario::validation::describe_invisible;
+use serde::de::{Deserializer as _, SeqAccess, Visitor};
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 const FORMAT: &str = "expected JSON lines, a JSON array or CSV with the fields token, cluster_id and node_name, and optionally \
@@ -15,8 +20,124 @@ const FORMAT: &str = "expected JSON lines, a JSON array or CSV with the fields t
 /// How many CSV records, such as titles and comments, may precede the header.
 const PREAMBLE_MAX: usize = 20;
 
-/// A token's position in its file, and its fields.
-type Record = (String, Value);
+/// The size limit of a CSV record or of a token's JSON object.
+const RECORD_BYTES_MAX: usize = 1 << 20;
+
+const FIELDS: [&str; 5] = [
+    "token",
+    "cluster_id",
+    "node_name",
+    "server_id",
+    "boot_image_sha256",
+];
+
+/// A token's position in its file.
+#[derive(Clone, Copy)]
+enum Position {
+    Line(u64),
+    /// The number of an element of a JSON array.
+    Entry(usize),
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Line(line) => write!(f, "line {line}"),
+            Self::Entry(number) => write!(f, "entry {number}"),
+        }
+    }
+}
+
+/// The tokens read so far.
+#[derive(Default)]
+struct Tokens {
+    tokens: Vec<TokenLine>,
+    positions: Vec<Position>,
+}
+
+impl Tokens {
+    fn push(&mut self, position: Position, fields: &Value) -> Result<(), String> {
+        let token = token(fields).map_err(|error| format!("{position}: {error}"))?;
+        if let Some(character) = describe_invisible(token.token.expose()) {
+            return Err(format!(
+                "{position}: `token` contains the invisible character {character}; remove it"
+            ));
+        }
+        self.tokens.push(token);
+        self.positions.push(position);
+        // Checking at every doubling stops a file of duplicates early, and at most doubles the work.
+        match self.tokens.len().is_power_of_two() {
+            true => self.reject_duplicates(),
+            false => Ok(()),
+        }
+    }
+
+    fn push_json(&mut self, position: Position, json: &RawValue) -> Result<(), String> {
+        if json.get().len() > RECORD_BYTES_MAX {
+            return Err(too_long(position));
+        }
+        let fields = serde_json::from_str(json.get())
+            .map_err(|_| format!("{position}: invalid JSON; {FORMAT}"))?;
+        self.push(position, &fields)
+    }
+
+    fn reject_duplicates(&self) -> Result<(), String> {
+        reject_duplicates(&self.tokens, |at| self.positions[at].to_string())
+    }
+}
+
+/// Reads the elements of a JSON array, and stores the first error.
+struct Elements<'a>(&'a mut Tokens, &'a mut Option<String>);
+
+impl<'de> Visitor<'de> for Elements<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<(), A::Error> {
+        while let Some(element) = array.next_element::<&RawValue>()? {
+            let position = Position::Entry(self.0.tokens.len() + 1);
+            if let Err(error) = self.0.push_json(position, element) {
+                *self.1 = Some(error);
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Input that fails once `budget` bytes have been read. The CSV reader has no limit of its own.
+struct Limited<'a> {
+    rest: &'a [u8],
+    budget: usize,
+}
+
+impl io::Read for Limited<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.budget == 0 {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let length = io::Read::read(&mut self.rest, buffer)?;
+        self.budget = self.budget.saturating_sub(length);
+        Ok(length)
+    }
+}
+
+fn too_long(position: Position) -> String {
+    format!(
+        "{position}: the record is longer than {} KiB; {FORMAT}",
+        RECORD_BYTES_MAX / 1024
+    )
+}
+
+/// A clause for an error message that names the first invisible character of `text`. Empty if there is none.
+fn invisible_clause(subject: &str, text: &str) -> String {
+    describe_invisible(text).map_or_else(String::new, |character| {
+        format!("; {subject} contains the invisible character {character}")
+    })
+}
 
 /// Decodes UTF-8, or the encoding that a byte order mark names.
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
@@ -26,19 +147,17 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
 
 /// Parses all tokens and rejects duplicates.
 pub(crate) fn parse_tokens(text: &str) -> Result<Vec<TokenLine>, String> {
-    let records = match text.trim_start().chars().next() {
-        None => Vec::new(),
-        Some('{' | '[') => json_records(text)?,
-        Some(_) => csv_records(text)?,
-    };
-    let parse =
-        |(position, fields): &Record| token(fields).map_err(|error| format!("{position}: {error}"));
-    let tokens: Vec<TokenLine> = records.iter().map(parse).collect::<Result<_, _>>()?;
-    if tokens.is_empty() {
+    let mut tokens = Tokens::default();
+    match text.trim_start().chars().next() {
+        None => {}
+        Some('{' | '[') => read_json(text, &mut tokens)?,
+        Some(_) => read_csv(text, &mut tokens)?,
+    }
+    if tokens.tokens.is_empty() {
         return Err("it contains no tokens".to_owned());
     }
-    reject_duplicates(&tokens, |at| records[at].0.clone())?;
-    Ok(tokens)
+    tokens.reject_duplicates()?;
+    Ok(tokens.tokens)
 }
 
 /// Fails if a token or a node occurs twice; `position` describes where a token came from.
@@ -69,91 +188,139 @@ pub(crate) fn reject_duplicates(
     Ok(())
 }
 
-fn json_records(text: &str) -> Result<Vec<Record>, String> {
-    let mut stream = serde_json::Deserializer::from_str(text).into_iter::<Value>();
-    let (mut records, mut line, mut offset) = (Vec::new(), 1, 0);
+fn read_json(text: &str, tokens: &mut Tokens) -> Result<(), String> {
+    #[derive(serde::Deserialize)]
+    struct Wrapper<'a> {
+        #[serde(borrow)]
+        tokens: &'a RawValue,
+    }
+
+    let mut stream = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
+    let (mut line, mut offset) = (1, 0);
     while let Some(value) = stream.next() {
         let mut value = value.map_err(|error| {
+            let source = text.lines().nth(error.line().saturating_sub(1));
             format!(
-                "line {}, column {}: invalid JSON; {FORMAT}",
+                "line {}, column {}: invalid JSON{}; {FORMAT}",
                 error.line(),
-                error.column()
+                error.column(),
+                invisible_clause("the line", source.unwrap_or_default())
             )
         })?;
-        line += text[offset..stream.byte_offset()].matches('\n').count();
+        line += text[offset..stream.byte_offset()].matches('\n').count() as u64;
         offset = stream.byte_offset();
-        match value.get_mut("tokens").map(Value::take).unwrap_or(value) {
-            Value::Array(items) => {
-                let numbered = (records.len() + 1..).zip(items);
-                records.extend(numbered.map(|(number, item)| (format!("entry {number}"), item)));
-            }
-            single => records.push((format!("line {line}"), single)),
+        if value.get().starts_with('{')
+            && let Ok(wrapper) = serde_json::from_str::<Wrapper<'_>>(value.get())
+        {
+            value = wrapper.tokens;
         }
+        if !value.get().starts_with('[') {
+            tokens.push_json(Position::Line(line), value)?;
+            continue;
+        }
+        let mut first_error = None;
+        let result = serde_json::Deserializer::from_str(value.get())
+            .deserialize_seq(Elements(tokens, &mut first_error));
+        first_error.map_or(Ok(()), Err)?;
+        result.map_err(|_| format!("line {line}: invalid JSON; {FORMAT}"))?;
     }
-    Ok(records)
+    Ok(())
 }
 
-fn csv_records(text: &str) -> Result<Vec<Record>, String> {
+/// Reads the next record into `row`, and returns its position. `None` is the end of the file.
+fn next_row(
+    reader: &mut csv::Reader<Limited<'_>>,
+    row: &mut csv::StringRecord,
+) -> Result<Option<Position>, String> {
+    reader.get_mut().budget = RECORD_BYTES_MAX;
+    let position = Position::Line(reader.position().line());
+    // A flexible reader over valid UTF-8 has no other errors.
+    let has_row = reader.read_record(row).map_err(|_| too_long(position))?;
+    Ok(has_row.then_some(position))
+}
+
+fn read_csv(text: &str, tokens: &mut Tokens) -> Result<(), String> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let names = |row: &csv::StringRecord| -> Vec<String> {
-        row.iter()
-            .map(|name| name.to_lowercase().replace([' ', '-'], "_"))
-            .collect()
-    };
-    for delimiter in *b",;\t|" {
-        let reader = csv::ReaderBuilder::new()
+    let name_of = |cell: &str| cell.trim().to_lowercase().replace([' ', '-'], "_");
+    let is_token = |cell: &str| cell.trim().eq_ignore_ascii_case("token");
+    let mut row = csv::StringRecord::new();
+    let mut preamble_error = None;
+    'delimiters: for delimiter in *b",;\t|" {
+        let mut reader = csv::ReaderBuilder::new()
             .delimiter(delimiter)
             .has_headers(false)
             .flexible(true)
             .comment(Some(b'#'))
-            .trim(csv::Trim::All)
-            .from_reader(text.as_bytes());
-        // A flexible reader over valid UTF-8 has no errors.
-        let mut rows = reader.into_records().flatten();
-        let Some(header) = rows
-            .by_ref()
-            .take(PREAMBLE_MAX)
-            .map(|row| names(&row))
-            .find(|names| names.iter().any(|name| name == "token"))
-        else {
-            continue;
-        };
-        if let Some(name) = [
-            "token",
-            "cluster_id",
-            "node_name",
-            "server_id",
-            "boot_image_sha256",
-        ]
-        .into_iter()
-        .find(|name| header.iter().filter(|it| it == name).count() > 1)
-        {
-            return Err(format!("there are two `{name}` columns; remove one"));
+            .from_reader(Limited {
+                rest: text.as_bytes(),
+                budget: 0,
+            });
+        for number in 1.. {
+            match next_row(&mut reader, &mut row) {
+                Ok(Some(_)) if row.iter().any(is_token) => break,
+                Ok(Some(_)) if number < PREAMBLE_MAX => {}
+                end => {
+                    preamble_error = preamble_error.or(end.err());
+                    continue 'delimiters;
+                }
+            }
         }
-        let rows =
-            rows.filter(|row| row.iter().any(|cell| !cell.is_empty()) && names(row) != header);
-        return Ok(rows
-            .map(|row| {
-                let fields: Map<String, Value> = header
+        let header: Vec<String> = row.iter().map(name_of).collect();
+        let mut columns = Vec::new();
+        for name in FIELDS {
+            let mut matching = (0..header.len()).filter(|column| header[*column] == name);
+            columns.extend(matching.next().map(|column| (name, column)));
+            if matching.next().is_some() {
+                return Err(format!("there are two `{name}` columns; remove one"));
+            }
+        }
+        let header_clause = invisible_clause("the header", &header.concat());
+        while let Some(position) = next_row(&mut reader, &mut row)? {
+            let is_header = row.len() == header.len()
+                && row
                     .iter()
-                    .cloned()
-                    .zip(row.iter().map(Value::from))
-                    .collect();
-                (
-                    format!("line {}", row.position().map_or(0, csv::Position::line)),
-                    fields.into(),
-                )
-            })
-            .collect());
+                    .zip(&header)
+                    .all(|(cell, name)| name_of(cell) == *name);
+            if is_header || row.iter().all(|cell| cell.trim().is_empty()) {
+                continue;
+            }
+            let cells = columns.iter().filter_map(|(name, column)| {
+                Some(((*name).to_owned(), Value::from(row.get(*column)?)))
+            });
+            let fields = Value::Object(cells.collect::<Map<String, Value>>());
+            tokens
+                .push(position, &fields)
+                .map_err(|error| error + &header_clause)?;
+        }
+        return Ok(());
     }
-    Err(format!(
-        "line 1: neither JSON nor a CSV header with a `token` column; {FORMAT}"
-    ))
+    Err(preamble_error.unwrap_or_else(|| {
+        let mut clauses = text
+            .lines()
+            .take(PREAMBLE_MAX)
+            .zip(1..)
+            .map(|(line, number)| invisible_clause(&format!("line {number}"), line));
+        let clause = clauses
+            .find(|clause| !clause.is_empty())
+            .unwrap_or_default();
+        format!("line 1: neither JSON nor a CSV header with a `token` column{clause}; {FORMAT}")
+    }))
 }
 
 /// Reads one token from its fields. Other fields are ignored.
 pub(crate) fn token(fields: &Value) -> Result<TokenLine, String> {
-    let missing = |name: &str| format!("`{name}` is missing; {FORMAT}");
+    let missing = |name: &str| {
+        let keys: String = fields
+            .as_object()
+            .into_iter()
+            .flat_map(Map::keys)
+            .map(String::as_str)
+            .collect();
+        format!(
+            "`{name}` is missing{}; {FORMAT}",
+            invisible_clause("a field name", &keys)
+        )
+    };
     Ok(TokenLine {
         token: field(fields, "token", "the token as the portal issued it")?
             .ok_or_else(|| missing("token"))?,
@@ -182,7 +349,10 @@ fn field<T: FromStr>(fields: &Value, name: &str, expected: &str) -> Result<Optio
     }
     text.and_then(|text| text.parse().ok())
         .map(Some)
-        .ok_or_else(|| format!("`{name}` is invalid; expected {expected}"))
+        .ok_or_else(|| {
+            let clause = invisible_clause("it", text.unwrap_or_default());
+            format!("`{name}` is invalid{clause}; expected {expected}")
+        })
 }
 
 #[cfg(test)]
@@ -226,6 +396,41 @@ mod tests {
                     ("t-2", "c2", "n2", None)
                 ]
             );
+        }
+    }
+
+    #[test]
+    fn errors_name_invisible_characters() {
+        for text in [
+            "token,cluster_id,node_name\nhunter2\u{200b},c,n",
+            "token,cluster_id,node_name\nhunter2,c\u{200b},n",
+            "token,cluster_id\u{200b},node_name\nhunter2,c,n",
+            "token\u{200b},cluster_id,node_name\nhunter2,c,n",
+            "{\"token\":\u{200b}\"hunter2\"}",
+            "[{\"token\u{200b}\":\"hunter2\"}]",
+        ] {
+            let error = parse_tokens(text).unwrap_err();
+            assert!(
+                error.contains("U+200B (zero-width space)") && !error.contains("hunter2"),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn oversized_records_are_rejected() {
+        let (commas, zeros) = (",".repeat(2 << 20), "0,".repeat(1 << 20));
+        for (text, expected) in [
+            (commas.clone(), "line 1: the record is longer than 1024 KiB"),
+            (format!("token\n{commas}"), "line 2: the record is longer"),
+            (format!("[[{zeros}0]]"), "entry 1: the record is longer"),
+            (
+                format!("{{\"tokens\":[{zeros}0]}}"),
+                "entry 1: `token` is missing",
+            ),
+        ] {
+            let error = parse_tokens(&text).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 

@@ -1,6 +1,6 @@
 //! Selects the agents, clusters and sites of one part of a fleet that a timeline step applies to.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::checkin::SiteId;
 use protocol::id::ClusterId;
@@ -21,8 +21,8 @@ pub(crate) struct Selection {
     /// Their clusters, by population.
     pub(super) clusters: Vec<Vec<ClusterServers>>,
 
-    /// The position in the round-robin order of [`Self::next_share`].
-    cursor: usize,
+    /// The positions in the round-robin orders of [`Self::next_share`], by population. `None` is the whole fleet.
+    cursors: BTreeMap<Option<usize>, u64>,
 }
 
 impl Selection {
@@ -31,7 +31,7 @@ impl Selection {
             ranges,
             clusters,
 
-            cursor: 0,
+            cursors: BTreeMap::new(),
         }
     }
 
@@ -94,23 +94,31 @@ impl Selection {
         operations
     }
 
-    /// Selects `share` of the whole fleet, and returns this part's agents by population. No agent
+    /// Selects `share` of the whole fleet or of its population, and returns this part's agents by population. No agent
     /// is selected again until all have been selected.
     pub(crate) fn next_share(&mut self, populations: &[Population], share: Share) -> Vec<Vec<u64>> {
-        let agents = populations.iter().map(|population| population.count).sum();
+        let count_of = |(index, population): (usize, &Population)| match share.population() {
+            Some(selected) if selected != index => 0,
+            _ => population.count,
+        };
+        let counts: Vec<u64> = populations.iter().enumerate().map(count_of).collect();
+        let agents: u64 = counts.iter().sum();
         // The van der Corput order spreads each selection evenly over the fleet.
-        let mut order: Vec<u64> = (0..agents).collect();
-        order.sort_by_key(|index| index.reverse_bits());
-        let turn = order.iter().cycle().skip(self.cursor);
-        let count = usize::try_from(share.of(agents)).unwrap_or(usize::MAX);
-        let selected: BTreeSet<u64> = turn.take(count).copied().collect();
-        self.cursor = (self.cursor + count) % order.len().max(1);
+        let slots = agents.next_power_of_two().max(2);
+        let cursor = self.cursors.entry(share.population()).or_default();
+        let mut selected = BTreeSet::new();
+        while (selected.len() as u64) < share.of(agents) {
+            let index = cursor.reverse_bits() >> (u64::BITS - slots.ilog2());
+            selected.extend((index < agents).then_some(index));
+            *cursor = (*cursor + 1) % slots;
+        }
         let mut offset = 0;
         let mut by_population = Vec::new();
-        for (population, range) in populations.iter().zip(&self.ranges) {
-            let local = selected.range(offset + range.first..offset + range.end());
+        for (count, range) in counts.into_iter().zip(&self.ranges) {
+            let local =
+                selected.range(offset + range.first.min(count)..offset + range.end().min(count));
             by_population.push(local.map(|index| index - offset).collect());
-            offset += population.count;
+            offset += count;
         }
         by_population
     }
@@ -138,6 +146,27 @@ mod tests {
         for ((whole, left), right) in whole.iter().zip(left).zip(right) {
             assert_eq!([left[0].clone(), right[0].clone()].concat(), whole[0]);
             assert_eq!(right[1], whole[1]);
+        }
+    }
+
+    #[test]
+    fn share_of_a_population_selects_only_its_agents_in_turn() {
+        let text = r#"
+            name = "s"
+            duration = "2s"
+            population = [{ name = "a", count = 7 }, { name = "b", count = 4 }, { name = "c", count = 3 }]
+            timeline = [{ at = "1s", do.crash = { share = 0.5, population = "b" } }]
+            expect = [{ enrolled = { exactly = "all" } }]
+        "#;
+        let scenario = Scenario::parse("s.toml", text).unwrap();
+        let scenario::Action::Crash { share, .. } = scenario.timeline[0].action else {
+            panic!("not a crash");
+        };
+        let ranges = [7, 4, 3].map(|count| IndexRange { first: 0, count });
+        let mut selection = Selection::new(ranges.to_vec(), Vec::new());
+        for expected in [[0, 2], [1, 3], [0, 2]] {
+            let selected = selection.next_share(&scenario.populations, share);
+            assert_eq!(selected, [vec![], expected.to_vec(), vec![]]);
         }
     }
 
