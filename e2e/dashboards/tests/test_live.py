@@ -40,6 +40,15 @@ def error_status(url, data=None, **headers):
     return error.value.code
 
 
+def column(browser, section, number):
+    script = "return [...document.querySelectorAll(arguments[0])].map((cell) => cell.textContent)"
+    return browser.execute_script(script, f"{section} tbody td:nth-child({number})")
+
+
+def add_fault(page, **rule):
+    urlopen(Request(page + "_lab/v1/faults", json.dumps(rule).encode(), {"Content-Type": "application/json"}))
+
+
 def test_portal_page(start, browser):
     server, agents, page = portal(start)
     Path("s.toml").write_text(SCENARIO)
@@ -48,8 +57,15 @@ def test_portal_page(start, browser):
     browser.shows("#totals", "60 active")
     load.terminate()
     load.wait()
+    browser.shows("#range", "1 to 50 of 60")
+    browser.one("#fleet th button[value=node_name]").click()
+    names = column(browser, "#fleet", 1)
     browser.one("#next").click()
-    WebDriverWait(browser, 60).until(lambda _: len(browser.all("#fleet tbody tr")) == 10)
+    browser.shows("#range", "51 to 60 of 60")
+    names += column(browser, "#fleet", 1)
+    assert len(set(names)) == 60 and names == sorted(names, key=lambda name: int(name.rpartition("-")[2]))
+    browser.one("#fleet th button[value=node_name]").click()
+    assert column(browser, "#fleet", 1) == names[::-1][:50]
 
     assert error_status(agents + "/sync", b"{}", **{"Content-Type": "<img src=x>"}) == 415
     browser.shows("#journal", "<img src=x>")
@@ -77,6 +93,21 @@ def test_portal_page(start, browser):
     assert "frame-ancestors 'none'" in urlopen(page).headers["Content-Security-Policy"]
     server.terminate()
     browser.shows("#fleet", "Cannot reach the portal")
+
+
+def test_portal_page_describes_rules_in_words(start, browser):
+    _, _, page = portal(start, "--profile=hostile")
+    when = {"endpoint": "sync", "node": ["n1", "web-*"], "probability": 0.07}
+    add_fault(page, name="mine", fault={"delay": {"uniform": ["1s", "3s"]}}, when=when, times=2, lasts="5m")
+    add_fault(page, name="markup", fault={"content_type": "<img src=x>"})
+    browser.get(page)
+    browser.shows("#faults tbody", "Set Content-Type to <img src=x>")
+    rows = list(zip(*(column(browser, "#faults", number) for number in (4, 5, 6)), strict=True))
+    scope = "sync requests, node n1 or web-*, with 7% probability, at most 2 times per agent"
+    assert ("Delay requests by 1s to 3s", scope, "5m") in rows
+    assert len(rows) > 20 and browser.all("img") == []
+    assert [row for row in rows if re.search(r"[{}]|undefined|NaN|\[object", " ".join(row))] == []
+    browser.check_layouts()
 
 
 def test_portal_page_asks_for_the_token(start, browser):

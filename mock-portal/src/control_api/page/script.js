@@ -1,3 +1,108 @@
+// Describes a fault rule, as it was written, in words. A kind or key that is missing here is shown as JSON.
+
+/** @type {(value: any) => string} */
+const plain = (value) => (typeof value === "string" ? value.replaceAll("_", " ") : JSON.stringify(value));
+/** @type {(share: number) => string} */
+const percent = (share) => `${+(share * 100).toPrecision(6)}%`;
+/** @type {(count: number, noun: string) => string} */
+const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
+/** @type {(ms: number) => string} */
+const offset = (ms) => `${Math.abs(ms) / 1000}s ${ms < 0 ? "behind" : "ahead"}`;
+/** @type {(parts: unknown[], separator?: string) => string} */
+const joined = (parts, separator = ", ") => parts.filter(Boolean).join(separator);
+
+/** @type {(delay: any) => string} */
+function delayText(delay) {
+  if (typeof delay === "string") return delay;
+  const [[shape, [first, second]]] = Object.entries(delay);
+  return shape === "uniform" ? `${first} to ${second}` : `${first} at the median and ${second} at p99 (${shape.replace("_", "-")})`;
+}
+
+/** @type {(cut: any) => string} */
+function cutText(cut) {
+  if (cut.byte !== undefined) return `after ${counted(cut.byte, "byte")} of the response`;
+  if (cut.share !== undefined) return `after ${percent(cut.share)} of the response`;
+  const points = { before: "before processing the request", after: "after processing the request", anywhere: "at a random point of the response" };
+  return points[cut];
+}
+
+/** @type {(value: any) => string} */
+function retryText(value) {
+  if (typeof value === "string" || Array.isArray(value)) return [value].flat().map((line) => `"${line}"`).join(" and ");
+  return `as a date, every ${Object.values(value)[0]}`;
+}
+
+/** @type {Record<string, (value: any) => string>} */
+const FAULTS = {
+  refuse: () => "Refuse connections",
+  revoke: () => "Revoke the agent",
+  pause: () => "Hold requests until the rule ends",
+  delay: (delay) => `Delay requests by ${delayText(delay)}`,
+  reset: (cut) => `Reset the connection ${cutText(cut)}`,
+  close: (cut) => `Close the connection ${cutText(cut)}`,
+  hang: (cut) => `Hang ${cutText(cut)}`,
+  slow: ({ bytes = 1, every, part = "all" }) =>
+    `Send the response${part === "all" ? "" : ` ${part}`} at ${counted(bytes, "byte")} every ${every}`,
+  flip_bit: (byte) => `Flip a bit in ${byte === "anywhere" ? "a random byte" : `byte ${byte}`} of the response`,
+  framing: (kind) => `Send invalid HTTP: ${plain(kind)}`,
+  http: (kind) => `Send unusual but valid HTTP: ${plain(kind)}`,
+  tls: (kind) => `Fail the TLS handshake: ${plain(kind)}`,
+  problem: ({ code, retry_after, release, portal_time_offset_ms, empty }) => joined([
+    `Respond with the error ${code}`,
+    retry_after !== undefined && `Retry-After ${retryText(retry_after)}`,
+    release && `requiring release ${release}`,
+    portal_time_offset_ms && `with a portal time ${offset(portal_time_offset_ms)}`,
+    empty && "without a body",
+  ]),
+  page: (status) => `Respond with a proxy's HTML page, status ${status}`,
+  redirect: ({ status, to }) => `Redirect to ${to ?? "the same URL"} with status ${status}`,
+  content_type: (type) => (type ? `Set Content-Type to ${type}` : "Remove Content-Type"),
+  json: (kind) => `Alter the response's JSON: ${plain(kind)}`,
+  clock: ({ offset_ms, drift_ppm, drifts_for }) => `Run the portal's clock ${joined([
+    offset_ms && offset(offset_ms),
+    drift_ppm && `with a drift of ${drift_ppm} ppm`,
+    drifts_for && `reset every ${drifts_for}`,
+  ])}`,
+  date_offset_ms: (ms) => `Set the Date header ${offset(ms)}`,
+  document: (kind) => `Alter the document: ${plain(kind)}`,
+  operation: (kind) => `Alter the operation: ${plain(kind)}`,
+  manifest: (kind) => `Alter the release manifest: ${plain(kind)}`,
+  snapshot: (kind) => `Alter the site snapshot: ${plain(kind)}`,
+};
+
+/** @type {Record<string, (value: any) => string>} In the order of display. */
+const CONDITIONS = {
+  endpoint: (endpoint) => `${endpoint} requests`,
+  agent: (agent) => `agent ${agent}`,
+  node: (names) => `node ${[names].flat().join(" or ")}`,
+  cluster: (names) => `cluster ${[names].flat().join(" or ")}`,
+  share: (share) => `${percent(share)} of the agents`,
+  from: (number) => `from each agent's request ${number}`,
+  to: (number) => `up to each agent's request ${number}`,
+  every: (number) => `1 request in ${number}`,
+  probability: (share) => `with ${percent(share)} probability`,
+  after: (time) => `starting after ${time}`,
+};
+
+const SELECTORS = ["endpoint", "agent", "node", "cluster", "share", "from", "to", "every"];
+
+/** @type {(fault: any) => string} */
+function faultText(fault) {
+  const [kind, value] = typeof fault === "string" ? [fault] : Object.entries(fault)[0];
+  return FAULTS[kind]?.(value) ?? JSON.stringify(fault);
+}
+
+/** @type {(rule: any) => string} */
+function scopeText({ fault, when = {}, times }) {
+  const keys = [...new Set([...Object.keys(CONDITIONS), ...Object.keys(when)])].filter((key) => when[key] != null);
+  const conditions = keys.map((key) => CONDITIONS[key]?.(when[key]) ?? `${key} ${JSON.stringify(when[key])}`);
+  const everything = fault === "refuse" || fault.tls ? "all connections" : "all requests";
+  return joined([!keys.some((key) => SELECTORS.includes(key)) && everything, ...conditions, times && `at most ${counted(times, "time")} per agent`]);
+}
+
+/** @type {(rule: any) => string} */
+const durationText = ({ lasts }) => plain(lasts ?? "10m");
+
 // Everything from the portal is inserted as text, because agents choose most of it.
 
 const API = "/_lab/v1";
@@ -13,9 +118,10 @@ const TEMPLATES = {
 const find = (selector) => document.querySelector(selector);
 /** @type {(timestamp: ?string) => string} */
 const time = (timestamp) => timestamp?.slice(11, 19) ?? "never";
-/** @type {string[]} The cursors that lead to the current page of agents. */
-const cursors = [];
-let nextCursor = "";
+const PAGE_SIZE = 50;
+/** Orders n2 before n10. */
+const { compare } = new Intl.Collator("en", { numeric: true });
+const fleetView = { agents: [], column: "cluster_id", direction: 1, page: 0, staleAt: 0 };
 let token = "";
 
 /** @type {(path: string, method?: string, body?: string) => Promise<Response>} */
@@ -71,38 +177,84 @@ async function faults() {
   fill("#faults", active.map(({ id, name, rule, struck }) => {
     const button = Object.assign(document.createElement("button"), { textContent: "Clear", value: id });
     button.onclick = () => changeFaults(`/${encodeURIComponent(id)}`, "DELETE");
-    return [name, button, struck, JSON.stringify({ ...rule, name: undefined })];
+    const fault = Object.assign(document.createElement("span"), { textContent: faultText(rule.fault), title: JSON.stringify(rule) });
+    return [name, button, rule.fault === "refuse" ? "not counted" : struck, fault, scopeText(rule), durationText(rule)];
   }));
 }
 
 /** @type {(entry: any) => string} */
-function reason({ code, explanation, faults, flags, lost }) {
-  return [
+function reason({ code, explanation, faults, flags, lost, status }) {
+  // Injected and aborted requests break no protocol rule, so nothing was expected of them.
+  const cause = ["fault", "aborted"].includes(explanation?.rule)
+    ? explanation.came
+    : explanation && `${explanation.rule}: expected ${explanation.expected}; received ${explanation.came}`;
+  const otherFaults = faults.filter((name) => !cause?.includes(`fault \`${name}\``));
+  return joined([
     code,
-    explanation && `${explanation.rule}: expected ${explanation.expected}; received ${explanation.came}`,
-    explanation?.signature?.near_miss,
-    faults?.length && `fault: ${faults.join(", ")}`,
-    lost && "response lost",
-    ...(flags ?? []),
-  ].filter(Boolean).join(" · ");
+    explanation?.rule === "fault" ? cause.replaceAll("`", "") : cause,
+    explanation?.signature?.near_miss.mistake,
+    otherFaults.length && `fault: ${otherFaults.join(", ")}`,
+    lost && status && "response lost",
+    ...flags,
+  ], " · ");
 }
+
+/** @type {(entry: any) => string | number} */
+const statusText = ({ sequence, status, latency_us }) =>
+  sequence === 0 ? `in flight (${Math.floor(latency_us / 1e6)}s)` : status || "no response";
 
 /** @returns {Promise<void>} */
 async function journal() {
   if (find("#paused").checked) return;
   const { entries } = await get(`/journal?limit=50${find("#rejected").checked ? "&code=refused" : ""}`);
   fill("#journal", entries.reverse().map((entry) =>
-    [time(entry.at), entry.node, `${entry.method} ${entry.target}`, entry.status || "none", reason(entry)]));
+    [time(entry.at), entry.node, `${entry.method} ${entry.target}`, statusText(entry), reason(entry)]));
+}
+
+/** @returns {void} */
+function sortFleet() {
+  const { agents, column, direction } = fleetView;
+  // Timestamps omit a zero fraction, so they do not sort as text.
+  const key = (agent) => (column === "last_report_at" ? Date.parse(agent[column]) || 0 : agent[column]);
+  agents.sort((a, b) =>
+    direction * compare(key(a), key(b)) || compare(a.cluster_id, b.cluster_id) || compare(a.node_name, b.node_name));
+}
+
+/** @type {(step?: number) => void} */
+function showFleet(step = 0) {
+  const { agents } = fleetView;
+  const lastPage = Math.max(0, Math.ceil(agents.length / PAGE_SIZE) - 1);
+  fleetView.page = Math.min(fleetView.page + step, lastPage);
+  const first = fleetView.page * PAGE_SIZE;
+  const shown = agents.slice(first, first + PAGE_SIZE);
+  fill("#fleet", shown.map((agent) =>
+    [agent.node_name, agent.cluster_id, agent.state, agent.agent_version, agent.applied_generation, time(agent.last_report_at)]));
+  find("#previous").disabled = fleetView.page === 0;
+  find("#next").disabled = fleetView.page === lastPage;
+  find("#range").textContent = shown.length ? `${first + 1} to ${first + shown.length} of ${agents.length}` : "";
+}
+
+/**
+ * The API lists agents by ID, so sorting needs all of them. To spare a portal under load, a large fleet is reloaded less
+ * often: one request a second on average.
+ * @returns {Promise<void>}
+ */
+async function loadFleet() {
+  const agents = [];
+  let cursor = "";
+  do {
+    const page = await get(`/agents?limit=1000${cursor && `&cursor=${encodeURIComponent(cursor)}`}`);
+    agents.push(...page.agents);
+    cursor = page.next_cursor;
+  } while (cursor);
+  Object.assign(fleetView, { agents, staleAt: Date.now() + Math.floor(agents.length / 1000) * 1000 });
+  sortFleet();
+  showFleet();
 }
 
 /** @returns {Promise<void>} */
 async function fleet() {
-  const page = await get(`/agents?limit=50${cursors.length ? `&cursor=${encodeURIComponent(cursors.at(-1))}` : ""}`);
-  fill("#fleet", page.agents.map((agent) =>
-    [agent.node_name, agent.cluster_id, agent.state, agent.agent_version, agent.applied_generation, time(agent.last_report_at)]));
-  nextCursor = page.next_cursor;
-  find("#next").disabled = !nextCursor;
-  find("#previous").disabled = !cursors.length;
+  if (Date.now() >= fleetView.staleAt) await loadFleet();
   const totals = (await (await request("/metrics")).text()).matchAll(/^mock_portal_agents\{state="(\w+)"\} (\d+)/gm);
   find("#totals").textContent = [...totals].map(([, state, count]) => `${count} ${state}`).join(", ");
 }
@@ -121,8 +273,18 @@ find("#template").onchange();
 find("#add").onsubmit = (event) => { event.preventDefault(); changeFaults("", "POST", find("#rule").value); };
 find("#login").onsubmit = (event) => { event.preventDefault(); token = find("#token").value.trim(); refresh(); };
 find("#clear").onclick = () => changeFaults("", "DELETE");
-find("#next").onclick = () => { cursors.push(nextCursor); refresh(); };
-find("#previous").onclick = () => { cursors.pop(); refresh(); };
+find("#next").onclick = () => showFleet(1);
+find("#previous").onclick = () => showFleet(-1);
+for (const button of document.querySelectorAll("#fleet th button")) {
+  button.onclick = () => {
+    const direction = fleetView.column === button.value ? -fleetView.direction : 1;
+    Object.assign(fleetView, { column: button.value, direction, page: 0 });
+    find("[aria-sort]").removeAttribute("aria-sort");
+    button.parentElement.setAttribute("aria-sort", direction > 0 ? "ascending" : "descending");
+    sortFleet();
+    showFleet();
+  };
+}
 
 for (;;) {
   if (!document.hidden) await refresh();
