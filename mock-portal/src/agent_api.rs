@@ -17,7 +17,7 @@ use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Body as HttpBody;
-use portal_core::manager::{ManagerRequest, ManagerRoute};
+use portal_core::manager::{CheckInResponse, ManagerRequest, ManagerRoute};
 use portal_core::{
     Body, Changes, Content, EncodedResponse, Explanation, Manager, Portal, PortalResponse,
     RawRequest, Rejection, RequestFaults,
@@ -346,18 +346,6 @@ impl AgentApi {
         }
         guard.disarm();
         let now = self.clock.now();
-        let injected = (triggered.as_ref()).and_then(|it| it.intercept(&self.portal, now));
-        // The Manager does not know the ETag of a snapshot that a fault modifies, so
-        // `If-None-Match` is handled by the fault.
-        let modifies_snapshot = triggered
-            .as_ref()
-            .is_some_and(RequestFaults::has_snapshot_fault);
-        let is_tag = |(name, _): &&(&str, &[u8])| modifies_snapshot && *name == "if-none-match";
-        let sent_etag = headers.iter().find(is_tag);
-        let sent_etag = sent_etag.and_then(|(_, tag)| std::str::from_utf8(tag).ok());
-        let headers: Vec<(&str, &[u8])> = (headers.iter().filter(|header| !is_tag(header)))
-            .copied()
-            .collect();
         let manager_request = ManagerRequest {
             place: route,
             peer: head
@@ -368,38 +356,22 @@ impl AgentApi {
             headers: &headers,
             body: body_bytes.as_deref(),
         };
-        let (mut encoded, code, explanation) = match injected {
-            Some((decision, _)) => {
-                let encoded = decision.encode(&self.dialect);
-                (encoded, decision.code(), decision.into_explanation())
-            }
-            None => {
-                let mut manager_response = self.manager.respond(&manager_request, now.wall);
-                if let Some(triggered) = &mut triggered {
-                    let elapsed_nanos = u64::try_from(self.clock.elapsed().as_nanos());
-                    triggered.tamper_with_snapshot(&self.portal, |fault| {
-                        manager_response.tamper(fault, sent_etag, elapsed_nanos.unwrap_or_default())
-                    });
-                }
-                self.check_ins.count(manager_response.status);
-                let explanation = manager_response.code.map(|code| {
-                    Box::new(Explanation {
-                        rule: "MGR-3",
-                        expected: "a valid check-in".to_owned(),
-                        came: code.to_owned(),
-                        signature: None,
-                    })
-                });
-                let encoded = EncodedResponse {
-                    status: manager_response.status,
-                    headers: manager_response.headers,
-                    body: manager_response.body,
-                };
-                (encoded, None, explanation)
-            }
-        };
-        if let Some(triggered) = &mut triggered {
-            triggered.corrupt(&self.portal, &mut encoded, now);
+        let nonce = u64::try_from(self.clock.elapsed().as_nanos()).unwrap_or_default();
+        let CheckInResponse {
+            encoded,
+            manager_status,
+            code,
+            explanation,
+            ..
+        } = self.manager.respond_with_faults(
+            &manager_request,
+            &self.portal,
+            triggered.as_mut(),
+            now,
+            nonce,
+        );
+        if let Some(status) = manager_status {
+            self.check_ins.count(status);
         }
         let latency = self.clock.elapsed().saturating_sub(started_at);
         self.latencies.record(endpoint, latency);

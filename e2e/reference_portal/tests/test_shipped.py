@@ -7,9 +7,10 @@ import subprocess
 def pytest_generate_tests(metafunc):
     names = ["enrollment-storm"]
     if metafunc.config.getoption("shipped"):
-        listed = json.loads(subprocess.check_output([metafunc.config.getoption("binaries") / "loadgen", "list", "--json"]))
-        # Scenarios for a Manager are the ones that cannot run in virtual time.
-        names = [it["name"] for it in listed if it["virtual_time"] and it["name"] != "soak"]
+        loadgen = metafunc.config.getoption("binaries") / "loadgen"
+        names = [it["name"] for it in json.loads(subprocess.check_output([loadgen, "list", "--json"])) if it["name"] != "soak"]
+        # Check-in scenarios need a Manager.
+        names = [name for name in names if b'protocol = "check-in"' not in subprocess.check_output([loadgen, "show", name])]
     metafunc.parametrize("name", names)
 
 

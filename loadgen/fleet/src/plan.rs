@@ -1,5 +1,6 @@
 //! Everything that is known before a run starts: its agents, their credentials, and the resources that it needs.
 
+pub(crate) mod check_in;
 pub mod credentials;
 pub mod forecast;
 pub mod identities;

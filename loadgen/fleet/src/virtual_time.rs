@@ -6,6 +6,7 @@
 //! with its own portal, so a CPU can run one partition to the end while its data stays in the
 //! cache. Their metrics are merged like those of shards.
 //!
+//! - `layout`: the agents of each partition.
 //! - `partition`: one partition, and the timeline backend for it.
 //! - `observer`: the metrics of a partition.
 //! - `trace`: the [`Trace`] of all events, or of one agent.
@@ -13,6 +14,7 @@
 //! Partitions have about 100 agents, regardless of the number of CPUs, so a seed gives the same run
 //! on every machine.
 
+mod layout;
 mod observer;
 mod partition;
 mod trace;
@@ -32,7 +34,7 @@ use record::micros::Window;
 use record::result::{Generator, Protocol, RunInfo};
 use record::series::Gauge;
 use record::{Decision, Micros, RequestCounters, RunResult};
-use scenario::{Population, Scenario};
+use scenario::Scenario;
 
 use fleet_sim::simulation::STARTED_AT;
 pub use fleet_sim::simulation::{Digest, Wire};
@@ -167,21 +169,16 @@ fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The reason why a scenario cannot run in virtual time with any seed, if there is one.
-pub fn unsupported_reason(scenario: &Scenario) -> Option<String> {
-    let checks_in = |population: &&Population| population.protocol == Protocol::CheckIn;
-    let population = scenario.populations.iter().find(checks_in)?;
-    Some(format!(
-        "population `{}` uses the check-in protocol, which virtual time does not support; use `loadgen run`",
-        population.name
-    ))
+/// The reason why a scenario cannot run in virtual time with any seed. Every scenario can, so this
+/// is always `None`.
+pub fn unsupported_reason(_scenario: &Scenario) -> Option<String> {
+    None
 }
 
 /// Runs a scenario to its end.
 ///
 /// # Errors
-/// If the scenario is unsupported, a portal rejects its initial state, or a thread cannot be
-/// started.
+/// If a portal rejects its initial state, or a thread cannot be started.
 ///
 /// # Panics
 /// If an agent or a portal panics.
@@ -190,12 +187,7 @@ pub fn simulate(
     options: &Options,
     progress: &Progress,
 ) -> Result<SimulationOutcome, NotStarted> {
-    if let Some(reason) = unsupported_reason(scenario) {
-        return Err(NotStarted::Usage(vec![reason]));
-    }
-    let clusters: u64 = scenario.populations.iter().map(Population::clusters).sum();
-    let agents: u64 = scenario.populations.iter().map(|it| it.count).sum();
-    let partitions = agents.div_ceil(PARTITION_AGENTS).min(clusters).max(1) as usize;
+    let partitions = layout::partition_count(scenario);
     progress.lock().partitions = vec![Duration::ZERO; partitions];
     // Conditions apply to the whole fleet and a trace must be in time order, so both need all
     // partitions in lockstep.
@@ -459,6 +451,12 @@ impl<'a> RunTotals<'a> {
             Wire::Typed => "messages were passed in memory",
             Wire::Json => "messages were serialized as JSON",
             Wire::Signed => "messages were signed and serialized as HTTP",
+        };
+        let has = |protocol| (self.scenario.populations.iter()).any(|it| it.protocol == protocol);
+        let wire = match (has(Protocol::Pbx), has(Protocol::CheckIn)) {
+            (_, false) => wire.to_owned(),
+            (true, true) => format!("pbx {wire}, and check-ins were serialized as JSON"),
+            (false, true) => "check-ins were serialized as JSON".to_owned(),
         };
         result.notes.insert(format!(
             "virtual time: {wire}; unlike in a live run, {DIFFERENCES_FROM_LIVE}"

@@ -1,5 +1,5 @@
-//! A fleet in virtual time: real agents on simulated nodes and one real portal, on one thread and
-//! without sleeping.
+//! A fleet in virtual time: real agents on simulated nodes and one real portal with its Manager, on
+//! one thread and without sleeping.
 //!
 //! One queue holds all events: arriving requests and responses, completed writes and tasks, and
 //! wake-ups. Each action of an agent completes after its modelled duration, and faults are drawn
@@ -19,12 +19,14 @@
 //! - `events` dispatches each event. `driver` feeds the resulting input to the agent and executes
 //!   its actions.
 //! - `calls`, `lease`, `writes` and `tasks` model the actions that take time, and schedule their
-//!   results as new events. `calls` uses `wire` and `delivery`.
+//!   results as new events. `calls` uses `link`, `wire` and `delivery`.
+//! - `check_in` drives the hosts of the check-in protocol, and `manager` responds to them.
 //! - `injection` selects faults from `random_faults` and `crash_plan`. `restarts` handles crashes,
 //!   power cuts and reboots. `rng` supplies the randomness.
 //! - `observer` and `digest` record the run.
 
 mod calls;
+mod check_in;
 mod crash_plan;
 mod delivery;
 mod digest;
@@ -33,6 +35,8 @@ mod events;
 mod injection;
 mod lease;
 mod lifecycle;
+mod link;
+mod manager;
 mod node_spec;
 mod nodes;
 mod observer;
@@ -53,10 +57,15 @@ use agent_core::machine::Input;
 use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::Monotonic;
-use portal_core::{Control, Portal, PortalNow};
+use portal_core::manager::ManagerSettings;
+use portal_core::{Control, Manager, Portal, PortalNow};
 use protocol::id::ClusterId;
 use protocol::time::Timestamp;
+use record::PortalCounters;
+use scenario::Profile;
 
+use self::check_in::CheckInHost;
+pub use self::check_in::{CheckInEvent, HostSpec, RunTimer};
 pub use self::crash_plan::{CrashOpportunity, PlannedCrash};
 pub use self::delivery::Delivery;
 pub use self::digest::Digest;
@@ -86,10 +95,14 @@ pub struct Simulation<O> {
     fault_table: FaultTable,
     clock: VirtualClock<Scheduled>,
     portal: Portal,
+    manager: Manager,
+    manager_counters: PortalCounters,
     /// The number of portal restarts so far.
     portal_restarts: u32,
     clusters: BTreeMap<ClusterId, Arc<Mutex<SimCluster>>>,
     nodes: Vec<SimNode>,
+    /// Their agents are numbered after those of `nodes`.
+    hosts: Vec<CheckInHost>,
     observer: O,
     /// The results of actions that take no time, which are fed to the agent next.
     immediate_inputs: VecDeque<Input<Agent>>,
@@ -118,10 +131,13 @@ impl<O> Simulation<O> {
             fault_table: FaultTable::new(&settings.troubles),
             settings,
             clock: VirtualClock::default(),
+            manager: manager::new_manager(ManagerSettings::of(Profile::default()), &portal),
+            manager_counters: PortalCounters::default(),
             portal,
             portal_restarts: 0,
             clusters: BTreeMap::new(),
             nodes: Vec::new(),
+            hosts: Vec::new(),
             observer,
             immediate_inputs: VecDeque::new(),
             digest: TraceDigest::default(),
@@ -160,9 +176,10 @@ impl<O> Simulation<O> {
         self.portal_now().wall
     }
 
-    /// The number of agents. They are indexed from 0.
+    /// The number of agents. They are indexed from 0, pbx agents first. Queries about an agent's
+    /// node take only pbx agents.
     pub fn agent_count(&self) -> usize {
-        self.nodes.len()
+        self.nodes.len() + self.hosts.len()
     }
 
     /// The portal's control interface at the current time.
@@ -231,9 +248,12 @@ impl<O: Observer> Simulation<O> {
     /// Ends the run: lets the calls in flight finish by `until`, and starts nothing new.
     pub fn wind_down(&mut self, until: Monotonic) {
         while let Some(Scheduled { agent, boot, kind }) = self.clock.next_by(until) {
-            let is_alive = self.nodes[agent].boot == boot;
+            let is_alive = self.boot_of(agent) == boot;
             match kind {
                 EventKind::Arrives(request) => self.arrive(agent, boot, *request),
+                EventKind::Replied(ticket, result) if is_alive && self.is_host(agent) => {
+                    self.wind_down_check_in(agent, ticket, *result);
+                }
                 EventKind::Replied(ticket, result) if is_alive => {
                     if let Some(input) = self.finish_call(agent, ticket, *result) {
                         let now = self.nodes[agent].now_at(self.clock.now());

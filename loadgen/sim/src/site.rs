@@ -64,6 +64,11 @@ impl SimSite {
         }
     }
 
+    /// Like [`Self::cost_ms`], multiplied by a population's `tempo`.
+    pub fn scaled_cost_ms(task: &Task, tempo: f64) -> u64 {
+        (Self::cost_ms(task) as f64 * tempo).round() as u64
+    }
+
     pub fn perform(&mut self, task: &Task) -> TaskOutput {
         match task {
             Task::Look(request) => return TaskOutput::Seen(Box::new(self.inspect(request))),

@@ -3,7 +3,7 @@
 //!
 //! Agents choose the same random delays in both modes. The remaining difference is the wall clock:
 //! the duration of a live request depends on the machine and shifts later requests, so the counts
-//! at the end differ slightly.
+//! at the end differ slightly. [`super::check_in`] compares the check-in scenarios in the same way.
 
 use std::collections::BTreeSet;
 
@@ -109,54 +109,72 @@ fn is_near(one: u64, other: u64) -> bool {
     larger - one.min(other) <= 5 + larger / 5
 }
 
+/// Runs a scenario live and in virtual time. Both runs must end with `exit`.
+pub(super) fn run_live_and_simulated(
+    scenario: &str,
+    options: &[&str],
+    exit: Exit,
+) -> (RunResult, RunResult) {
+    let dir = TestDir::with_scenario(scenario);
+    let run = |command: &str| -> RunResult {
+        let output = dir.call(&[&[command, "s.toml", "--out", "out"], options].concat());
+        assert_eq!(
+            output.status.code(),
+            Some(i32::from(exit.code())),
+            "{output:#?}"
+        );
+        let result = dir.result();
+        assert_counters_consistent(&result);
+        result
+    };
+    (run("run"), run("sim"))
+}
+
+pub(super) fn assert_same_verdicts(name: &str, live: &RunResult, simulated: &RunResult) {
+    let verdicts = |result: &RunResult| -> Vec<(String, Verdict)> {
+        let expectations = result.expectations.iter();
+        expectations
+            .map(|it| (it.text.clone(), it.verdict))
+            .collect()
+    };
+    assert_eq!(verdicts(live), verdicts(simulated), "{name}");
+    assert_eq!(live.fleet.enrolled, simulated.fleet.enrolled, "{name}");
+}
+
+/// Compares the injections of each rule, and the requests by endpoint and outcome.
+pub(super) fn assert_similar_counts(name: &str, live: &RunResult, simulated: &RunResult) {
+    let injections = |result: &RunResult| result.portal.clone().unwrap().struck;
+    let simulated_injections = injections(simulated);
+    for (rule, times) in injections(live) {
+        let simulated_count = simulated_injections[&rule];
+        assert!(
+            is_near(times, simulated_count) && (times == 0) == (simulated_count == 0),
+            "{name}: `{rule}` triggered {times} times live, {simulated_count} times in virtual time"
+        );
+    }
+    for endpoint in Endpoint::ALL {
+        let outcomes = |result: &RunResult| result.account.endpoint(*endpoint).ended.clone();
+        let (live, simulated) = (outcomes(live), outcomes(simulated));
+        for (outcome, count) in live.iter() {
+            let simulated_count = simulated[outcome];
+            assert!(
+                is_near(*count, simulated_count),
+                "{name}: {count} {endpoint} requests end `{outcome}` live, {simulated_count} in virtual time"
+            );
+        }
+    }
+}
+
 #[test]
 fn live_and_simulated_runs_agree() {
-    let run_both = |extra: &str, exit: Exit| {
-        let dir = TestDir::with_scenario(&small_scenario(&format!("{DOCUMENT}{extra}")));
-        let run = |command: &str| -> RunResult {
-            let size = ["--agents", "20", "--duration", "4s", "--out", "out"];
-            let output = dir.call(&[&[command, "s.toml"], &size[..]].concat());
-            assert_eq!(
-                output.status.code(),
-                Some(i32::from(exit.code())),
-                "{output:#?}"
-            );
-            let result = dir.result();
-            assert_counters_consistent(&result);
-            result
-        };
-        (run("run"), run("sim"))
-    };
     std::thread::scope(|scope| {
         for (name, extra, exit) in SCENARIOS {
             scope.spawn(move || {
-                let (live, simulated) = run_both(extra, exit);
-                let verdicts = |result: &RunResult| -> Vec<(String, Verdict)> {
-                    let expectations = result.expectations.iter();
-                    expectations.map(|it| (it.text.clone(), it.verdict)).collect()
-                };
-                assert_eq!(verdicts(&live), verdicts(&simulated), "{name}");
-                assert_eq!(live.fleet.enrolled, simulated.fleet.enrolled, "{name}");
-                let injections = |result: &RunResult| result.portal.clone().unwrap().struck;
-                let simulated_injections = injections(&simulated);
-                for (rule, times) in injections(&live) {
-                    let simulated_count = simulated_injections[&rule];
-                    assert!(
-                        is_near(times, simulated_count) && (times == 0) == (simulated_count == 0),
-                        "{name}: `{rule}` triggered {times} times live, {simulated_count} times in virtual time"
-                    );
-                }
-                for endpoint in Endpoint::ALL {
-                    let outcomes = |result: &RunResult| result.account.endpoint(*endpoint).ended.clone();
-                    let (live, simulated) = (outcomes(&live), outcomes(&simulated));
-                    for (outcome, count) in live.iter() {
-                        let simulated_count = simulated[outcome];
-                        assert!(
-                            is_near(*count, simulated_count),
-                            "{name}: {count} {endpoint} requests end `{outcome}` live, {simulated_count} in virtual time"
-                        );
-                    }
-                }
+                let scenario = small_scenario(&format!("{DOCUMENT}{extra}"));
+                let size = ["--agents", "20", "--duration", "4s"];
+                let (live, simulated) = run_live_and_simulated(&scenario, &size, exit);
+                assert_same_verdicts(name, &live, &simulated);
+                assert_similar_counts(name, &live, &simulated);
             });
         }
     });

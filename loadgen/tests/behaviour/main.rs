@@ -19,6 +19,7 @@
 //! | [`sim`] | virtual time, with one seed and with many |
 //! | [`explore`] | searching for failures, and shrinking them |
 //! | [`live_vs_sim`] | agreement between live and simulated runs |
+//! | [`check_in`] | check-in hosts in virtual time, compared with live runs |
 //! | [`shards`] | a fleet in several processes, and the loss of one |
 //! | [`merge`] | shards on several machines, and their merged result |
 //! | [`capacity`] | the search for the largest fleet |
@@ -36,6 +37,7 @@
 mod abort;
 mod bad_input;
 mod capacity;
+mod check_in;
 mod commands;
 mod exit_codes;
 mod explore;

@@ -9,8 +9,10 @@
 //! - [`site`]: site definitions and the snapshots built from them.
 //! - [`mail`]: the mail configuration and the single mail host.
 //! - `checks`: check-in request handling.
+//! - `faults`: check-ins under fault rules.
 
 mod checks;
+mod faults;
 pub mod mail;
 pub mod site;
 
@@ -28,6 +30,7 @@ use serde_json::Value;
 
 use crate::known_secrets::KnownSecrets;
 pub use checks::{ManagerRequest, ManagerResponse, ManagerRoute};
+pub use faults::CheckInResponse;
 use mail::MailInput;
 use site::{InvalidSite, SiteInput};
 
@@ -302,10 +305,8 @@ impl ManagerState {
     fn view(&self, id: SiteId) -> Option<SiteView> {
         let site = self.sites.get(&id)?;
         let volumes = site.volumes.iter();
-        let agents = self
-            .agents
-            .iter()
-            .filter(|((site_id, _), _)| *site_id == id);
+        let agents = self.agents.range((id, String::new())..);
+        let agents = agents.take_while(|((site_id, _), _)| *site_id == id);
         Some(SiteView {
             id: id.0,
             site: site.input.clone(),

@@ -18,6 +18,8 @@ pub(super) const AGENTS_BY_SCENARIO: &[(&str, u64)] = &[
     ("revocation-wave", 100),
     ("soak", 2),
     ("enrollment-storm", 100),
+    // One host in a hundred has a wrong key.
+    ("wrong-key-lockout", 200),
 ];
 
 // Expectations, identified by a substring of their text.

@@ -14,8 +14,8 @@ mod server;
 
 use std::sync::Arc;
 
-use portal_core::Control;
 use portal_core::control::{Counters, OperationInput, OperationView, TokenLine, TokensInput};
+use portal_core::{Control, Manager};
 use protocol::checkin::{EntityTag, SiteId};
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId};
@@ -303,11 +303,16 @@ impl WorkerRequest<EmbeddedPortal> for DescribeSites {
     type Answer = Vec<Result<EntityTag, ControlError>>;
 
     async fn done_by(self, portal: &mut EmbeddedPortal) -> Self::Answer {
-        let running = portal.running.lock().await;
+        self.apply(portal.running.lock().await.manager())
+    }
+}
+
+impl DescribeSites {
+    pub(crate) fn apply(&self, manager: &Manager) -> Vec<Result<EntityTag, ControlError>> {
         let describe = |site: &SiteId| {
             let input = serde_json::from_value(self.spec.to_json(site.0));
             let input = input.map_err(ControlError::embedded)?;
-            let put = running.manager().put_site(*site, input);
+            let put = manager.put_site(*site, input);
             put.map_err(ControlError::embedded)?
                 .tag
                 .parse()

@@ -1,12 +1,14 @@
 //! Passes a partition's events to its collectors, and to the trace if there is one.
 
+mod check_in;
+
 use agent_core::machine::{Action, Input, Wake};
 use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::{Monotonic, Now};
 use agent_drive::driver::log_event;
 use fleet_sim::host::SimHost;
-use fleet_sim::simulation::Observer;
+use fleet_sim::simulation::{CheckInEvent, Observer};
 use protocol::endpoint::Endpoint;
 use protocol::id::NodeName;
 use protocol::pbx::call::ResponseBody;
@@ -126,6 +128,10 @@ impl Observer for PartitionObserver {
         self.trace_event(agent, now.monotonic, || Entry::wait(wake));
         let (collector, index) = self.collector(agent);
         collector.wake(index, now, wake);
+    }
+
+    fn check_in(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
+        self.record_check_in(agent, now, event);
     }
 
     fn call_sent(&mut self, agent: usize, at: Monotonic, endpoint: Endpoint, intended: Monotonic) {

@@ -1,6 +1,8 @@
-//! A partition of a fleet in virtual time: whole clusters, and the portal that serves them.
+//! A partition of a fleet in virtual time: whole clusters and their portal, or check-in hosts and
+//! their Manager.
 
 mod backend;
+mod hosts;
 
 use std::sync::Arc;
 
@@ -18,13 +20,13 @@ use portal_core::Portal;
 use protocol::id::Generation;
 use protocol::pbx::operation::{EventState, OperationKind};
 use record::PortalCounters;
-use record::result::{Generator, IndexRange, InvariantReport};
+use record::result::{Generator, IndexRange, InvariantReport, Protocol};
 use record::timeline::{Step, StepStatus, Unavailable};
 use scenario::{Action, Scenario};
 
 use self::backend::immediately;
 use super::observer::PartitionObserver;
-use super::{FinishedPartition, Options, monotonic, ms};
+use super::{FinishedPartition, Options, layout, monotonic, ms};
 use crate::content::{CheckResults, violated_by_faults};
 use crate::metrics::GRACE;
 use crate::metrics::collector::{MetricsCollector, run_time};
@@ -32,7 +34,7 @@ use crate::metrics::report::{PartReport, STOP_POLL_INTERVAL_MS, no_response_note
 use crate::metrics::sum::Report;
 use crate::plan::population::{
     AgentSeed, AgentSpec, CrashRemnants, PopulationConfig, Purpose, crash_remnants,
-    expects_rejection, split,
+    expects_rejection, site_of,
 };
 use crate::plan::roster::{ClusterServers, populations};
 use crate::plan::secrets::canaries;
@@ -84,6 +86,15 @@ struct SeededBoots {
     agent_seed: AgentSeed,
 }
 
+impl SeededBoots {
+    fn new(config: &Arc<PopulationConfig>, spec: &AgentSpec) -> Self {
+        Self {
+            config: Arc::clone(config),
+            agent_seed: spec.lineage.clone(),
+        }
+    }
+}
+
 impl BootRandomness for SeededBoots {
     fn seed(&self, start: u32) -> Seed {
         Seed(self.agent_seed.derive(Purpose::Boot(start)).number())
@@ -120,7 +131,7 @@ impl<'a> Partition<'a> {
             canaries: canaries(scenario).into(),
         };
         let observer = PartitionObserver::new(options.trace.clone());
-        let ranges = split(&scenario.populations, number as u64, count as u64);
+        let ranges = layout::ranges(scenario, number, count);
         let mut partition = Self {
             number,
             scenario,
@@ -147,7 +158,11 @@ impl<'a> Partition<'a> {
     /// Adds all agents to the simulation, and returns their clusters by population.
     fn add_agents(&mut self, context: &Context) -> Result<Vec<Vec<ClusterServers>>, ControlError> {
         let (mut clusters, mut cluster_offset) = (Vec::new(), 0);
-        for (population, range) in self.scenario.populations.iter().zip(self.ranges.clone()) {
+        let (seed, populations) = (self.scenario.seed, &self.scenario.populations);
+        let api_key = self.start_manager();
+        for (position, (population, range)) in
+            populations.iter().zip(self.ranges.clone()).enumerate()
+        {
             let faults = &self.simulation.settings().node_faults;
             let config = Arc::new(PopulationConfig::new(
                 self.scenario,
@@ -168,19 +183,31 @@ impl<'a> Partition<'a> {
                     ));
                     collectors.len() - 1
                 });
-            let tokens = match range.count {
-                0 => Vec::new(),
+            let tokens = match (range.count, population.protocol) {
+                (0, _) | (_, Protocol::CheckIn) => Vec::new(),
                 _ => MakeTokens::of(population, range).apply(self.simulation.control())?,
             };
+            let mut tokens = tokens.into_iter();
             let slowest_start = population.node.boot_time.at(1.0).mul_f64(population.tempo);
             let modelled_ms = config.costs.longest_ms(&config.limits) + ms(slowest_start);
             let mut servers = Vec::new();
-            for (index, token) in (range.first..).zip(tokens) {
-                let spec = AgentSpec::new(self.scenario.seed, population, index, token);
-                ClusterServers::add_agent(&mut servers, &spec);
-                let cluster = cluster_offset + servers.len();
+            for index in range.first..range.end() {
                 let arrives_at = monotonic(population.start_of(index));
-                self.add_agent(&config, &spec, collector, cluster, arrives_at);
+                let spec = if let Some(token) = tokens.next() {
+                    let spec = AgentSpec::new(seed, population, index, token);
+                    ClusterServers::add_agent(&mut servers, &spec);
+                    self.register(&config, &spec, collector, cluster_offset + servers.len());
+                    self.add_node(&config, &spec, arrives_at);
+                    spec
+                } else {
+                    // A host has no token and no cluster; the collector counts its site as one.
+                    let site = site_of(populations, position, index);
+                    let spec = AgentSpec::on_site(seed, population, index, site)
+                        .map_err(ControlError::embedded)?;
+                    self.register(&config, &spec, collector, self.agents.len());
+                    self.add_host(&config, &spec, site, &api_key, arrives_at);
+                    spec
+                };
                 self.agents.push(TrackedAgent {
                     arrives_at,
                     expected_generation: None,
@@ -194,13 +221,13 @@ impl<'a> Partition<'a> {
         Ok(clusters)
     }
 
-    fn add_agent(
+    /// Registers the next agent with its collector and the observer.
+    fn register(
         &mut self,
-        config: &Arc<PopulationConfig>,
+        config: &PopulationConfig,
         spec: &AgentSpec,
         collector: usize,
         cluster: usize,
-        starts_at: Monotonic,
     ) {
         let observer = self.simulation.observer_mut();
         let (cluster_id, node) = (spec.cluster.clone(), spec.node.clone());
@@ -210,18 +237,21 @@ impl<'a> Partition<'a> {
             observer.collectors[collector].expect_rejection(index);
         }
         observer.add_agent(spec.node.clone(), (collector, index));
+    }
+
+    fn node_clock(&self, config: &PopulationConfig, spec: &AgentSpec) -> NodeClock {
         let (offset_ms, drift_ppm) = config.clock(&spec.lineage);
-        let started_at = self.simulation.settings().started_at;
-        let starts = SeededBoots {
-            config: Arc::clone(config),
-            agent_seed: spec.lineage.clone(),
-        };
+        NodeClock::skewed(self.simulation.settings().started_at, offset_ms, drift_ppm)
+    }
+
+    fn add_node(&mut self, config: &Arc<PopulationConfig>, spec: &AgentSpec, starts_at: Monotonic) {
+        let starts = SeededBoots::new(config, spec);
         let up_at = starts_at.plus_ms(starts.boot_ms(0));
         let number = self.simulation.add(NodeSpec {
             facts: config.facts(spec),
             server: config.server(spec),
             address: config.address(spec),
-            clock: NodeClock::skewed(started_at, offset_ms, drift_ppm),
+            clock: self.node_clock(config, spec),
             starts_at,
             starts: Some(Arc::new(starts)),
         });
@@ -337,6 +367,7 @@ impl<'a> Partition<'a> {
         let mut counters = self.counters_before_reset;
         add_response_counters(&mut counters, control.counters());
         counters.add(&injection_counters(control));
+        counters.add(self.simulation.manager_counters());
 
         let injection_counts = self.simulation.settings().node_faults.injection_counts();
         let (digest, ended_at) = (self.simulation.digest(), self.simulation.wall());

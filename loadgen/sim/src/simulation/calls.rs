@@ -1,11 +1,12 @@
-//! Calls from an agent to the portal. A call is sent (`call`), may be delayed at the portal
-//! (`arrive`), is handled (`respond`) and ends at the agent (`finish_call`). A portal restart or a
-//! cleared fault rule ends held calls early.
+//! Calls from an agent to the portal or the Manager. A call is sent (`connect`, `send`), may be
+//! delayed at the portal (`arrive`), is handled (`respond`) and ends at the agent. A portal restart
+//! or a cleared fault rule ends held calls early. Only `call` and `finish_call` are specific to pbx.
 
 use agent_core::machine::{Call, Input, Ticket, Unreachable};
 use agent_core::pbx::Agent;
 use agent_core::time::Now;
 use portal_core::{FAULT_POLL_INTERVAL, RequestFaults};
+use protocol::checkin;
 use protocol::endpoint::Endpoint;
 use protocol::limits::{CONNECT_SECONDS_MAX, REQUEST_SECONDS_MAX};
 use protocol::pbx::call::{Reply, Request};
@@ -16,7 +17,8 @@ use scenario::fault::rules::ClearedFlag;
 
 use super::delivery::no_response_outcome;
 use super::events::{EventKind, Scheduled};
-use super::lifecycle::HeldRequest;
+use super::link::HeldRequest;
+use super::manager::{CheckInRequest, read_response};
 use super::wire::{RequestHash, WireRequest, WireResponse};
 use super::{
     CrashTiming, Delivery, Observer, RandomFault, Simulation, Site, millis, random_faults,
@@ -28,7 +30,7 @@ use crate::host::Interruption;
 pub(super) struct InFlightRequest {
     ticket: Ticket,
     endpoint: Endpoint,
-    payload: WireRequest,
+    payload: Payload,
     /// [`Simulation::portal_restarts`] when it was sent.
     portal_restarts: u32,
     response_ms: u64,
@@ -38,6 +40,29 @@ pub(super) struct InFlightRequest {
     /// How long the request has waited at the portal.
     waited_ms: u64,
     /// Whether the request uses an existing connection.
+    reused: bool,
+}
+
+/// The content of a request.
+#[derive(Debug)]
+pub(super) enum Payload {
+    Pbx(WireRequest),
+    CheckIn(CheckInRequest),
+}
+
+/// The one-way latencies of a call.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Latency {
+    request_ms: u64,
+    response_ms: u64,
+}
+
+/// A call that has a connection.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ConnectedCall {
+    ticket: Ticket,
+    latency: Latency,
+    /// Whether the connection existed before.
     reused: bool,
 }
 
@@ -59,6 +84,7 @@ pub(super) enum ResponseFate {
 #[derive(Debug)]
 pub(super) enum CallResult {
     Reply(Reply),
+    CheckIn(checkin::Reply),
     /// The call ended with this outcome and no response.
     NoResponse(Outcome),
     /// The request could not be signed and was never sent.
@@ -81,7 +107,7 @@ impl<O: Observer> Simulation<O> {
     pub(super) fn call(&mut self, agent: usize, now: Now, ticket: Ticket, call: Call<Request>) {
         let request_hash = RequestHash::of(&call.request);
         self.digest.call(agent, now, ticket, &call, request_hash);
-        self.nodes[agent].pending_call = Some(ticket);
+        self.nodes[agent].link.pending_call = Some(ticket);
         let (endpoint, intended) = (call.request.endpoint(), call.intended);
         let wire = self.settings.wire;
         let dialect = &self.portal.settings().dialect;
@@ -103,33 +129,23 @@ impl<O: Observer> Simulation<O> {
         if let Some(interruption) = planned.filter(|it| it.effects == 0) {
             return self.crash_outside_task(agent, interruption);
         }
-        let dialect = &self.portal.settings().dialect;
-        let time_now = self.portal_now();
-        let time = time_now.wall;
-        let node = &mut self.nodes[agent];
-        let request_ms = node.latency_rng.within(self.settings.one_way_ms);
-        let response_ms = node.latency_rng.within(self.settings.one_way_ms);
-
-        if !node.host.reaches_portal(endpoint, now) {
-            node.has_connection = false;
-            node.last_fault = node.last_fault.max(Some(now));
+        let latency = self.draw_latency(agent);
+        let Latency {
+            request_ms,
+            response_ms,
+        } = latency;
+        if !self.nodes[agent].host.reaches_portal(endpoint, now) {
+            self.link(agent).has_connection = false;
+            self.mark_faulted(agent);
             let timeout_ms = CONNECT_SECONDS_MAX * 1_000;
             return self.fail_call(agent, ticket, timeout_ms, Outcome::TimedOutConnect);
         }
-        let is_closed = self.portal.is_closed(now.as_ms());
-        let has_connection = std::mem::replace(&mut node.has_connection, !is_closed);
-        if is_closed {
-            node.last_fault = node.last_fault.max(Some(now));
-            return self.fail_call(agent, ticket, request_ms, Outcome::ConnectRefused);
-        }
-        let from = node.address.into();
-        if !has_connection
-            && let Some(Fault::Tls(_)) = self.portal.select_connection_fault(from, time_now)
-        {
-            node.has_connection = false;
-            node.last_fault = node.last_fault.max(Some(now));
-            return self.fail_call(agent, ticket, request_ms, Outcome::Tls);
-        }
+        let Some(connected) = self.connect(agent, ticket, latency) else {
+            return;
+        };
+        let dialect = &self.portal.settings().dialect;
+        let time = self.wall();
+        let node = &mut self.nodes[agent];
         let response_fate = match fault {
             Some(RandomFault::Crash(_, CrashTiming::Before)) => return self.crash(agent),
             Some(RandomFault::Unreachable) => {
@@ -163,31 +179,91 @@ impl<O: Observer> Simulation<O> {
             let crash_ms = node.fault_rng.below(request_ms + response_ms);
             self.schedule_after(agent, crash_ms, EventKind::Crash);
         }
-        let request = Box::new(InFlightRequest {
+        self.send(
+            agent,
+            connected,
+            endpoint,
+            Payload::Pbx(payload),
+            response_fate,
+        );
+    }
+
+    pub(super) fn draw_latency(&mut self, agent: usize) -> Latency {
+        let one_way_ms = self.settings.one_way_ms;
+        let rng = &mut self.link(agent).latency_rng;
+        Latency {
+            request_ms: rng.within(one_way_ms),
+            response_ms: rng.within(one_way_ms),
+        }
+    }
+
+    /// Opens a connection unless the agent has one. If that fails, fails the call and returns `None`.
+    pub(super) fn connect(
+        &mut self,
+        agent: usize,
+        ticket: Ticket,
+        latency: Latency,
+    ) -> Option<ConnectedCall> {
+        let now = self.portal_now();
+        let link = self.link(agent);
+        let (reused, from) = (link.has_connection, link.address.into());
+        let failure = if self.portal.is_closed(now.monotonic_ms) {
+            Some(Outcome::ConnectRefused)
+        } else if !reused
+            && let Some(Fault::Tls(_)) = self.portal.select_connection_fault(from, now)
+        {
+            Some(Outcome::Tls)
+        } else {
+            None
+        };
+        self.link(agent).has_connection = failure.is_none();
+        if let Some(outcome) = failure {
+            self.mark_faulted(agent);
+            self.fail_call(agent, ticket, latency.request_ms, outcome);
+            return None;
+        }
+        Some(ConnectedCall {
             ticket,
+            latency,
+            reused,
+        })
+    }
+
+    pub(super) fn send(
+        &mut self,
+        agent: usize,
+        call: ConnectedCall,
+        endpoint: Endpoint,
+        payload: Payload,
+        response_fate: ResponseFate,
+    ) {
+        let request = Box::new(InFlightRequest {
+            ticket: call.ticket,
             endpoint,
             payload,
             portal_restarts: self.portal_restarts,
-            response_ms,
+            response_ms: call.latency.response_ms,
             response_fate,
             faults: None,
             waited_ms: 0,
-            reused: has_connection,
+            reused: call.reused,
         });
-        self.schedule_after(agent, request_ms, EventKind::Arrives(request));
+        self.schedule_after(agent, call.latency.request_ms, EventKind::Arrives(request));
     }
 
     /// Handles a request that reaches the portal. A fault may delay it first.
     pub(super) fn arrive(&mut self, agent: usize, boot: u32, mut request: InFlightRequest) {
         let (now, portal_now) = (self.clock.now(), self.portal_now());
         if request.faults.is_none() {
-            let faults = request.payload.faults(&self.portal, portal_now);
+            let faults = match &request.payload {
+                Payload::Pbx(request) => request.faults(&self.portal, portal_now),
+                Payload::CheckIn(request) => request.faults(&self.portal, portal_now),
+            };
             request.faults = faults.map(Box::new);
         }
         let mut wait_ms = 0;
         if let Some(faults) = &request.faults {
-            let node = &mut self.nodes[agent];
-            node.last_fault = node.last_fault.max(Some(now));
+            self.mark_faulted(agent);
             let delay_ms = millis(faults.delay()).saturating_sub(request.waited_ms);
             wait_ms = match delay_ms {
                 0 => {
@@ -203,7 +279,7 @@ impl<O: Observer> Simulation<O> {
         // After its request timeout, the agent no longer receives the response.
         let remaining_ms = (REQUEST_SECONDS_MAX * 1_000).saturating_sub(request.waited_ms);
         request.waited_ms += wait_ms;
-        let is_alive = self.nodes[agent].boot == boot;
+        let is_alive = self.boot_of(agent) == boot;
         if is_alive
             && request.response_fate != ResponseFate::Abandoned
             && wait_ms + request.response_ms > remaining_ms
@@ -212,7 +288,7 @@ impl<O: Observer> Simulation<O> {
             self.fail_call(agent, request.ticket, remaining_ms, Outcome::TimedOutAnswer);
         }
         if is_alive && request.response_fate != ResponseFate::Abandoned {
-            self.nodes[agent].held = Some(HeldRequest {
+            self.link(agent).held = Some(HeldRequest {
                 ticket: request.ticket,
                 reused: request.reused,
                 hang_faults: None,
@@ -223,7 +299,7 @@ impl<O: Observer> Simulation<O> {
     }
 
     fn respond(&mut self, agent: usize, boot: u32, request: InFlightRequest) {
-        let is_alive = self.nodes[agent].boot == boot;
+        let is_alive = self.boot_of(agent) == boot;
         let InFlightRequest {
             ticket,
             endpoint,
@@ -235,7 +311,7 @@ impl<O: Observer> Simulation<O> {
             waited_ms: _,
             reused,
         } = request;
-        let held = &mut self.nodes[agent].held;
+        let held = &mut self.link(agent).held;
         held.take_if(|held| is_alive && held.ticket == ticket);
         if portal_restarts != self.portal_restarts {
             if is_alive {
@@ -250,19 +326,39 @@ impl<O: Observer> Simulation<O> {
         }
         let now = self.portal_now();
         let response = match faults {
-            None => payload.deliver(&self.portal, now),
+            None => match payload {
+                Payload::Pbx(request) => request.deliver(&self.portal, now),
+                Payload::CheckIn(request) => {
+                    WireResponse::Bytes(self.deliver_check_in(&request, None))
+                }
+            },
             Some(mut faults) => {
-                let encoded = payload.deliver_with_faults(&self.portal, now, &mut faults);
+                let encoded = match payload {
+                    Payload::Pbx(request) => {
+                        request.deliver_with_faults(&self.portal, now, &mut faults)
+                    }
+                    Payload::CheckIn(request) => self.deliver_check_in(&request, Some(&mut faults)),
+                };
+                let latency_ms = response_ms;
                 let delivery = Delivery::of(faults.script(), encoded, reused);
                 response_ms = response_ms.saturating_add(millis(delivery.later));
                 match delivery.heard {
                     Ok(bytes) => WireResponse::Bytes(bytes),
                     Err(_) if !is_alive => return,
+                    // The rule was cleared while the request was delayed. pbx agents still wait
+                    // for their timeout, because releasing them would change their digests.
+                    Err(Outcome::TimedOutAnswer)
+                        if self.is_host(agent)
+                            && faults.removal_flags().any(ClearedFlag::is_set) =>
+                    {
+                        let outcome = no_response_outcome(reused, Outcome::ClosedEarly);
+                        return self.fail_call(agent, ticket, latency_ms, outcome);
+                    }
                     Err(outcome)
                         if outcome == Outcome::TimedOutAnswer
                             || response_ms > REQUEST_SECONDS_MAX * 1_000 =>
                     {
-                        self.nodes[agent].held = Some(HeldRequest {
+                        self.link(agent).held = Some(HeldRequest {
                             ticket,
                             reused,
                             hang_faults: Some(faults),
@@ -282,6 +378,10 @@ impl<O: Observer> Simulation<O> {
             return self.fail_call(agent, ticket, after_ms, Outcome::TimedOutAnswer);
         }
         let dialect = &self.portal.settings().dialect;
+        if self.is_host(agent) {
+            let result = Box::new(read_response(response.into_bytes(dialect)));
+            return self.schedule_after(agent, response_ms, EventKind::Replied(ticket, result));
+        }
         let node = &mut self.nodes[agent];
         let call_result = match response_fate {
             ResponseFate::Lost { after_ms } => {
@@ -323,7 +423,7 @@ impl<O: Observer> Simulation<O> {
         ticket: Ticket,
         result: CallResult,
     ) -> Option<Input<Agent>> {
-        let pending = &mut self.nodes[agent].pending_call;
+        let pending = &mut self.nodes[agent].link.pending_call;
         pending.take_if(|pending| *pending == ticket)?;
         let (outcome, reply) = match result {
             CallResult::Reply(reply) => (Outcome::of(&reply), Ok(reply)),
@@ -332,6 +432,7 @@ impl<O: Observer> Simulation<O> {
                 (outcome, Err(Unreachable { why: message }))
             }
             CallResult::Unsigned(error) => return Some(Input::Reply(ticket, Err(error))),
+            CallResult::CheckIn(_) => unreachable!("only hosts check in"),
             CallResult::CrashBefore => {
                 self.crash(agent);
                 return None;
@@ -341,20 +442,26 @@ impl<O: Observer> Simulation<O> {
                 return None;
             }
         };
-        self.nodes[agent].has_connection &= outcome.class() == Class::Answered;
-        self.observer.call_ended(agent, self.clock.now(), outcome);
+        self.record_call_end(agent, outcome);
         Some(Input::Reply(ticket, reply))
+    }
+
+    /// Reports the end of a call. Only a complete response keeps the connection open.
+    pub(super) fn record_call_end(&mut self, agent: usize, outcome: Outcome) {
+        self.link(agent).has_connection &= outcome.class() == Class::Answered;
+        self.observer.call_ended(agent, self.clock.now(), outcome);
     }
 
     /// Restarts the portal instantly, with or without its data. Drops its connections and all
     /// requests in flight or held.
     pub fn restart_portal(&mut self, with_data: bool) {
         if !with_data {
+            self.manager.reset();
             self.control().restart_without_data();
         }
         self.portal_restarts += 1;
-        for node in &mut self.nodes {
-            node.has_connection = false;
+        for agent in 0..self.agent_count() {
+            self.link(agent).has_connection = false;
         }
         self.fail_held_requests(|_| true, Outcome::Reset);
     }
@@ -369,12 +476,13 @@ impl<O: Observer> Simulation<O> {
     }
 
     fn fail_held_requests(&mut self, predicate: impl Fn(&HeldRequest) -> bool, outcome: Outcome) {
-        for agent in 0..self.nodes.len() {
-            let node = &mut self.nodes[agent];
+        let one_way_ms = self.settings.one_way_ms;
+        for agent in 0..self.agent_count() {
+            let link = self.link(agent);
             if let Some(HeldRequest { ticket, reused, .. }) =
-                node.held.take_if(|held| predicate(held))
+                link.held.take_if(|held| predicate(held))
             {
-                let response_ms = node.latency_rng.within(self.settings.one_way_ms);
+                let response_ms = link.latency_rng.within(one_way_ms);
                 self.fail_call(
                     agent,
                     ticket,

@@ -11,11 +11,13 @@ use agent_core::machine::{Action, Call, Input, Ticket, Unreachable, Wake};
 use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::Now;
+use protocol::checkin;
 use protocol::json::RawJson;
 use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody};
 use protocol::pbx::sync::SyncResponse;
 use twox_hash::XxHash3_128;
 
+use super::CheckInEvent;
 use super::wire::RequestHash;
 
 /// The digest of a trace or of a prefix of it.
@@ -87,6 +89,7 @@ enum EntryKind {
     Exit,
     Log,
     Wake,
+    CheckIn,
 }
 
 /// The agent and the time of a trace entry.
@@ -186,6 +189,19 @@ impl TraceDigest {
 
     pub(super) fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>) {
         self.add(EntryKind::Wake, (agent, now), wake);
+    }
+
+    /// Adds an event of a check-in agent. Its types do not implement `Hash`, so this hashes their
+    /// `Debug` output, and the snapshot that the output omits.
+    pub(super) fn check_in(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
+        let snapshot = match event {
+            CheckInEvent::Input(Input::Reply(_, Ok(checkin::Reply::Snapshot { snapshot, .. }))) => {
+                Some(snapshot.as_str())
+            }
+            _ => None,
+        };
+        let value = (format!("{event:?}"), snapshot);
+        self.add(EntryKind::CheckIn, (agent, now), value);
     }
 
     fn add(&mut self, kind: EntryKind, (agent, now): Origin, value: impl Hash) {

@@ -32,6 +32,8 @@ pub(super) enum EventKind {
     Replied(Ticket, Box<CallResult>),
     Stored(Ticket, Box<WriteResult>),
     Performed(Ticket, TaskEnd),
+    /// The task of a check-in host completes or reaches its deadline.
+    HostTaskEnds(Ticket),
     LeaseArrives(Box<InFlightLease>),
     Leased(Ticket, Box<Result<LeaseReply, LeaseFailure>>),
     Crash,
@@ -44,6 +46,9 @@ pub(super) enum EventKind {
 
 impl<O: Observer> Simulation<O> {
     pub(super) fn dispatch(&mut self, scheduled: Scheduled) -> Result<(), TightLoop> {
+        if self.is_host(scheduled.agent) {
+            return self.dispatch_to_host(scheduled);
+        }
         let Scheduled { agent, boot, kind } = scheduled;
         let is_alive = self.nodes[agent].boot == boot;
         // A request in flight arrives even if its sender has crashed.
@@ -122,6 +127,7 @@ impl<O: Observer> Simulation<O> {
                 return self.feed_input(agent, Input::Leased(ticket, *reply));
             }
             EventKind::Arrives(_)
+            | EventKind::HostTaskEnds(_)
             | EventKind::LeaseArrives(_)
             | EventKind::BinaryRollback
             | EventKind::PowerCut(_) => {}
@@ -130,7 +136,7 @@ impl<O: Observer> Simulation<O> {
     }
 
     pub(super) fn schedule_after(&mut self, agent: usize, ms: u64, kind: EventKind) {
-        let boot = self.nodes[agent].boot;
+        let boot = self.boot_of(agent);
         let at = self.clock.now().plus_ms(ms);
         self.clock.schedule(at, Scheduled { agent, boot, kind });
     }

@@ -5,20 +5,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use agent_core::journal::Recorded;
-use agent_core::machine::Ticket;
 use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::BootFacts;
 use agent_core::pbx::task::Task;
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
-use portal_core::RequestFaults;
 use protocol::id::ClusterId;
 use protocol::pbx::cache::{LastReport, ReplyReader};
 
 use super::BootRandomness;
 use super::crash_plan::CrashPlan;
 use super::driver::INPUTS_MAX;
+use super::link::Link;
 use super::random_faults::{CrashPoint, RandomFault, Site};
 use super::rng::{Purpose, SeededRng, UniformRange};
 use crate::clock::NodeClock;
@@ -50,37 +49,19 @@ pub(super) struct SimNode {
     boot_randomness: Option<Arc<dyn BootRandomness>>,
     boot_rng: SeededRng,
     boot_time_rng: SeededRng,
-    pub(super) latency_rng: SeededRng,
     pub(super) fault_rng: SeededRng,
     crash_rng: SeededRng,
     pub(super) fault_counts: BTreeMap<RandomFault, u64>,
     pub(super) last_fault: Option<Monotonic>,
-    /// The source address of the node's connections.
-    pub(super) address: Ipv4Addr,
-    /// Whether a connection to the portal is open.
-    pub(super) has_connection: bool,
-    /// The call in flight.
-    pub(super) pending_call: Option<Ticket>,
+    pub(super) link: Link,
     pub(super) replies: ReplyReader,
     /// The last serialized sync report.
     pub(super) last_report: Option<Box<LastReport>>,
-    /// The request that the portal is holding without a response.
-    pub(super) held: Option<HeldRequest>,
     /// The end of the current power cut.
     pub(super) without_power_until: Monotonic,
     pub(super) loop_detector: LoopDetector,
     /// Planned crashes, if any.
     pub(super) crash_plan: Option<Box<CrashPlan>>,
-}
-
-/// A request that the portal is holding.
-#[derive(Debug)]
-pub(super) struct HeldRequest {
-    pub(super) ticket: Ticket,
-    /// Whether the request used an existing connection.
-    pub(super) reused: bool,
-    /// The faults that hold the request indefinitely. `None` if it is only delayed.
-    pub(super) hang_faults: Option<Box<RequestFaults>>,
 }
 
 /// Counts an agent's inputs within one millisecond.
@@ -93,11 +74,16 @@ pub(super) struct LoopDetector {
 impl LoopDetector {
     /// Counts one input and returns whether the limit is exceeded.
     pub(super) fn record_input(&mut self, now: Monotonic) -> bool {
+        self.count_input(now) > INPUTS_MAX
+    }
+
+    /// Counts one input and returns the number in this millisecond.
+    pub(super) fn count_input(&mut self, now: Monotonic) -> u32 {
         if self.at != now {
             *self = Self { at: now, inputs: 0 };
         }
         self.inputs += 1;
-        self.inputs > INPUTS_MAX
+        self.inputs
     }
 }
 
@@ -157,17 +143,13 @@ impl SimNode {
             boot_randomness,
             boot_rng: rng(Purpose::Boots),
             boot_time_rng: rng(Purpose::BootTime),
-            latency_rng: rng(Purpose::Latency),
             fault_rng: rng(Purpose::Trouble),
             crash_rng: rng(Purpose::Leftovers),
             fault_counts: BTreeMap::new(),
             last_fault: None,
-            address: Ipv4Addr::UNSPECIFIED,
-            has_connection: false,
-            pending_call: None,
+            link: Link::new(seed, agent, Ipv4Addr::UNSPECIFIED),
             replies: ReplyReader::default(),
             last_report: None,
-            held: None,
             without_power_until: Monotonic::default(),
             loop_detector: LoopDetector::default(),
             crash_plan: None,
@@ -298,9 +280,7 @@ impl SimNode {
 
     fn end_boot(&mut self) {
         self.machine = None;
-        self.has_connection = false;
-        self.pending_call = None;
-        self.held = None;
+        self.link.close();
         self.frozen_until = Monotonic::default();
         self.timer.set(None);
         self.boot += 1;

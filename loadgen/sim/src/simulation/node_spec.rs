@@ -40,6 +40,9 @@ pub trait BootRandomness: std::fmt::Debug + Send + Sync {
 
 impl<O: Observer> Simulation<O> {
     /// Adds a node and returns its agent's index.
+    ///
+    /// # Panics
+    /// If a check-in host has been added.
     pub fn add(&mut self, spec: NodeSpec) -> usize {
         let NodeSpec {
             facts,
@@ -49,6 +52,7 @@ impl<O: Observer> Simulation<O> {
             starts_at,
             starts,
         } = spec;
+        assert!(self.hosts.is_empty(), "add pbx nodes before check-in hosts");
         let agent = self.nodes.len();
         let cluster = self
             .clusters
@@ -57,7 +61,7 @@ impl<O: Observer> Simulation<O> {
         let host = SimHost::new(server, Arc::clone(cluster));
         let mut node = SimNode::new(self.settings.seed, agent as u64, facts, host, clock, starts);
         node.starts_at = starts_at;
-        node.address = address;
+        node.link.address = address;
         let boot_ms = node.boot_ms(self.settings.boot_ms);
         self.clock.schedule(
             starts_at.plus_ms(boot_ms),

@@ -10,6 +10,7 @@ use protocol::endpoint::Endpoint;
 use protocol::pbx::call::{Reply, ResponseBody};
 use record::Outcome;
 
+use super::CheckInEvent;
 use crate::host::SimHost;
 
 /// Observes all agents by index. A `Vec` with one [`Watch`] per agent implements it.
@@ -30,6 +31,11 @@ pub trait Observer {
 
     /// A machine's actions are drained, and this is its next wake-up.
     fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>);
+
+    /// An event of a check-in agent. Its calls and power cuts are reported like those of a pbx agent.
+    fn check_in(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
+        let _ = (agent, now, event);
+    }
 
     /// A call that was due at `intended` is sent. An agent has one call in flight at a time.
     fn call_sent(&mut self, agent: usize, at: Monotonic, endpoint: Endpoint, intended: Monotonic) {

@@ -23,7 +23,7 @@ impl<O: Observer> Simulation<O> {
     /// Schedules a power cut. If two cuts overlap, power returns at the later end.
     pub fn cut_power_at(&mut self, agent: usize, at: Monotonic, cut: PowerCut) {
         let kind = EventKind::PowerCut(Box::new(cut));
-        let boot = self.nodes[agent].boot;
+        let boot = self.boot_of(agent);
         self.clock.schedule(at, Scheduled { agent, boot, kind });
     }
 

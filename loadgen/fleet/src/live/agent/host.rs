@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use agent_core::checkin::Agent;
 use agent_core::checkin::durable::{Durable, Work};
-use agent_core::checkin::facts::{BootFacts, Observation};
+use agent_core::checkin::facts::Observation;
 use agent_core::checkin::task::{Task, TaskOutput};
 use agent_core::journal::Recorded;
 use agent_core::machine::{
@@ -21,20 +21,15 @@ use agent_core::port::Clock as _;
 use agent_core::seed::Seed;
 use agent_drive::{Driver, ExitReason, HttpManager, SystemClock, World};
 use fleet_sim::site::SimSite;
-use protocol::checkin::{Group, SiteId};
+use protocol::checkin::SiteId;
 use protocol::seal::Sealed;
 use record::series::Gauge;
 use tracing::Instrument as _;
 
 use super::{Interception, Outage, Presence};
 use crate::metrics::collector::AgentRecorder;
+use crate::plan::check_in::host_facts;
 use crate::plan::population::{AgentSpec, Purpose};
-
-/// The timer's `AccuracySec`.
-const ACCURACY: Duration = Duration::from_secs(1);
-
-/// An API key that no Manager has issued.
-const WRONG_KEY: &str = "nobody-has-made-this-key";
 
 /// A simulated host and its disk. Clones share the same state.
 #[derive(Debug, Clone)]
@@ -70,13 +65,8 @@ pub(super) async fn run_check_ins(
         clock: context.clock_for(spec),
         tempo,
     }));
-    let facts = BootFacts {
-        site,
-        groups: vec![Group::Nginx, Group::Dnsmasq],
-        is_with_manager: false,
-        mail: Default::default(),
-    };
-    let interval = Duration::from_millis(context.kind.limits.sync_interval_ms);
+    let facts = host_facts(site);
+    let key = context.kind.api_key(spec.index, context.api_key.as_deref());
     let mut outages = context.outages.clone();
     outages.mark_unchanged();
     let mut due = arrived_at + context.kind.boot_time(&spec.lineage, 0);
@@ -97,10 +87,6 @@ pub(super) async fn run_check_ins(
             }
         };
         let recorder = recorder.with_start_delay(started_at.saturating_sub(due));
-        let key = match context.kind.population.wrong_keys.selects(spec.index) {
-            true => Some(WRONG_KEY),
-            false => context.api_key.as_deref(),
-        };
         let portal = HttpManager::new(&context.transport, key, recorder.clone());
         let world = World {
             portal: portal
@@ -116,14 +102,13 @@ pub(super) async fn run_check_ins(
         let driver = Driver::<Agent, _, _, _, _, _>::boot(durable, facts.clone(), seed, world);
         let span = tracing::error_span!(target: "agent_drive", "agent", node = %spec.node);
         let running = Box::pin(driver.run(presence.end()).instrument(span));
-        let jitter = spec.lineage.derive(Purpose::Timer(run)).fraction();
         // Dropping the `running` future simulates the power cut.
         tokio::select! {
             biased;
             exit = running => match exit {
                 ExitReason::Stopped => return,
                 ExitReason::Exited => {
-                    due = started_at + interval + ACCURACY.mul_f64(jitter * tempo);
+                    due = started_at + context.kind.run_interval(&spec.lineage, run);
                     due = due.max(context.since_start());
                 }
             },
@@ -151,7 +136,7 @@ impl port::Host<Agent> for Host {
         task: &Recorded<Task, Work>,
         _: impl FnMut(Vec<LogLine>) + Send,
     ) -> Result<TaskOutput, TaskFailure> {
-        let cost_ms = (SimSite::cost_ms(task) as f64 * self.0.tempo).round() as u64;
+        let cost_ms = SimSite::scaled_cost_ms(task, self.0.tempo);
         let clock = self.0.clock;
         clock
             .sleep_until(clock.now().monotonic.plus_ms(cost_ms))

@@ -4,7 +4,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use agent_core::checkin;
-use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input, Wake};
 use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
@@ -146,23 +145,16 @@ impl Watch<checkin::Agent> for AgentRecorder {
     }
 
     fn input(&mut self, _: Now, input: &Input<checkin::Agent>) {
-        if let Input::Reply(_, reply) = input {
-            self.collector().list_manager_error(self.index, reply);
+        // Locks the collector only for the events that it records.
+        if let Input::Reply(..) = input {
+            self.collector().check_in_input(self.index, input);
         }
     }
 
     fn action(&mut self, now: Now, action: &Action<checkin::Agent>) {
-        match action {
-            Action::Store(_, durable) => {
-                self.collector()
-                    .snapshot_applied(self.index, durable.applied.as_ref());
-            }
-            Action::Note(LogEvent::CheckIn(event)) => {
-                let at = run_time(now.monotonic);
-                self.collector()
-                    .handle_check_in_event(self.index, event, at);
-            }
-            _ => {}
+        if let Action::Store(..) | Action::Note(_) = action {
+            let at = run_time(now.monotonic);
+            self.collector().check_in_action(self.index, action, at);
         }
     }
 }

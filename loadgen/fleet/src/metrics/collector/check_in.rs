@@ -2,6 +2,8 @@
 
 use agent_core::checkin;
 use agent_core::checkin::log_event::RunOutcome;
+use agent_core::log_event::LogEvent;
+use agent_core::machine::{Action, Input};
 use protocol::checkin::EntityTag;
 use record::Micros;
 use record::series::Gauge;
@@ -11,13 +13,34 @@ use super::MetricsCollector;
 impl MetricsCollector {
     /// Records the start of a check-in run. A host that has never completed one counts as
     /// enrolling.
-    pub(super) fn check_in_started(&mut self, index: usize, at: Micros) {
+    pub(crate) fn check_in_started(&mut self, index: usize, at: Micros) {
         if matches!(self.agents[index].state, Gauge::Waiting | Gauge::Down) {
             let to = match self.agents[index].set_up {
                 true => Gauge::Healthy,
                 false => Gauge::Enrolling,
             };
             self.set_state(index, to, at);
+        }
+    }
+
+    /// Records an input of a check-in agent.
+    pub(crate) fn check_in_input(&mut self, index: usize, input: &Input<checkin::Agent>) {
+        if let Input::Reply(_, reply) = input {
+            self.list_manager_error(index, reply);
+        }
+    }
+
+    /// Records an action of a check-in agent.
+    pub(crate) fn check_in_action(
+        &mut self,
+        index: usize,
+        action: &Action<checkin::Agent>,
+        at: Micros,
+    ) {
+        match action {
+            Action::Store(_, durable) => self.snapshot_applied(index, durable.applied.as_ref()),
+            Action::Note(LogEvent::CheckIn(event)) => self.handle_check_in_event(index, event, at),
+            _ => {}
         }
     }
 

@@ -86,8 +86,19 @@ impl FleetControl for Partition<'_> {
         Ok(())
     }
 
-    async fn expect_snapshots(&mut self, _: Vec<Vec<Option<EntityTag>>>) -> Result<(), WorkerLost> {
-        // Virtual time has no check-in agents.
+    async fn expect_snapshots(
+        &mut self,
+        tags: Vec<Vec<Option<EntityTag>>>,
+    ) -> Result<(), WorkerLost> {
+        let now = self.simulation.now();
+        // A partition with hosts has no other agents.
+        for (number, tag) in tags.into_iter().flatten().enumerate() {
+            if let Some(tag) = tag {
+                let since = run_time(now.max(self.agents[number].arrives_at));
+                let (collector, index) = self.simulation.observer_mut().collector(number);
+                collector.site_described(index, tag, since);
+            }
+        }
         Ok(())
     }
 
@@ -152,8 +163,7 @@ impl PortalControl for Partition<'_> {
         &mut self,
         request: DescribeSites,
     ) -> Result<Vec<ControlResult<EntityTag>>, WorkerLost> {
-        let unsupported = Err(ControlError::embedded("virtual time has no Manager"));
-        Ok(vec![unsupported; request.sites.len()])
+        Ok(request.apply(self.simulation.manager()))
     }
 
     async fn post_operations(
