@@ -2,7 +2,7 @@
 //! responses.
 //!
 //! The handler reads the body up to its size limit, passes the request unchanged to `portal-core`,
-//! encodes the response and records both in the journal. All protocol decisions, including routing,
+//! and encodes the response. The journal has the request from its arrival. All protocol decisions, including routing,
 //! belong to `portal-core`. A strict profile first rejects unusual HTTP (see
 //! [`crate::strictness`]).
 
@@ -31,8 +31,8 @@ use protocol::problem::{Problem, ProblemCode};
 use tokio::time::Instant;
 
 use crate::clock::Clock;
-use crate::journal::flag::{BodyFields, RequestTiming};
-use crate::journal::{Entry, Flag, Journal, Node, StoredBody};
+use crate::journal::flight::{Arrival, Flight, Outcome};
+use crate::journal::{Journal, Node};
 use crate::latency::Latencies;
 use crate::store::{PersistError, Store};
 use crate::strictness;
@@ -109,7 +109,7 @@ impl Drop for UnansweredGuard<'_> {
 /// The reason why a request ended without a response. Its connection is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Aborted {
-    /// The connection failed while the body was being read.
+    /// The connection failed while the body was being read, or a reset ended the request.
     #[error("the body was truncated")]
     Broken,
     /// The body did not arrive within the request timeout (WIRE-7).
@@ -163,7 +163,7 @@ impl AgentApi {
     /// [`crate::wire::Progress::request_begins`].
     ///
     /// # Errors
-    /// Fails if the body does not arrive. No response can be sent in that case.
+    /// Fails if the body does not arrive or a reset ends the request. No response can be sent in that case.
     pub async fn handle<B>(
         &self,
         request: Request<B>,
@@ -173,7 +173,6 @@ impl AgentApi {
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Send,
     {
-        let started_at = self.clock.elapsed();
         let (head, mut body) = request.into_parts();
         let target = head
             .uri
@@ -185,19 +184,21 @@ impl AgentApi {
         if endpoint.is_none_or(|it| it == Endpoint::CheckIn)
             && let Some(route) = ManagerRoute::of(head.method.as_str(), target)
         {
-            return self.check_in(route, head, body, started_at).await;
+            return self.check_in(route, head, body).await;
         }
+        // Declared before the guard, so that a reset also waits for the guard to count.
+        let mut flight = self.arrive(&head, target, endpoint).await;
         if self.profile.is_strict()
             && let Some(explanation) = strictness::check(&head, content_length_line)
         {
-            let rejection = self.reject_http(&head, target, endpoint, explanation, started_at);
+            let rejection = self.reject_http(flight, endpoint, explanation);
             return Ok(close_after(rejection, &head, body));
         }
         let guard = UnansweredGuard {
             portal: &self.portal,
             endpoint,
         };
-        let body_bytes = read_body(&mut body).await.inspect_err(|aborted| {
+        let body_bytes = flight.read_body(&mut body, &self.dialect).await.inspect_err(|aborted| {
             tracing::debug!(%target, reason = %aborted, "request aborted while reading its body");
         })?;
 
@@ -216,7 +217,8 @@ impl AgentApi {
         };
         let mut triggered = self.portal.select_faults(&raw, self.clock.now());
         if let Some(triggered) = &mut triggered {
-            self.apply_delays(triggered).await;
+            flight.record_faults(triggered.names());
+            flight.unless_reset(self.apply_delays(triggered)).await?;
             for changes in triggered.prepare(&self.portal, self.clock.now()) {
                 // A write failure is permanent, so the `persist` call below reports it.
                 self.persist(&changes).await.ok();
@@ -229,6 +231,10 @@ impl AgentApi {
             None => handle_request(now),
             Some(triggered) => triggered.respond(&self.portal, now, handle_request),
         };
+        if self.store.is_some() {
+            // The changes stand even if the client does not wait for the disk.
+            flight.record_decision(Outcome::of(&decision, &self.dialect));
+        }
         // Persist the changes before the response reveals them.
         let decision = match self.persist(&changes).await {
             Ok(()) => decision,
@@ -240,64 +246,14 @@ impl AgentApi {
             triggered.corrupt(&self.portal, &mut encoded, now);
         }
         encoded.date(&self.portal, now);
-        let latency = self.clock.elapsed().saturating_sub(started_at);
         if let Some(endpoint) = decision.endpoint {
-            self.latencies.record(endpoint, latency);
+            self.latencies.record(endpoint, flight.elapsed());
         }
-        let mut flags = Vec::new();
-        let mut unknown_members = Vec::new();
-        let canonical = (decision.endpoint.zip(body_bytes.as_deref()))
-            .and_then(|(endpoint, body)| self.dialect.request_to_canonical(endpoint, body).ok());
-        if let (Some(endpoint), Some(agent), Some(_)) =
-            (decision.endpoint, &decision.agent, &body_bytes)
-        {
-            let body = canonical.as_deref().unwrap_or_default();
-            let fields = BodyFields::inspect(endpoint, body);
-            flags = self.journal.evaluate(
-                agent,
-                RequestTiming {
-                    endpoint,
-                    began: started_at,
-                    ended: started_at + latency,
-                    excused: decision.code().is_some() || triggered.is_some() || fields.is_first,
-                },
-            );
-            if !fields.unknown.is_empty() {
-                flags.push(Flag::UnknownMembers);
-            }
-            unknown_members = fields.unknown;
+        let mut outcome = with_faults(Outcome::of(&decision, &self.dialect), triggered.as_ref());
+        if let Some(body) = &body_bytes {
+            flight.flag(&mut outcome, body, &self.dialect);
         }
-        let agent = decision.agent.clone().or_else(|| self.claimed_agent(&head));
-        let enroll_body = canonical
-            .as_deref()
-            .filter(|_| decision.endpoint == Some(Endpoint::Enroll));
-        self.journal.push(Entry {
-            at: now.wall,
-            proven: decision.agent.is_some(),
-            node: self
-                .node(agent.as_ref())
-                .or_else(|| Node::from_enrollment(enroll_body?)),
-            endpoint: decision.endpoint,
-            method: head.method.clone(),
-            target: truncate_target(target),
-            status: (decision.success_body()).map_or(decision.status(), |it| {
-                self.dialect.success_statuses(it.endpoint())[0]
-            }),
-            code: decision.code(),
-            lost: triggered.as_ref().is_some_and(RequestFaults::is_truncated),
-            latency_us: micros(latency),
-            body: match (decision.endpoint, body_bytes.as_deref()) {
-                (Some(Endpoint::Enroll), Some(wire)) => StoredBody::enrollment(wire, enroll_body),
-                (endpoint, body) => StoredBody::of(endpoint, body),
-            },
-            agent,
-            explanation: decision.into_explanation(),
-            faults: (triggered.iter().flat_map(RequestFaults::names))
-                .map(str::to_owned)
-                .collect(),
-            flags,
-            unknown_members,
-        });
+        flight.finish(outcome);
 
         let mut response = to_http_response(encoded);
         let script = triggered.as_ref().and_then(RequestFaults::script);
@@ -318,18 +274,18 @@ impl AgentApi {
         route: ManagerRoute,
         head: Parts,
         mut body: B,
-        started_at: Duration,
     ) -> Result<Response<Full<Bytes>>, Aborted>
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Send,
     {
         let endpoint = Endpoint::CheckIn;
+        let mut flight = self.arrive(&head, head.uri.path(), Some(endpoint)).await;
         let guard = UnansweredGuard {
             portal: &self.portal,
             endpoint: Some(endpoint),
         };
-        let body_bytes = read_body(&mut body).await?;
+        let body_bytes = flight.read_body(&mut body, &self.dialect).await?;
         let headers = head.headers.iter();
         let headers: Vec<(&str, &[u8])> = headers
             .map(|(name, value)| (name.as_str(), value.as_bytes()))
@@ -342,7 +298,8 @@ impl AgentApi {
         };
         let mut triggered = self.portal.select_faults(&raw, self.clock.now());
         if let Some(triggered) = &triggered {
-            self.apply_delays(triggered).await;
+            flight.record_faults(triggered.names());
+            flight.unless_reset(self.apply_delays(triggered)).await?;
         }
         guard.disarm();
         let now = self.clock.now();
@@ -373,28 +330,15 @@ impl AgentApi {
         if let Some(status) = manager_status {
             self.check_ins.count(status);
         }
-        let latency = self.clock.elapsed().saturating_sub(started_at);
-        self.latencies.record(endpoint, latency);
-        self.journal.push(Entry {
-            at: now.wall,
-            proven: explanation.is_none(),
-            node: body_bytes.as_deref().and_then(Node::from_check_in),
-            agent: None,
-            endpoint: Some(endpoint),
-            method: head.method.clone(),
-            target: truncate_target(head.uri.path()),
+        self.latencies.record(endpoint, flight.elapsed());
+        let outcome = Outcome {
             status: encoded.status,
             code,
-            lost: triggered.as_ref().is_some_and(RequestFaults::is_truncated),
-            latency_us: micros(latency),
-            body: StoredBody::of(Some(endpoint), body_bytes.as_deref()),
+            proven: explanation.is_none(),
             explanation,
-            faults: (triggered.iter().flat_map(RequestFaults::names))
-                .map(str::to_owned)
-                .collect(),
-            flags: Vec::new(),
-            unknown_members: Vec::new(),
-        });
+            ..Outcome::default()
+        };
+        flight.finish(with_faults(outcome, triggered.as_ref()));
         let mut response = to_http_response(encoded);
         let script = triggered.as_ref().and_then(RequestFaults::script);
         if let Some(script) = script {
@@ -404,6 +348,20 @@ impl AgentApi {
             Some(_) => response,
             None => close_after(response, &head, body),
         })
+    }
+
+    async fn arrive(&self, head: &Parts, target: &str, endpoint: Option<Endpoint>) -> Flight<'_> {
+        let arrival = Arrival {
+            head,
+            target,
+            endpoint,
+            dialect: &self.dialect,
+        };
+        let node_of = |agent: &AgentId| {
+            let (cluster, name) = self.portal.node_of(agent)?;
+            Some(Node { cluster, name })
+        };
+        self.journal.arrive(arrival, self.clock, node_of).await
     }
 
     /// Sleeps for as long as the triggered faults delay the request.
@@ -427,11 +385,9 @@ impl AgentApi {
     /// because its framing may be invalid.
     fn reject_http(
         &self,
-        head: &Parts,
-        target: &str,
+        flight: Flight<'_>,
         endpoint: Option<Endpoint>,
         explanation: Explanation,
-        started_at: Duration,
     ) -> Response<Full<Bytes>> {
         let detail = format!(
             "{}: expected {}; got {} (the profile `friendly` allows it)",
@@ -448,27 +404,8 @@ impl AgentApi {
             content: Content::Refused(Box::new(rejection)),
         };
         self.portal.count(&decision);
-        let encoded = decision.encode(&self.dialect);
-        let agent = self.claimed_agent(head);
-        self.journal.push(Entry {
-            at: self.clock.now().wall,
-            proven: false,
-            node: self.node(agent.as_ref()),
-            agent,
-            endpoint,
-            method: head.method.clone(),
-            target: truncate_target(target),
-            status: decision.status(),
-            code: decision.code(),
-            lost: false,
-            latency_us: micros(self.clock.elapsed().saturating_sub(started_at)),
-            body: StoredBody::Unread,
-            explanation: decision.into_explanation(),
-            faults: Vec::new(),
-            flags: Vec::new(),
-            unknown_members: Vec::new(),
-        });
-        to_http_response(encoded)
+        flight.finish(Outcome::of(&decision, &self.dialect));
+        to_http_response(decision.encode(&self.dialect))
     }
 
     fn endpoint(&self, head: &Parts, target: &str) -> Option<Endpoint> {
@@ -476,21 +413,14 @@ impl AgentApi {
             .ok()
             .map(|route| route.endpoint)
     }
+}
 
-    /// Looks up the node of an enrolled agent.
-    fn node(&self, agent: Option<&AgentId>) -> Option<Node> {
-        let (cluster, name) = self.portal.node_of(agent?)?;
-        Some(Node { cluster, name })
-    }
-
-    /// Returns the agent ID from the request headers, without authenticating it.
-    fn claimed_agent(&self, head: &Parts) -> Option<AgentId> {
-        head.headers
-            .get(self.dialect.header_agent_id())?
-            .to_str()
-            .ok()?
-            .parse()
-            .ok()
+/// Adds the faults that had an effect to an outcome.
+fn with_faults(outcome: Outcome, triggered: Option<&RequestFaults>) -> Outcome {
+    Outcome {
+        lost: triggered.is_some_and(RequestFaults::is_truncated),
+        faults: triggered.map(|it| it.names().map(str::to_owned).collect()),
+        ..outcome
     }
 }
 
@@ -593,15 +523,6 @@ pub(crate) fn to_http_response(encoded: EncodedResponse) -> Response<Full<Bytes>
         StatusCode::from_u16(encoded.status).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
     encoded.append_headers(response.headers_mut());
     response.map(|()| Full::new(Bytes::from(encoded.body)))
-}
-
-/// Truncates a request target to 512 bytes.
-fn truncate_target(target: &str) -> String {
-    target[..target.floor_char_boundary(512)].to_owned()
-}
-
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! arrived. Enrollment bodies are stored without their token. A body for an unknown endpoint is not
 //! stored, because its secret fields are unknown.
 //!
+//! - `flight`: records a request on arrival and completes its entry.
 //! - [`flag`]: anomalies of accepted requests.
 //! - [`matching`]: request filters.
 //! - [`verify`]: checks the number of matching requests.
@@ -14,11 +15,13 @@
 
 pub mod export;
 pub mod flag;
+pub(crate) mod flight;
 pub mod matching;
 pub mod verify;
 pub mod wait;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -38,8 +41,11 @@ pub use flag::Flag;
 pub use matching::{CodeFilter, Match};
 
 use flag::{AnomalyDetector, RequestTiming};
+use flight::OpenEntry;
 use verify::EvictedEntries;
 use wait::Waiters;
+
+use crate::reset_gate::ResetGate;
 
 pub use crate::deprecated::in_journal::*;
 
@@ -68,10 +74,10 @@ impl Default for Capacity {
     }
 }
 
-/// A handled request and its outcome.
+/// A request and its outcome.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// The system time at which the request was handled.
+    /// The system time at which the request ended, or arrived if it is in flight.
     pub at: Timestamp,
     /// The agent ID that the request claims.
     pub agent: Option<AgentId>,
@@ -84,11 +90,11 @@ pub struct Entry {
     pub method: Method,
     /// The path and query, truncated to 512 bytes.
     pub target: String,
-    /// The response status; 0 if a fault closed the connection instead.
+    /// The response status; 0 if the request is in flight or ended without a response.
     pub status: u16,
     /// The error code.
     pub code: Option<ProblemCode>,
-    /// Whether a fault lost or truncated the response.
+    /// Whether a fault lost or truncated the response, or the connection closed before it.
     pub lost: bool,
     /// Microseconds from receiving the head to handing over the response. Covers reading the body,
     /// deciding and encoding.
@@ -138,6 +144,7 @@ struct EntryKind {
     status: u16,
     code: Option<ProblemCode>,
     lost: bool,
+    in_flight: bool,
     rule: Option<&'static str>,
     /// In the order of [`Flag::ALL`].
     flags: [bool; Flag::ALL.len()],
@@ -150,6 +157,7 @@ impl Entry {
             status: self.status,
             code: self.code,
             lost: self.lost,
+            in_flight: self.is_in_flight(),
             rule: self
                 .explanation
                 .as_ref()
@@ -248,6 +256,8 @@ pub struct Journal {
     /// Secrets that are redacted from all output.
     secrets: Arc<KnownSecrets>,
     detector: Mutex<AnomalyDetector>,
+    /// It guards no data. The wrapper keeps `Journal` unwind safe, as released.
+    pub(crate) gate: AssertUnwindSafe<ResetGate>,
 }
 
 #[derive(Debug)]
@@ -260,6 +270,12 @@ struct Ring {
     first_since_reset: u64,
     evicted: HashMap<EntryKind, EvictedEntries>,
     waiters: Waiters,
+    /// The requests in flight, by ID. There is at most one for each connection.
+    open: BTreeMap<u64, OpenEntry>,
+    /// The last ID of a request in flight or a waiter. IDs are never reused.
+    last_id: u64,
+    /// How often the journal has been cleared.
+    clears: u64,
 }
 
 /// Selects a page of the journal.
@@ -267,7 +283,8 @@ struct Ring {
 pub struct Filter {
     pub matching: Match,
     /// Only entries with a higher sequence number; use `next` of the previous page. A number that
-    /// has not been reached yet is from before a restart, and selects all entries.
+    /// has not been reached yet is from before a restart, and selects all entries. Requests in flight
+    /// have no number yet, so they are listed only without `since`, at the end.
     pub since: Option<u64>,
     /// The page size. The page holds the oldest matches if `since` is set, otherwise the newest.
     pub limit: usize,
@@ -292,9 +309,9 @@ pub struct Page {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "JournalLine")]
 pub struct Line {
-    /// The sequence number.
+    /// The sequence number, assigned when the request ends; 0 while it is in flight.
     pub sequence: u64,
-    /// The system time at which the request was handled.
+    /// The system time at which the request ended, or arrived if it is in flight.
     pub at: Timestamp,
     /// The claimed agent ID.
     pub agent: Option<AgentId>,
@@ -310,20 +327,20 @@ pub struct Line {
     pub method: String,
     /// Path and query.
     pub target: String,
-    /// The response status; 0 if a fault closed the connection instead.
+    /// The response status; 0 if the request is in flight or ended without a response.
     pub status: u16,
     /// The error code.
     pub code: Option<ProblemCode>,
-    /// Whether a fault lost or truncated the response.
+    /// Whether a fault lost or truncated the response, or the connection closed before it.
     pub lost: bool,
-    /// The processing time in microseconds.
+    /// The processing time in microseconds; so far, if the request is in flight.
     pub latency_us: u64,
     /// The body's hash.
     pub body_sha256: Option<Sha256Hex>,
     /// The stored body, if requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body: Option<String>,
-    /// Why it was rejected.
+    /// Why it was rejected or got no response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub explanation: Option<Box<Explanation>>,
     /// The names of the fault rules that it triggered.
@@ -367,6 +384,7 @@ impl Journal {
             ring: Mutex::new(Ring::starting_at(1)),
             secrets: Arc::default(),
             detector: Mutex::new(AnomalyDetector::with_time_scale(1.0)),
+            gate: AssertUnwindSafe::default(),
         }
     }
 
@@ -391,23 +409,18 @@ impl Journal {
     /// Adds an entry, notifies matching waiters and evicts the oldest entries if the journal is
     /// full.
     pub fn push(&self, entry: Entry) {
-        let mut ring = self.ring();
-        let number = ring.last() + 1;
-        ring.waiters.notify(number, &entry);
-        ring.body_bytes += entry.body.len();
-        ring.entries.push_back(entry);
-        while ring.entries.len() > self.capacity.entries
-            || (ring.body_bytes > self.capacity.body_bytes && ring.entries.len() > 1)
-        {
-            ring.evict_oldest();
-        }
+        self.ring().push(entry, self.capacity);
     }
 
-    /// Removes all entries and fails all pending waits. Sequence numbers continue, so that a paging
+    /// Removes all entries, including those in flight, and fails all pending waits. Sequence numbers continue, so that a paging
     /// reader misses no later entry.
     pub fn clear(&self) {
         let mut ring = self.ring();
-        *ring = Ring::starting_at(ring.last() + 1);
+        *ring = Ring {
+            last_id: ring.last_id,
+            clears: ring.clears + 1,
+            ..Ring::starting_at(ring.last() + 1)
+        };
         self.detector().clear();
     }
 
@@ -470,7 +483,9 @@ impl Journal {
         let selected: Vec<(u64, Entry)> = match filter.since {
             Some(_) => matches.take(filter.limit).map(numbered).collect(),
             None => {
-                let mut newest: Vec<_> = matches.rev().take(filter.limit).map(numbered).collect();
+                let open = ring.open_matches(&filter.matching).rev();
+                let newest = (open.map(OpenEntry::snapshot)).chain(matches.rev().map(numbered));
+                let mut newest: Vec<_> = newest.take(filter.limit).collect();
                 newest.reverse();
                 newest
             }
@@ -482,12 +497,22 @@ impl Journal {
             }
             _ => ring.last(),
         };
+        self.page_of(ring, selected, next, filter.bodies)
+    }
+
+    fn page_of(
+        &self,
+        ring: MutexGuard<'_, Ring>,
+        selected: Vec<(u64, Entry)>,
+        next: u64,
+        bodies: bool,
+    ) -> Page {
         let (first, dropped) = (ring.first, ring.first - ring.first_since_reset);
         // Release the lock before hashing, so that requests are not blocked.
         drop(ring);
         let entries = selected
             .into_iter()
-            .map(|(number, entry)| self.line(number, entry, filter.bodies))
+            .map(|(number, entry)| self.line(number, entry, bodies))
             .collect();
         Page {
             entries,
@@ -511,6 +536,26 @@ impl Ring {
             first_since_reset: number,
             evicted: HashMap::new(),
             waiters: Waiters::default(),
+            open: BTreeMap::new(),
+            last_id: 0,
+            clears: 0,
+        }
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn push(&mut self, entry: Entry, capacity: Capacity) {
+        let number = self.last() + 1;
+        self.waiters.notify(number, &entry);
+        self.body_bytes += entry.body.len();
+        self.entries.push_back(entry);
+        while self.entries.len() > capacity.entries
+            || (self.body_bytes > capacity.body_bytes && self.entries.len() > 1)
+        {
+            self.evict_oldest();
         }
     }
 

@@ -31,6 +31,7 @@ pub mod keys;
 pub mod latency;
 pub mod openapi;
 mod proxy;
+mod reset_gate;
 pub mod serve;
 pub mod server;
 pub mod store;

@@ -1,7 +1,8 @@
-//! Forwards agents' requests to an external portal or Manager and injects faults on the way.
+//! Forwards agents' requests to an external portal or Manager and injects faults on the way. The journal records them.
 //!
 //! Each agent connection has its own upstream connection, so the upstream sees the reconnects that a fault causes.
 
+use std::str::FromStr;
 use std::sync::Arc;
 
 use agent_drive::{Connection, Exchange, TimeoutMode, Transport};
@@ -10,12 +11,18 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use portal_core::fault::relay::{Outgoing, Relay};
-use portal_core::{EncodedResponse, Portal};
+use portal_core::{EncodedResponse, Explanation, Portal};
+use protocol::dialect::{Dialect, Message};
+use protocol::endpoint::{self, Endpoint};
+use protocol::id::AgentId;
+use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use crate::agent_api::{Aborted, Peer, close_after, read_body, to_http_response};
+use crate::agent_api::{Aborted, Peer, close_after, to_http_response};
 use crate::clock::Clock;
+use crate::journal::flight::{Arrival, Flight, Outcome};
+use crate::journal::{Journal, Node};
 
 /// Hop-by-hop request headers, and `Accept-Encoding` because faults need uncompressed bodies.
 const NOT_FORWARDED: [&str; 9] = [
@@ -34,6 +41,7 @@ const NOT_FORWARDED: [&str; 9] = [
 pub(crate) struct Proxy {
     relay: Relay,
     upstream: Transport,
+    journal: Arc<Journal>,
     clock: Clock,
 }
 
@@ -44,12 +52,23 @@ pub(crate) struct ProxiedConnection {
 }
 
 impl Proxy {
-    pub(crate) fn new(rules: Arc<Portal>, upstream: Transport, clock: Clock) -> Self {
+    pub(crate) fn new(
+        rules: Arc<Portal>,
+        upstream: Transport,
+        journal: Arc<Journal>,
+        clock: Clock,
+    ) -> Self {
         Self {
             relay: Relay::new(rules),
             upstream,
+            journal,
             clock,
         }
+    }
+
+    /// Forgets the effects of earlier faults. The upstream is not reset.
+    pub(crate) fn reset(&self) {
+        self.relay.reset();
     }
 
     pub(crate) fn accept(self: &Arc<Self>) -> Arc<ProxiedConnection> {
@@ -65,16 +84,39 @@ impl ProxiedConnection {
         &self,
         request: Request<Incoming>,
     ) -> Result<Response<Full<Bytes>>, Aborted> {
-        let Proxy { relay, clock, .. } = &*self.proxy;
+        let Proxy {
+            relay,
+            journal,
+            clock,
+            ..
+        } = &*self.proxy;
+        let dialect = &relay.rules().settings().dialect;
         let (head, mut incoming) = request.into_parts();
-        let Some(body) = read_body(&mut incoming).await? else {
-            return Ok(close_after(
-                error(413, "the request body is too large"),
-                &head,
-                incoming,
-            ));
-        };
         let path = head.uri.path_and_query().map_or("/", |it| it.as_str());
+        let route = endpoint::route(dialect, head.method.as_str(), path).ok();
+        let endpoint = route.map(|route| route.endpoint);
+        let arrival = Arrival {
+            head: &head,
+            target: match endpoint {
+                Some(Endpoint::CheckIn) => head.uri.path(),
+                _ => path,
+            },
+            endpoint,
+            dialect,
+        };
+        let node_of = |agent: &AgentId| {
+            let (cluster, name) = relay.node_of(agent)?;
+            Some(Node {
+                cluster: cluster.parse().ok()?,
+                name: name.parse().ok()?,
+            })
+        };
+        let mut flight = journal.arrive(arrival, *clock, node_of).await;
+        let Some(body) = flight.read_body(&mut incoming, dialect).await? else {
+            let expected = "a body within the size limit";
+            let response = fail(flight, 413, expected, "the request body is too large");
+            return Ok(close_after(response, &head, incoming));
+        };
         let request = Outgoing {
             method: &head.method,
             path,
@@ -83,12 +125,21 @@ impl ProxiedConnection {
             sender: None,
         };
         let mut relayed = relay.begin(request, clock.now());
+        flight.record_faults(relayed.names());
+        let has_faults = relayed.faults().next().is_some();
         let started_at = Instant::now();
-        while let Some(wait) = relayed.next_wait(started_at.elapsed(), clock.now()) {
-            sleep_until(Instant::now() + wait).await;
-        }
+        let delay = async {
+            while let Some(wait) = relayed.next_wait(started_at.elapsed(), clock.now()) {
+                sleep_until(Instant::now() + wait).await;
+            }
+        };
+        flight.unless_reset(delay).await?;
+        let mut outcome = Outcome::default();
         let (mut encoded, other_headers) = match relayed.local_response(&body, clock.now()) {
-            Some(injected) => (injected, HeaderMap::new()),
+            Some(injected) => {
+                outcome.explanation = relayed.explanation().cloned().map(Box::new);
+                (injected, HeaderMap::new())
+            }
             None => {
                 let mut headers = forwarded_headers(head.headers, head.extensions.get());
                 relayed.prepare(&mut headers);
@@ -96,12 +147,26 @@ impl ProxiedConnection {
                     method: head.method,
                     path,
                     headers,
-                    body,
+                    body: body.clone(),
                     patience: TimeoutMode::Stall,
                 };
                 let mut upstream = self.upstream.lock().await;
-                match upstream.exchange(exchange, &mut ()).await {
+                let result = flight
+                    .unless_reset(upstream.exchange(exchange, &mut ()))
+                    .await?;
+                match result {
                     Ok(mut raw) => {
+                        outcome.proven = endpoint.is_some_and(|it| {
+                            dialect.success_statuses(it).contains(&raw.status)
+                                || (it == Endpoint::CheckIn && raw.status == 304)
+                        });
+                        outcome.agent = match endpoint {
+                            _ if !outcome.proven => None,
+                            Some(Endpoint::Enroll) => {
+                                field(dialect, Message::EnrollResponse, &raw.body, "agent_id")
+                            }
+                            _ => flight.claimed_agent().cloned(),
+                        };
                         // It describes the upstream connection, not the agent's.
                         raw.headers.remove("keep-alive");
                         (
@@ -112,12 +177,21 @@ impl ProxiedConnection {
                     Err(failure) => {
                         let failure = upstream.describe(failure).reason;
                         tracing::warn!(%failure, "upstream request failed");
-                        return Ok(error(502, &format!("upstream request failed: {failure}")));
+                        let text = format!("upstream request failed: {failure}");
+                        return Ok(fail(flight, 502, "a response from the upstream", &text));
                     }
                 }
             }
         };
+        if encoded.status >= 400 {
+            outcome.code = field(dialect, Message::Error, &encoded.body, "code");
+        }
         let script = relayed.finish(&mut encoded, clock.now());
+        outcome.status = encoded.status;
+        outcome.lost = relayed.faults().any(|fault| fault.cut().is_some());
+        outcome.faults = has_faults.then(|| relayed.names().map(str::to_owned).collect());
+        flight.flag(&mut outcome, &body, dialect);
+        flight.finish(outcome);
         let mut response = to_http_response(encoded);
         response.headers_mut().extend(other_headers);
         if let Some(script) = script {
@@ -139,7 +213,24 @@ fn forwarded_headers(mut headers: HeaderMap, peer: Option<&Peer>) -> HeaderMap {
     headers
 }
 
-fn error(status: u16, text: &str) -> Response<Full<Bytes>> {
+/// Parses a text field of a response body, given its canonical name.
+fn field<T: FromStr>(dialect: &Dialect, message: Message, body: &[u8], name: &str) -> Option<T> {
+    let body: Value = serde_json::from_slice(&dialect.to_canonical(message, body).ok()?).ok()?;
+    body.get(name)?.as_str()?.parse().ok()
+}
+
+/// Ends a request with the proxy's own error.
+fn fail(flight: Flight<'_>, status: u16, expected: &str, text: &str) -> Response<Full<Bytes>> {
+    flight.finish(Outcome {
+        status,
+        explanation: Some(Box::new(Explanation {
+            rule: "proxy",
+            expected: expected.to_owned(),
+            came: text.to_owned(),
+            signature: None,
+        })),
+        ..Outcome::default()
+    });
     to_http_response(EncodedResponse {
         status,
         headers: vec![("Content-Type", "text/plain; charset=utf-8".to_owned())],

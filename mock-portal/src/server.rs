@@ -122,7 +122,7 @@ impl Server {
     }
 
     /// Starts a fault-injecting proxy in front of `upstream`. Its control API serves only the fault
-    /// calls.
+    /// and journal calls, and the reset.
     pub async fn start_proxy(
         config: Config,
         upstream: Transport,
@@ -202,14 +202,17 @@ impl Server {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let manager_url = format!("{scheme}://{}", reachable(agents_address));
         let certificate = config.certificate.as_ref();
-        let router = match upstream {
+        let proxy = upstream.map(|upstream| {
+            let (rules, journal) = (Arc::clone(&portal), Arc::clone(&journal));
+            Arc::new(Proxy::new(rules, upstream, journal, clock))
+        });
+        let router = match &proxy {
             None => control_api::router(control),
-            Some(_) => control_api::proxy_router(control),
+            Some(proxy) => control_api::proxy_router(control, Arc::clone(proxy)),
         };
         let agent_service = AgentService {
             api,
-            proxy: upstream
-                .map(|upstream| Arc::new(Proxy::new(Arc::clone(&portal), upstream, clock))),
+            proxy,
             tls,
             faults: ConnectionFaults {
                 closed: Some(gate.closed_times()),

@@ -122,6 +122,8 @@ pub struct MonitoredStream<T> {
     /// The phase that `timer` was started for; none if it must be restarted.
     timer_phase: Option<u8>,
     line: LineFinder,
+    /// Whether the end of the stream has been hidden from hyper once.
+    end_deferred: bool,
     player: Option<Box<ScriptPlayer>>,
 }
 
@@ -134,6 +136,7 @@ impl<T> MonitoredStream<T> {
             timer: Box::pin(sleep_until(Instant::now() + timeouts.idle)),
             timer_phase: Some(WAITING),
             line: LineFinder::default(),
+            end_deferred: false,
             player: None,
         }
     }
@@ -186,11 +189,19 @@ impl<T: AsyncRead + Unpin> AsyncRead for MonitoredStream<T> {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buffer.filled().len();
-        let Poll::Ready(()) = Pin::new(&mut this.inner).poll_read(context, buffer)? else {
+        let Poll::Ready(result) = Pin::new(&mut this.inner).poll_read(context, buffer) else {
             return this.poll_timeout(context);
         };
         let received = &buffer.filled()[before..];
         let phase = this.progress.phase.load(Relaxed);
+        // If the client closes right after its request, hyper drops the handler without showing it that request. Let the
+        // handler run once; the next read reports the end again.
+        if received.is_empty() && phase == BUSY && !this.end_deferred {
+            this.end_deferred = true;
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        result?;
         if !received.is_empty() && phase != HEAD {
             // A whole request can begin and end between two pending reads, which then see the same phase.
             this.timer_phase = None;

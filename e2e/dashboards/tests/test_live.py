@@ -2,10 +2,11 @@
 
 import json
 import re
+import socket
 from pathlib import Path
 from subprocess import PIPE, run
 from urllib.error import HTTPError
-from urllib.parse import urlencode
+from urllib.parse import urlencode, urlsplit
 from urllib.request import Request, urlopen
 
 import pytest
@@ -108,6 +109,22 @@ def test_portal_page_describes_rules_in_words(start, browser):
     assert len(rows) > 20 and browser.all("img") == []
     assert [row for row in rows if re.search(r"[{}]|undefined|NaN|\[object", " ".join(row))] == []
     browser.check_layouts()
+
+
+def test_portal_page_shows_injected_held_and_abandoned_requests(start, browser):
+    _, agents, page = portal(start)
+    add_fault(page, name="storm", fault={"problem": {"code": "internal"}})
+    assert error_status(agents + "/sync", b"{}") == 503
+    browser.get(page)
+    browser.shows("#journal tbody", "injected by fault storm")
+    assert "expected" not in browser.one("#journal tbody").get_property("textContent")
+    add_fault(page, name="held", fault="pause")
+    url = urlsplit(agents)
+    with socket.create_connection((url.hostname, url.port)) as client:
+        client.sendall(f"POST {url.path}/sync HTTP/1.1\r\nHost: {url.netloc}\r\nContent-Length: 2\r\n\r\n{{}}".encode())
+        browser.shows("#journal tbody", "in flight")
+    browser.shows("#journal tbody", "the connection closed before the response")
+    assert column(browser, "#journal", 4) == ["no response", "503"]
 
 
 def test_portal_page_asks_for_the_token(start, browser):

@@ -487,14 +487,15 @@ impl RequestFaults {
     }
 
     fn explanation(&self) -> Explanation {
-        let names: Vec<&str> = self.names().collect();
+        let intercepts = |triggered: &&TriggeredFault| match &triggered.rule.fault {
+            Fault::Problem(_) | Fault::Page(_) | Fault::Redirect(_) => true,
+            fault => fault.cut() == Some(Cut::Before),
+        };
+        let name = (self.triggered.iter().find(intercepts)).map_or("", |it| it.rule.name.as_str());
         Explanation {
             rule: "fault",
-            expected: "no fault (the request may have been valid)".to_owned(),
-            came: format!(
-                "a request that triggered the fault `{}`",
-                names.join("`, `")
-            ),
+            expected: "a normal response".to_owned(),
+            came: format!("injected by fault `{name}`; the request was not processed"),
             signature: None,
         }
     }

@@ -100,6 +100,10 @@ const PAGE_QUERY: &[Parameter] = &[
         does: "Maximum number of items. Default: 100.",
     },
     parameter::<bool>("bodies", "Include the stored bodies."),
+    parameter::<bool>(
+        "in_flight",
+        "List only the requests that have not ended, oldest first.",
+    ),
 ];
 
 const EXPORT_QUERY: &[Parameter] = &[
@@ -500,7 +504,7 @@ pub const CALLS: &[Call] = &[
         id: None,
         query: &[],
         body: Body::None,
-        does: "clears all state except addresses and release keys, and returns the final counters",
+        does: "ends the requests in flight, clears all state except addresses and release keys, and returns the final counters",
         answer: schema_of::<CountersView>,
         handler: counters::reset,
     },
@@ -510,6 +514,11 @@ impl Call {
     /// Returns whether the call checks an assertion, and responds with 409 if it fails.
     pub fn is_assertion(&self) -> bool {
         matches!(self.path, "/journal/verify" | "/journal/wait")
+    }
+
+    /// Returns whether the call must run while no agent request is in flight.
+    pub(super) fn is_reset(&self) -> bool {
+        self.path == "/reset"
     }
 
     /// Returns the content type of the JSON Lines form of the response, if the call has one.

@@ -32,6 +32,7 @@ use crate::clock::Clock;
 use crate::connection_gate::ConnectionGate;
 use crate::journal::Journal;
 use crate::latency::Latencies;
+use crate::proxy::Proxy;
 use crate::serve::Connections;
 use crate::store::{PersistError, Store};
 
@@ -71,32 +72,23 @@ pub struct ControlApi {
 
 /// Builds the control API's router. It can also be called in process, without a socket.
 pub fn router(api: Arc<ControlApi>) -> Router {
-    restricted_router(api, |_, _| Ok(()))
+    build_router(api, None)
 }
 
 /// The control API of `mock-portal proxy`.
-pub(crate) fn proxy_router(api: Arc<ControlApi>) -> Router {
-    restricted_router(api, proxy::allow)
+pub(crate) fn proxy_router(api: Arc<ControlApi>, proxy: Arc<Proxy>) -> Router {
+    build_router(api, Some(proxy))
 }
 
-/// Builds a router that first passes each call's path and body to `allow`.
-fn restricted_router(
-    api: Arc<ControlApi>,
-    allow: fn(&str, &[u8]) -> Result<(), ControlApiError>,
-) -> Router {
+fn build_router(api: Arc<ControlApi>, proxied: Option<Arc<Proxy>>) -> Router {
     let mut router = Router::new();
     for call in CALLS {
+        let proxied = proxied.clone();
         let handler =
-            async move |State(api): State<Arc<ControlApi>>,
-                        request: Result<ControlRequest, ControlApiError>| {
-                let request = request?;
-                allow(call.path, &request.body)?;
-                call.validate(&request)?;
-                let output = (call.handler)(&api, &request);
-                if call.verb != Verb::Get {
-                    api.doors.refresh();
-                }
-                api.persist_and_respond(output).await
+            move |State(api): State<Arc<ControlApi>>,
+                  request: Result<ControlRequest, ControlApiError>| {
+                let proxied = proxied.clone();
+                async move { api.run(call, request?, proxied.as_deref()).await }
             };
         let path = format!("{BASE_PATH}{}", call.path);
         router = router.route(&path, on(call.verb.filter(), handler));
@@ -268,6 +260,31 @@ enum CallResponse {
 }
 
 impl ControlApi {
+    async fn run(
+        &self,
+        call: &Call,
+        request: ControlRequest,
+        proxied: Option<&Proxy>,
+    ) -> Result<Response, ControlApiError> {
+        if proxied.is_some() {
+            proxy::allow(call.path, &request.body)?;
+        }
+        call.validate(&request)?;
+        let closed = match call.is_reset() {
+            true => Some(self.journal.gate.close().await),
+            false => None,
+        };
+        let output = (call.handler)(self, &request);
+        if let Some(proxied) = proxied.filter(|_| call.is_reset()) {
+            proxied.reset();
+        }
+        if call.verb != Verb::Get {
+            self.doors.refresh();
+        }
+        drop(closed);
+        self.persist_and_respond(output).await
+    }
+
     /// Returns the response once the changes are persisted. An error response also waits, because
     /// it may reveal changes made by other requests.
     async fn persist_and_respond(

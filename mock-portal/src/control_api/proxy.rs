@@ -8,9 +8,12 @@ use super::ControlApiError;
 
 /// Rejects calls that need the upstream's state, and faults that need the agents' keys.
 pub(super) fn allow(path: &str, body: &[u8]) -> Result<(), ControlApiError> {
+    if path.starts_with("/journal") || path == "/reset" {
+        return Ok(());
+    }
     if !path.starts_with("/faults") {
         return Err(ControlApiError::invalid(
-            "a proxy serves only the /faults calls",
+            "a proxy serves only the /faults calls, the /journal calls and /reset",
             "send this call to the upstream portal",
         ));
     }

@@ -16,6 +16,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::flight::OpenEntry;
 use super::{Filter, Journal, Line, Match, REDACTED};
 
 /// The export format.
@@ -52,8 +53,16 @@ pub(crate) fn har_schema(_: &mut SchemaGenerator) -> Schema {
 const PAGE_SIZE: usize = 100;
 
 /// Exports the matching entries after `since`. Entries that arrive after this call are excluded.
+/// If `since` is 0, the requests that are in flight now come last.
 pub fn file(journal: Arc<Journal>, matching: Match, since: u64, format: Format) -> File {
-    let last = journal.ring().last();
+    let ring = journal.ring();
+    let last = ring.last();
+    let open = ring.open_matches(&matching).filter(|_| since == 0);
+    let mut open = open
+        .map(OpenEntry::snapshot)
+        .collect::<Vec<_>>()
+        .into_iter();
+    drop(ring);
     let mut filter = Filter {
         matching,
         since: Some(since),
@@ -64,12 +73,14 @@ pub fn file(journal: Arc<Journal>, matching: Match, since: u64, format: Format) 
     let pages = std::iter::from_fn(move || {
         let page = journal.page(&filter);
         filter.since = Some(page.next);
+        let mut lines = page.entries;
+        lines.retain(|line| line.sequence <= last);
+        if lines.is_empty() {
+            let open = open.by_ref().take(PAGE_SIZE);
+            lines.extend(open.map(|(number, entry)| journal.line(number, entry, true)));
+        }
         let mut text = String::new();
-        for line in page
-            .entries
-            .into_iter()
-            .filter(|line| line.sequence <= last)
-        {
+        for line in lines {
             let line = shareable(line);
             match format {
                 Format::Jsonl => {
@@ -182,20 +193,24 @@ fn redact_secrets(value: &mut Value) {
 /// specifies. Data without a HAR equivalent goes in `_journal`.
 fn har_entry(mut line: Line) -> Value {
     let ms = line.latency_us as f64 / 1000.0;
-    let started_at =
-        Timestamp::from_unix_ms(line.at.unix_ms() - line.latency_us.div_ceil(1000) as i64);
-    let explanation = line.explanation.as_ref();
-    let explanation = explanation.map(|explanation| {
-        format!(
+    let started_at = match line.is_in_flight() {
+        true => line.at,
+        false => Timestamp::from_unix_ms(line.at.unix_ms() - line.latency_us.div_ceil(1000) as i64),
+    };
+    let explanation = match line.explanation.as_deref() {
+        None => line.is_in_flight().then(|| "in flight".to_owned()),
+        // These blame no protocol rule, so nothing was expected of the request.
+        Some(it) if matches!(it.rule, "fault" | "aborted") => Some(it.came.clone()),
+        Some(it) => Some(format!(
             "{}: expected {}; got {}",
-            explanation.rule, explanation.expected, explanation.came
-        )
-    });
+            it.rule, it.expected, it.came
+        )),
+    };
     let status = http::StatusCode::from_u16(line.status).ok();
     let content_type = match (line.code, explanation.is_some()) {
         (Some(_), _) => protocol::problem::Problem::CONTENT_TYPE,
         (None, false) => "application/json",
-        (None, true) => "", // an injected page, or a response from the Manager
+        (None, true) => "", // no response, an injected page, or the Manager's response
     };
     let mut entry = json!({
         "startedDateTime": started_at, "time": ms,

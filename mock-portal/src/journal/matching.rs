@@ -11,7 +11,7 @@ use protocol::problem::ProblemCode;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Entry, EntryKind, Flag};
+use super::{Entry, EntryKind, Flag, StoredBody};
 use crate::control_api::ControlApiError;
 use crate::control_api::calls::{Parameter, parameter};
 use crate::control_api::parse::{Fields, Query, Shape};
@@ -85,7 +85,7 @@ impl CodeFilter {
             Self::Refused => kind.status >= 400,
             Self::Code(expected) => kind.code == Some(expected),
         };
-        outcome_matches && !kind.lost
+        outcome_matches && !kind.lost && !kind.in_flight
     }
 
     fn as_str(&self) -> &'static str {
@@ -136,6 +136,9 @@ impl<'de> Deserialize<'de> for CodeFilter {
     }
 }
 
+/// Stands for the outcome of a request in flight.
+const NOT_YET_KNOWN: &str = "not known yet: the request is in flight";
+
 /// A condition that a request does not meet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Mismatch<'a> {
@@ -157,6 +160,18 @@ impl Mismatch<'_> {
 impl Match {
     pub(super) fn matches(&self, entry: &Entry) -> bool {
         self.mismatches(entry).next().is_none()
+    }
+
+    /// Returns whether a request in flight does not match yet, but may when it ends.
+    pub(super) fn is_undecided(&self, entry: &Entry) -> bool {
+        let awaits_node = entry.body == StoredBody::Unread
+            && matches!(entry.endpoint, Some(Endpoint::Enroll | Endpoint::CheckIn));
+        let may_change = |mismatch: Mismatch<'_>| match mismatch.condition {
+            "agent" | "endpoint" => false,
+            "node" | "cluster" => awaits_node,
+            _ => true,
+        };
+        !self.matches(entry) && self.mismatches(entry).all(may_change)
     }
 
     /// Returns whether an evicted request of this kind may have matched.
@@ -219,15 +234,18 @@ impl Match {
                 "code",
                 code.is_none_or(|code| code.matches(kind)),
                 Some(match kind.code {
+                    _ if kind.in_flight => NOT_YET_KNOWN.into(),
                     _ if kind.lost => "no response".into(),
                     Some(code) => code.as_str().into(),
                     None if CodeFilter::Ok.matches(kind) => "ok".into(),
                     None => "none".into(),
                 }),
             ),
-            status
-                .filter(|status| *status != kind.status)
-                .and_then(|_| mismatch("status", false, Some(kind.status.to_string().into()))),
+            status.and_then(|status| match kind.in_flight {
+                true => mismatch("status", false, Some(NOT_YET_KNOWN.into())),
+                false if status == kind.status => None,
+                false => mismatch("status", false, Some(kind.status.to_string().into())),
+            }),
             mismatch(
                 "rule",
                 rule.as_deref().is_none_or(rule_matches),

@@ -1,14 +1,18 @@
 //! Compares the number of matching requests with an expected count.
 //!
-//! If evicted entries could change the result, the verification fails and the error explains how to
-//! avoid that.
+//! Requests in flight count. If evicted entries or the outcome of a request in flight could change the result, the
+//! verification fails and the error explains how to avoid that.
 
 use std::fmt;
+use std::sync::MutexGuard;
+use std::time::Duration;
 
 use protocol::time::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
+use super::flight::{IN_FLIGHT, OpenEntry};
 use super::matching::Mismatch;
 use super::{Entry, Journal, Line, Match, Ring};
 
@@ -16,6 +20,9 @@ pub use crate::deprecated::in_journal_verify::*;
 
 /// The maximum number of sample entries in a result.
 const SAMPLES_MAX: usize = 5;
+/// How long a verification waits for requests in flight whose outcome could change its result.
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
+const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The requests that match a filter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, JsonSchema)]
@@ -109,6 +116,16 @@ pub struct VerificationError {
     pub found: Box<MatchResult>,
 }
 
+impl VerificationError {
+    pub(super) fn cleared() -> Self {
+        Self {
+            detail: "the journal was cleared during the wait".to_owned(),
+            hint: "the portal was reset or is shutting down; wait again".to_owned(),
+            found: Box::default(),
+        }
+    }
+}
+
 impl ExpectedCount {
     /// Compares a search result with this expectation.
     ///
@@ -138,8 +155,11 @@ impl ExpectedCount {
             let hint = match result.nearest.first() {
                 None => "no similar request; GET /journal lists all requests".to_owned(),
                 Some(miss) => format!(
-                    "request {} is the nearest: its {} is {}",
-                    miss.entry.sequence,
+                    "{} is the nearest: its {} is {}",
+                    match miss.entry.is_in_flight() {
+                        true => "a request in flight".to_owned(),
+                        false => format!("request {}", miss.entry.sequence),
+                    },
                     miss.condition,
                     miss.came.as_deref().unwrap_or("unknown"),
                 ),
@@ -160,23 +180,86 @@ impl ExpectedCount {
 }
 
 impl Journal {
-    /// Finds the matching requests after sequence number `since`.
+    /// Checks the number of matching requests. If requests that are in flight now could exceed the maximum by their
+    /// outcome, waits a few seconds for them to end.
+    pub(crate) async fn verify(
+        &self,
+        matching: &Match,
+        expected: ExpectedCount,
+    ) -> Result<MatchResult, VerificationError> {
+        let deadline = Instant::now() + SETTLE_TIME_MAX;
+        let (last_id, clears) = {
+            let ring = self.ring();
+            (ring.last_id, ring.clears)
+        };
+        loop {
+            let (undecided, result) = {
+                let ring = self.ring();
+                if ring.clears != clears {
+                    return Err(VerificationError::cleared());
+                }
+                let open = ring.open.range(..=last_id);
+                let undecided = open.filter(|(_, open)| matching.is_undecided(&open.entry));
+                (
+                    undecided.count() as u64,
+                    self.find_in(ring, matching, 0, |_, _| true),
+                )
+            };
+            let result = expected.evaluate(result)?;
+            let possible = result.count + result.forgotten.map_or(0, |it| it.count) + undecided;
+            if expected.at_most.is_none_or(|max| possible <= max) {
+                return Ok(result);
+            }
+            if Instant::now() >= deadline {
+                return Err(VerificationError {
+                    detail: format!(
+                        "{expected} was expected, but {undecided} in flight may still match in addition to the {} found",
+                        result.count
+                    ),
+                    hint: "verify again after they have ended, or clear the fault that holds them"
+                        .to_owned(),
+                    found: Box::new(result),
+                });
+            }
+            sleep(SETTLE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Finds the matching requests after sequence number `since`, including those in flight that arrived after it.
     pub fn find(&self, matching: &Match, since: u64) -> MatchResult {
+        self.find_in(self.ring(), matching, since, |_, open| {
+            open.preceded_by >= since
+        })
+    }
+
+    /// `counts` selects the requests in flight, given their IDs and entries.
+    pub(super) fn find_in(
+        &self,
+        ring: MutexGuard<'_, Ring>,
+        matching: &Match,
+        since: u64,
+        counts: impl Fn(u64, &OpenEntry) -> bool,
+    ) -> MatchResult {
         let mut count = 0;
         let mut matches: Vec<(u64, Entry)> = Vec::new();
         let mut nearest: Vec<(Mismatch<'static>, u64, Entry)> = Vec::new();
-        let ring = self.ring();
-        for (number, entry) in ring.after(since).rev() {
+        let open = ring.open.iter().filter(|(id, open)| counts(**id, open));
+        let open = open.map(|(_, open)| (IN_FLIGHT, &open.entry, Some(open)));
+        let ended = ring
+            .after(since)
+            .map(|(number, entry)| (number, entry, None));
+        for (number, entry, open) in ended.chain(open).rev() {
+            let copy = || open.map_or_else(|| entry.clone(), |open| open.snapshot().1);
             let mut mismatches = matching.mismatches(entry);
             match (mismatches.next(), mismatches.next()) {
                 (None, _) => {
                     count += 1;
                     if matches.len() < SAMPLES_MAX {
-                        matches.push((number, entry.clone()));
+                        matches.push((number, copy()));
                     }
                 }
                 (Some(only), None) if nearest.len() < SAMPLES_MAX => {
-                    nearest.push((only.into_owned(), number, entry.clone()));
+                    nearest.push((only.into_owned(), number, copy()));
                 }
                 (Some(_), _) => {}
             }

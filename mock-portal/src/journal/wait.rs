@@ -1,8 +1,11 @@
-//! Waits for matching requests without polling.
+//! Waits for matching requests.
 //!
 //! Adding an entry notifies the waiters that it matches. Waiters are indexed by one of their
 //! conditions, so an unrelated request costs a few hash lookups regardless of the number of
 //! waiters.
+//!
+//! A request counts when it ends, so that the caller sees its outcome and its effects. One that stays in flight counts after
+//! a second.
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -12,16 +15,21 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, ClusterId, NodeName};
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
+use super::flight::OpenEntry;
 use super::verify::{EvictedEntries, ExpectedCount, MatchResult, VerificationError};
 use super::{Entry, Journal, Match};
 
 pub use crate::deprecated::in_journal_wait::*;
 
+/// How long a request must be in flight to count for a wait that has not timed out.
+const HELD_TIME: Duration = Duration::from_secs(1);
+const HELD_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The pending waits.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
-    last_id: u64,
     by_key: HashMap<WaiterKey, Vec<Waiter>>,
 }
 
@@ -101,6 +109,12 @@ impl Waiters {
         }
     }
 
+    /// Returns the number of matches that a waiter still needs.
+    fn remaining(&self, matching: &Match, id: u64) -> Option<u64> {
+        let waiters = self.by_key.get(&WaiterKey::of(matching))?;
+        Some(waiters.iter().find(|waiter| waiter.id == id)?.remaining)
+    }
+
     fn add(&mut self, waiter: Waiter) {
         let key = WaiterKey::of(&waiter.matching);
         self.by_key.entry(key).or_default().push(waiter);
@@ -125,6 +139,8 @@ pub struct PendingWait {
     matching: Match,
     count: NonZeroU64,
     since: u64,
+    /// Whether requests that were already in flight count only when they end.
+    from_now: bool,
     /// Possible matches that had been evicted before the wait began.
     evicted: Option<EvictedEntries>,
     receiver: oneshot::Receiver<(u64, Entry)>,
@@ -141,7 +157,10 @@ impl Journal {
     ) -> PendingWait {
         let (sender, receiver) = oneshot::channel();
         let mut ring = self.ring();
+        let from_now = since.is_none();
         let since = since.unwrap_or(ring.last());
+        // See `Filter::since`.
+        let since = if since > ring.last() { 0 } else { since };
         let mut stored = ring
             .after(since)
             .filter(|(_, entry)| matching.matches(entry));
@@ -153,8 +172,7 @@ impl Journal {
         let last = last.map(|(number, entry)| (number, entry.clone()));
         drop(stored);
         let evicted = ring.evicted_matches(&matching, since);
-        ring.waiters.last_id += 1;
-        let id = ring.waiters.last_id;
+        let id = ring.next_id();
         match last {
             // Cannot fail, because the receiver is still in scope.
             Some(last) => _ = sender.send(last),
@@ -172,6 +190,7 @@ impl Journal {
             matching,
             count,
             since,
+            from_now,
             evicted,
             receiver,
         }
@@ -185,26 +204,60 @@ impl PendingWait {
     /// Fails if the wait times out or the journal is cleared.
     pub async fn within(mut self, timeout: Duration) -> Result<MatchResult, VerificationError> {
         let count = self.count.get();
-        match tokio::time::timeout(timeout, &mut self.receiver).await {
-            Ok(Ok((number, entry))) => Ok(MatchResult {
-                count,
-                matches: vec![self.journal.line(number, entry, false)],
-                forgotten: self.evicted,
-                ..MatchResult::default()
-            }),
-            Ok(Err(_)) => Err(VerificationError {
-                detail: "the journal was cleared during the wait".to_owned(),
-                hint: "the portal was reset or is shutting down; wait again".to_owned(),
-                found: Box::default(),
-            }),
-            Err(_) => {
-                let expected = ExpectedCount {
-                    at_least: count,
-                    at_most: None,
-                };
-                expected.evaluate(self.journal.find(&self.matching, self.since))
+        let started_at = Instant::now();
+        let (number, entry) = loop {
+            let pause = timeout.saturating_sub(started_at.elapsed());
+            let until = Instant::now() + pause.min(HELD_POLL_INTERVAL);
+            let received = timeout_at(until, &mut self.receiver).await;
+            match received {
+                Ok(Ok(ended)) => break ended,
+                Ok(Err(_)) => return Err(VerificationError::cleared()),
+                Err(_) if pause <= HELD_POLL_INTERVAL => {
+                    let expected = ExpectedCount {
+                        at_least: count,
+                        at_most: None,
+                    };
+                    let counts = |id, open: &OpenEntry| self.counts(id, open);
+                    let ring = self.journal.ring();
+                    let found = self
+                        .journal
+                        .find_in(ring, &self.matching, self.since, counts);
+                    return expected.evaluate(found);
+                }
+                Err(_) => {
+                    if let Some(held) = self.last_held_match() {
+                        break held;
+                    }
+                }
             }
+        };
+        Ok(MatchResult {
+            count,
+            matches: vec![self.journal.line(number, entry, false)],
+            forgotten: self.evicted,
+            ..MatchResult::default()
+        })
+    }
+
+    /// Returns whether a request in flight arrived in the period that this wait covers.
+    fn counts(&self, id: u64, open: &OpenEntry) -> bool {
+        match self.from_now {
+            true => id > self.id,
+            false => open.preceded_by >= self.since,
         }
+    }
+
+    /// Returns the awaited request if the held ones complete the count.
+    fn last_held_match(&self) -> Option<(u64, Entry)> {
+        let ring = self.journal.ring();
+        let remaining = ring.waiters.remaining(&self.matching, self.id)?;
+        let mut held = ring.open.iter().filter(|(id, open)| {
+            self.counts(**id, open)
+                && open.arrived.elapsed() >= HELD_TIME
+                && self.matching.matches(&open.entry)
+        });
+        let (_, open) = held.nth(usize::try_from(remaining - 1).ok()?)?;
+        Some(open.snapshot())
     }
 }
 
@@ -300,6 +353,18 @@ mod tests {
             journal.ring().waiters.by_key.is_empty(),
             "no waiters remain"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn dropping_wait_from_before_clear_leaves_later_wait() {
+        let journal = Arc::new(Journal::new(Capacity::default()));
+        let earlier = wait_for_second_sync(&journal, None);
+        journal.clear();
+        let later = wait_for_second_sync(&journal, None);
+        drop(earlier);
+        sync(&journal, "a");
+        sync(&journal, "a");
+        assert_eq!(later.within(MINUTE).await.unwrap().count, 2);
     }
 
     #[test]

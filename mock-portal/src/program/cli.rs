@@ -153,6 +153,10 @@ pub(super) struct Proxy {
     /// Base URL of the portal or Manager to forward to.
     #[arg(long, value_name = "URL", env = "MOCK_PORTAL_UPSTREAM")]
     pub upstream: String,
+    /// Number of requests that the journal stores; older ones are evicted.
+    #[arg(long, value_name = "ENTRIES", default_value_t = 10_000, env = "MOCK_PORTAL_JOURNAL",
+          value_parser = clap::value_parser!(u32).range(1..))]
+    pub journal: u32,
     #[command(flatten)]
     pub listening: ListenOptions,
     /// Seed for the random choices of fault rules.

@@ -1,5 +1,6 @@
 //! `mock-portal journal`: prints and verifies the requests that a running portal received.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use anyhow::anyhow;
@@ -11,8 +12,10 @@ use super::cli::{Journal, JournalCommand, Verify};
 use super::client::{ApiError, Client};
 use super::{Failure, print_bytes, print_json};
 
-/// The timeout of each wait call. It must be shorter than the client's timeout.
-const WAIT_SECONDS: u64 = 20;
+/// The timeout of each wait call, and so the longest interval between two checks for held requests.
+const WAIT_SECONDS: u64 = 1;
+/// How long a request must be in flight for `--follow` to print it before it ends.
+const HELD_MICROSECONDS: u64 = 1_000_000;
 
 pub(super) fn run(options: Journal) -> Result<(), Failure> {
     match options.command {
@@ -36,13 +39,27 @@ fn show(options: Journal) -> Result<(), Failure> {
             "older entries were evicted; raise serve --journal"
         );
     }
+    let mut held = BTreeSet::new();
     loop {
         let mut text = String::new();
         for entry in array_field(&page, "entries") {
+            if options.follow && is_in_flight(entry) {
+                continue;
+            }
             match options.json {
                 true => _ = writeln!(text, "{entry}"),
                 false => text.push_str(&format_entry(entry, "")),
             }
+        }
+        // JSON output has each request once.
+        if options.follow && !options.json {
+            let open = client.get(&format!("/journal?in_flight=true&limit=1000{matching}"))?;
+            let now_held: BTreeSet<String> = (array_field(&open, "entries").iter())
+                .filter(|entry| entry["latency_us"].as_u64() >= Some(HELD_MICROSECONDS))
+                .map(|entry| format_entry(entry, ""))
+                .collect();
+            text.extend(now_held.difference(&held).map(String::as_str));
+            held = now_held;
         }
         let stdout_open = command_line::print_if_open(text.as_bytes());
         if !stdout_open.map_err(|error| anyhow!("{}", StdoutError(&error)))? || !options.follow {
@@ -67,11 +84,14 @@ fn missed_entries(page: &Value, last_read: u64) -> u64 {
     first.saturating_sub(last_read + 1)
 }
 
-/// Blocks until a matching request arrives after sequence number `since`.
+fn is_in_flight(entry: &Value) -> bool {
+    entry["sequence"] == 0
+}
+
+/// Blocks until there is a matching request after sequence number `since`, or the wait times out.
 fn wait_for_next(client: &Client, matching: &Match, since: u64) -> Result<(), Failure> {
     let request = json!({"match": matching, "since": since, "timeout_seconds": WAIT_SECONDS});
-    while assertion_outcome(client.post("/journal/wait", &request))?.is_err() {}
-    Ok(())
+    assertion_outcome(client.post("/journal/wait", &request)).map(drop)
 }
 
 /// Runs a verification, prints the result and fails if the count is wrong.
@@ -166,6 +186,7 @@ fn format_entry(entry: &Value, suffix: &str) -> String {
         _ => field("endpoint"),
     };
     let mut outcome = match &entry["code"] {
+        Value::Null if is_in_flight(entry) => "in flight".to_owned(),
         Value::Null if entry["status"] == 0 => "no response".to_owned(),
         Value::Null => field("status"),
         _ => format!("{} {}", field("status"), field("code")),
@@ -175,6 +196,10 @@ fn format_entry(entry: &Value, suffix: &str) -> String {
     }
     let explanation = match &entry["explanation"] {
         Value::Null => String::new(),
+        // These blame no protocol rule, so nothing was expected of the request.
+        explanation if matches!(explanation["rule"].as_str(), Some("fault" | "aborted")) => {
+            format!("  {}", display_value(&explanation["came"]))
+        }
         explanation => {
             let explanation_field = |name: &str| display_value(&explanation[name]);
             format!(
@@ -188,6 +213,7 @@ fn format_entry(entry: &Value, suffix: &str) -> String {
     let faults = entry["faults"].as_array().into_iter().flatten();
     let fault_names: String = faults
         .map(|name| format!("  fault `{}`", display_value(name)))
+        .filter(|label| !explanation.contains(label.trim_start()))
         .collect();
     let flags: Vec<String> = array_field(entry, "flags")
         .iter()
@@ -206,7 +232,11 @@ fn format_entry(entry: &Value, suffix: &str) -> String {
     }
     format!(
         "{:>6}  {:<24}  {source:<20}  {route:<10}  {outcome}{explanation}{fault_names}{anomalies}{suffix}\n",
-        field("sequence"),
+        if is_in_flight(entry) {
+            "-".to_owned()
+        } else {
+            field("sequence")
+        },
         field("at")
     )
 }
@@ -236,6 +266,30 @@ mod tests {
             format_entry(&rejected, ""),
             "     8  2026-11-30T01:02:03Z      -                     GET / [2Jx  404 not_found  SIGN-6: expected a path; got a b  fault `storm`\n"
         );
+    }
+
+    #[test]
+    fn describes_injected_aborted_and_open_requests() {
+        let explanation = |rule, came| json!({"rule": rule, "expected": "x", "came": came});
+        let rows = [
+            (
+                json!({"sequence": 1, "status": 503, "code": "internal", "faults": ["late", "storm"],
+                       "explanation": explanation("fault", "injected by fault `storm`")}),
+                "503 internal  injected by fault `storm`  fault `late`\n",
+            ),
+            (
+                json!({"sequence": 2, "status": 0, "lost": true, "explanation": explanation("aborted", "closed")}),
+                "no response  closed\n",
+            ),
+            (
+                json!({"sequence": 0, "status": 0, "faults": ["late"]}),
+                "in flight  fault `late`\n",
+            ),
+        ];
+        for (entry, end) in rows {
+            let line = format_entry(&entry, "");
+            assert!(line.ends_with(end), "{line:?}");
+        }
     }
 
     #[test]

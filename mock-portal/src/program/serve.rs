@@ -25,10 +25,11 @@ pub(super) fn run(options: Serve) -> Result<(), Failure> {
 }
 
 pub(super) fn proxy(options: Proxy) -> Result<(), Failure> {
-    let config = listen_config(
+    let mut config = listen_config(
         options.listening,
         portal_core::Settings::of_seed(options.seed),
     )?;
+    config.journal = Capacity::of(options.journal as usize);
     let client = ClientOptions {
         headers: options.header,
         ca_file: options.ca_file,

@@ -375,9 +375,17 @@ async fn incomplete_body_aborts_request() {
         harness.response_counts(),
         [(None, 0, 1), (Some(Endpoint::Sync), 0, 2)]
     );
-    assert!(
-        harness.journal(false).is_empty(),
-        "aborted requests are not journaled"
+    let journal = harness.journal(false).into_iter();
+    let ends: Vec<_> = journal
+        .map(|line| (line.status, line.lost, line.explanation.unwrap().rule))
+        .collect();
+    assert_eq!(
+        ends,
+        [
+            (0, true, "aborted"),
+            (0, true, "WIRE-7"),
+            (0, true, "aborted")
+        ]
     );
 }
 

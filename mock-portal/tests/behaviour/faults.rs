@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use crate::client::*;
 
 /// Makes a control call over a new connection.
-async fn lab(url: &str, method: &'static str, path: &str, body: Value) -> TestResponse {
+pub(crate) async fn lab(url: &str, method: &'static str, path: &str, body: Value) -> TestResponse {
     let mut stream = TcpStream::connect(address(url)).await.unwrap();
     let mut message = post(&format!("/_lab/v1{path}"), body.to_string().as_bytes());
     message.method = method;

@@ -21,7 +21,7 @@ use tower::ServiceExt as _;
 use super::agent_api::{Harness, manager, new_harness};
 use super::client::{Agent, address, exchange, post, read_response, server, token};
 
-fn lab(harness: &Harness) -> Router {
+pub(crate) fn lab(harness: &Harness) -> Router {
     let clock = Clock::start();
     router(Arc::new(ControlApi {
         doors: Arc::new(ConnectionGate::new(
@@ -42,7 +42,12 @@ fn lab(harness: &Harness) -> Router {
 }
 
 /// Makes a call and returns the status, the content type and the body.
-async fn call(lab: &Router, method: &str, path: &str, body: Value) -> (u16, String, String) {
+pub(crate) async fn call(
+    lab: &Router,
+    method: &str,
+    path: &str,
+    body: Value,
+) -> (u16, String, String) {
     let request = Request::builder()
         .method(method)
         .uri(format!("{BASE_PATH}{path}"))
@@ -63,7 +68,7 @@ async fn call(lab: &Router, method: &str, path: &str, body: Value) -> (u16, Stri
     )
 }
 
-async fn post_json(lab: &Router, path: &str, body: Value) -> (u16, Value) {
+pub(crate) async fn post_json(lab: &Router, path: &str, body: Value) -> (u16, Value) {
     let (status, _, text) = call(lab, "POST", path, body).await;
     (status, serde_json::from_str(&text).unwrap())
 }

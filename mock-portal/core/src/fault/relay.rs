@@ -17,6 +17,7 @@ use http::header::{CONNECTION, CONTENT_LENGTH, IF_NONE_MATCH, TRANSFER_ENCODING}
 use http::{HeaderMap, HeaderValue, Method};
 use protocol::dialect::Message;
 use protocol::endpoint::{self, Route};
+use protocol::id::AgentId;
 use protocol::problem::ProblemCode;
 use scenario::Fault;
 
@@ -27,7 +28,7 @@ use super::{RequestFaults, Sender, header, retain_effective};
 use crate::manager::ManagerResponse;
 use crate::portal::Portal;
 use crate::request::{Body, PortalNow, RawRequest};
-use crate::response::{Content, EncodedResponse, PortalResponse, Rejection};
+use crate::response::{Content, EncodedResponse, Explanation, PortalResponse, Rejection};
 
 /// Response headers that faults read or change. All others pass through.
 const FAULT_HEADERS: [&str; 5] = ["Content-Type", "Date", "ETag", "Location", "Retry-After"];
@@ -57,6 +58,7 @@ pub struct Passage<'a> {
     faults: RequestFaults,
     route: Option<Route>,
     if_none_match: Option<String>,
+    explanation: Option<Box<Explanation>>,
 }
 
 impl Relay {
@@ -111,7 +113,19 @@ impl Relay {
             },
             route,
             if_none_match: header(&raw, IF_NONE_MATCH.as_str()).map(str::to_owned),
+            explanation: None,
         }
+    }
+
+    /// The cluster and node of an agent whose enrollment the relay saw.
+    pub fn node_of(&self, agent: &AgentId) -> Option<(String, String)> {
+        let sender = self.memory().sender(agent.clone());
+        sender.cluster.zip(sender.node)
+    }
+
+    /// Forgets injected revocations and remembered responses. The agents' names stay, because the target still knows them.
+    pub fn reset(&self) {
+        self.memory().reset();
     }
 
     fn memory(&self) -> MutexGuard<'_, ResponseHistory> {
@@ -129,6 +143,16 @@ impl Passage<'_> {
     /// The faults that apply. A fault is dropped as soon as it turns out to have no effect.
     pub fn faults(&self) -> impl Iterator<Item = &Fault> {
         self.faults.faults()
+    }
+
+    /// The names of the rules behind [`Self::faults`].
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.faults.names()
+    }
+
+    /// Why [`Self::local_response`] failed the request, if it did.
+    pub fn explanation(&self) -> Option<&Explanation> {
+        self.explanation.as_deref()
     }
 
     /// See [`RequestFaults::next_wait`].
@@ -161,7 +185,7 @@ impl Passage<'_> {
                     ProblemCode::Revoked,
                     "fault",
                     "an active agent",
-                    "one that a fault revoked",
+                    "an agent that a fault revoked",
                 ))
             }
             None => Content::Done(content::acknowledge_injected(
@@ -175,7 +199,9 @@ impl Passage<'_> {
             agent: None,
             content,
         };
-        Some(response.encode(&rules.settings().dialect))
+        let encoded = response.encode(&rules.settings().dialect);
+        self.explanation = response.into_explanation();
+        Some(encoded)
     }
 
     /// Adjusts the headers of a request before it is forwarded. A fault can only change a snapshot that the Manager sends.

@@ -81,6 +81,8 @@ pub(super) fn counters(
 }
 
 pub(super) fn reset(api: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiError> {
+    // Clearing a rule also ends the responses that it stalls.
+    api.control().clear_faults();
     let (counters, changes) = api.control().reset();
     api.manager.reset();
     let view = CountersView::new(api, counters);

@@ -39,7 +39,20 @@ pub(super) fn journal(
         limit,
         bodies: request.query.get("bodies")?.unwrap_or(false),
     };
-    json_response(&api.journal.page(&filter))
+    let page = match (
+        request.query.get("in_flight")?.unwrap_or(false),
+        filter.since,
+    ) {
+        (false, _) => api.journal.page(&filter),
+        (true, None) => (api.journal).in_flight(&filter.matching, limit, filter.bodies),
+        (true, Some(_)) => {
+            return Err(ControlApiError::invalid(
+                "in_flight cannot be combined with since: a request gets its number when it ends",
+                "leave one of them out",
+            ));
+        }
+    };
+    json_response(&page)
 }
 
 /// `POST /journal/verify`.
@@ -89,7 +102,11 @@ pub(super) fn verify(
         }
     };
     let expected = ExpectedCount { at_least, at_most };
-    json_response(&expected.evaluate(api.journal.find(&input.matching, 0))?)
+    let journal = Arc::clone(&api.journal);
+    json_deferred(async move {
+        let result = journal.verify(&input.matching, expected).await;
+        result.map_err(ControlApiError::from)
+    })
 }
 
 /// `POST /journal/wait`.

@@ -54,6 +54,18 @@ impl ResponseHistory {
         }
     }
 
+    /// Forgets all but the agents' names. Injected operations keep distinct IDs.
+    pub(super) fn reset(&mut self) {
+        self.documents.clear();
+        self.manifests.clear();
+        for history in self.agents.values_mut() {
+            *history = AgentHistory {
+                names: std::mem::take(&mut history.names),
+                ..AgentHistory::default()
+            };
+        }
+    }
+
     /// Returns false if the sender has no identity or was revoked before.
     pub(super) fn revoke(&mut self, sender: &Sender) -> bool {
         self.history(sender)
