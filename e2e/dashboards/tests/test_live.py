@@ -102,10 +102,10 @@ def test_portal_page_describes_rules_in_words(start, browser):
     add_fault(page, name="mine", fault={"delay": {"uniform": ["1s", "3s"]}}, when=when, times=2, lasts="5m")
     add_fault(page, name="markup", fault={"content_type": "<img src=x>"})
     browser.get(page)
-    browser.shows("#faults tbody", "Set Content-Type to <img src=x>")
-    rows = list(zip(*(column(browser, "#faults", number) for number in (4, 5, 6)), strict=True))
-    scope = "sync requests, node n1 or web-*, with 7% probability, at most 2 times per agent"
-    assert ("Delay requests by 1s to 3s", scope, "5m") in rows
+    browser.shows("#faults tbody", "response with Content-Type <img src=x>")
+    rows = list(zip(*(column(browser, "#faults", number) for number in (4, 5)), strict=True))
+    words = "delay of 1s to 3s on sync requests for nodes n1, web-*, with probability 7%, up to 2 times per agent"
+    assert (words, "5m") in rows
     assert len(rows) > 20 and browser.all("img") == []
     assert [row for row in rows if re.search(r"[{}]|undefined|NaN|\[object", " ".join(row))] == []
     browser.check_layouts()

@@ -42,6 +42,11 @@ async fn fault_rule_triggers_until_cleared() {
     }
     let listed = lab(&url, "GET", "/faults", json!({})).await.json();
     assert_eq!(listed["faults"][0]["struck"], 2);
+    let description = listed["faults"][0]["description"].as_str().unwrap();
+    assert!(
+        description.starts_with("HTTP 429 too_many_requests"),
+        "{description}"
+    );
     let cleared = lab(&url, "DELETE", "/faults", json!({})).await.json();
     assert_eq!(cleared["faults"][0]["name"], "storm");
     assert_eq!(

@@ -1,6 +1,7 @@
 //! Fault rules and the portal's clock.
 
 use portal_core::control::{ClockInput, FaultView};
+use scenario::fault::Injection;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
 
@@ -13,7 +14,30 @@ use crate::control_api::{
 #[derive(Serialize, JsonSchema)]
 pub(super) struct FaultsView {
     /// The rules, in order of creation.
-    faults: Vec<FaultView>,
+    faults: Vec<DescribedFault>,
+}
+
+/// A fault rule with its description.
+#[derive(Serialize, JsonSchema)]
+struct DescribedFault {
+    /// The rule and its state.
+    #[serde(flatten)]
+    view: FaultView,
+    /// The rule's effect and selection in words. Names are in backticks.
+    description: String,
+}
+
+impl FaultsView {
+    fn new(faults: Vec<FaultView>) -> Self {
+        let describe = |view: FaultView| DescribedFault {
+            description: Injection::from_json(&view.rule)
+                .map_or_else(|_| view.rule.to_string(), |it| it.rule.description()),
+            view,
+        };
+        Self {
+            faults: faults.into_iter().map(describe).collect(),
+        }
+    }
 }
 
 /// Returns the schema of a fault rule, as defined by the `scenario` crate.
@@ -43,7 +67,7 @@ pub(super) fn add_fault(
 
 pub(super) fn faults(api: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiError> {
     let faults = api.control().faults();
-    json_response(&FaultsView { faults })
+    json_response(&FaultsView::new(faults))
 }
 
 pub(super) fn clear_fault(
@@ -61,7 +85,7 @@ pub(super) fn clear_faults(
 ) -> Result<CallOutput, ControlApiError> {
     let faults = api.control().clear_faults();
     tracing::info!(rules = faults.len(), "all fault rules cleared");
-    json_response(&FaultsView { faults })
+    json_response(&FaultsView::new(faults))
 }
 
 const CLOCK: Fields = Fields(&[("offset_ms", Shape::Any), ("drift_ppm", Shape::Any)]);

@@ -1,108 +1,3 @@
-// Describes a fault rule, as it was written, in words. A kind or key that is missing here is shown as JSON.
-
-/** @type {(value: any) => string} */
-const plain = (value) => (typeof value === "string" ? value.replaceAll("_", " ") : JSON.stringify(value));
-/** @type {(share: number) => string} */
-const percent = (share) => `${+(share * 100).toPrecision(6)}%`;
-/** @type {(count: number, noun: string) => string} */
-const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
-/** @type {(ms: number) => string} */
-const offset = (ms) => `${Math.abs(ms) / 1000}s ${ms < 0 ? "behind" : "ahead"}`;
-/** @type {(parts: unknown[], separator?: string) => string} */
-const joined = (parts, separator = ", ") => parts.filter(Boolean).join(separator);
-
-/** @type {(delay: any) => string} */
-function delayText(delay) {
-  if (typeof delay === "string") return delay;
-  const [[shape, [first, second]]] = Object.entries(delay);
-  return shape === "uniform" ? `${first} to ${second}` : `${first} at the median and ${second} at p99 (${shape.replace("_", "-")})`;
-}
-
-/** @type {(cut: any) => string} */
-function cutText(cut) {
-  if (cut.byte !== undefined) return `after ${counted(cut.byte, "byte")} of the response`;
-  if (cut.share !== undefined) return `after ${percent(cut.share)} of the response`;
-  const points = { before: "before processing the request", after: "after processing the request", anywhere: "at a random point of the response" };
-  return points[cut];
-}
-
-/** @type {(value: any) => string} */
-function retryText(value) {
-  if (typeof value === "string" || Array.isArray(value)) return [value].flat().map((line) => `"${line}"`).join(" and ");
-  return `as a date, every ${Object.values(value)[0]}`;
-}
-
-/** @type {Record<string, (value: any) => string>} */
-const FAULTS = {
-  refuse: () => "Refuse connections",
-  revoke: () => "Revoke the agent",
-  pause: () => "Hold requests until the rule ends",
-  delay: (delay) => `Delay requests by ${delayText(delay)}`,
-  reset: (cut) => `Reset the connection ${cutText(cut)}`,
-  close: (cut) => `Close the connection ${cutText(cut)}`,
-  hang: (cut) => `Hang ${cutText(cut)}`,
-  slow: ({ bytes = 1, every, part = "all" }) =>
-    `Send the response${part === "all" ? "" : ` ${part}`} at ${counted(bytes, "byte")} every ${every}`,
-  flip_bit: (byte) => `Flip a bit in ${byte === "anywhere" ? "a random byte" : `byte ${byte}`} of the response`,
-  framing: (kind) => `Send invalid HTTP: ${plain(kind)}`,
-  http: (kind) => `Send unusual but valid HTTP: ${plain(kind)}`,
-  tls: (kind) => `Fail the TLS handshake: ${plain(kind)}`,
-  problem: ({ code, retry_after, release, portal_time_offset_ms, empty }) => joined([
-    `Respond with the error ${code}`,
-    retry_after !== undefined && `Retry-After ${retryText(retry_after)}`,
-    release && `requiring release ${release}`,
-    portal_time_offset_ms && `with a portal time ${offset(portal_time_offset_ms)}`,
-    empty && "without a body",
-  ]),
-  page: (status) => `Respond with a proxy's HTML page, status ${status}`,
-  redirect: ({ status, to }) => `Redirect to ${to ?? "the same URL"} with status ${status}`,
-  content_type: (type) => (type ? `Set Content-Type to ${type}` : "Remove Content-Type"),
-  json: (kind) => `Alter the response's JSON: ${plain(kind)}`,
-  clock: ({ offset_ms, drift_ppm, drifts_for }) => `Run the portal's clock ${joined([
-    offset_ms && offset(offset_ms),
-    drift_ppm && `with a drift of ${drift_ppm} ppm`,
-    drifts_for && `reset every ${drifts_for}`,
-  ])}`,
-  date_offset_ms: (ms) => `Set the Date header ${offset(ms)}`,
-  document: (kind) => `Alter the document: ${plain(kind)}`,
-  operation: (kind) => `Alter the operation: ${plain(kind)}`,
-  manifest: (kind) => `Alter the release manifest: ${plain(kind)}`,
-  snapshot: (kind) => `Alter the site snapshot: ${plain(kind)}`,
-};
-
-/** @type {Record<string, (value: any) => string>} In the order of display. */
-const CONDITIONS = {
-  endpoint: (endpoint) => `${endpoint} requests`,
-  agent: (agent) => `agent ${agent}`,
-  node: (names) => `node ${[names].flat().join(" or ")}`,
-  cluster: (names) => `cluster ${[names].flat().join(" or ")}`,
-  share: (share) => `${percent(share)} of the agents`,
-  from: (number) => `from each agent's request ${number}`,
-  to: (number) => `up to each agent's request ${number}`,
-  every: (number) => `1 request in ${number}`,
-  probability: (share) => `with ${percent(share)} probability`,
-  after: (time) => `starting after ${time}`,
-};
-
-const SELECTORS = ["endpoint", "agent", "node", "cluster", "share", "from", "to", "every"];
-
-/** @type {(fault: any) => string} */
-function faultText(fault) {
-  const [kind, value] = typeof fault === "string" ? [fault] : Object.entries(fault)[0];
-  return FAULTS[kind]?.(value) ?? JSON.stringify(fault);
-}
-
-/** @type {(rule: any) => string} */
-function scopeText({ fault, when = {}, times }) {
-  const keys = [...new Set([...Object.keys(CONDITIONS), ...Object.keys(when)])].filter((key) => when[key] != null);
-  const conditions = keys.map((key) => CONDITIONS[key]?.(when[key]) ?? `${key} ${JSON.stringify(when[key])}`);
-  const everything = fault === "refuse" || fault.tls ? "all connections" : "all requests";
-  return joined([!keys.some((key) => SELECTORS.includes(key)) && everything, ...conditions, times && `at most ${counted(times, "time")} per agent`]);
-}
-
-/** @type {(rule: any) => string} */
-const durationText = ({ lasts }) => plain(lasts ?? "10m");
-
 // Everything from the portal is inserted as text, because agents choose most of it.
 
 const API = "/_lab/v1";
@@ -174,11 +69,11 @@ const changeFaults = (path, method, body) =>
 /** @returns {Promise<void>} */
 async function faults() {
   const active = (await get("/faults")).faults.filter((fault) => fault.in_force);
-  fill("#faults", active.map(({ id, name, rule, struck }) => {
+  fill("#faults", active.map(({ id, name, rule, struck, description }) => {
     const button = Object.assign(document.createElement("button"), { textContent: "Clear", value: id });
     button.onclick = () => changeFaults(`/${encodeURIComponent(id)}`, "DELETE");
-    const fault = Object.assign(document.createElement("span"), { textContent: faultText(rule.fault), title: JSON.stringify(rule) });
-    return [name, button, rule.fault === "refuse" ? "not counted" : struck, fault, scopeText(rule), durationText(rule)];
+    const fault = Object.assign(document.createElement("span"), { textContent: description.replaceAll("`", ""), title: JSON.stringify(rule) });
+    return [name, button, rule.fault === "refuse" ? "not counted" : struck, fault, (rule.lasts ?? "10m").replace("_", " ")];
   }));
 }
 
@@ -189,14 +84,14 @@ function reason({ code, explanation, faults, flags, lost, status }) {
     ? explanation.came
     : explanation && `${explanation.rule}: expected ${explanation.expected}; received ${explanation.came}`;
   const otherFaults = faults.filter((name) => !cause?.includes(`fault \`${name}\``));
-  return joined([
+  return [
     code,
     explanation?.rule === "fault" ? cause.replaceAll("`", "") : cause,
     explanation?.signature?.near_miss.mistake,
     otherFaults.length && `fault: ${otherFaults.join(", ")}`,
     lost && status && "response lost",
     ...flags,
-  ], " · ");
+  ].filter(Boolean).join(" · ");
 }
 
 /** @type {(entry: any) => string | number} */
