@@ -12,16 +12,18 @@ mod edit;
 mod time;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use record::invariant;
 use serde_json::{Value, json};
 
 use self::edit::Edit;
-use crate::draft::Draft;
+use crate::draft::{Draft, duration_value};
 use crate::finding::{Check, Failure};
 
 /// The invariant that, like an expectation, depends on a reachable goal and a deadline.
 const CONVERGENCE: u8 = 10;
+const MARGIN: Duration = Duration::from_secs(15);
 
 /// Runs scenarios for [`shrink`].
 pub trait Runner: Sync {
@@ -78,9 +80,9 @@ pub fn shrink(case: Case, runner: &impl Runner) -> Case {
     let Some(failure) = failure_of(runner, &isolated, &check) else {
         return case;
     };
-    let has_deadline = matches!(check, Check::Expectation(_) | Check::Invariant(CONVERGENCE));
+    let has_deadline = has_deadline(&check);
     let needs_faults =
-        has_deadline && failure_of(runner, &edit::without_faults(&isolated), &check).is_none();
+        has_deadline && fails_without_faults(runner, &isolated, &check) == Some(false);
     let mut shrinker = Shrinker {
         runner,
         has_deadline,
@@ -99,9 +101,29 @@ pub fn shrink(case: Case, runner: &impl Runner) -> Case {
         shrinker.apply(|draft| edit::fewer_settings(draft, has_deadline));
         shrinker.apply(|draft| time::shorter(draft, has_deadline));
         if shrinker.best.draft == before {
-            return shrinker.best;
+            return with_margin(shrinker.best, case.draft.duration(), runner);
         }
     }
+}
+
+/// Lets the run continue a little after the failure, up to `longest`, because the timing of a live
+/// run or of a corrected agent differs.
+fn with_margin(case: Case, longest: Duration, runner: &impl Runner) -> Case {
+    if has_deadline(&case.failure.check) {
+        return case;
+    }
+    let mut draft = case.draft.clone();
+    let duration = (draft.duration() + MARGIN).min(longest);
+    draft.set("duration", duration_value(duration));
+    match failure_of(runner, &draft, &case.failure.check) {
+        Some(failure) => Case::new(draft, failure),
+        None => case,
+    }
+}
+
+/// Whether the check could be made to fail trivially.
+fn has_deadline(check: &Check) -> bool {
+    matches!(check, Check::Expectation(_) | Check::Invariant(CONVERGENCE))
 }
 
 /// Removes the other checks from a scenario. Returns it with the check's new identity.
@@ -133,9 +155,14 @@ fn failure_of(runner: &impl Runner, draft: &Draft, check: &Check) -> Option<Fail
     runner.run(draft)?.into_iter().find(|it| it.check == *check)
 }
 
+/// `None` if the scenario is invalid without its faults, because a time refers to one of them.
+fn fails_without_faults(runner: &impl Runner, draft: &Draft, check: &Check) -> Option<bool> {
+    let failures = runner.run(&edit::without_faults(draft))?;
+    Some(failures.iter().any(|it| it.check == *check))
+}
+
 struct Shrinker<'a, R> {
     runner: &'a R,
-    /// Whether the check could be made to fail trivially.
     has_deadline: bool,
     /// Whether the original scenario passes the check without its faults.
     needs_faults: bool,
@@ -174,11 +201,8 @@ impl<R: Runner> Shrinker<'_, R> {
             return None;
         }
         let failure = failure_of(self.runner, &draft, check)?;
-        if self.needs_faults {
-            let control = self.runner.run(&edit::without_faults(&draft))?;
-            if control.iter().any(|it| it.check == *check) {
-                return None;
-            }
+        if self.needs_faults && fails_without_faults(self.runner, &draft, check) == Some(true) {
+            return None;
         }
         Some(Case::new(draft, failure))
     }
@@ -186,8 +210,6 @@ impl<R: Runner> Shrinker<'_, R> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::Scenario;
 
@@ -233,7 +255,7 @@ mod tests {
         });
         let draft = shrink(case(Check::Invariant(6)), &model).draft;
         let size = (draft.agents(), draft.steps(), draft.duration().as_secs());
-        assert_eq!(size, (37, 1, 90), "{draft}");
+        assert_eq!(size, (37, 1, 90 + MARGIN.as_secs()), "{draft}");
         assert!(draft.to_string().contains("invariants = [\"pacing\"]"));
     }
 

@@ -12,6 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use fleet_sim::simulation::schedule::Schedule;
+use record::Exit;
 use record::result::Protocol;
 use scenario::Scenario;
 use scenario::draft::Draft;
@@ -144,6 +145,11 @@ impl Explorer {
     /// # Errors
     /// If the scenario is invalid or cannot start.
     pub fn failures(&self, draft: &Draft) -> Result<Option<Vec<Failure>>, String> {
+        Ok(self.evaluate(draft)?.map(|(_, failures)| failures))
+    }
+
+    /// Like [`Self::failures`], with the exit status that `loadgen sim` would have.
+    fn evaluate(&self, draft: &Draft) -> Result<Option<(Exit, Vec<Failure>)>, String> {
         let progress = Progress::default();
         let scenario = draft.parse().map_err(|errors| errors.to_string())?;
         let number = {
@@ -168,14 +174,18 @@ impl Explorer {
         self.state().running.remove(&number);
         match outcome {
             Ok(Ok(outcome)) if outcome.result.interrupted => Ok(None),
-            Ok(Ok(outcome)) => Ok(Some(Failure::all_in(&outcome.result))),
+            Ok(Ok(outcome)) => Ok(Some((
+                outcome.decision.exit,
+                Failure::all_in(&outcome.result),
+            ))),
             Ok(Err(NotStarted::Usage(reasons) | NotStarted::Preflight(reasons))) => {
                 Err(reasons.join("; "))
             }
             Err(panic) => {
                 let message = panic.downcast_ref::<String>().map(String::as_str);
                 let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
-                Ok(Some(vec![Failure::panic(message.unwrap_or("no message"))]))
+                let failure = Failure::panic(message.unwrap_or("no message"));
+                Ok(Some((Exit::Broken, vec![failure])))
             }
         }
     }
@@ -201,7 +211,9 @@ impl Search {
 
 impl Runner for Explorer {
     fn run(&self, draft: &Draft) -> Option<Vec<Failure>> {
-        self.failures(draft).ok().flatten()
+        let (exit, failures) = self.evaluate(draft).ok()??;
+        // A run in which the portal never responds is reported as aborted, not as failed.
+        (exit != Exit::Preflight).then_some(failures)
     }
 
     fn first<T: Send>(

@@ -79,6 +79,29 @@ fn shrunk_scenario_keeps_only_cause_and_overwrites_nothing() {
 }
 
 #[test]
+fn scenario_with_relative_deadline_is_shrunk() {
+    let dir = TestDir::with_scenario(&FAILING.replace("\"21s\"", "\"outage.start + 1s\""));
+    let output = dir.call(&["shrink", "s.toml", "--out", "."]);
+    assert!(output.stdout.contains("to 1 agent, 1 step"), "{output:?}");
+}
+
+#[test]
+fn shrunk_scenario_still_reaches_portal() {
+    // Without the first population, the portal would never respond.
+    let dir = TestDir::with_scenario(
+        r#"
+        name = "cut-off"
+        duration = "30s"
+        population = [{ name = "a", count = 3, tempo = 0.05 }, { name = "b", count = 3, tempo = 0.05 }]
+        expect = [{ enrolled = { exactly = "all" } }]
+        timeline = [{ do.inject = { name = "cut", fault = "partition", when = { node = "b-*" }, lasts = "1m" } }]
+        "#,
+    );
+    (dir.call(&["shrink", "s.toml", "--out", "."])).assert_verdict(1, "FAIL");
+    (dir.call(&["sim", "enrolled.toml"])).assert_verdict(1, "FAIL");
+}
+
+#[test]
 fn passing_scenario_has_nothing_to_shrink() {
     let output = TestDir::new().call(&["shrink", "steady", "--agents", "10"]);
     assert!(
