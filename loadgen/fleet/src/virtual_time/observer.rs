@@ -30,6 +30,8 @@ pub(super) struct PartitionObserver {
     /// Each agent's node name.
     names: Vec<NodeName>,
     trace: Option<Trace>,
+    /// Each agent's state as last traced. Empty without a trace.
+    traced_states: Vec<Gauge>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -47,6 +49,7 @@ impl PartitionObserver {
             calls: Vec::new(),
             names: Vec::new(),
             trace,
+            traced_states: Vec::new(),
         }
     }
 
@@ -55,6 +58,9 @@ impl PartitionObserver {
         self.slots.push(slot);
         self.calls.push(None);
         self.names.push(node);
+        if self.is_traced() {
+            self.traced_states.push(Gauge::Waiting);
+        }
     }
 
     /// An agent's collector, and its index in that collector.
@@ -83,6 +89,27 @@ impl PartitionObserver {
     pub(super) fn abort_requests(&mut self, at: Monotonic) {
         for agent in 0..self.calls.len() {
             self.call_ended(agent, at, Outcome::Aborted);
+        }
+    }
+
+    /// Adds a timeline step to the history that is being written, if its agent is in this partition.
+    pub(super) fn trace_step(&self, at: Monotonic, step: &str) {
+        if self.trace.as_ref().is_some_and(Trace::is_history) {
+            for agent in 0..self.names.len() {
+                self.trace_event(agent, at, || Entry::step(step));
+            }
+        }
+    }
+
+    /// Traces the agent's state if it has changed.
+    #[inline]
+    fn trace_state(&mut self, agent: usize, at: Monotonic) {
+        if self.is_traced() {
+            let (collector, index) = self.collector(agent);
+            let state = collector.state(index);
+            if std::mem::replace(&mut self.traced_states[agent], state) != state {
+                self.trace_event(agent, at, || Entry::state(state));
+            }
         }
     }
 
@@ -128,6 +155,11 @@ impl Observer for PartitionObserver {
         self.trace_event(agent, now.monotonic, || Entry::wait(wake));
         let (collector, index) = self.collector(agent);
         collector.wake(index, now, wake);
+        self.trace_state(agent, now.monotonic);
+    }
+
+    fn fault(&mut self, agent: usize, at: Monotonic, name: &str) {
+        self.trace_event(agent, at, || Entry::fault(name));
     }
 
     fn check_in(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
@@ -174,5 +206,6 @@ impl Observer for PartitionObserver {
         self.call_ended(agent, at, Outcome::Aborted);
         let (collector, index) = self.collector(agent);
         collector.set_state(index, Gauge::Down, run_time(at));
+        self.trace_state(agent, at);
     }
 }

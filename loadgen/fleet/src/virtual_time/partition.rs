@@ -296,6 +296,8 @@ impl<'a> Partition<'a> {
 
     /// Performs a timeline step and records its result.
     pub(super) fn step(&mut self, number: usize, action: &Action) {
+        let observer = self.simulation.observer();
+        observer.trace_step(self.simulation.now(), &self.timeline[number].what);
         let outcome = StepResult::combine(run_time(self.simulation.now()), &[self.perform(action)]);
         self.notes.extend(
             outcome

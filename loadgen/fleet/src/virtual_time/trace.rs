@@ -79,6 +79,10 @@ impl Trace {
         ))
     }
 
+    pub(super) fn is_history(&self) -> bool {
+        self.agent.is_some()
+    }
+
     /// Writes an event of `agent`. `entry` is called only if the agent is traced.
     pub(super) fn write(&self, at: Monotonic, agent: &NodeName, entry: impl FnOnce() -> Entry) {
         if self.agent.as_deref().is_some_and(|it| it != agent.as_str()) {

@@ -259,6 +259,9 @@ impl<O: Observer> Simulation<O> {
                 Payload::Pbx(request) => request.faults(&self.portal, portal_now),
                 Payload::CheckIn(request) => request.faults(&self.portal, portal_now),
             };
+            for name in faults.iter().flat_map(RequestFaults::names) {
+                self.observer.fault(agent, now, name);
+            }
             request.faults = faults.map(Box::new);
         }
         let mut wait_ms = 0;

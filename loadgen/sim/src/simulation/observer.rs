@@ -47,6 +47,11 @@ pub trait Observer {
         let _ = (agent, endpoint, intended);
     }
 
+    /// The portal applies the fault rule `name` to the call in flight.
+    fn fault(&mut self, agent: usize, at: Monotonic, name: &str) {
+        let _ = (agent, at, name);
+    }
+
     /// The call in flight ended with `outcome`, which the machine is about to receive.
     fn call_ended(&mut self, agent: usize, at: Monotonic, outcome: Outcome) {
         let _ = (agent, at, outcome);

@@ -21,6 +21,7 @@ impl PartitionObserver {
             CheckInEvent::Action(action) => collector.check_in_action(index, action, at),
             _ => {}
         }
+        self.trace_state(agent, now.monotonic);
     }
 
     /// The only place where the events of a host's state machine reach the trace and the log.
@@ -28,7 +29,7 @@ impl PartitionObserver {
         let at = now.monotonic;
         match event {
             CheckInEvent::Boot(state) => {
-                self.trace_event(agent, at, || Entry::boot::<Agent>(state))
+                self.trace_event(agent, at, || Entry::boot::<Agent>(state));
             }
             CheckInEvent::Input(input) => self.trace_event(agent, at, || Entry::input(input)),
             CheckInEvent::Action(action) => self.trace_event(agent, at, || Entry::action(action)),

@@ -1,4 +1,4 @@
-//! The events that both agents have, each as fields and as a sentence. `docs/loadgen.md` lists them.
+//! The events that both agents have, each as fields and as a sentence. `docs/traces.md` lists them.
 
 use agent_core::log_event::Severity;
 use agent_core::machine::{Action, Evidence, Input, Machine, Wake, WakeReason};
@@ -94,11 +94,20 @@ impl Entry {
         )
     }
 
+    pub(in crate::virtual_time) fn step(text: &str) -> Self {
+        Self::new(
+            Kind::Observed,
+            "step",
+            format!("timeline: {text}"),
+            json!({}),
+        )
+    }
+
     pub(in crate::virtual_time) fn fault(name: &str) -> Self {
         Self::new(
             Kind::Observed,
             "fault",
-            format!("fault `{name}` triggered"),
+            format!("fault `{name}` applies to the request"),
             json!({"name": name}),
         )
     }
