@@ -116,6 +116,8 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
     let mut fleet = Draft::new(&scenario, &source).map_err(Usage)?;
     // The scenario's own steps and expectations might not be valid for a smaller fleet.
     fleet.remove("/timeline");
+    // The warm-up may be relative to a step.
+    fleet.remove("/warm_up");
     fleet.set("expect", json!([{"duplicate_identities": {"at_most": 0}}]));
     let default = DEFAULT_AGENTS.max(scenario.populations.len() as u64);
     let overrides = Overrides {
