@@ -106,7 +106,7 @@ impl PartitionObserver {
     fn trace_state(&mut self, agent: usize, at: Monotonic) {
         if self.is_traced() {
             let (collector, index) = self.collector(agent);
-            let state = collector.state(index);
+            let (state, _) = collector.state(index);
             if std::mem::replace(&mut self.traced_states[agent], state) != state {
                 self.trace_event(agent, at, || Entry::state(state));
             }

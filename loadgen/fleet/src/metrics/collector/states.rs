@@ -7,10 +7,6 @@ use record::series::Gauge;
 use super::MetricsCollector;
 
 impl MetricsCollector {
-    pub(crate) fn state(&self, index: usize) -> Gauge {
-        self.agents[index].state
-    }
-
     /// Moves an agent to the state `to`, and updates the gauges and sync statistics.
     pub fn set_state(&mut self, index: usize, to: Gauge, at: Micros) {
         self.advance_recoveries(index, at);
