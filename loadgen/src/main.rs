@@ -10,6 +10,7 @@ mod docs;
 mod explain;
 mod explore;
 mod export;
+mod faults;
 mod kubernetes;
 mod list;
 mod merge;

@@ -4,6 +4,9 @@
 //! The live dashboard has its own thread, so that a slow terminal delays neither agents nor
 //! interrupts. If the terminal disappears or the dashboard panics, the run continues without it.
 
+#[cfg(test)]
+mod pictures;
+
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +24,7 @@ use tokio::time::Instant;
 use top::{Replay, Screen, Terminal, Theme, UserCommand};
 
 use crate::cli::{ScreenChoice, ScreenOptions, TerminalOptions};
+use crate::faults::{self, FaultTracker};
 
 /// The minimum time between redraws, and the maximum time between polls for updates.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
@@ -88,6 +92,7 @@ pub(crate) fn spawn_live(
     let screen = Screen::new(config.style);
     let live = LiveSource {
         snapshots: run.snapshots(),
+        faults: FaultTracker::new(run.scenario()),
         controls: run.dashboard_requests(),
         interrupt: run.interrupt(),
         out: out.to_owned(),
@@ -123,9 +128,8 @@ pub(crate) fn replay_result(
     let Some(terminal) = config.terminal() else {
         return false;
     };
-    let mut screen = Screen::for_replay(config.style);
+    let (mut screen, mut replay) = load_replay(config.style, result);
     log.iter().for_each(|line| screen.log(line));
-    let mut replay = Replay::new(replay::snapshots(result));
     replay.show(&mut screen);
     let source = ReplaySource {
         replay,
@@ -135,6 +139,13 @@ pub(crate) fn replay_result(
     // An error means that the terminal is gone, so it cannot be reported.
     let _ = event_loop(terminal, screen, source);
     true
+}
+
+/// A screen with a finished run's faults, and the replay that supplies its snapshots.
+fn load_replay(style: Theme, result: &RunResult) -> (Screen, Replay) {
+    let mut screen = Screen::for_replay(style);
+    screen.set_faults(faults::of_result(result));
+    (screen, Replay::new(replay::snapshots(result)))
 }
 
 /// Sends output to stderr again when dropped.
@@ -204,6 +215,7 @@ fn event_loop(
 /// The source for a run in progress.
 struct LiveSource {
     snapshots: watch::Receiver<Snapshot>,
+    faults: FaultTracker,
     controls: watch::Sender<DashboardRequest>,
     interrupt: watch::Sender<Interrupt>,
     out: PathBuf,
@@ -240,6 +252,9 @@ impl Source for LiveSource {
                 status = SourceStatus::Updated;
                 self.panic_if_requested();
                 let snapshot = self.snapshots.borrow_and_update().clone();
+                if let Some(faults) = self.faults.update(&snapshot.timeline) {
+                    screen.set_faults(faults);
+                }
                 screen.update(snapshot);
             }
         }

@@ -117,7 +117,13 @@ impl AgentQuery {
     pub fn matches(&self, name: &AgentName, state: Gauge, idle: Option<IdleWhy>) -> bool {
         let needle = self.filter.to_lowercase();
         let idle_reason = idle.map_or("", IdleWhy::label);
-        let fields = [&name.node, &name.cluster, state.label(), idle_reason];
+        // The dashboard's name for this state.
+        let alias = if state == Gauge::ToldToWait {
+            "rate_limited"
+        } else {
+            ""
+        };
+        let fields = [&name.node, &name.cluster, state.label(), alias, idle_reason];
         // Also match the displayed form of a label, such as `backing off` for `backing_off`.
         let contains_needle = |field: &&str| {
             let field = field.to_lowercase();

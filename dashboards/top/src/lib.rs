@@ -3,16 +3,20 @@
 //! It renders one snapshot per second from the `record` crate, and restores the terminal however the run ends.
 
 mod deprecated;
+mod fault;
 pub mod history;
 pub mod key;
+mod labels;
 pub mod replay;
 pub mod screen;
 pub mod screenshot;
 pub mod terminal;
 mod text;
 pub mod theme;
+mod trend;
 mod views;
 
+pub use fault::Fault;
 pub use key::Key;
 pub use replay::Replay;
 pub use screen::{Screen, UserCommand};

@@ -83,7 +83,7 @@ impl Replay {
     /// The status label for the title bar, such as `PAUSED`.
     pub fn status(&self) -> String {
         let label = match self.is_playing {
-            true => "PLAYS",
+            true => "PLAYING",
             false => "PAUSED",
         };
         match self.doublings {
@@ -107,8 +107,17 @@ impl Replay {
         screen.clear();
         let until = self.snapshots.len().min(self.index + 1);
         let from = until.saturating_sub(POINTS_MAX);
-        for snapshot in &self.snapshots[from..until] {
-            screen.update(snapshot.clone());
+        for index in from..until {
+            let mut snapshot = self.snapshots[index].clone();
+            // A result stores only the final evaluation, so show that one throughout.
+            if let Some(last) = self.snapshots.last()
+                && index == self.index
+                && snapshot.judged_at.is_none()
+            {
+                snapshot.judged_at = last.judged_at;
+                snapshot.judgements.clone_from(&last.judgements);
+            }
+            screen.update(snapshot);
         }
         screen.set_status(&self.status());
         true
@@ -161,7 +170,7 @@ mod tests {
         replay.press(Key::Char(' '));
         assert_eq!(
             (current_second(&replay), replay.status().as_str()),
-            (1, "PLAYS")
+            (1, "PLAYING")
         );
         replay.advance(Duration::from_millis(900));
         assert_eq!(current_second(&replay), 1);
@@ -209,23 +218,23 @@ mod tests {
         replay.press(Key::Char(' '));
         replay.press(Key::Char('+'));
         replay.press(Key::Char('='));
-        assert_eq!(replay.status(), "PLAYS 4x");
+        assert_eq!(replay.status(), "PLAYING 4x");
         replay.advance(Duration::from_secs(5));
         assert_eq!(current_second(&replay), 21);
         for _ in 0..3 {
             replay.press(Key::Char('-'));
         }
-        assert_eq!(replay.status(), "PLAYS 0.5x");
+        assert_eq!(replay.status(), "PLAYING 0.5x");
         replay.advance(Duration::from_secs(4));
         assert_eq!(current_second(&replay), 23);
         for _ in 0..100 {
             replay.press(Key::Char('-'));
         }
-        assert_eq!(replay.status(), "PLAYS 0.125x");
+        assert_eq!(replay.status(), "PLAYING 0.125x");
         for _ in 0..100 {
             replay.press(Key::Char('+'));
         }
-        assert_eq!(replay.status(), "PLAYS 1024x");
+        assert_eq!(replay.status(), "PLAYING 1024x");
     }
 
     #[test]

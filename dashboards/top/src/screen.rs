@@ -8,10 +8,12 @@ use record::Snapshot;
 use record::agents::AgentQuery;
 use record::snapshot::Arrivals;
 
+use crate::fault::Fault;
 use crate::history::History;
 use crate::key::Key;
 use crate::text::Scroll;
 use crate::theme::Theme;
+use crate::trend::Trend;
 use crate::views::{self, AgentBrowser, KeyHints, View};
 
 pub use crate::deprecated::in_screen::*;
@@ -62,11 +64,13 @@ pub struct Screen {
     frozen: Option<Box<RunData>>,
 }
 
-/// The latest snapshot and the history.
+/// The latest snapshot, the history and the faults.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RunData {
     pub(crate) now: Snapshot,
     pub(crate) history: History,
+    trend: Trend,
+    faults: Vec<Fault>,
 }
 
 impl Screen {
@@ -103,6 +107,7 @@ impl Screen {
     /// Adds the next second's snapshot.
     pub fn update(&mut self, snapshot: Snapshot) {
         self.data.history.push(&snapshot);
+        self.data.trend.push(&snapshot);
         if let Some(page) = &snapshot.agents_shown {
             self.browser.update(page);
         }
@@ -111,6 +116,16 @@ impl Screen {
             let remaining = seconds.checked_sub(1)?;
             Some((message, remaining))
         });
+    }
+
+    /// Replaces the run's faults. Each is displayed from its start on, so a replay sets them once.
+    pub fn set_faults(&mut self, mut faults: Vec<Fault>) {
+        for fault in &mut faults {
+            fault.name = strip_controls(&fault.name);
+            fault.effect = strip_controls(&fault.effect);
+        }
+        faults.sort_by_key(|fault| fault.window.from);
+        self.data.faults = faults;
     }
 
     /// Appends a log line, without its control characters and escape sequences.
@@ -123,7 +138,10 @@ impl Screen {
 
     /// Discards all snapshots.
     pub fn clear(&mut self) {
-        self.data = RunData::default();
+        self.data = RunData {
+            faults: std::mem::take(&mut self.data.faults),
+            ..RunData::default()
+        };
     }
 
     /// Shows that the run is ending. There may be no further snapshots.
@@ -242,6 +260,8 @@ impl Screen {
             scroll: self.scroll(),
             now: &displayed.now,
             history: &displayed.history,
+            trend: &displayed.trend,
+            faults: &displayed.faults,
             log: if is_log_hidden { &EMPTY_LOG } else { &self.log },
         }
     }

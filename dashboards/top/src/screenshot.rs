@@ -1,8 +1,8 @@
 //! Renders the screen as an SVG image for the documentation. The output is deterministic.
 //!
 //! Cells become text, which keeps the image small and searchable. Adjacent cells with the same
-//! style form one element that is stretched to its columns, so that any font fits. Bars are drawn
-//! as rectangles, because fonts differ in how they fill a cell.
+//! style form one element that is stretched to its columns, so that any font fits. Bars, lines and
+//! Braille dots are drawn as shapes, because fonts differ in how they fill a cell.
 
 use std::fmt::Write as _;
 
@@ -12,6 +12,7 @@ use ratatui::buffer::{Buffer, Cell};
 use ratatui::style::{Color, Modifier};
 
 use crate::screen::Screen;
+use crate::theme::SHADING;
 
 /// The size of a cell in pixels.
 const CELL_WIDTH: usize = 8;
@@ -61,7 +62,14 @@ fn render_buffer(buffer: &Buffer) -> String {
 
 /// Whether two adjacent cells can be drawn as one element.
 fn can_merge(one: &Cell, other: &Cell) -> bool {
-    let key = |cell: &Cell| (style(cell), level(cell).is_some(), is_rule(cell));
+    let key = |cell: &Cell| {
+        (
+            style(cell),
+            level(cell).is_some(),
+            strokes(cell),
+            dots(cell).is_some(),
+        )
+    };
     key(one) == key(other)
 }
 
@@ -81,24 +89,42 @@ fn draw_run(svg: &mut String, run: &[Cell], left: usize, top: usize) {
     if level(first).is_some() {
         return draw_bars(svg, run, left, top, foreground);
     }
-    if is_rule(first) {
-        return rectangle(svg, (left, top + CELL_HEIGHT / 2), (width, 1), foreground);
+    if dots(first).is_some() {
+        return draw_dots(svg, run, left, top, foreground);
     }
-    let text: String = run.iter().map(Cell::symbol).collect();
-    let blank = text.len() - text.trim_start().len();
-    let text = text.trim();
-    if text.is_empty() {
+    if let Some(strokes) = strokes(first) {
+        for &(x, y, width, height) in strokes {
+            // A stroke across a whole cell continues through the run.
+            let (count, width) = match width {
+                CELL_WIDTH => (1, width * run.len()),
+                _ => (run.len(), width),
+            };
+            for cell in 0..count {
+                let from = (left + cell * CELL_WIDTH + x, top + y);
+                rectangle(svg, from, (width, height), foreground);
+            }
+        }
         return;
     }
-    let _ = writeln!(
-        svg,
-        "<text x=\"{}\" y=\"{}\" fill=\"{foreground}\"{} textLength=\"{}\">{}</text>",
-        left + blank * CELL_WIDTH,
-        top + BASELINE,
-        if bold { " font-weight=\"bold\"" } else { "" },
-        text.chars().count() * CELL_WIDTH,
-        escaped(text)
-    );
+    let text: String = run.iter().map(Cell::symbol).collect();
+    // Browsers collapse repeated spaces, so each phrase is an element of its own.
+    let mut column = 0;
+    for phrase in text.split("  ") {
+        let blank = phrase.len() - phrase.trim_start().len();
+        let text = phrase.trim();
+        if !text.is_empty() {
+            let _ = writeln!(
+                svg,
+                "<text x=\"{}\" y=\"{}\" fill=\"{foreground}\"{} textLength=\"{}\">{}</text>",
+                left + (column + blank) * CELL_WIDTH,
+                top + BASELINE,
+                if bold { " font-weight=\"bold\"" } else { "" },
+                text.chars().count() * CELL_WIDTH,
+                escaped(text)
+            );
+        }
+        column += phrase.chars().count() + 2;
+    }
 }
 
 /// Draws bars, merging adjacent ones of the same height.
@@ -131,8 +157,50 @@ fn level(cell: &Cell) -> Option<usize> {
         .find_map(|(bar, level)| (bar == cell.symbol()).then_some(level))
 }
 
-fn is_rule(cell: &Cell) -> bool {
-    cell.symbol() == "─"
+/// The rectangles of a line-drawing character: left, top, width and height.
+fn strokes(cell: &Cell) -> Option<&'static [(usize, usize, usize, usize)]> {
+    Some(match cell.symbol() {
+        "─" => &[(0, 8, CELL_WIDTH, 1)],
+        "━" => &[(0, 7, CELL_WIDTH, 3)],
+        "│" => &[(4, 0, 1, CELL_HEIGHT)],
+        "┊" => &[(4, 2, 1, 4), (4, 10, 1, 4)],
+        "┤" => &[(4, 0, 1, CELL_HEIGHT), (1, 8, 3, 1)],
+        "┬" => &[(0, 8, CELL_WIDTH, 1), (4, 8, 1, 6)],
+        "└" => &[(4, 0, 1, 8), (4, 8, 4, 1)],
+        _ => return None,
+    })
+}
+
+/// The bit pattern of a Braille character.
+fn dots(cell: &Cell) -> Option<u8> {
+    let code = u32::from(cell.symbol().chars().next()?);
+    u8::try_from(code.checked_sub(0x2800)?).ok()
+}
+
+fn draw_dots(svg: &mut String, run: &[Cell], left: usize, top: usize, foreground: &str) {
+    /// The position of each bit's dot in its cell.
+    const POSITIONS: [(usize, usize); 8] = [
+        (2, 2),
+        (2, 6),
+        (2, 11),
+        (6, 2),
+        (6, 6),
+        (6, 11),
+        (2, 15),
+        (6, 15),
+    ];
+    svg.push_str("<path d=\"");
+    for (column, pattern) in run.iter().filter_map(dots).enumerate() {
+        for (bit, (x, y)) in POSITIONS.iter().enumerate() {
+            if pattern & (1 << bit) != 0 {
+                let _ = write!(svg, "M{} {}h0", left + column * CELL_WIDTH + x, top + y);
+            }
+        }
+    }
+    let _ = writeln!(
+        svg,
+        "\" stroke=\"{foreground}\" stroke-width=\"3\" stroke-linecap=\"round\"/>"
+    );
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,6 +214,7 @@ fn style(cell: &Cell) -> Style {
     let foreground = color(cell.fg);
     let (foreground, background) = match cell.modifier.contains(Modifier::REVERSED) {
         true => (BACKGROUND, foreground),
+        false if cell.bg == SHADING => (foreground, "#30303a"),
         false => (foreground, BACKGROUND),
     };
     Style {
@@ -161,6 +230,8 @@ fn color(color: Color) -> &'static str {
         Color::Cyan => "#88c0d0",
         Color::DarkGray => "#6b7689",
         Color::Green => "#a3be8c",
+        Color::LightBlue => "#6c8cf5",
+        Color::Magenta => "#d08ce0",
         Color::Red => "#e06c75",
         Color::Yellow => "#ebcb8b",
         _ => FOREGROUND,

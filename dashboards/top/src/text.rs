@@ -6,8 +6,8 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
-use record::Micros;
 use record::evaluation::grouped;
+use record::{Micros, Quantity};
 
 use crate::theme::{Theme, Tone};
 
@@ -203,6 +203,15 @@ pub(crate) fn rule(theme: Theme, width: u16, heading: &str) -> Line<'static> {
     ])
 }
 
+/// A rule with a note at its right end. The heading is truncated to leave space for the note.
+pub(crate) fn rule_with_note(theme: Theme, width: u16, heading: &str, note: &str) -> Line<'static> {
+    let width = width.saturating_sub(display_width(note) as u16 + u16::from(!note.is_empty()));
+    let heading = fit_width(theme, heading, usize::from(width).saturating_sub(4));
+    let mut line = rule(theme, width, heading.trim_end());
+    line.push_span(span(theme, Tone::Pending, note));
+    line
+}
+
 /// Pads or truncates text to exactly `width`. Truncation adds an ellipsis and never splits a
 /// number.
 pub(crate) fn fit_width(theme: Theme, text: &str, width: usize) -> String {
@@ -231,9 +240,38 @@ pub(crate) fn or_none(time: Option<Micros>) -> String {
     time.map_or_else(|| "-".to_owned(), |time| time.to_string())
 }
 
-/// Formats a count, or a dash if it is unknown.
-pub(crate) fn count_or_none(count: Option<u64>) -> String {
-    count.map_or_else(|| "-".to_owned(), grouped)
+/// Formats a rate per second, or a dash if it is unknown. A rate above zero never reads as zero.
+pub(crate) fn format_rate(rate: Option<f64>) -> String {
+    match rate {
+        None => "-/s".to_owned(),
+        Some(rate) if rate > 0.0 && rate < 0.95 => Quantity::PerSecond(rate).to_string(),
+        Some(rate) => format!("{}/s", grouped(rate.round() as u64)),
+    }
+}
+
+/// The width of a table's column with these cells.
+pub(crate) fn column_width<'a>(cells: impl Iterator<Item = &'a String>) -> usize {
+    cells.map(|cell| display_width(cell)).max().unwrap_or(0)
+}
+
+/// Arranges items in indented rows without splitting any. The gaps shrink if that saves wrapping.
+pub(crate) fn flow(items: Vec<Span<'static>>, width: u16) -> Vec<Line<'static>> {
+    let width = usize::from(width);
+    let tight: usize = items.iter().map(|item| 1 + item.width()).sum();
+    let gap = match tight <= width && tight + items.len() > width {
+        true => " ",
+        false => "  ",
+    };
+    let mut rows: Vec<Line<'static>> = Vec::new();
+    for item in items {
+        match rows.last_mut() {
+            Some(row) if row.width() + gap.len() + item.width() <= width => {
+                row.extend([Span::raw(gap), item]);
+            }
+            _ => rows.push(Line::from(vec![Span::raw(" "), item])),
+        }
+    }
+    rows
 }
 
 /// Formats a size in MiB or GiB.
@@ -252,26 +290,24 @@ pub(crate) fn format_limit(limit: u64) -> String {
     }
 }
 
-/// The offset and length in cells of a bar segment. A nonzero count always gets at least one cell.
-pub(crate) fn bar_segment(before: u64, count: u64, total: u64, width: usize) -> (usize, usize) {
-    if count == 0 || total == 0 || width == 0 {
-        return (0, 0);
-    }
-    let cells = |count: u64| {
-        let share = count.min(total) as f64 / total as f64;
-        (share * width as f64).round() as usize
-    };
-    let start = cells(before).min(width - 1);
-    let end = cells(before.saturating_add(count)).clamp(start + 1, width);
-    (start, end - start)
-}
-
 /// How the values of several seconds are combined into one cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Aggregation {
     /// The maximum, so that latency spikes stay visible.
     Max,
     Mean,
+}
+
+impl Aggregation {
+    /// Combines the values that are present.
+    pub(crate) fn of(self, values: impl Iterator<Item = Option<f64>> + Clone) -> Option<f64> {
+        let present = values.flatten();
+        let count = present.clone().count();
+        (count > 0).then(|| match self {
+            Aggregation::Max => present.fold(0.0, f64::max),
+            Aggregation::Mean => present.sum::<f64>() / count as f64,
+        })
+    }
 }
 
 /// Draws a bar chart as `height` rows from top to bottom, with the newest value on the right. A
@@ -309,14 +345,7 @@ fn downsample(values: &[Option<f64>], aggregation: Aggregation, width: usize) ->
     if width == 0 {
         return Vec::new();
     }
-    let aggregate = |seconds: &[Option<f64>]| {
-        let present = seconds.iter().flatten();
-        let count = present.clone().count();
-        (count > 0).then(|| match aggregation {
-            Aggregation::Max => present.copied().fold(0.0, f64::max),
-            Aggregation::Mean => present.sum::<f64>() / count as f64,
-        })
-    };
+    let aggregate = |seconds: &[Option<f64>]| aggregation.of(seconds.iter().copied());
     let chunk_size = values.len().div_ceil(width).max(1);
     values.chunks(chunk_size).map(aggregate).collect()
 }
@@ -357,15 +386,6 @@ mod tests {
             [Some(5.0), None, Some(4.0)]
         );
         assert_eq!(downsample(&values, Aggregation::Mean, 0), []);
-    }
-
-    #[test]
-    fn tiny_segment_gets_one_cell() {
-        assert_eq!(bar_segment(0, 1, 1_000_000, 20), (0, 1));
-        assert_eq!(bar_segment(999_999, 1, 1_000_000, 20), (19, 1));
-        assert_eq!(bar_segment(250, 500, 1_000, 20), (5, 10));
-        assert_eq!(bar_segment(0, 0, 1_000, 20), (0, 0));
-        assert_eq!(bar_segment(u64::MAX, u64::MAX, 1, 1), (0, 1));
     }
 
     #[test]

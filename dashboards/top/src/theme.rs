@@ -7,6 +7,9 @@ use std::borrow::Cow;
 use ratatui::buffer::Buffer;
 use ratatui::style::{Color, Modifier, Style};
 
+/// A dark grey.
+pub(crate) const SHADING: Color = Color::Indexed(236);
+
 /// The display capabilities to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Theme {
@@ -29,6 +32,11 @@ pub(crate) enum Tone {
     Bad,
     /// Pending or neutral.
     Pending,
+    /// An injected fault.
+    Fault,
+    /// Two further colours without a meaning, to distinguish series and columns.
+    Accent,
+    Info,
 }
 
 impl Theme {
@@ -46,6 +54,17 @@ impl Theme {
             Tone::Good => coloured(Color::Green),
             Tone::Bad => coloured(Color::Red).add_modifier(Modifier::BOLD),
             Tone::Pending => coloured(Color::Yellow),
+            Tone::Fault => coloured(Color::Magenta),
+            Tone::Accent => coloured(Color::Cyan),
+            Tone::Info => coloured(Color::LightBlue),
+        }
+    }
+
+    /// The background of a fault period in a chart.
+    pub(crate) const fn shading(self) -> Style {
+        match self.color {
+            true => Style::new().bg(SHADING),
+            false => Style::new(),
         }
     }
 
@@ -60,8 +79,12 @@ impl Theme {
     /// Applies the substitutions that change a text's width. Call this before layout, so that
     /// measured and drawn widths agree.
     pub(crate) fn text(self, text: &str) -> Cow<'_, str> {
-        match self.ascii && text.contains('…') {
-            true => Cow::Owned(text.replace('…', "...")),
+        match self.ascii && text.contains(['…', '≤', '≥']) {
+            true => Cow::Owned(
+                text.replace('…', "...")
+                    .replace('≤', "<=")
+                    .replace('≥', ">="),
+            ),
             false => Cow::Borrowed(text),
         }
     }
@@ -85,7 +108,9 @@ fn to_ascii(symbol: &str) -> char {
     match symbol {
         "─" => '-',
         "│" => '|',
-        "┌" | "┐" | "└" | "┘" => '+',
+        "┌" | "┐" | "└" | "┘" | "┤" | "┬" => '+',
+        "━" => '=',
+        "┊" => ':',
         "▁" => '.',
         "▂" => ':',
         "▃" => '-',

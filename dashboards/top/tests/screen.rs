@@ -14,11 +14,12 @@ use ratatui::style::Color;
 use record::agents::{AgentEvent, AgentLog, AgentName, AgentPage, AgentQuery, AgentRow, IdleWhy};
 use record::evaluation::{Bound, ViolationDetails};
 use record::label::Label as _;
+use record::micros::Window;
 use record::series::Gauge;
 use record::snapshot::{Arrivals, GeneratorUsage, LastSync, Percentiles, Rate};
 use record::timeline::{Step, StepOutcome, StepStatus};
 use record::{Endpoint, Evaluation, Micros, Outcome, Quantity, Snapshot, Verdict};
-use top::{Key, Screen, Theme, UserCommand};
+use top::{Fault, Key, Screen, Theme, UserCommand};
 
 const COLORS: Theme = Theme {
     color: true,
@@ -39,7 +40,11 @@ fn evaluation(text: &str, verdict: Verdict, measured: Option<Quantity>) -> Evalu
         verdict,
         figure: measured,
         of: None,
-        bound: Bound::AtMost(Quantity::Count(0)),
+        bound: Bound::AtMost(match measured {
+            Some(Quantity::Micros(_)) => Quantity::Micros(Micros::from_ms(250)),
+            Some(Quantity::Ratio(_)) => Quantity::Ratio(3.0),
+            _ => Quantity::Count(0),
+        }),
         place: "whole run".to_owned(),
         broke: None,
     }
@@ -192,6 +197,7 @@ fn snapshot_at(second: u64) -> Snapshot {
     snapshot.judgements = vec![
         Evaluation {
             of: Some(1_000),
+            bound: Bound::Exactly(Quantity::Count(1_000)),
             ..evaluation(
                 "all agents are enrolled",
                 Verdict::SoFar,
@@ -199,7 +205,7 @@ fn snapshot_at(second: u64) -> Snapshot {
             )
         },
         evaluation(
-            "99 % of sync answers come within 250 ms",
+            "99 % of sync responses come within 250 ms",
             Verdict::Pass,
             Some(Quantity::Micros(Micros(48_200))),
         ),
@@ -208,6 +214,7 @@ fn snapshot_at(second: u64) -> Snapshot {
                 (second >= 30).then_some(Micros::from_seconds(30)),
                 (Vec::new(), 0),
             ),
+            bound: Bound::AtLeast(Quantity::Share(0.999)),
             ..evaluation(
                 "at least 99.9 % of sync requests end in ok",
                 Verdict::Fail,
@@ -229,9 +236,26 @@ fn snapshot_at(second: u64) -> Snapshot {
     snapshot
 }
 
+/// A fault that has ended after a minute, and one that is still active.
+fn faults() -> Vec<Fault> {
+    let fault = |name: &str, from, until, effect: &str, agents| {
+        let [from, until] = [from, until].map(Micros::from_seconds);
+        let mut fault = Fault::new(name.to_owned(), Window { from, until });
+        fault.effect = effect.to_owned();
+        fault.agents = Some(agents);
+        fault.is_estimate = agents < 1_000;
+        fault
+    };
+    vec![
+        fault("slow", 30, 40, "delay at sync", 1_000),
+        fault("dark", 52, 85, "api_down", 300),
+    ]
+}
+
 /// A screen that has received the first minute of that run.
 fn after_one_minute(theme: Theme) -> Screen {
     let mut screen = Screen::new(theme);
+    screen.set_faults(faults());
     for at in 1..=60 {
         screen.update(snapshot_at(at));
         if at % 20 == 0 {
@@ -271,6 +295,103 @@ fn overview_at_80x24() {
 #[test]
 fn overview_at_200x60() {
     insta::assert_snapshot!(render(&after_one_minute(COLORS), 200, 60));
+}
+
+#[test]
+fn overview_without_colours() {
+    let theme = Theme {
+        color: false,
+        ascii: false,
+    };
+    insta::assert_snapshot!(render(&after_one_minute(theme), 120, 36));
+}
+
+#[test]
+fn fault_is_active_only_within_its_period() {
+    let mut faults = faults();
+    faults[0].step = Some(0);
+    let mut screen = Screen::new(COLORS);
+    screen.set_faults(faults);
+    for (second, overview, timeline) in [
+        (29, "Faults: none active ─", "starts in 1 s"),
+        (
+            33,
+            " slow  7 s left  1,000 agents  delay at sync",
+            "ACTIVE, 7 s left, 1,000 agents",
+        ),
+        (40, "Faults: none active, 1 ended", "ended at 40 s"),
+        (
+            60,
+            " dark  25 s left  ~300 agents  api_down",
+            "ended at 40 s",
+        ),
+    ] {
+        screen.update(snapshot_at(second));
+        let output = render(&screen, 80, 24);
+        assert!(output.contains(overview), "{output}");
+        let output = render(&press_keys(screen.clone(), "3"), 160, 24);
+        assert!(output.contains(timeline), "{output}");
+    }
+}
+
+#[test]
+fn fault_periods_are_marked_at_their_times() {
+    let buffer = render_buffer(&after_one_minute(COLORS), 138, 24);
+    // The first plot has 61 columns from column 7 on, so each is one second.
+    let shaded = (0..=60).filter(|second| buffer[(7 + second, 4)].bg != Color::Reset);
+    let expected: Vec<u16> = (30..=40).chain(52..=60).collect();
+    assert_eq!(shaded.collect::<Vec<u16>>(), expected);
+}
+
+#[test]
+fn ten_error_codes_fit_at_80x24() {
+    let mut screen = after_one_minute(COLORS);
+    let mut next = snapshot_at(61);
+    let errors = [
+        ("protocol_too_old", "426 protocol_too_old"),
+        ("unsupported_media_type", "415 unsupported_media_type"),
+        ("too_many_requests", "429 too_many_requests"),
+        ("internal", "503 internal"),
+        ("other_5xx", "other 5xx"),
+        ("timed_out_connect", "connect timeout"),
+        ("broken_answer", "invalid response"),
+    ];
+    for (label, _) in errors {
+        let outcome = Outcome::from_label(label).unwrap();
+        (0..120).for_each(|_| next.account.ended(Endpoint::Sync, outcome));
+    }
+    screen.update(next);
+    let output = render(&screen, 80, 24);
+    let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
+    let new = errors.map(|(_, name)| format!("{name} 120 120/s"));
+    let earlier = ["response timeout 10 0/s", "replayed 3 0/s", "reset 1 0/s"];
+    for error in new.iter().map(String::as_str).chain(earlier) {
+        assert!(words.contains(error), "{error}: {output}");
+    }
+}
+
+#[test]
+fn expectations_scroll_in_overview() {
+    let mut screen = after_one_minute(COLORS);
+    let output = render(&screen, 80, 24);
+    assert!(output.contains("99.82 % ≥ 99.9 %"), "{output}");
+    assert!(!output.contains("no identity twice"), "{output}");
+    screen.press(Key::End);
+    let output = render(&screen, 80, 24);
+    assert!(output.contains("no identity twice"), "{output}");
+}
+
+#[test]
+fn replay_shows_final_expectations_throughout() {
+    let mut replay = top::Replay::new(vec![Snapshot::default(), snapshot_at(60)]);
+    replay.press(Key::Home);
+    let mut screen = Screen::for_replay(COLORS);
+    replay.show(&mut screen);
+    let output = render(&screen, 120, 24);
+    assert!(
+        output.contains("at the end of the run: 3 of 6 pass"),
+        "{output}"
+    );
 }
 
 #[test]
@@ -475,7 +596,7 @@ fn arrivals_can_be_paused_until_all_started() {
     let mut held = snapshot_at(10);
     held.arrivals = Arrivals::Held;
     screen.update(held);
-    for (width, banner) in [(80, "ARRIVALS HELD 10s/120s"), (40, "HELD 10s/120s")] {
+    for (width, banner) in [(80, "RAMP-UP PAUSED 10s/120s"), (40, "PAUSED 10s/120s")] {
         let output = render(&screen, width, 12);
         assert!(output.contains(banner), "{output}");
     }
@@ -488,7 +609,7 @@ fn arrivals_can_be_paused_until_all_started() {
     assert_eq!(screen.press(Key::Char('p')), None);
     let output = render(&screen, 80, 24);
     assert!(output.contains(" all agents have started; "), "{output}");
-    assert!(!output.contains("HELD"), "{output}");
+    assert!(!output.contains("PAUSED"), "{output}");
 }
 
 #[test]
@@ -849,6 +970,7 @@ proptest! {
         ascii in any::<bool>(),
     ) {
         let mut screen = Screen::new(Theme { color, ascii });
+        screen.set_faults(faults());
         for at in 1..=seconds {
             screen.update(snapshot_at(at));
         }

@@ -11,6 +11,7 @@
 //! | `metrics` | collecting and merging measurements |
 //! | `target` | the portal-control interface, the embedded portal, and access to an external one |
 //! | `timeline` | the interpreter that performs a scenario's steps on any backend |
+//! | [`outlook`] | the expected fault periods of a run in progress, for the dashboard |
 //! | [`live`] | runs over real connections, with the embedded and the external backend |
 //! | [`virtual_time`] | runs without a clock or connections, with the virtual backend |
 //! | [`explore`] | searching random schedules for failures, and shrinking them |
@@ -20,6 +21,7 @@ mod deprecated;
 pub mod explore;
 pub mod live;
 mod metrics;
+pub mod outlook;
 mod plan;
 mod target;
 mod timeline;

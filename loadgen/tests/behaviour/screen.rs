@@ -449,13 +449,42 @@ fn follows_agent_and_pauses_arrivals() {
     pty.wait_for_screen("Events of nodes-1 in clu_nodes-1");
     pty.wait_for_screen("s sync: ok (");
     pty.press("p");
-    pty.wait_for_screen("ARRIVALS HELD");
+    pty.wait_for_screen("RAMP-UP PAUSED");
     pty.press("pQ");
     running.wait();
     pty.finish();
     let notes = dir.result().notes;
     let is_pause_note = |note: &String| note.starts_with("agent starts were paused manually at ");
     assert!(notes.iter().any(is_pause_note), "{notes:?}");
+}
+
+#[test]
+fn fault_is_shown_live_and_in_replay() {
+    let steps = r#"
+        [[timeline]]
+        at = "1s"
+        do.inject = { name = "dark", fault = "api_down", when = { node = ["nodes-1", "nodes-2"] }, lasts = "5m" }
+    "#;
+    let dir = TestDir::with_scenario(
+        &(scenario_expecting(ENROLLED).replace("\"2s\"", "\"10m\"") + steps),
+    );
+    let mut pty = Pty::new(120, 24);
+    let running = pty.start(&mut dir.loadgen(&RUN));
+    pty.wait_for_screen("Faults: 1 active");
+    pty.wait_for_screen(" left  2 agents  api_down");
+    pty.press("3");
+    pty.wait_for_screen("ACTIVE, 4 min");
+    pty.press("1");
+    pty.wait_for_screen(" left  2 agents  api_down");
+    pty.press("Q");
+    running.wait();
+    pty.finish();
+    let mut pty = Pty::new(80, 24);
+    let running = pty.start(&mut dir.loadgen(&["view", "out", "--screen", "on"]));
+    pty.wait_for_screen("Faults: none active, 1 ended");
+    pty.press("q");
+    running.wait();
+    pty.finish();
 }
 
 // A replay shows the timeline as it was at the displayed second.
@@ -718,7 +747,7 @@ fn replay_starts_paused_at_end() {
     pty.wait_for_screen("Expectations: PASS 1 expectation passed");
     pty.wait_for_screen("all agents are enrolled");
     pty.press(" ");
-    pty.wait_for_screen("PLAYS 1s/2s");
+    pty.wait_for_screen("PLAYING 1s/2s");
     // Playback pauses at the end.
     pty.wait_for_screen("PAUSED 2s/2s");
     pty.press("\u{1b}[H");

@@ -10,6 +10,7 @@ use record::{Micros, agents::AgentName};
 
 use super::Scene;
 use crate::key::Key;
+use crate::labels;
 use crate::text::{fit_width, line, or_none, rule, with_spaces, wrapped};
 use crate::theme::Tone;
 
@@ -191,7 +192,11 @@ fn list(scene: &Scene<'_>, page: &AgentPage, width: u16, height: u16) -> Vec<Lin
         lines.push(line(scene.theme, tone, format!(" {mark} {cells}")));
     }
     if page.matching == 0 {
-        lines.push(line(scene.theme, Tone::Plain, " Nobody."));
+        lines.push(line(
+            scene.theme,
+            Tone::Plain,
+            " No agents match the filter.",
+        ));
     }
     lines
 }
@@ -204,7 +209,7 @@ enum Column {
     Synced,
     Document,
     Clock,
-    LastCall,
+    LastRequest,
     Cluster,
 }
 
@@ -220,7 +225,7 @@ impl Column {
         (Column::Synced, 9, 9),
         (Column::Document, 6, 6),
         (Column::Clock, 10, 10),
-        (Column::LastCall, 15, 30),
+        (Column::LastRequest, 15, 30),
         (Column::Cluster, 20, 40),
     ];
 
@@ -228,10 +233,10 @@ impl Column {
         match self {
             Column::Node => "node",
             Column::State => "state",
-            Column::Synced => "synced",
+            Column::Synced => "last sync",
             Column::Document => "doc",
-            Column::Clock => "clock",
-            Column::LastCall => "last call",
+            Column::Clock => "skew",
+            Column::LastRequest => "last request",
             Column::Cluster => "cluster",
         }
     }
@@ -255,8 +260,8 @@ impl Column {
                     }
                     _ => reason.label(),
                 }),
-                (None, true) => format!("{} +op", with_spaces(row.state.label())),
-                (None, false) => with_spaces(row.state.label()),
+                (None, true) => format!("{} +op", labels::state(row.state)),
+                (None, false) => labels::state(row.state),
             },
             Column::Synced => or_none(row.synced_ago),
             Column::Document => match row.generation {
@@ -264,12 +269,12 @@ impl Column {
                 generation => generation.to_string(),
             },
             Column::Clock => match row.clock_offset_ms {
-                0 => "right".to_owned(),
+                0 => "0 s".to_owned(),
                 ms => format!("{:+.1} s", ms as f64 / 1e3),
             },
-            Column::LastCall => row.last_call.map_or_else(
+            Column::LastRequest => row.last_call.map_or_else(
                 || "-".to_owned(),
-                |(endpoint, outcome)| format!("{endpoint} {}", with_spaces(outcome.label())),
+                |(endpoint, outcome)| format!("{endpoint} {}", labels::outcome(outcome)),
             ),
         }
     }
@@ -302,7 +307,7 @@ impl Columns {
                 true => format!("{text:>width$}"),
                 false => {
                     // Leave two spaces after a number, and one after a text.
-                    let before = usize::from(*column == Column::LastCall) * 2;
+                    let before = usize::from(*column == Column::LastRequest) * 2;
                     let text = fit_width(scene.theme, &text, width - before - 1);
                     format!("{:before$}{text} ", "")
                 }

@@ -3,16 +3,16 @@
 use ratatui::text::Line;
 use record::counters::EndpointCounters as Counters;
 use record::evaluation::grouped;
-use record::label::Label as _;
 use record::{Endpoint, Outcome};
 
 use super::Scene;
 use super::latency;
-use crate::text::{line, rule, with_spaces};
+use crate::labels;
+use crate::text::{line, rule};
 use crate::theme::Tone;
 
-/// The width of the row labels.
-const LABEL_WIDTH: usize = 19;
+/// The minimum width of the row labels.
+const LABEL_WIDTH_MIN: usize = 19;
 
 /// The endpoints with at least one scheduled request.
 pub(super) fn active_endpoints(scene: &Scene<'_>) -> Vec<Endpoint> {
@@ -39,6 +39,9 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         return vec![Line::default(), line(theme, Tone::Plain, text)];
     }
     let total = scene.now.account.total();
+    let label_width = (total.ended.counted())
+        .map(|(outcome, _)| labels::outcome(outcome).len() + 1)
+        .fold(LABEL_WIDTH_MIN, usize::max);
     // No count in a column exceeds its number of scheduled requests.
     let column_width =
         |(name, counters): &(&str, &Counters)| name.len().max(grouped(counters.planned).len()) + 2;
@@ -48,7 +51,7 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     };
     // Show only whole columns, and reserve space for the total first.
     let all = ("all", &total);
-    let mut remaining = usize::from(width).saturating_sub(LABEL_WIDTH + column_width(&all));
+    let mut remaining = usize::from(width).saturating_sub(label_width + column_width(&all));
     let mut columns: Vec<(&str, &Counters)> = endpoints
         .iter()
         .map(|endpoint| (endpoint.label(), scene.now.account.endpoint(*endpoint)))
@@ -78,11 +81,7 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         line(
             theme,
             tone,
-            format!(
-                " {:<width$}{cells}",
-                with_spaces(name),
-                width = LABEL_WIDTH - 1
-            ),
+            format!(" {:<width$}{cells}", name, width = label_width - 1),
         )
     };
     let names: String = columns
@@ -92,8 +91,8 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
 
     let mut lines = vec![
         rule(theme, width, &heading),
-        line(theme, Tone::Heading, format!("{:<LABEL_WIDTH$}{names}", "")),
-        row("due", Tone::Plain, &|counters| counters.planned),
+        line(theme, Tone::Heading, format!("{:<label_width$}{names}", "")),
+        row("scheduled", Tone::Plain, &|counters| counters.planned),
         row("dropped", Tone::Plain, &|counters| counters.dropped),
         row("started", Tone::Plain, &|counters| counters.started),
         row("in flight", Tone::Plain, &Counters::in_flight),
@@ -106,8 +105,8 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
             true => Tone::Good,
             false => Tone::Bad,
         };
-        let name = outcome.label();
-        lines.push(row(name, tone, &|counters| counters.ended[*outcome]));
+        let name = labels::outcome(*outcome);
+        lines.push(row(&name, tone, &|counters| counters.ended[*outcome]));
     }
     lines
 }

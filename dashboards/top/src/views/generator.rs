@@ -63,7 +63,7 @@ pub(super) fn lines(scene: &Scene<'_>, body: Rect) -> Vec<Line<'static>> {
     let mut lines = vec![rule(
         theme,
         body.width,
-        "This process, and the mock portal if it runs in it",
+        "Resource usage, including an embedded mock portal",
     )];
     let cpu = Chart::new(
         scene

@@ -1,11 +1,11 @@
-//! Latencies of successful requests by endpoint: the last second's percentiles, and charts of the
-//! history. An endpoint without requests in the last second shows dashes.
+//! Latencies of successful requests by endpoint: the last second's percentiles, and a sparkline of the
+//! p99. An endpoint without requests in the last second shows dashes.
 //!
 //! Response time is measured from the scheduled start, and service time from the first byte sent.
 
 use ratatui::text::Line;
+use record::Endpoint;
 use record::snapshot::Percentiles;
-use record::{Endpoint, Micros};
 
 use super::Scene;
 use crate::history::{Quantile, Time};
@@ -17,14 +17,6 @@ const TABLE_COLUMNS: usize = 70;
 /// The widths of an endpoint's name and of a value in the narrow table.
 const NAME_WIDTH: usize = 12;
 const VALUE_WIDTH: usize = 9;
-
-/// The number of lines above the endpoint rows.
-pub(super) const fn heading_height(width: usize) -> usize {
-    match width {
-        0..TABLE_COLUMNS => 2,
-        _ => 1,
-    }
-}
 
 /// The narrow table: response times only, with as many percentiles as fit.
 fn responses(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> Vec<Line<'static>> {
@@ -64,18 +56,6 @@ fn last_second(scene: &Scene<'_>, endpoint: Endpoint, time: Time) -> Option<Perc
     }
 }
 
-fn history_of(
-    scene: &Scene<'_>,
-    endpoint: Endpoint,
-    time: Time,
-    quantile: Quantile,
-) -> Vec<Option<f64>> {
-    scene.history.curve(|point| {
-        let percentiles = point.times[endpoint].get(time)?;
-        Some(quantile.of(&percentiles).0 as f64)
-    })
-}
-
 /// One line per endpoint, with all six percentiles and a chart of the response p99.
 pub(super) fn table(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> Vec<Line<'static>> {
     let theme = scene.theme;
@@ -109,7 +89,9 @@ pub(super) fn table(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> 
                 text.push_str(&format!(" {value:>width$}"));
             }
         }
-        let values = history_of(scene, *endpoint, Time::Response, Quantile::P99);
+        let values = scene
+            .history
+            .curve(|point| Some(point.times[*endpoint].response?.p99.0 as f64));
         let bars = bar_chart(
             &values,
             max_value([&values]),
@@ -120,70 +102,6 @@ pub(super) fn table(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> 
         let mut line = line(theme, Tone::Plain, text + " ");
         line.push_span(span(theme, Tone::Pending, bars.concat()));
         lines.push(line);
-    }
-    lines
-}
-
-/// The number of lines that [`charts`] needs per endpoint for charts of this `height`.
-pub(super) const fn charts_height(height: usize) -> usize {
-    3 * height
-}
-
-/// Three charts per endpoint and kind of latency, with their latest values.
-pub(super) fn charts(
-    scene: &Scene<'_>,
-    endpoints: &[Endpoint],
-    width: usize,
-    height: usize,
-) -> Vec<Line<'static>> {
-    let theme = scene.theme;
-    // Each chart is preceded by its percentile's name and value.
-    let half = width.saturating_sub(13) / 2;
-    let chart_width = half.saturating_sub(17);
-    let response = format!(
-        "Response, due to end: last second, and {:.0} s",
-        scene.history.length().as_seconds()
-    );
-    let heading = format!(
-        "{:<10}{response:<half$}{}",
-        "Latency", "Service, first byte to end"
-    );
-    let mut lines = vec![rule(theme, width as u16, &heading)];
-    for endpoint in endpoints {
-        let sides = [Time::Response, Time::Service].map(|time| {
-            let values = Quantile::ALL.map(|quantile| history_of(scene, *endpoint, time, quantile));
-            (
-                last_second(scene, *endpoint, time),
-                max_value(&values),
-                values,
-            )
-        });
-        for (index, quantile) in Quantile::ALL.iter().enumerate() {
-            let columns = sides.each_ref().map(|(percentiles, top, values)| {
-                let last = or_none(percentiles.as_ref().map(|it| quantile.of(it)));
-                let any = values[index].iter().flatten().next();
-                let max = any.map(|_| Micros(max_value([&values[index]]) as u64));
-                let max = or_none(max);
-                let bars = bar_chart(&values[index], *top, Aggregation::Max, chart_width, height);
-                ([(quantile.name(), last), ("max", max)], bars)
-            });
-            for row in 0..height {
-                let name = match index == 0 && row == 0 {
-                    true => endpoint.label(),
-                    false => "",
-                };
-                let mut line = line(theme, Tone::Heading, format!(" {name:<11}"));
-                for (labels, bars) in &columns {
-                    let label = match labels.get(row) {
-                        Some((name, value)) => format!(" {name} {value:>10} "),
-                        None => " ".repeat(16),
-                    };
-                    line.push_span(span(theme, Tone::Plain, label));
-                    line.push_span(span(theme, Tone::Pending, format!("{} ", bars[row])));
-                }
-                lines.push(line);
-            }
-        }
     }
     lines
 }

@@ -1,9 +1,10 @@
 //! The views and their common frame: the title bar, the status bar and the help.
 //!
-//! A screen smaller than 60 by 15 shows text only, and one smaller than 20 by 5 shows a single
+//! A screen smaller than 60 by 20 shows text only, and one smaller than 20 by 5 shows a single
 //! line.
 
 mod agents;
+mod chart;
 mod endpoints;
 mod generator;
 mod histories;
@@ -23,9 +24,11 @@ use ratatui::text::Line;
 use record::snapshot::Arrivals;
 use record::{Micros, Snapshot, progress_line};
 
+use crate::fault::Fault;
 use crate::history::History;
 use crate::text::{Scroll, draw_lines, first_fitting, line, page, span, wrapped};
 use crate::theme::{Theme, Tone};
+use crate::trend::Trend;
 
 /// A view. They are numbered from 1 in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,6 +89,9 @@ pub(crate) struct Scene<'a> {
     pub(crate) scroll: &'a Scroll,
     pub(crate) now: &'a Snapshot,
     pub(crate) history: &'a History,
+    pub(crate) trend: &'a Trend,
+    /// Sorted by start.
+    pub(crate) faults: &'a [Fault],
     pub(crate) log: &'a VecDeque<String>,
 }
 
@@ -103,7 +109,7 @@ impl Layout {
     fn for_area(area: Rect) -> Self {
         match (area.width, area.height) {
             (0..20, _) | (_, 0..5) => Layout::Line,
-            (20..60, _) | (_, 5..15) => Layout::TextOnly,
+            (20..60, _) | (_, 5..20) => Layout::TextOnly,
             _ => Layout::Full,
         }
     }
@@ -133,7 +139,7 @@ pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
             overview::draw(scene, buffer, body);
             Vec::new()
         }
-        (View::Overview, _) => page(overview::text_lines(scene, body)),
+        (View::Overview, _) => page(overview::text_lines(scene, body.width)),
         (View::Endpoints, _) => page(endpoints::lines(scene, body.width)),
         (View::Timeline, _) => page(timeline::lines(scene, body.width)),
         (View::Agents, _) if has_histories(scene.now) => page(histories::lines(scene, body.width)),
@@ -174,14 +180,14 @@ fn progress(now: &Snapshot) -> String {
 /// the view's name.
 fn right_title(scene: &Scene<'_>, width: usize) -> String {
     let frozen = if scene.frozen { "FROZEN" } else { "" };
-    let held = match scene.now.arrivals {
-        Arrivals::Held => ["ARRIVALS HELD", "HELD"],
+    let paused = match scene.now.arrivals {
+        Arrivals::Held => ["RAMP-UP PAUSED", "PAUSED"],
         Arrivals::GoOn | Arrivals::Over => ["", ""],
     };
     let progress = progress(scene.now);
     let labels = [
-        [frozen, held[0], scene.status, &progress],
-        [frozen, held[1], scene.status, &progress],
+        [frozen, paused[0], scene.status, &progress],
+        [frozen, paused[1], scene.status, &progress],
         [frozen, "", "", &progress],
         ["", "", "", &progress],
     ];
@@ -265,7 +271,7 @@ impl KeyHints {
 /// The keys of a live run.
 pub(crate) static RUN_KEYS: KeyHints = KeyHints {
     line: [
-        " 1-6 Tab  p pause starts  f freeze  s snapshot  q stop  Q stop now  ? help",
+        " 1-6 Tab  p pause ramp-up  f freeze  s snapshot  q stop  Q stop now  ? help",
         " 1-6 Tab  p pause  f freeze  s snapshot  q stop  ? help",
         " 1-6 Tab p f s q Q  ? help",
     ],
@@ -292,13 +298,13 @@ pub(crate) static RUN_KEYS: KeyHints = KeyHints {
 /// The keys of a replay.
 pub(crate) static REPLAY_KEYS: KeyHints = KeyHints {
     line: [
-        " 1-6 Tab  Space play  Left Right step  + - speed  f freeze  q leave  ? help",
-        " 1-6 Tab  Space play  f freeze  q leave  ? help",
+        " 1-6 Tab  Space play  Left Right step  + - speed  f freeze  q quit  ? help",
+        " 1-6 Tab  Space play  f freeze  q quit  ? help",
         " 1-6 Tab Space f q  ? help",
     ],
     agents: [
-        " 1-6 Tab  Space play  Left Right step  + - speed  q leave  ? help",
-        " 1-6 Tab  Space play  q leave  ? help",
+        " 1-6 Tab  Space play  Left Right step  + - speed  q quit  ? help",
+        " 1-6 Tab  Space play  q quit  ? help",
         " 1-6 Tab Space q  ? help",
     ],
     help: &[
@@ -310,7 +316,7 @@ pub(crate) static REPLAY_KEYS: KeyHints = KeyHints {
         "Home, End    jump to the start or end",
         "+, -         double or halve the speed",
         "f            freeze or unfreeze the display",
-        "q, Ctrl-C    leave",
+        "q, Ctrl-C    quit",
         "?            show this help; any key closes it",
     ],
 };

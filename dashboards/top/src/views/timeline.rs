@@ -1,9 +1,14 @@
 //! The Timeline view: the scenario's steps with their times and outcomes.
 
+use std::collections::BTreeMap;
+
 use ratatui::text::Line;
-use record::timeline::{Step, StepStatus};
+use record::Snapshot;
+use record::evaluation::grouped;
+use record::timeline::{Step, StepOutcome, StepStatus};
 
 use super::Scene;
+use crate::fault::{Fault, countdown};
 use crate::text::{first_fitting, line, rule, wrapped};
 use crate::theme::Tone;
 
@@ -33,12 +38,15 @@ pub(super) fn lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     if width >= WIDE {
         let names = format!(
             " {:<DUE_WIDTH$}{:<DONE_WIDTH$}{}",
-            "due", "done", "step and outcome"
+            "scheduled", "actual", "step and outcome"
         );
         lines.push(line(theme, Tone::Muted, names));
     }
-    for step in steps.iter() {
-        let (tone, time, description) = describe_step(scene, step);
+    let faults: BTreeMap<usize, &Fault> = (scene.faults.iter())
+        .filter_map(|fault| Some((fault.step?, fault)))
+        .collect();
+    for (index, step) in steps.iter().enumerate() {
+        let (tone, time, description) = describe_step(scene, step, faults.get(&index).copied());
         let due = step.due.to_string();
         let rows = match width >= WIDE {
             true => {
@@ -65,41 +73,80 @@ fn progress_labels(scene: &Scene<'_>) -> [String; 2] {
     let is_done = |step: &&Step| step.outcome_at(scene.now.at).is_some();
     let completed = steps.iter().filter(is_done).count();
     let progress = format!("{completed} of {} done", steps.len());
-    match (steps.get(completed), &scene.now.end) {
-        (Some(next), None) => {
-            let wait = next.due.since(scene.now.at);
+    match next_step(scene.now).filter(|next| next.due > scene.now.at) {
+        Some(next) => {
+            let wait = countdown(next.due, scene.now.at);
             [
                 format!("{progress}, the next in {wait}"),
                 format!("{progress}, next {wait}"),
             ]
         }
-        _ => [progress.clone(), progress],
+        None => [progress.clone(), progress],
+    }
+}
+
+/// The next scheduled step, or else one that is waiting for its condition.
+pub(super) fn next_step(now: &Snapshot) -> Option<&Step> {
+    let is_pending =
+        |step: &&Step| step.became != StepStatus::LeftOut && step.outcome_at(now.at).is_none();
+    let pending = now.timeline.iter().filter(is_pending);
+    let next = pending.min_by_key(|step| (step.due <= now.at, step.due));
+    next.filter(|_| now.end.is_none())
+}
+
+/// The tone and the state of a fault rule that was injected successfully.
+fn describe_fault(now: &Snapshot, fault: &Fault, execution: &StepOutcome) -> (Tone, String) {
+    let agents = fault.agent_count();
+    let agents = agents.map_or_else(String::new, |count| format!(", {count}"));
+    if now.at < fault.window.from {
+        let wait = countdown(fault.window.from, now.at);
+        return (Tone::Pending, format!("starts in {wait}{agents}"));
+    }
+    if fault.is_active(now.at) {
+        return (
+            Tone::Fault,
+            format!("ACTIVE, {}{agents}", fault.time_left(now)),
+        );
+    }
+    let ended = format!("ended at {}{agents}", fault.window.until);
+    match execution.struck {
+        None => (Tone::Plain, ended),
+        Some(0) => (Tone::Bad, format!("{ended}, never triggered")),
+        Some(1) => (Tone::Plain, format!("{ended}, triggered once")),
+        Some(count) => (
+            Tone::Plain,
+            format!("{ended}, triggered {} times", grouped(count)),
+        ),
     }
 }
 
 /// A step's tone, its actual or expected time, and its description.
-fn describe_step(scene: &Scene<'_>, step: &Step) -> (Tone, String, String) {
+fn describe_step(scene: &Scene<'_>, step: &Step, fault: Option<&Fault>) -> (Tone, String, String) {
     let now = scene.now.at;
     let description = step.what.clone();
     match (&step.became, step.outcome_at(now)) {
         (_, Some(execution)) => {
-            let tone = match execution.refused {
-                0 => Tone::Good,
-                _ => Tone::Bad,
+            let (tone, state) = match (execution.refused, fault) {
+                (0, Some(fault)) => describe_fault(scene.now, fault, execution),
+                (0, None) => (Tone::Good, execution.to_string()),
+                _ => (Tone::Bad, execution.to_string()),
             };
             (
                 tone,
                 format!("at {}", execution.at),
-                format!("{description}: {execution}"),
+                format!("{description}: {state}"),
             )
         }
         (StepStatus::LeftOut, None) => (Tone::Pending, "skipped".to_owned(), description),
         (StepStatus::ToCome | StepStatus::Done(_), None) if scene.now.end.is_some() => {
             (Tone::Pending, "not reached".to_owned(), description)
         }
+        (StepStatus::ToCome | StepStatus::Done(_), None) if step.due <= now => {
+            (Tone::Pending, "waiting".to_owned(), description)
+        }
         (StepStatus::ToCome | StepStatus::Done(_), None) => (
             Tone::Muted,
-            format!("in {}", step.due.since(now)),
+            format!("in {}", countdown(step.due, now)),
             description,
         ),
     }

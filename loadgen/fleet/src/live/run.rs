@@ -40,6 +40,7 @@ pub struct PreparedRun {
     /// Present if this is a capacity search.
     search: Option<(Plan, fn(Event<'_>))>,
     runtime: Runtime,
+    scenario: Arc<Scenario>,
     coordinator: Coordinator,
     interrupt: watch::Sender<Interrupt>,
     messages: Vec<String>,
@@ -125,7 +126,13 @@ pub(super) fn prepare_part(
     };
     let (interrupt, interrupted) = watch::channel(Interrupt::No);
     let is_external = options.portal.is_some();
-    let mut coordinator = Coordinator::new(scenario, options, unavailable, shards, interrupted);
+    let mut coordinator = Coordinator::new(
+        Arc::clone(&scenario),
+        options,
+        unavailable,
+        shards,
+        interrupted,
+    );
     if let Some(error) = runtime
         .block_on(coordinator.set_up())
         .filter(|_| is_external)
@@ -133,6 +140,7 @@ pub(super) fn prepare_part(
         return Err(preflight_failed(error));
     }
     Ok(PreparedRun {
+        scenario,
         search: None,
         coordinator,
         interrupt,
@@ -145,6 +153,7 @@ pub(super) fn prepare_part(
 /// A handle to a run in progress.
 #[derive(Debug)]
 pub struct Run {
+    scenario: Arc<Scenario>,
     snapshots: watch::Receiver<Snapshot>,
     metrics: watch::Sender<Exposition>,
     dashboard_requests: watch::Sender<DashboardRequest>,
@@ -153,6 +162,11 @@ pub struct Run {
 }
 
 impl Run {
+    /// The scenario that is running.
+    pub fn scenario(&self) -> Arc<Scenario> {
+        Arc::clone(&self.scenario)
+    }
+
     /// The metrics for Prometheus, updated every second.
     pub fn metrics(&self) -> watch::Receiver<Exposition> {
         self.metrics.subscribe()
@@ -234,6 +248,7 @@ impl PreparedRun {
         let (snapshot, snapshots) = watch::channel(Snapshot::default());
         let (dashboard_requests, request_receiver) = watch::channel(DashboardRequest::default());
         let Self {
+            scenario,
             runtime,
             coordinator,
             interrupt,
@@ -255,6 +270,7 @@ impl PreparedRun {
             })
             .map_err(preflight_failed)?;
         Ok(Run {
+            scenario,
             metrics,
             snapshots,
             dashboard_requests,

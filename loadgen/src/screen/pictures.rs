@@ -1,4 +1,4 @@
-//! Checks the README's screenshots, which are rendered from a stored result in the same way as by
+//! Checks the dashboard's screenshots, which are rendered from a stored result in the same way as by
 //! `loadgen view`.
 //!
 //! `cargo xtask pictures` regenerates them.
@@ -11,29 +11,31 @@
 use std::fs;
 use std::path::Path;
 
-use record::{RunResult, replay};
-use top::{Key, Replay, Screen, Theme, screenshot};
+use record::RunResult;
+use top::{Key, Theme, screenshot};
+
+use super::load_replay;
 
 /// If this environment variable is set, the test overwrites the screenshots.
 const REGENERATE_VARIABLE: &str = "DRAW_PICTURES";
 
 /// Each screenshot's name, view key, seconds before the end, columns and rows.
-const PICTURES: [(&str, char, usize, u16, u16); 2] = [
-    ("overview", '1', 0, 120, 40),
-    ("endpoints", '2', 55, 80, 16),
+const PICTURES: [(&str, char, usize, u16, u16); 3] = [
+    ("overview", '1', 140, 136, 38),
+    ("overview-80x24", '1', 140, 80, 24),
+    ("endpoints", '2', 140, 80, 18),
 ];
 
 #[test]
 fn screenshots_are_up_to_date() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/pictures");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/pictures");
     let result = RunResult::read(&fs::read(directory.join("example.json")).unwrap()).unwrap();
     let theme = Theme {
         color: true,
         ascii: false,
     };
     for (name, view, before_end, columns, rows) in PICTURES {
-        let mut screen = Screen::for_replay(theme);
-        let mut replay = Replay::new(replay::snapshots(&result));
+        let (mut screen, mut replay) = load_replay(theme, &result);
         (0..before_end).for_each(|_| replay.press(Key::Left));
         replay.show(&mut screen);
         screen.press(Key::Char(view));

@@ -1,0 +1,197 @@
+//! Describes a scenario's faults for the dashboard, whose snapshots do not contain them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fleet::outlook;
+use record::timeline::{Step, StepStatus};
+use record::{Micros, RunResult};
+use scenario::fault::Injection;
+use scenario::{Action, Fault, FaultPeriod, FaultRule, Scenario};
+
+/// The faults of a finished run. There are none if its scenario cannot be parsed.
+pub(crate) fn of_result(result: &RunResult) -> Vec<top::Fault> {
+    let Ok(scenario) = Scenario::of_run(&result.run) else {
+        return Vec::new();
+    };
+    let periods = scenario.fault_periods(result);
+    FaultTracker::new(Arc::new(scenario)).describe(periods, &result.timeline)
+}
+
+/// Follows the faults of a run.
+pub(crate) struct FaultTracker {
+    scenario: Arc<Scenario>,
+    /// The timeline at the latest update.
+    timeline: Option<Arc<[Step]>>,
+    /// The number of selected agents by the JSON of a rule's `when`. Counting visits every agent.
+    agents: BTreeMap<String, Option<u64>>,
+}
+
+impl FaultTracker {
+    pub(crate) fn new(scenario: Arc<Scenario>) -> Self {
+        Self {
+            scenario,
+            timeline: None,
+            agents: BTreeMap::new(),
+        }
+    }
+
+    /// The faults that a live run has injected, with their expected ends. Returns `None` if the
+    /// timeline has not changed.
+    pub(crate) fn update(&mut self, timeline: &Arc<[Step]>) -> Option<Vec<top::Fault>> {
+        if self.timeline.replace(Arc::clone(timeline)).as_ref() == Some(timeline) {
+            return None;
+        }
+        let periods = outlook::fault_periods(&self.scenario, timeline);
+        Some(self.describe(periods, timeline))
+    }
+
+    /// Adds details to the periods, and drops those whose step is pending or was rejected.
+    fn describe(&mut self, periods: Vec<FaultPeriod>, timeline: &[Step]) -> Vec<top::Fault> {
+        let scenario = Arc::clone(&self.scenario);
+        // A period has only a name, and belongs to the latest earlier step with that name.
+        let mut steps = BTreeMap::new();
+        for (index, (entry, step)) in scenario.timeline.iter().zip(timeline).enumerate() {
+            let (at, took_effect) = match &step.became {
+                StepStatus::Done(outcome) => (outcome.at, outcome.refused < outcome.meant),
+                StepStatus::ToCome if entry.once.is_none() => (step.due, false),
+                StepStatus::ToCome | StepStatus::LeftOut => continue,
+            };
+            let name = match &entry.action {
+                Action::Inject(injection) => injection.rule.name.clone(),
+                action => action.text(),
+            };
+            steps.insert((name, at), (index, took_effect));
+        }
+        let profile = scenario.portal.profile.rules(scenario.portal.chance);
+        let describe = |period: FaultPeriod| {
+            let name = period.name;
+            let earlier = (name.clone(), Micros::ZERO)..=(name.clone(), period.window.from);
+            let mut fault = top::Fault::new(name, period.window);
+            let injection = match steps.range(earlier).next_back() {
+                Some((_, (_, false))) => return None,
+                Some((_, &(index, true))) => match &scenario.timeline[index].action {
+                    Action::Inject(injection) => {
+                        fault.step = Some(index);
+                        Some(&**injection)
+                    }
+                    Action::Crash { lasts, .. } => {
+                        fault.effect = std::mem::replace(&mut fault.name, "crash".to_owned());
+                        fault.window.until = fault.window.from + Micros::from(*lasts);
+                        if let StepStatus::Done(outcome) = &timeline[index].became {
+                            fault.agents = Some(outcome.meant);
+                        }
+                        fault.step = Some(index);
+                        None
+                    }
+                    _ => None,
+                },
+                None => profile.iter().find(|it| it.rule.name == fault.name),
+            };
+            if let Some(injection) = injection {
+                fault.effect = effect(&injection.rule);
+                fault.agents = self.selected_agents(injection);
+                fault.is_estimate = injection.rule.when.share.is_some();
+            }
+            Some(fault)
+        };
+        periods.into_iter().filter_map(describe).collect()
+    }
+
+    fn selected_agents(&mut self, injection: &Injection) -> Option<u64> {
+        let cached = self.agents.entry(injection.written["when"].to_string());
+        *cached.or_insert_with(|| outlook::selected_agents(&self.scenario, injection))
+    }
+}
+
+/// A rule's fault and endpoint, such as `426 protocol_too_old at sync`.
+fn effect(rule: &FaultRule) -> String {
+    let mut text = match &rule.fault {
+        Fault::Problem(problem) => format!("{} {}", problem.code.status(), problem.code.as_str()),
+        Fault::Page(status) => format!("{status} proxy page"),
+        fault => fault.name().to_owned(),
+    };
+    if let Some(endpoint) = rule.when.endpoint {
+        text.push_str(&format!(" at {}", endpoint.label()));
+    }
+    match rule.times {
+        None => text,
+        Some(1) => format!("{text}, once each"),
+        Some(times) => format!("{text}, {times} times each"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use record::timeline::StepOutcome;
+
+    use super::*;
+
+    const SCENARIO: &str = r#"
+        name = "faults"
+        duration = "5m"
+        [[population]]
+        name = "a"
+        count = 30
+        [[population]]
+        name = "b"
+        count = 20
+        labels = { site = "x" }
+        [[timeline]]
+        at = "10s"
+        do.inject = { name = "old", fault = { problem = { code = "protocol_too_old" } }, when = { endpoint = "sync", node = "a-1*" }, lasts = "until_cleared" }
+        [[timeline]]
+        at = "20s"
+        do.inject = { name = "dark", fault = "api_down", when = { label = { site = "x" }, share = 0.5 }, lasts = "30s" }
+        [[timeline]]
+        at = "40s"
+        do.clear = "old"
+        [[expect]]
+        enrolled = { exactly = "all" }
+    "#;
+
+    #[test]
+    fn live_faults_have_expected_ends_and_agent_counts() {
+        let scenario = Arc::new(Scenario::parse("s.toml", SCENARIO).unwrap());
+        let timeline = |done: usize| -> Arc<[Step]> {
+            let steps = scenario.timeline.iter().enumerate();
+            let step = |(index, entry): (usize, &scenario::TimelineEntry)| Step {
+                due: entry.at.into(),
+                what: entry.text(),
+                became: match index < done {
+                    true => StepStatus::Done(StepOutcome::new(entry.at.into(), 1, [])),
+                    false => StepStatus::ToCome,
+                },
+            };
+            steps.map(step).collect()
+        };
+        let mut tracker = FaultTracker::new(Arc::clone(&scenario));
+        assert_eq!(tracker.update(&timeline(0)), Some(Vec::new()));
+        assert_eq!(tracker.update(&timeline(0)), None);
+        assert_eq!(tracker.update(&timeline(1)).unwrap().len(), 1);
+        let faults = tracker.update(&timeline(2)).unwrap();
+        let details = faults.iter().map(|it| {
+            let until = it.window.until.as_seconds();
+            (
+                it.effect.as_str(),
+                until,
+                it.agents,
+                it.is_estimate,
+                it.step,
+            )
+        });
+        assert_eq!(
+            details.collect::<Vec<_>>(),
+            [
+                (
+                    "426 protocol_too_old at sync",
+                    40.0,
+                    Some(11),
+                    false,
+                    Some(0)
+                ),
+                ("api_down", 50.0, Some(10), true, Some(1)),
+            ]
+        );
+    }
+}
