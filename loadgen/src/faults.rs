@@ -7,7 +7,7 @@ use fleet::outlook;
 use record::timeline::{Step, StepStatus};
 use record::{Micros, RunResult};
 use scenario::fault::Injection;
-use scenario::{Action, Fault, FaultPeriod, FaultRule, Scenario};
+use scenario::{Action, FaultPeriod, Scenario};
 
 /// The faults of a finished run. There are none if its scenario cannot be parsed.
 pub(crate) fn of_result(result: &RunResult) -> Vec<top::Fault> {
@@ -89,7 +89,7 @@ impl FaultTracker {
                 None => profile.iter().find(|it| it.rule.name == fault.name),
             };
             if let Some(injection) = injection {
-                fault.effect = effect(&injection.rule);
+                fault.effect = injection.rule.description().replace('`', "");
                 fault.agents = self.selected_agents(injection);
                 fault.is_estimate = injection.rule.when.share.is_some();
             }
@@ -101,23 +101,6 @@ impl FaultTracker {
     fn selected_agents(&mut self, injection: &Injection) -> Option<u64> {
         let cached = self.agents.entry(injection.written["when"].to_string());
         *cached.or_insert_with(|| outlook::selected_agents(&self.scenario, injection))
-    }
-}
-
-/// A rule's fault and endpoint, such as `426 protocol_too_old at sync`.
-fn effect(rule: &FaultRule) -> String {
-    let mut text = match &rule.fault {
-        Fault::Problem(problem) => format!("{} {}", problem.code.status(), problem.code.as_str()),
-        Fault::Page(status) => format!("{status} proxy page"),
-        fault => fault.name().to_owned(),
-    };
-    if let Some(endpoint) = rule.when.endpoint {
-        text.push_str(&format!(" at {}", endpoint.label()));
-    }
-    match rule.times {
-        None => text,
-        Some(1) => format!("{text}, once each"),
-        Some(times) => format!("{text}, {times} times each"),
     }
 }
 
@@ -170,27 +153,16 @@ mod tests {
         assert_eq!(tracker.update(&timeline(0)), None);
         assert_eq!(tracker.update(&timeline(1)).unwrap().len(), 1);
         let faults = tracker.update(&timeline(2)).unwrap();
+        assert!(faults[0].effect.starts_with("HTTP 426 protocol_too_old"));
         let details = faults.iter().map(|it| {
             let until = it.window.until.as_seconds();
-            (
-                it.effect.as_str(),
-                until,
-                it.agents,
-                it.is_estimate,
-                it.step,
-            )
+            (it.name.as_str(), until, it.agents, it.is_estimate, it.step)
         });
         assert_eq!(
             details.collect::<Vec<_>>(),
             [
-                (
-                    "426 protocol_too_old at sync",
-                    40.0,
-                    Some(11),
-                    false,
-                    Some(0)
-                ),
-                ("api_down", 50.0, Some(10), true, Some(1)),
+                ("old", 40.0, Some(11), false, Some(0)),
+                ("dark", 50.0, Some(10), true, Some(1)),
             ]
         );
     }

@@ -14,7 +14,7 @@ pub struct Fault {
     pub name: String,
     /// It may end in the future, and is empty for an instant.
     pub window: Window,
-    /// A short description, such as `426 protocol_too_old at sync`.
+    /// A short description, such as `HTTP 426 protocol_too_old on sync requests`.
     pub effect: String,
     /// The number of agents that the fault selects, if known.
     pub agents: Option<u64>,

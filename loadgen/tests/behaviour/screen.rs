@@ -468,14 +468,14 @@ fn fault_is_shown_live_and_in_replay() {
     let dir = TestDir::with_scenario(
         &(scenario_expecting(ENROLLED).replace("\"2s\"", "\"10m\"") + steps),
     );
-    let mut pty = Pty::new(120, 24);
+    let mut pty = Pty::new(160, 24);
     let running = pty.start(&mut dir.loadgen(&RUN));
     pty.wait_for_screen("Faults: 1 active");
-    pty.wait_for_screen(" left  2 agents  api_down");
+    pty.wait_for_screen(" left  2 agents  Kubernetes API down");
     pty.press("3");
     pty.wait_for_screen("ACTIVE, 4 min");
     pty.press("1");
-    pty.wait_for_screen(" left  2 agents  api_down");
+    pty.wait_for_screen(" left  2 agents  Kubernetes API down");
     pty.press("Q");
     running.wait();
     pty.finish();
