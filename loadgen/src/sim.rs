@@ -23,7 +23,7 @@ use console::run::{
 use fleet::run::NotStarted;
 use fleet::usage::runtime_threads;
 use fleet::virtual_time::{
-    Options, Processors, Progress, SimulationOutcome, Trace, Wire, simulate, unsupported_reason,
+    Options, Processors, Progress, SimulationOutcome, Trace, Wire, simulate,
 };
 use record::evaluation::grouped;
 use record::{Decision, Exit, Findings, Micros, RunResult, decide};
@@ -46,9 +46,6 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
         protocol::mutant::choose(mutant);
     }
     let scenario = scenario(&options.scenario)?;
-    if let Some(reason) = unsupported_reason(&scenario) {
-        return Err(Usage(reason));
-    }
     if let Some(trace) = &options.trace
         && is_same_file(trace, Path::new(&options.scenario.scenario))
     {

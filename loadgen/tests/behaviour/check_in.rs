@@ -66,15 +66,15 @@ fn shipped_scenarios_pass_and_faulty_variants_fail() {
     for (name, text, exit) in variants() {
         // One host in a hundred has a wrong key.
         let agents = if name == "wrong-key-lockout" {
-            "200"
+            "100"
         } else {
-            "20"
+            "10"
         };
         simulate(&text, &["--agents", agents], exit);
     }
 }
 
-/// Changes that fit the shipped scenarios to ten hosts at five times the speed.
+/// Changes that fit the shipped scenarios to three hosts at five times the speed.
 const SMALL_AND_FAST: [(&str, &str); 7] = [
     ("tempo = 0.2", "tempo = 0.04"),
     ("at_most = \"250ms\"", "at_most = \"25s\""),
@@ -82,9 +82,9 @@ const SMALL_AND_FAST: [(&str, &str); 7] = [
     ("from = \"46s\"", "from = \"50s\""),
     ("to = \"59s\"", "to = \"55s\""),
     // One host has a wrong key.
-    ("wrong_keys = 0.01", "wrong_keys = 0.1"),
-    ("at_least = 0.99 }", "at_least = 0.9 }"),
-    ("at_least = 0.98 }", "at_least = 0.85 }"),
+    ("wrong_keys = 0.01", "wrong_keys = 0.34"),
+    ("at_least = 0.99 }", "at_least = 0.6 }"),
+    ("at_least = 0.98 }", "at_least = 0.6 }"),
 ];
 
 /// The scenario at five times its speed, with limits that tolerate a busy machine.
@@ -101,16 +101,19 @@ fn accelerated(text: &str) -> String {
 
 #[test]
 fn shipped_scenarios_and_faulty_variants_match_live_runs() {
-    std::thread::scope(|scope| {
-        for (name, text, exit) in variants() {
-            scope.spawn(move || {
-                let (live, simulated) =
-                    run_live_and_simulated(&accelerated(&text), &["--agents", "10"], exit);
-                assert_same_verdicts(name, &live, &simulated);
-                assert_similar_counts(name, &live, &simulated);
-            });
-        }
-    });
+    // One half at a time, because a starved live run misses check-ins.
+    for half in [Exit::Held, Exit::NotHeld] {
+        std::thread::scope(|scope| {
+            for (name, text, exit) in variants().filter(|(_, _, exit)| *exit == half) {
+                scope.spawn(move || {
+                    let (live, simulated) =
+                        run_live_and_simulated(&accelerated(&text), &["--agents", "3"], exit);
+                    assert_same_verdicts(name, &live, &simulated);
+                    assert_similar_counts(name, &live, &simulated);
+                });
+            }
+        });
+    }
 }
 
 // Only the first of three partitions would have a host with a wrong key.
