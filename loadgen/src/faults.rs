@@ -125,7 +125,7 @@ mod tests {
         do.inject = { name = "old", fault = { problem = { code = "protocol_too_old" } }, when = { endpoint = "sync", node = "a-1*" }, lasts = "until_cleared" }
         [[timeline]]
         at = "20s"
-        do.inject = { name = "dark", fault = "api_down", when = { label = { site = "x" }, share = 0.5 }, lasts = "30s" }
+        do.inject = { name = "dark", fault = "partition", when = { label = { site = "x" }, share = 0.5 }, lasts = "30s" }
         [[timeline]]
         at = "40s"
         do.clear = "old"

@@ -463,7 +463,7 @@ fn fault_is_shown_live_and_in_replay() {
     let steps = r#"
         [[timeline]]
         at = "1s"
-        do.inject = { name = "dark", fault = "api_down", when = { node = ["nodes-1", "nodes-2"] }, lasts = "5m" }
+        do.inject = { name = "dark", fault = "partition", when = { node = ["nodes-1", "nodes-2"] }, lasts = "5m" }
     "#;
     let dir = TestDir::with_scenario(
         &(scenario_expecting(ENROLLED).replace("\"2s\"", "\"10m\"") + steps),
@@ -471,11 +471,11 @@ fn fault_is_shown_live_and_in_replay() {
     let mut pty = Pty::new(160, 24);
     let running = pty.start(&mut dir.loadgen(&RUN));
     pty.wait_for_screen("Faults: 1 active");
-    pty.wait_for_screen(" left  2 agents  Kubernetes API down");
+    pty.wait_for_screen(" left  2 agents  portal unreachable");
     pty.press("3");
     pty.wait_for_screen("ACTIVE, 4 min");
     pty.press("1");
-    pty.wait_for_screen(" left  2 agents  Kubernetes API down");
+    pty.wait_for_screen(" left  2 agents  portal unreachable");
     pty.press("Q");
     running.wait();
     pty.finish();
