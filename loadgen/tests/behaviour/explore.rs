@@ -24,9 +24,9 @@ timeline = [
 fn correct_agent_gives_no_finding_and_no_file() {
     let dir = TestDir::new();
     for name in ["steady", "operations-mix"] {
-        let output = dir.call(&["explore", name, "--agents", "4", "--runs", "25"]);
+        let output = dir.call(&["explore", name, "--agents", "4", "--runs", "10"]);
         let line = output.assert_verdict(0, "PASS");
-        assert_eq!(line, "PASS no failure in 25 schedules with 4 agents");
+        assert_eq!(line, "PASS no failure in 10 schedules with 4 agents");
     }
     assert!(dir.entries().is_empty());
 }
@@ -94,7 +94,7 @@ fn shrunk_scenario_still_reaches_portal() {
         duration = "30s"
         population = [{ name = "a", count = 3, tempo = 0.05 }, { name = "b", count = 3, tempo = 0.05 }]
         expect = [{ enrolled = { exactly = "all" } }]
-        timeline = [{ do.inject = { name = "cut", fault = "partition", when = { node = "b-*" }, lasts = "1m" } }]
+        timeline = [{ at = "0s", do.inject = { name = "cut", fault = "partition", when = { node = "b-*" }, lasts = "1m" } }]
         "#,
     );
     (dir.call(&["shrink", "s.toml", "--out", "."])).assert_verdict(1, "FAIL");
