@@ -654,10 +654,10 @@ fn validates_command_line_overrides() {
     // If `--duration` shortens the run, the errors point to the option and name the affected keys.
     let short = Scenario::parse_with("s.toml", VALID, overrides(None, Some("4s"), None));
     insta::assert_snapshot!(short.unwrap_err().to_string(), @r"
-    --duration: leaves nothing to evaluate: the warm-up is 10s, the run 4s
-    --duration: population[0].arrival: takes 5s, the run ends after 4s
     --duration: timeline[0].at: 30s is not before the end of the run, 4s
     --duration: timeline[1].at: 40s is not before the end of the run, 4s
+    --duration: leaves nothing to evaluate: the warm-up is 10s, the run 4s
+    --duration: population[0].arrival: takes 5s, the run ends after 4s
     ");
 }
 
