@@ -202,11 +202,15 @@ mod tests {
             };
             let scenario = Scenario::parse_with(shipped.name, shipped.text, overrides).unwrap();
             let draft = Draft::new(&scenario, shipped.text).unwrap();
-            let rendered = Scenario {
+            let mut rendered = Scenario {
                 text: scenario.text.clone(),
                 overrides: scenario.overrides.clone(),
                 ..draft.parse().unwrap()
             };
+            // An expectation records the fleet size in the file, which is now the overridden one.
+            for (new, old) in rendered.expect.iter_mut().zip(&scenario.expect) {
+                new.agents = old.agents;
+            }
             assert_eq!(rendered, scenario, "{draft}");
         }
     }

@@ -254,8 +254,10 @@ mod tests {
             draft.agents() >= 37 && text.contains("partition") && draft.duration().as_secs() >= 90
         });
         let draft = shrink(case(Check::Invariant(6)), &model).draft;
-        let size = (draft.agents(), draft.steps(), draft.duration().as_secs());
-        assert_eq!(size, (37, 1, 90 + MARGIN.as_secs()), "{draft}");
+        assert_eq!((draft.agents(), draft.steps()), (37, 1), "{draft}");
+        // Periods before a step shrink by at least four seconds at a time.
+        let seconds = (draft.duration() - MARGIN).as_secs();
+        assert!((90..94).contains(&seconds), "{draft}");
         assert!(draft.to_string().contains("invariants = [\"pacing\"]"));
     }
 
