@@ -277,7 +277,7 @@ form! {
     pub(crate) struct Repeat {
         /// The interval from one repetition's start to the next.
         every: Positive, required;
-        /// The number of repetitions, including the first.
+        /// The number of steps that it expands to, including the first.
         times: Count<1, 10_000>, optional;
         /// The time before which the last repetition starts. Default: the end of the run.
         until: EndTime, optional;
