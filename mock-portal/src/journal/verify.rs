@@ -10,7 +10,7 @@ use std::time::Duration;
 use protocol::time::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use super::flight::{IN_FLIGHT, OpenEntry};
 use super::matching::Mismatch;
@@ -221,7 +221,7 @@ impl Journal {
                     found: Box::new(result),
                 });
             }
-            sleep(SETTLE_POLL_INTERVAL).await;
+            sleep_until(deadline.min(Instant::now() + SETTLE_POLL_INTERVAL)).await;
         }
     }
 

@@ -348,11 +348,9 @@ impl<O: Observer> Simulation<O> {
                 match delivery.heard {
                     Ok(bytes) => WireResponse::Bytes(bytes),
                     Err(_) if !is_alive => return,
-                    // The rule was cleared while the request was delayed. pbx agents still wait
-                    // for their timeout, because releasing them would change their digests.
+                    // The rule was cleared while the request was delayed.
                     Err(Outcome::TimedOutAnswer)
-                        if self.is_host(agent)
-                            && faults.removal_flags().any(ClearedFlag::is_set) =>
+                        if faults.removal_flags().any(ClearedFlag::is_set) =>
                     {
                         let outcome = no_response_outcome(reused, Outcome::ClosedEarly);
                         return self.fail_call(agent, ticket, latency_ms, outcome);
