@@ -43,6 +43,8 @@ const CRASH: &str = r#"
     do.crash = { share = 1 }
 "#;
 
+const SUCCEEDED: &str = r#""state":"succeeded""#;
+
 /// An in-memory trace.
 #[derive(Clone, Default)]
 struct TraceBuffer(Arc<Mutex<Vec<u8>>>);
@@ -108,8 +110,12 @@ fn each_node_fault_appears_in_trace() {
         (r#"fault.task = "fails""#, SAVE, "injected task failure"),
         (r#"fault = "unhealthy""#, UPGRADE, "last health check"),
         (r#"fault = "partition""#, "", "timed_out_connect"),
-        (r#"fault = "api_down""#, "", "api: Down"),
-        ("fault.node_clock = { offset_ms = 90_000 }", "", "ClockSkew"),
+        (r#"fault = "api_down""#, "", r#""api":"down""#),
+        (
+            "fault.node_clock = { offset_ms = 90_000 }",
+            "",
+            r#""code":"clock_skew""#,
+        ),
     ];
     let others = others.map(|(rule, steps, marker)| (rule.to_owned(), steps, marker));
     for (rule, steps, marker) in disks.chain(fetches).chain(others) {
@@ -148,7 +154,7 @@ fn operation_continues_after_power_cut_during_task() {
         assert_eq!(starts(&trace).len(), 2, "{rule}");
         assert_eq!(outcome.result.fleet.struck["it"], 1, "{rule}");
         assert!(
-            trace.contains("Succeeded"),
+            trace.contains(SUCCEEDED),
             "{rule}: the save should continue"
         );
     }
@@ -168,7 +174,8 @@ fn repeated_task_has_same_result() {
     let (outcome, trace) = run(Some(r#"fault.task = "repeats", when.step = "save""#), SAVE);
     assert_eq!(outcome.result.fleet.struck["it"], 1);
     let (_, once) = run(None, SAVE);
-    let successes = |trace: &str| trace.matches("Succeeded").count();
+    let successes = |trace: &str| trace.matches(SUCCEEDED).count();
+    assert!(successes(&once) > 0);
     assert_eq!(successes(&trace), successes(&once));
 }
 

@@ -1,4 +1,4 @@
-//! The random schedule of a seed: documents and operations under [`RandomFaults`], followed by a
+//! The random schedule of a seed: documents and operations under `RandomFaults`, followed by a
 //! recovery period.
 //!
 //! The property tests perform it directly on a simulation. [`Schedule`] expresses it as the steps

@@ -32,6 +32,7 @@ impl Traced for pbx::Agent {
                 json!({
                     "sequence": report.sequence,
                     "agent_version": report.agent_version,
+                    "k3s": report.k3s,
                     "leader": report.leader,
                     "document": report.document,
                     "operation": report.operation,
