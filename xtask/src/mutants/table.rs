@@ -20,6 +20,9 @@ pub(super) const AGENTS_BY_SCENARIO: &[(&str, u64)] = &[
     ("enrollment-storm", 100),
     // One host in a hundred has a wrong key.
     ("wrong-key-lockout", 200),
+    // Their rarest faults would miss a smaller fleet with some seeds, which gives NO_DATA.
+    ("operations-under-faults", 80),
+    ("restore-and-upgrade", 80),
 ];
 
 // Expectations, identified by a substring of their text.
