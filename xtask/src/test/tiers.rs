@@ -234,6 +234,18 @@ fn lint(project: &Project) -> Result<Outcome> {
         "warnings",
     ]);
     let output = ensure_compiled(project.run("lint", &mut clippy)?, "clippy reports warnings")?;
+    // The workspace enables features of `fleet` that the released pbx-agent is built without.
+    let mut agent = Command::new("cargo");
+    agent.args([
+        "check",
+        "--quiet",
+        "--package=pbx-agent",
+        "--message-format=json",
+    ]);
+    ensure_compiled(
+        project.run("lint pbx-agent", &mut agent)?,
+        "pbx-agent does not build on its own",
+    )?;
     Ok(artifacts(project, &output, "", "targets"))
 }
 

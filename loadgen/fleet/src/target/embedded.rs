@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 #[cfg(not(feature = "portal"))]
-use self::disabled::{Running, serve};
+use self::disabled::{RunningServer, serve};
 #[cfg(feature = "portal")]
 use self::server::{RunningServer, serve};
 pub use super::control::{

@@ -8,9 +8,9 @@ use record::PortalCounters;
 use super::{ControlError, PortalReady, PortalSetup};
 
 /// Uninhabited, because this build cannot start a portal.
-pub(super) enum Running {}
+pub(super) enum RunningServer {}
 
-impl Running {
+impl RunningServer {
     pub(super) fn control(&self) -> Control<'_> {
         match *self {}
     }
@@ -32,7 +32,7 @@ impl Running {
     }
 }
 
-pub(super) async fn serve(_: PortalSetup) -> Result<(Running, PortalReady), ControlError> {
+pub(super) async fn serve(_: PortalSetup) -> Result<(RunningServer, PortalReady), ControlError> {
     Err(ControlError::embedded(
         "not included in this binary; use --portal",
     ))
