@@ -500,7 +500,7 @@ fn resealed_document_is_decrypted_and_stored() {
     let mut world = World::enrolled();
     world.apply_document(&document(1));
     world.tasks();
-    let resealed = changed(1, |desired| desired.secrets = secrets("anew"));
+    let resealed = changed(1, |desired| desired.secrets = secrets("resealed"));
     world.sync();
     world.respond_to_sync(Some(&resealed), None);
     assert_eq!(world.call().endpoint(), Endpoint::Sync);
@@ -512,7 +512,7 @@ fn resealed_document_is_decrypted_and_stored() {
     assert!(world.disk.in_force);
     let last = world.node.performed.last().unwrap();
     assert!(
-        matches!(&**last, Task::WriteSecrets(Secrets::Document(written)) if **written == secrets("anew"))
+        matches!(&**last, Task::WriteSecrets(Secrets::Document(written)) if **written == secrets("resealed"))
     );
 }
 
