@@ -206,10 +206,24 @@ impl Scenario {
                 "{slowdown}; look for data that grows with each request or enrollment, or a backlog that outlasts an overload"
             ));
         }
+        if let Some(reason) = &result.stopped {
+            summary.push_str(&format!("; stopped early: {reason}"));
+        }
+        // Their invariants are unchecked.
+        let populations = result.populations.iter();
+        let missing: u64 = populations
+            .map(|it| it.count.saturating_sub(it.agent_count()))
+            .sum();
+        if missing > 0 && capacity.limited_by.is_some() {
+            findings.overloaded.push(format!(
+                "{} agents are missing from this result; {summary}",
+                grouped(missing)
+            ));
+        }
         let last = capacity.steps.last().map(|it| it.verdict);
         match (capacity.agents, capacity.limited_by, last) {
             (Some(_), ..) => {}
-            // Only an interruption or a lost shard leaves a search unfinished.
+            // Only an interruption, or a stopped or lost shard, leaves a search unfinished.
             (_, None, _) | (.., Some(Verdict::Overloaded)) => {
                 findings.overloaded.push(summary.clone());
             }

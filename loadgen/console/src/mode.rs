@@ -113,13 +113,5 @@ impl Ready {
 }
 
 fn print_event(event: Event<'_>) {
-    print_diagnostic(&one_line(&match event {
-        Event::Started(agents, purpose) => {
-            format!("measuring {} agents ({purpose})", grouped(agents))
-        }
-        Event::Measured(step) => {
-            let [_, _, rate, errors, _, p99, _, result] = step.cells();
-            format!("  {rate}, p99 {p99}, errors {errors}: {result}")
-        }
-    }));
+    print_diagnostic(&one_line(&event.to_string()));
 }

@@ -1,20 +1,25 @@
 //! Plans a capacity search. [`PreparedRun::search`](super::run::PreparedRun::search) runs it.
 
+use std::fmt;
 use std::time::Duration;
 
 use agent_core::limits::Limits;
 use record::capacity::{Measurement, Purpose};
+use record::evaluation::grouped;
+use record::shard::ShardId;
 use scenario::Scenario;
 use scenario::capacity::{Outage, Search};
+use serde::{Deserialize, Serialize};
 
 use super::agent::Size;
 use crate::plan::forecast::sync_interval;
+use crate::plan::population::split;
 
 /// The longest duration that an option may name.
 const DURATION_MAX: Duration = Duration::from_hours(24);
 
 /// The options of a search. Durations default to multiples of the scenario's sync interval.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Settings {
     /// The first fleet size.
     pub start: u64,
@@ -46,6 +51,20 @@ pub enum Event<'a> {
     Started(u64, Purpose),
     /// A size has been measured.
     Measured(&'a Measurement),
+}
+
+impl fmt::Display for Event<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Started(agents, purpose) => {
+                write!(f, "measuring {} agents ({purpose})", grouped(*agents))
+            }
+            Self::Measured(step) => {
+                let [_, _, rate, errors, _, p99, _, result] = step.cells();
+                write!(f, "  {rate}, p99 {p99}, errors {errors}: {result}")
+            }
+        }
+    }
 }
 
 impl Plan {
@@ -129,27 +148,49 @@ impl Plan {
         (self.interval_seconds * intervals).div_ceil(agents.max(1))
     }
 
-    /// The size of each population in a fleet that changes from `previous` to `agents`.
+    /// The size of each population on `shard`, in a fleet that changes from `previous` to `agents`.
     pub(super) fn sizes(
         scenario: &Scenario,
-        previous: u64,
-        agents: u64,
+        shard: ShardId,
+        (previous, agents): (u64, u64),
         at: Duration,
         ramp: Duration,
     ) -> Vec<Size> {
-        let counts: Vec<u64> = scenario.populations.iter().map(|it| it.count).collect();
-        let sizes = apportion(&counts, previous)
+        let ranges = split(&scenario.populations, shard.index, shard.count);
+        let counts = running_on(scenario, shard, previous)
             .into_iter()
-            .zip(apportion(&counts, agents));
-        sizes
-            .map(|(previous, agents)| Size {
-                agents,
-                previous,
+            .zip(running_on(scenario, shard, agents));
+        counts
+            .zip(ranges)
+            .map(|((previous, agents), range)| Size {
+                agents: range.first + agents,
+                previous: range.first + previous,
                 at,
                 ramp,
             })
             .collect()
     }
+}
+
+/// The agents that run on `shard` in a fleet of `agents`, by population. Each population is spread over its shards in whole
+/// clusters, so that all shards carry a part of the load at every size.
+pub(super) fn running_on(scenario: &Scenario, shard: ShardId, agents: u64) -> Vec<u64> {
+    let populations = &scenario.populations;
+    let counts: Vec<u64> = populations.iter().map(|it| it.count).collect();
+    let ranges = Vec::from_iter((0..shard.count).map(|it| split(populations, it, shard.count)));
+    let running = apportion(&counts, agents).into_iter().enumerate();
+    running
+        .map(|(population, agents)| {
+            let servers = populations[population].servers_per_cluster;
+            let clusters = ranges
+                .iter()
+                .map(|it| it[population].count.div_ceil(servers));
+            let clusters: Vec<u64> = clusters.collect();
+            let own = |all| apportion(&clusters, all)[shard.index as usize];
+            let (whole, begun) = (own(agents / servers), own(agents.div_ceil(servers)));
+            whole * servers + (begun - whole) * (agents % servers)
+        })
+        .collect()
 }
 
 /// Splits `agents` in the proportions of `counts`.
@@ -166,6 +207,30 @@ fn apportion(counts: &[u64], mut agents: u64) -> Vec<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_size_is_spread_over_the_shards_without_moving_agents() {
+        let text = r#"
+            name = "spread"
+            duration = "1m"
+            population = [{ name = "a", count = 31, servers_per_cluster = 3 }, { name = "b", count = 9 }]
+            expect = [{ enrolled = { exactly = "all" } }]
+        "#;
+        let scenario = Scenario::parse("spread", text).unwrap();
+        let shards = [0, 1, 2, 3].map(|index| ShardId { index, count: 4 });
+        let at = |agents| shards.map(|it| running_on(&scenario, it, agents)).concat();
+        for agents in 1..=40 {
+            assert_eq!(at(agents).iter().sum::<u64>(), agents);
+            let mut pairs = at(agents).into_iter().zip(at(agents - 1));
+            assert!(pairs.all(|(now, before)| now >= before), "{agents}");
+        }
+        assert_eq!(at(20), [9, 0, 7, 0, 0, 2, 0, 2]);
+        let whole = shards.map(|it| split(&scenario.populations, it.index, it.count));
+        assert_eq!(
+            at(40),
+            Vec::from_iter(whole.concat().iter().map(|it| it.count))
+        );
+    }
 
     #[test]
     fn apportion_is_proportional_and_monotonic() {

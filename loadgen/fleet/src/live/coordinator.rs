@@ -2,6 +2,7 @@
 //!
 //! The agents run in shards. If a shard is lost, so are its metrics: the run ends, and its result is not evaluated.
 
+mod abort;
 mod capacity;
 mod progress;
 mod result;
@@ -21,7 +22,8 @@ use record::{Decision, Micros, RunResult, Snapshot};
 use scenario::{Action, Scenario};
 use tokio::sync::watch;
 
-use super::distributed::{Membership, unevaluated};
+use self::abort::Interim;
+use super::distributed::{Membership, ReportSum, unevaluated};
 use super::options::{DashboardRequest, Interrupt, Options};
 use super::shard::{Begin, End, Living, SharedInstant, Stop};
 use super::shard_handle::ShardHandle;
@@ -72,6 +74,8 @@ pub(super) struct Coordinator {
     pub(super) membership: Option<Membership>,
     /// Whether to stop once the run can no longer pass.
     pub(super) aborts_on_failure: bool,
+    /// On shard 0, the other shards' metrics for `aborts_on_failure`.
+    interim: ReportSum<Interim>,
     /// Whether this is a capacity search.
     is_searching: bool,
     /// The reason for stopping the run early.
@@ -97,6 +101,7 @@ impl Coordinator {
             metrics: watch::Sender::default(),
             membership: None,
             aborts_on_failure: false,
+            interim: ReportSum::default(),
             is_searching: false,
             stop_reason: None,
             notes: Vec::new(),
@@ -174,7 +179,7 @@ impl Coordinator {
                     }
                     Some(peers) => {
                         due.extend(agenda.take_selected(&peers.met));
-                        self.stop_reason = peers.stop;
+                        self.stop_reason = self.stop_reason.take().or(peers.stop);
                     }
                 }
                 self.perform_due_steps(&mut due, snapshot).await;
@@ -277,6 +282,12 @@ impl Coordinator {
             None => true,
         });
         responses
+    }
+
+    /// The number of agents on this machine.
+    fn own_agents(&self) -> u64 {
+        let membership = self.membership.as_ref();
+        membership.map_or(self.scenario.agents(), |it| it.agents)
     }
 
     /// The measurement window, cut off at `at`, so that rates exclude time in which no request was

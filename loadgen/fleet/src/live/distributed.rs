@@ -2,10 +2,13 @@
 //!
 //! Each shard runs whole clusters and performs the timeline for them; only shard 0 publishes releases. Shards start at an agreed
 //! wall-clock time. They need no contact with each other unless a step waits for a condition: then a transport such as the
-//! Kubernetes API must exchange their [`Progress`] and deliver [`Peers`].
+//! Kubernetes API must exchange their [`Progress`] and deliver [`Peers`]. For a capacity search and for `--abort-on-failure`, it must
+//! also carry the messages of each shard's [`Exchange`].
 
+mod exchange;
 mod merge;
 mod peers;
+mod throttling;
 
 use std::time::Duration;
 
@@ -20,9 +23,13 @@ use scenario::{Action, Overrides, Population, Scenario};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+pub use self::exchange::{Exchange, Message};
+pub(super) use self::exchange::{ReportSum, Summable};
 pub use self::merge::merge;
 pub use self::peers::{Peers, Progress};
+use self::throttling::Throttling;
 use super::assembly::keep_clusters_whole;
+use super::capacity::{Plan, Settings};
 pub use super::external::run_id;
 use super::external::{PortableTarget, ValidatedTarget};
 use super::run::{
@@ -44,6 +51,22 @@ pub struct Assignment {
     source: String,
     overrides: Overrides,
     target: Option<PortableTarget>,
+    #[serde(default)]
+    goal: Goal,
+}
+
+/// What the shards of a run do together.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Goal {
+    /// Run the scenario to its end.
+    #[default]
+    Run,
+    /// Run it until it can no longer pass.
+    AbortOnFailure,
+    /// Search for the capacity.
+    Capacity(Settings),
 }
 
 /// A shard that is ready to start.
@@ -52,6 +75,8 @@ pub struct PreparedShard {
     prepared: PreparedRun,
     id: ShardId,
     agents: u64,
+    goal: Goal,
+    exchange: Exchange,
 }
 
 /// A shard's start time, and its channel for updates from the other shards.
@@ -90,12 +115,23 @@ pub fn assign(
             source: source.to_owned(),
             overrides: scenario.overrides.clone(),
             target: target.as_ref().map(|it| it.pack(tokens)),
+            goal: Goal::Run,
         }
     });
     Ok(assignments.collect())
 }
 
 impl Assignment {
+    /// The goal of its run.
+    pub fn goal(&self) -> Goal {
+        self.goal
+    }
+
+    /// Sets the goal, which must be the same for all shards.
+    pub fn set_goal(&mut self, goal: Goal) {
+        self.goal = goal;
+    }
+
     /// Whether its target is a loopback address, which each shard would look for on its own machine.
     pub fn targets_loopback(&self) -> bool {
         self.target.as_ref().is_some_and(|it| it.is_loopback)
@@ -110,6 +146,14 @@ impl Assignment {
     /// Prepares the shard on this machine. The assignment's target replaces that of `options`.
     pub fn prepare(self, mut options: Options) -> Result<PreparedShard, NotStarted> {
         let scenario = self.scenario().map_err(preflight_failed)?;
+        let (plan, scenario) = match self.goal {
+            Goal::Capacity(settings) => {
+                let (plan, scenario, _) =
+                    Plan::new(scenario, settings).map_err(preflight_failed)?;
+                (Some(plan), scenario)
+            }
+            Goal::Run | Goal::AbortOnFailure => (None, scenario),
+        };
         options.portal = self.target.as_ref().map(|it| ExternalPortal {
             url: it.way.url.clone(),
             is_manager: it.way.is_manager,
@@ -120,12 +164,16 @@ impl Assignment {
             release_key: None,
         });
         let target = self.target.map(PortableTarget::unpack).transpose();
-        PreparedShard::new(
-            scenario,
-            options,
-            target.map_err(preflight_failed)?,
-            self.id,
-        )
+        let target = target.map_err(preflight_failed)?;
+        let mut shard = PreparedShard::new(scenario, options, target, self.id)?;
+        shard.goal = self.goal;
+        shard.prepared = match (plan, self.goal) {
+            // The exchange carries the events.
+            (Some(plan), _) => shard.prepared.search(plan, |_| {}),
+            (None, Goal::AbortOnFailure) => shard.prepared.abort_on_failure(),
+            (None, _) => shard.prepared,
+        };
+        Ok(shard)
     }
 }
 
@@ -205,7 +253,14 @@ impl PreparedShard {
             prepared: prepare_part(scenario, options, target, id)?,
             id,
             agents: ranges.iter().map(|it| it.count).sum(),
+            goal: Goal::Run,
+            exchange: Exchange::default(),
         })
+    }
+
+    /// The messages that its transport must carry, unless the goal is [`Goal::Run`].
+    pub fn exchange(&self) -> Exchange {
+        self.exchange.clone()
     }
 
     /// The lines to print before it starts.
@@ -216,9 +271,20 @@ impl PreparedShard {
     /// Runs the shard from the start time. Its result is not evaluated.
     ///
     /// # Errors
-    /// If the start time has passed.
+    /// If the start time has passed, or its goal needs contact with the other shards and there is none.
     pub fn start(self, start: Start) -> Result<Run, NotStarted> {
-        self.prepared.start_as(self.id, self.agents, start)
+        if start.peers.is_none() && !matches!(self.goal, Goal::Run) {
+            return Err(preflight_failed(
+                "shards without contact cannot evaluate the whole fleet during the run",
+            ));
+        }
+        self.prepared.start_as(Membership {
+            id: self.id,
+            agents: self.agents,
+            start,
+            exchange: self.exchange,
+            throttling: Throttling::read(),
+        })
     }
 }
 
@@ -227,9 +293,16 @@ pub(super) struct Membership {
     pub(super) id: ShardId,
     pub(super) agents: u64,
     pub(super) start: Start,
+    pub(super) exchange: Exchange,
+    /// As it was before the start.
+    throttling: Option<Throttling>,
 }
 
 impl Membership {
+    pub(super) fn throttling_note(&self) -> Option<String> {
+        Throttling::read()?.note(self.throttling?)
+    }
+
     pub(super) fn time_to_start(&self) -> Result<Duration, String> {
         let ms = self.start.at.unix_ms() - SystemClock::start().now().wall.unix_ms();
         u64::try_from(ms).map(Duration::from_millis).map_err(|_| {

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use super::assembly::Assembly;
 use super::capacity::{Event, Plan};
 use super::coordinator::Coordinator;
-use super::distributed::{Membership, Start};
+use super::distributed::Membership;
 use super::external::ValidatedTarget;
 pub use super::options::{
     DashboardRequest, ExternalOptions, ExternalPortal, Interrupt, Options, Sharding,
@@ -228,13 +228,7 @@ impl PreparedRun {
     }
 
     /// Starts the run as a shard of a distributed run.
-    pub(super) fn start_as(
-        mut self,
-        id: ShardId,
-        agents: u64,
-        start: Start,
-    ) -> Result<Run, NotStarted> {
-        let membership = Membership { id, agents, start };
+    pub(super) fn start_as(mut self, membership: Membership) -> Result<Run, NotStarted> {
         membership.time_to_start().map_err(preflight_failed)?;
         self.coordinator.membership = Some(membership);
         self.start()

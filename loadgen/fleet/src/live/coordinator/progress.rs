@@ -12,8 +12,7 @@ use tokio::sync::watch;
 
 use super::Coordinator;
 use crate::live::options::DashboardRequest;
-use crate::live::shard::{Hold, Look, Scrape, ShardSample, ShardTotals, Show, Violations, Weigh};
-use crate::plan::forecast::syncs_per_second;
+use crate::live::shard::{Hold, Look, Scrape, ShardSample, ShardTotals, Show, Weigh};
 use crate::usage::{self, ProcessUsage};
 
 /// How often expectations are evaluated during a run. Each time copies every histogram.
@@ -65,14 +64,14 @@ impl Coordinator {
                 (before.judged_at, previous)
             }
         };
+        if self.aborts_on_failure {
+            self.abort_if_fleet_failed(second, should_evaluate).await;
+        }
         let agents_shown = self.agent_rows(at).await;
         snapshot.send_replace(Snapshot {
             at,
             duration: Micros::from(self.scenario.duration),
-            agents: self
-                .membership
-                .as_ref()
-                .map_or(self.scenario.agents(), |it| it.agents),
+            agents: self.own_agents(),
             gauges: sample.gauges,
             account: sample.account,
             last_second: sample.recent.rates(),
@@ -192,9 +191,7 @@ impl Coordinator {
             .broadcast(async |shard| shard.agents.request(Weigh { at }).await)
             .await;
         for part in parts.iter().flatten() {
-            total.recorded.add(&part.recorded);
-            total.fleet.add(&part.fleet);
-            total.last_syncs.add(&part.last_syncs);
+            total.add(part);
         }
         total
     }
@@ -237,20 +234,7 @@ impl Coordinator {
         };
         let evaluations = scenario.expect.iter().map(evaluate).collect();
         if self.aborts_on_failure {
-            let has_documents = totals.fleet.responses.agents_with_document > 0;
-            let rate = syncs_per_second(&scenario.populations);
-            let has_failed = scenario.expect.iter().any(|it| {
-                skips.expectation(it, has_documents).is_none()
-                    && it.is_lost(&evidence, self.window.until, rate)
-            });
-            let violated = self
-                .broadcast(async |shard| shard.agents.request(Violations).await)
-                .await;
-            let has_violations = !violated.concat().is_empty()
-                || !totals.fleet.responses.violations.is_empty()
-                || totals.fleet.duplicate_identities > 0;
-            self.stop_reason = (has_failed || has_violations)
-                .then(|| format!("--abort-on-failure ended the run at {at}"));
+            self.abort_if_failed(&totals, at).await;
         }
         (evaluations, totals.last_syncs.summary())
     }

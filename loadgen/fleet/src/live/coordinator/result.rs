@@ -92,6 +92,9 @@ impl Coordinator {
         }
         self.notes.push(self.headroom.to_string());
         result.notes.extend(self.notes);
+        result
+            .notes
+            .extend(self.membership.and_then(|it| it.throttling_note()));
         result.shard = shard;
         result
     }

@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use record::{Decision, Micros, RunResult};
+use record::capacity::Capacity;
+use record::{Decision, Evaluation, Micros, RunResult};
 use scenario::Scenario;
+
+use super::throttling;
 
 /// Shards that started further apart did not load the target together.
 const START_SKEW_MS_MAX: u64 = 1_000;
@@ -34,6 +37,7 @@ pub fn merge(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision), String
             notes.entry(note).or_default().insert(shard.id.index);
         }
     }
+    let search = take_search(&mut shards)?;
     let starts = shards.iter().map(|it| it.run.started_at.unix_ms());
     let skew_ms = starts
         .clone()
@@ -71,8 +75,40 @@ pub fn merge(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision), String
     }
     let scenario = Scenario::of_run(&merged.run)
         .map_err(|it| format!("cannot read the results' scenario: {it}"))?;
-    let decision = scenario.evaluate(&mut merged);
+    let mut decision = match search {
+        None => scenario.evaluate(&mut merged),
+        Some((capacity, evaluations)) => {
+            scenario.evaluate_capacity(&mut merged, capacity, evaluations)
+        }
+    };
+    throttling::explain(&scenario, &mut merged, &mut decision);
     Ok((merged, decision))
+}
+
+/// The capacity search that the shards ran, if any, as far as all of them got. Each has the measurements of the whole fleet.
+fn take_search(shards: &mut [RunResult]) -> Result<Option<(Capacity, Vec<Evaluation>)>, String> {
+    let searches = shards
+        .iter_mut()
+        .filter_map(|it| Some((it.capacity.take()?, std::mem::take(&mut it.expectations))));
+    let searches: Vec<_> = searches.collect();
+    if (1..shards.len()).contains(&searches.len()) {
+        return Err("not parts of one run: only some shards ran a capacity search".to_owned());
+    }
+    let search = searches.into_iter().min_by_key(|(it, _)| it.steps.len());
+    // Shards that are stopped each end with an empty window at a time of their own.
+    if search
+        .as_ref()
+        .is_some_and(|(it, _)| it.limited_by.is_none())
+        && let Some(window) = (shards.iter().map(|it| it.run.window)).min_by_key(|it| it.length())
+    {
+        for shard in shards.iter_mut().filter(|it| it.run.window != window) {
+            shard.run.window = window;
+            shard.samples = Default::default();
+            shard.fleet.syncs = Default::default();
+            shard.fleet.recoveries.clear();
+        }
+    }
+    Ok(search)
 }
 
 fn list(indexes: impl IntoIterator<Item = u64>) -> String {

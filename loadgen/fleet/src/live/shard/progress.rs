@@ -166,6 +166,14 @@ pub struct ShardTotals {
     pub last_syncs: LastSyncs,
 }
 
+impl ShardTotals {
+    pub(crate) fn add(&mut self, other: &ShardTotals) {
+        self.recorded.add(&other.recorded);
+        self.fleet.add(&other.fleet);
+        self.last_syncs.add(&other.last_syncs);
+    }
+}
+
 /// The current metrics for Prometheus.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Scrape;

@@ -1,0 +1,89 @@
+//! `--abort-on-failure`: stops a run once it can no longer pass. In a distributed run, shard 0 evaluates the sum of all shards.
+
+use record::Micros;
+use serde::{Deserialize, Serialize};
+
+use super::Coordinator;
+use crate::live::distributed::Summable;
+use crate::live::shard::{ShardTotals, Violations};
+use crate::plan::forecast::syncs_per_second;
+
+/// The metrics of one or more shards.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Interim {
+    /// The time up to which they are complete.
+    at: Micros,
+    totals: ShardTotals,
+}
+
+impl Summable for Interim {
+    fn add(&mut self, other: Self) {
+        self.at = self.at.min(other.at);
+        self.totals.add(&other.totals);
+    }
+}
+
+impl Coordinator {
+    /// Stops the run if `totals`, which are those of the whole fleet up to `at`, show that it has failed.
+    pub(super) async fn abort_if_failed(&mut self, totals: &ShardTotals, at: Micros) {
+        let evidence = self.evidence(totals, at, self.scenario.agents());
+        let skips = self.scenario.skips(&self.unavailable);
+        let has_documents = totals.fleet.responses.agents_with_document > 0;
+        let rate = syncs_per_second(&self.scenario.populations);
+        let has_failed = self.scenario.expect.iter().any(|it| {
+            skips.expectation(it, has_documents).is_none()
+                && it.is_lost(&evidence, self.window.until, rate)
+        });
+        if has_failed || self.has_violations(totals).await {
+            self.abort();
+        }
+    }
+
+    /// Does a shard's part in every second. It looks at its own metrics only if `is_due`.
+    pub(super) async fn abort_if_fleet_failed(&mut self, second: u64, is_due: bool) {
+        let Some(membership) = &self.membership else {
+            return;
+        };
+        let (id, exchange, at) = (membership.id, membership.exchange.clone(), self.now());
+        let is_complete = match id.index {
+            0 => self.interim.receive(&exchange, 0, id.count),
+            _ => Ok(false),
+        };
+        let is_complete = is_complete.unwrap_or_else(|error| {
+            self.stop_reason = Some(error);
+            false
+        });
+        // A single shard has no reports to wait for.
+        if !is_due && (!is_complete || id.count == 1) {
+            return;
+        }
+        let totals = self.totals(at).await;
+        let own = Interim { at, totals };
+        if is_complete {
+            let fleet = self.interim.finish(own);
+            self.abort_if_failed(&fleet.totals, fleet.at).await;
+        } else if self.has_violations(&own.totals).await {
+            self.abort();
+        } else if id.index > 0 {
+            exchange.report(second, &own);
+        }
+    }
+
+    /// A violation in any part of the fleet decides the verdict.
+    async fn has_violations(&mut self, totals: &ShardTotals) -> bool {
+        let violated = self
+            .broadcast(async |shard| shard.agents.request(Violations).await)
+            .await;
+        !violated.concat().is_empty()
+            || !totals.fleet.responses.violations.is_empty()
+            || totals.fleet.duplicate_identities > 0
+    }
+
+    fn abort(&mut self) {
+        let reason = format!("--abort-on-failure ended the run at {}", self.now());
+        if let Some(membership) = &self.membership {
+            membership.exchange.stop(reason.clone());
+        }
+        self.stop_reason = Some(reason);
+    }
+}
