@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Arg, Args};
 use console::Usage;
 use console::mode::Mode;
 use console::options::RunOptions;
@@ -18,8 +18,9 @@ pub(crate) const EXAMPLES: &str = "\
 Examples:
   loadgen capacity large-fleet --agents 20000 --start 1000 \\
     --portal https://portal.example --tokens tokens.jsonl --i-own-this-target
-  loadgen capacity my.toml --outage 1m --json | jq .capacity.agents
+  loadgen capacity my.toml --outage 1m --json | jq .capacity.agents";
 
+pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
   0    a fleet size was confirmed; it may be a lower bound
   1    no fleet size was confirmed, not even a single agent
@@ -32,15 +33,29 @@ Exit codes:
 
 const SEARCH: &str = "Search";
 
+/// Adapts an option of `run` to a search.
+pub(crate) fn adapt_option(option: Arg) -> Arg {
+    match option.get_id().as_str() {
+        "agents" => option.help("The largest fleet to try [default: the scenario's size]"),
+        "duration" => option.hide(true).env(None),
+        "json" => {
+            option.help("Print a JSON object with verdict, exit_code, reason, result and capacity")
+        }
+        _ => option,
+    }
+}
+
 #[derive(Debug, Args)]
-#[command(
-    mut_arg("agents", |it| it.help("The largest fleet to try [default: the scenario's size]")),
-    mut_arg("duration", |it| it.hide(true).env(None)),
-    mut_arg("json", |it| it.help("Print a JSON object with verdict, exit_code, reason, result and capacity"))
-)]
+#[command(mut_args = adapt_option)]
 pub(crate) struct Options {
     #[command(flatten)]
     run: RunOptions,
+    #[command(flatten)]
+    search: SearchArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SearchArgs {
     /// The first fleet size. A good guess saves time.
     #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u64).range(1..), env = "LOADGEN_START", help_heading = SEARCH)]
     start: u64,
@@ -58,17 +73,23 @@ pub(crate) struct Options {
     outage: Option<Duration>,
 }
 
-pub(crate) fn search(options: Options, program: Program) -> Result<Exit, Usage> {
-    if options.run.scenario.duration.is_some() {
-        return Err(Usage("--duration: a search runs until it has a result; use --measure for the length of each step".to_owned()));
+impl SearchArgs {
+    pub(crate) fn settings(&self, run: &RunOptions) -> Result<Settings, Usage> {
+        if run.scenario.duration.is_some() {
+            return Err(Usage("--duration: a search runs until it has a result; use --measure for the length of each step".to_owned()));
+        }
+        Ok(Settings {
+            start: self.start,
+            precision: self.precision / 100.0,
+            settle: self.settle,
+            measure: self.measure,
+            outage: self.outage,
+        })
     }
-    let settings = Settings {
-        start: options.start,
-        precision: options.precision / 100.0,
-        settle: options.settle,
-        measure: options.measure,
-        outage: options.outage,
-    };
+}
+
+pub(crate) fn search(options: Options, program: Program) -> Result<Exit, Usage> {
+    let settings = options.search.settings(&options.run)?;
     let frontend = Frontend {
         version: VERSION,
         commit: COMMIT,

@@ -180,7 +180,7 @@ pub(crate) enum Command {
     #[command(after_help = format!("{RUN_EXAMPLES}\n\n{EXIT_CODES}"))]
     Run(LiveRunOptions),
     /// Find the largest fleet that a portal serves within a scenario's expectations.
-    #[command(after_help = crate::capacity::EXAMPLES)]
+    #[command(after_help = format!("{}\n\n{}", crate::capacity::EXAMPLES, crate::capacity::EXIT_CODES))]
     Capacity(crate::capacity::Options),
     /// Run a scenario from the pods of a Kubernetes cluster.
     #[command(after_help = crate::kubernetes::EXAMPLES)]

@@ -1,30 +1,31 @@
 //! `loadgen kubernetes`: runs a scenario's shards as an Indexed Job, and merges their results.
 
+mod launch;
 mod options;
+mod verdict;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use agent_drive::files::{Durability, replace};
 use console::Usage;
 use console::options::fleet_options;
 use console::output::{one_line, print_bytes, print_diagnostic};
 use console::run::{
-    Interrupts, RESULTS, SavedResult, check_result_directory, conclude, create_listener,
-    create_result_directory, interrupted, interrupted_before_start, not_started, prepare,
-    set_result_aside,
+    RESULTS, check_result_directory, create_listener, interrupted_before_start, not_started,
+    prepare, set_result_aside,
 };
+use fleet::capacity::Plan;
 use fleet::credentials::TokenCommand;
-use fleet::distributed::{assign, merge, run_id};
+use fleet::distributed::{Goal, assign, run_id};
 use fleet::run::{Interrupt, NotStarted};
 use fleet::worker::Program;
 use fleet_kubernetes::{Cluster, Outcome, manifests, run_name, run_shard, yaml};
-use record::{Exit, RunResult};
-use serde_json::Value;
+use record::Exit;
 use tokio::sync::watch;
 
+use self::launch::launch;
 use self::options::{CollectOptions, Command, RunOptions};
 pub(crate) use self::options::{EXAMPLES, Options, PodOptions};
-use crate::merge::directory_name;
+use self::verdict::Verdict;
 use crate::run::{COMMIT, VERSION};
 
 /// The size of Linux's default range of ephemeral ports.
@@ -37,13 +38,29 @@ fn log(line: &str) {
 
 pub(crate) fn command(options: Options, program: Program) -> Result<Exit, Usage> {
     match options.command {
-        Command::Run(options) => run(*options, program),
+        Command::Run(options) => {
+            let goal = match options.abort_on_failure {
+                true => Goal::AbortOnFailure,
+                false => Goal::Run,
+            };
+            run(options.common, goal, program)
+        }
+        Command::Capacity(options) => {
+            let settings = options.search.settings(&options.common.run)?;
+            run(options.common, Goal::Capacity(settings), program)
+        }
         Command::Collect(options) => Ok(collect(options)),
     }
 }
 
-fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
-    let (scenario, source) = console::read::scenario_with_source(&options.run.scenario)?;
+fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Usage> {
+    let (mut scenario, source) = console::read::scenario_with_source(&options.run.scenario)?;
+    if let Goal::Capacity(settings) = goal {
+        let lines;
+        (_, scenario, lines) = Plan::new(scenario, settings).map_err(Usage)?;
+        lines.iter().for_each(|line| print_diagnostic(line));
+    }
+    let limits = options.job.limits();
     let (json, out) = (options.run.json, options.run.out.take());
     let shards = options.run.shards.take().unwrap_or(1);
     let job = options
@@ -82,11 +99,12 @@ fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
     else {
         return Ok(interrupted_before_start(json));
     };
-    let assignments = match assigned {
+    let mut assignments = match assigned {
         Ok(assignments) => assignments,
         Err(NotStarted::Usage(errors)) => return Err(Usage(errors.join("\n"))),
         Err(NotStarted::Preflight(missing)) => return Ok(not_started(missing, json)),
     };
+    assignments.iter_mut().for_each(|it| it.set_goal(goal));
     if assignments.iter().any(|it| it.targets_loopback()) {
         print_diagnostic(
             "warning: the target is a loopback address, which each pod resolves to itself",
@@ -98,6 +116,7 @@ fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
         ));
     }
     let mut objects = manifests(&job, &scenario, &assignments);
+    limits.apply(&mut objects).map_err(Usage)?;
     if options.print {
         for object in &mut objects {
             if let Some(namespace) = &options.cluster.namespace {
@@ -112,17 +131,13 @@ fn run(mut options: RunOptions, program: Program) -> Result<Exit, Usage> {
         return Ok(Exit::Held);
     }
 
-    let (interrupt, _) = watch::channel(Interrupt::No);
-    let outcome = runtime.block_on(async {
-        let cluster = Cluster::connect(options.cluster.context, options.cluster.namespace).await?;
-        launch(&cluster, &job.name, objects, &mut signals, &interrupt).await
+    let verdict = runtime.block_on(async {
+        match Cluster::connect(options.cluster.context, options.cluster.namespace).await {
+            Ok(cluster) => launch(&cluster, &job.name, objects, &mut signals, out).await,
+            Err(error) => Verdict::Aborted(vec![error]),
+        }
     });
-    Ok(finish(
-        outcome,
-        *interrupt.borrow() != Interrupt::No,
-        out,
-        json,
-    ))
+    Ok(verdict.print(json))
 }
 
 /// Checks before the run that its result can be written.
@@ -130,54 +145,6 @@ fn prepare_output(out: Option<&Path>) -> Result<(), String> {
     check_result_directory(out.unwrap_or(Path::new(RESULTS)))?;
     out.into_iter().for_each(set_result_aside);
     Ok(())
-}
-
-/// Creates the run, follows it, and deletes it however it ends.
-async fn launch(
-    cluster: &Cluster,
-    name: &str,
-    mut objects: Vec<Value>,
-    signals: &mut Interrupts,
-    interrupt: &watch::Sender<Interrupt>,
-) -> Result<Outcome, String> {
-    // Not interruptible: the Job could otherwise be created after its deletion.
-    let job = cluster
-        .create_job(objects.pop().unwrap_or_default())
-        .await?;
-    let namespace = cluster.namespace();
-    print_diagnostic(&format!(
-        "created the Job {name} in the namespace {namespace}"
-    ));
-    let run_job = async {
-        cluster.start_job(&job, objects).await?;
-        cluster.follow(name, interrupt.subscribe(), log).await
-    };
-    let second_interrupt = async {
-        while *interrupt.borrow() != Interrupt::AtOnce {
-            signals.forward(interrupt).await;
-        }
-    };
-    let outcome = tokio::select! {
-        outcome = run_job => outcome,
-        () = second_interrupt => Ok(Outcome::default()),
-    };
-    match cluster.delete(name).await {
-        Ok(()) => {
-            let is_deleted = tokio::select! {
-                is_deleted = cluster.is_deleted(name) => is_deleted,
-                _ = signals.next() => false,
-            };
-            print_diagnostic(match is_deleted {
-                true => "deleted the Job and its objects",
-                false => "Kubernetes is still deleting the Job and its objects",
-            });
-        }
-        Err(error) => log(&format!(
-            "cannot delete the Job: {error}; get its results with `loadgen kubernetes collect {name} -n {namespace}`, and remove it \
-             with `kubectl delete job {name} -n {namespace}`"
-        )),
-    }
-    outcome
 }
 
 fn collect(options: CollectOptions) -> Exit {
@@ -195,69 +162,7 @@ fn collect(options: CollectOptions) -> Exit {
             }
         })
     });
-    finish(outcome, is_interrupted, options.out, options.json)
-}
-
-/// Stores the shards' results and their merge, and prints the verdict.
-fn finish(
-    outcome: Result<Outcome, String>,
-    is_interrupted: bool,
-    out: Option<PathBuf>,
-    json: bool,
-) -> Exit {
-    let Outcome {
-        mut results,
-        problems,
-    } = outcome.unwrap_or_else(|error| Outcome {
-        results: Vec::new(),
-        problems: vec![error],
-    });
-    let aborted =
-        |problems: Vec<String>| not_started(problems.iter().map(|it| one_line(it)).collect(), json);
-    let Some(first) = results.first() else {
-        return match is_interrupted {
-            true => interrupted("interrupted before any shard had a result", json),
-            false => aborted(problems),
-        };
-    };
-    let out = match create_result_directory(out, &directory_name(&first.run.scenario)) {
-        Ok(out) => out,
-        Err(error) => return aborted(vec![error]),
-    };
-    for result in &mut results {
-        if is_interrupted {
-            (result.interrupted, result.stopped) = (true, None);
-        }
-        if let Err(error) = store_shard(result, &out.join("shards")) {
-            print_diagnostic(&format!(
-                "{}: cannot store a shard's result: {error}",
-                out.display()
-            ));
-        }
-    }
-    match merge(results) {
-        Ok((mut result, decision)) => {
-            result.notes.extend(problems);
-            conclude(
-                &result,
-                Some(SavedResult::write(&result, &out)),
-                decision,
-                json,
-            )
-        }
-        Err(error) => aborted(vec![error]),
-    }
-}
-
-fn store_shard(result: &RunResult, directory: &Path) -> std::io::Result<()> {
-    let index = result.shard.as_ref().map_or(0, |it| it.id.index);
-    std::fs::create_dir_all(directory)?;
-    replace(
-        &directory.join(format!("{index}.json")),
-        0o666,
-        result.to_text().as_bytes(),
-        Durability::ProgramEnd,
-    )
+    Verdict::store(outcome, is_interrupted, options.out).print(options.json)
 }
 
 /// The entry point of a pod. Its exit code says whether it stored a result, regardless of the
@@ -268,9 +173,8 @@ pub(crate) fn pod(options: &PodOptions, program: Program) -> Result<Exit, Usage>
         .block_on(Cluster::connect(None, None))
         .and_then(|cluster| {
             let shard = (options.run.as_str(), options.index, options.pod.as_str());
-            let terminated = async {
-                signals.next().await;
-            };
+            // Kubernetes ends a pod with SIGTERM, never with SIGHUP.
+            let terminated = async { while signals.next_or_hangup().await.is_none() {} };
             run_shard(
                 &runtime,
                 &cluster,

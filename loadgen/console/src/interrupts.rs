@@ -52,6 +52,11 @@ impl Interrupts {
 
     /// Waits for the next signal.
     pub async fn next(&mut self) -> SignalEffect {
+        self.next_or_hangup().await.unwrap_or(SignalEffect::Gently)
+    }
+
+    /// Like [`Self::next`], but returns `None` for SIGHUP.
+    pub async fn next_or_hangup(&mut self) -> Option<SignalEffect> {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,
@@ -59,9 +64,9 @@ impl Interrupts {
             }
         };
         tokio::select! {
-            _ = self.interrupt.recv() => SignalEffect::Harder,
-            _ = self.terminate.recv() => SignalEffect::Gently,
-            _ = hangup => SignalEffect::Gently,
+            _ = self.interrupt.recv() => Some(SignalEffect::Harder),
+            _ = self.terminate.recv() => Some(SignalEffect::Gently),
+            _ = hangup => None,
         }
     }
 }

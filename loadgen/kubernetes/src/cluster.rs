@@ -1,60 +1,42 @@
 //! Requests to the Kubernetes API. Objects are plain JSON, which keeps the large generated types out of the binary.
 
-use std::error::Error;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kube::api::{
     ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams,
     PostParams,
 };
-use kube::config::KubeConfigOptions;
-use kube::{Api, Client, Config};
+use kube::{Api, Client};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
-use crate::manifest::set_owner;
+use crate::error::{ApiError, Cause, Outage, Tolerance};
+use crate::manifest::{LABEL, result_name, result_part, set_owner};
 use crate::state::State;
+use crate::{client, parts};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for the pods of a deleted run.
 const DELETE_SECONDS: u32 = 90;
+/// The annotation by which a command recognizes the Job that it created.
+const CREATOR: &str = "loadgen/creator";
+/// The pointer to the UID of an object's owner.
+const OWNER: &str = "/metadata/ownerReferences/0/uid";
+/// For creating a run. A denial most likely means a missing permission.
+const CREATING: Tolerance = Tolerance {
+    denied: Tolerance::SHORT.denied,
+    ..Tolerance::LONG
+};
 
 /// A namespace of a cluster.
 pub struct Cluster {
     client: Client,
     namespace: String,
-}
-
-/// A failed request.
-#[derive(Debug)]
-pub(crate) struct ApiError {
-    /// The HTTP status, if the API server responded.
-    pub(crate) status: Option<u16>,
-    message: String,
-}
-
-impl ApiError {
-    /// Whether a retry is pointless. A deleted run gives any of these, depending on which of its objects went first.
-    pub(crate) fn is_permanent(&self) -> bool {
-        matches!(self.status, Some(401 | 403 | 404))
-    }
-}
-
-impl fmt::Display for ApiError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl From<String> for ApiError {
-    fn from(message: String) -> Self {
-        Self {
-            status: None,
-            message,
-        }
-    }
+    proxy: Option<String>,
+    has_responded: AtomicBool,
 }
 
 /// Ticks once a second, starting one second from now.
@@ -65,27 +47,20 @@ pub(crate) fn every_second() -> Interval {
     ticks
 }
 
-/// The innermost cause, which is the one that names the problem.
-fn root_cause(error: &(dyn Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |it| (*it).source());
-    causes.last().unwrap_or(error).to_string()
-}
-
-async fn send<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
-    match timeout(REQUEST_TIMEOUT, request).await {
-        Ok(Ok(response)) => Ok(response),
-        Ok(Err(kube::Error::Api(status))) => Err(ApiError {
-            status: Some(status.code),
-            message: status.message,
-        }),
-        Ok(Err(error)) => {
-            Err(format!("cannot reach the Kubernetes API: {}", root_cause(&error)).into())
+/// Repeats a request once a second until it succeeds, or fails for longer than `tolerance`.
+pub(crate) async fn retry<T>(
+    tolerance: Tolerance,
+    log: fn(&str),
+    request: impl AsyncFn() -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    let (mut outage, mut ticks) = (Outage::default(), every_second());
+    loop {
+        let sent_at = Instant::now();
+        match request().await {
+            Err(error) if outage.tolerates(&error, sent_at, tolerance) => outage.log(&error, log),
+            result => return result,
         }
-        Err(_) => Err(format!(
-            "the Kubernetes API did not respond within {} s",
-            REQUEST_TIMEOUT.as_secs()
-        )
-        .into()),
+        ticks.tick().await;
     }
 }
 
@@ -98,32 +73,25 @@ impl Cluster {
         context: Option<String>,
         namespace: Option<String>,
     ) -> Result<Self, String> {
-        // An error means that a provider is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let config = match context {
-            None => Config::infer().await.map_err(|it| root_cause(&it)),
-            context => {
-                let options = KubeConfigOptions {
-                    context,
-                    ..KubeConfigOptions::default()
-                };
-                Config::from_kubeconfig(&options)
-                    .await
-                    .map_err(|it| it.to_string())
-            }
-        };
         let unusable =
             |reason| format!("cannot use the kubeconfig: {reason}; check KUBECONFIG and --context");
-        let config = config.map_err(unusable)?;
+        let config = client::read_config(context).await.map_err(unusable)?;
         Ok(Self {
             namespace: namespace.unwrap_or_else(|| config.default_namespace.clone()),
-            client: Client::try_from(config).map_err(|it| unusable(root_cause(&it)))?,
+            has_responded: AtomicBool::new(false),
+            proxy: client::proxy_address(&config),
+            client: client::build(config).map_err(unusable)?,
         })
     }
 
     /// The namespace.
     pub fn namespace(&self) -> &str {
         &self.namespace
+    }
+
+    /// Whether any request has succeeded, which shows that the kubeconfig is right.
+    pub(crate) fn has_responded(&self) -> bool {
+        self.has_responded.load(Ordering::Relaxed)
     }
 
     fn api(&self, kind: &str) -> Api<DynamicObject> {
@@ -136,8 +104,33 @@ impl Cluster {
         Api::namespaced_with(self.client.clone(), &self.namespace, &resource)
     }
 
+    async fn send<T>(&self, request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
+        let reason = match timeout(REQUEST_TIMEOUT, request).await {
+            Ok(Ok(response)) => {
+                self.has_responded.store(true, Ordering::Relaxed);
+                return Ok(response);
+            }
+            Ok(Err(kube::Error::Api(status))) => return Err((*status).into()),
+            Ok(Err(error)) => client::root_cause(&error),
+            Err(_) => format!("no response within {} s", REQUEST_TIMEOUT.as_secs()),
+        };
+        let proxy = self
+            .proxy
+            .as_ref()
+            .map(|it| format!(" through the proxy {it}"));
+        Err(ApiError::new(
+            Cause::Unavailable,
+            format!(
+                "cannot reach the Kubernetes API{}: {reason}",
+                proxy.unwrap_or_default()
+            ),
+        ))
+    }
+
     pub(crate) async fn get(&self, kind: &str, name: &str) -> Result<Value, ApiError> {
-        send(self.api(kind).get(name)).await.map(|it| json!(it))
+        self.send(self.api(kind).get(name))
+            .await
+            .map(|it| json!(it))
     }
 
     pub(crate) async fn list(
@@ -145,27 +138,54 @@ impl Cluster {
         kind: &str,
         selector: &ListParams,
     ) -> Result<Vec<Value>, ApiError> {
-        let list = send(self.api(kind).list(selector)).await?;
+        let list = self.send(self.api(kind).list(selector)).await?;
         Ok(list.items.iter().map(|it| json!(it)).collect())
     }
 
-    pub(crate) async fn post(&self, object: &Value) -> Result<Value, ApiError> {
+    async fn post(&self, object: &Value, dry_run: bool) -> Result<Value, ApiError> {
         let api = self.api(object["kind"].as_str().unwrap_or_default());
-        let object = serde_json::from_value(object.clone()).map_err(|it| it.to_string())?;
-        send(api.create(&PostParams::default(), &object))
+        let object = serde_json::from_value(object.clone()).map_err(ApiError::invalid)?;
+        let options = PostParams {
+            dry_run,
+            ..PostParams::default()
+        };
+        self.send(api.create(&options, &object))
             .await
             .map(|it| json!(it))
     }
 
+    /// The object as the API server would store it.
+    pub(crate) async fn post_dry_run(&self, object: &Value) -> Result<Value, ApiError> {
+        self.post(object, true).await
+    }
+
+    /// Creates an object. An existing one with the same value at `pointer` comes from an earlier attempt whose response was lost.
+    async fn create(&self, object: &Value, pointer: &str) -> Result<Value, ApiError> {
+        match self.post(object, false).await {
+            Err(error) if error.cause == Cause::Exists => {
+                let [kind, name] = [&object["kind"], &object["metadata"]["name"]];
+                let [kind, name] = [kind, name].map(|it| it.as_str().unwrap_or_default());
+                match self.get(kind, name).await {
+                    Ok(existing) if existing.pointer(pointer) == object.pointer(pointer) => {
+                        Ok(existing)
+                    }
+                    Err(other) if other.cause != Cause::Gone => Err(other),
+                    _ => Err(error),
+                }
+            }
+            created => created,
+        }
+    }
+
     async fn patch(&self, kind: &str, name: &str, changes: Value) -> Result<Value, ApiError> {
         let api = self.api(kind);
-        send(api.patch(name, &PatchParams::default(), &Patch::Merge(changes)))
+        self.send(api.patch(name, &PatchParams::default(), &Patch::Merge(changes)))
             .await
             .map(|it| json!(it))
     }
 
     pub(crate) async fn state(&self, run: &str) -> Result<State, ApiError> {
-        Ok(State::parse(&self.get("ConfigMap", run).await?)?)
+        State::parse(&self.get("ConfigMap", run).await?).map_err(ApiError::invalid)
     }
 
     /// Sets one key of the run's ConfigMap, and returns the new state.
@@ -176,10 +196,42 @@ impl Cluster {
         value: &impl Serialize,
     ) -> Result<State, ApiError> {
         let changes = json!({"data": {key: json!(value).to_string()}});
-        Ok(State::parse(&self.patch("ConfigMap", run, changes).await?)?)
+        State::parse(&self.patch("ConfigMap", run, changes).await?).map_err(ApiError::invalid)
     }
 
-    /// The contents of the objects that [`parts::split`](crate::parts::split) filled.
+    /// Replaces the contents of a shard's result ConfigMaps.
+    pub(crate) async fn write_result(
+        &self,
+        run: &str,
+        state: &State,
+        shard: usize,
+        contents: &[String],
+    ) -> Result<(), ApiError> {
+        for (part, content) in contents.iter().enumerate() {
+            let data = json!({parts::KEY: content});
+            if part >= state.spec.result_parts {
+                let mut object = result_part(run, shard, part);
+                set_owner(&mut object, "v1", "ConfigMap", run, &state.uid);
+                self.create(&object, OWNER).await?;
+            }
+            let name = result_name(run, shard, part);
+            self.patch("ConfigMap", &name, json!({"binaryData": data}))
+                .await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn read_result(
+        &self,
+        run: &str,
+        shard: usize,
+        parts: usize,
+    ) -> Result<Vec<u8>, ApiError> {
+        let names = (0..parts).map(|part| result_name(run, shard, part));
+        self.read_parts("ConfigMap", names).await
+    }
+
+    /// The contents of the objects that [`parts::split`] filled.
     pub(crate) async fn read_parts(
         &self,
         kind: &str,
@@ -190,17 +242,17 @@ impl Cluster {
         } else {
             "binaryData"
         };
-        let mut parts = Vec::new();
+        let mut contents = Vec::new();
         for name in names {
             let object = self.get(kind, &name).await?;
-            parts.push(
-                object[field][crate::parts::KEY]
+            contents.push(
+                object[field][parts::KEY]
                     .as_str()
                     .unwrap_or_default()
                     .to_owned(),
             );
         }
-        Ok(crate::parts::join(&parts)?)
+        parts::join(&contents).map_err(ApiError::invalid)
     }
 
     /// Creates the Job of [`manifests`](crate::manifests), suspended. From now on, [`Cluster::delete`] removes the whole run.
@@ -209,9 +261,15 @@ impl Cluster {
     /// If the API server rejects it.
     pub async fn create_job(&self, mut job: Value) -> Result<Value, String> {
         job["spec"]["suspend"] = true.into();
-        self.post(&job)
-            .await
-            .map_err(|it| format!("cannot create the Job: {it}"))
+        job["metadata"]["annotations"][CREATOR] = fleet::distributed::run_id().into();
+        let pointer = format!("/metadata/annotations/{}", CREATOR.replace('/', "~1"));
+        retry(
+            Tolerance::SHORT,
+            |_| {},
+            async || self.create(&job, &pointer).await,
+        )
+        .await
+        .map_err(|it| format!("cannot create the Job: {it}"))
     }
 
     /// Creates the other objects as dependents of the created `job`, and resumes it.
@@ -224,13 +282,22 @@ impl Cluster {
         for mut object in dependents {
             set_owner(&mut object, "batch/v1", "Job", name, uid);
             let kind = object["kind"].as_str().unwrap_or_default();
-            self.post(&object)
+            let create = async || match self.create(&object, OWNER).await {
+                // Kubernetes may still be deleting an earlier run of this name.
+                Err(error) if error.cause == Cause::Exists => {
+                    Err(ApiError::new(Cause::Denied, error))
+                }
+                created => created,
+            };
+            retry(CREATING, |_| {}, create)
                 .await
                 .map_err(|it| format!("cannot create the {kind}: {it}"))?;
         }
-        let resumed = self
-            .patch("Job", name, json!({"spec": {"suspend": false}}))
-            .await;
+        let resume = async || {
+            self.patch("Job", name, json!({"spec": {"suspend": false}}))
+                .await
+        };
+        let resumed = retry(CREATING, |_| {}, resume).await;
         resumed
             .map(drop)
             .map_err(|it| format!("cannot start the Job: {it}"))
@@ -241,10 +308,17 @@ impl Cluster {
     /// # Errors
     /// If the request fails.
     pub async fn delete(&self, run: &str) -> Result<(), String> {
-        match send(self.api("Job").delete(run, &DeleteParams::foreground())).await {
-            Err(error) if error.status != Some(404) => Err(error.to_string()),
-            _ => Ok(()),
+        let (jobs, options) = (self.api("Job"), DeleteParams::foreground());
+        let delete = async || self.send(jobs.delete(run, &options)).await;
+        match retry(Tolerance::SHORT, |_| {}, delete).await {
+            Err(error) if error.cause != Cause::Gone => return Err(error.to_string()),
+            _ => {}
         }
+        // The grace period is for storing a result. A sidecar that ignores SIGTERM would now use it up.
+        let selector = ListParams::default().labels(&format!("{LABEL}={run},job-name={run}"));
+        let (pods, options) = (self.api("Pod"), DeleteParams::default().grace_period(1));
+        let _ = self.send(pods.delete_collection(&options, &selector)).await;
+        Ok(())
     }
 
     /// Waits for a deleted run's Job to disappear, which it does after its pods. Returns whether it did in time.
@@ -252,8 +326,9 @@ impl Cluster {
         let mut ticks = every_second();
         for _ in 0..DELETE_SECONDS {
             match self.get("Job", run).await {
-                Ok(_) => ticks.tick().await,
-                Err(error) => return error.status == Some(404),
+                Err(error) if error.cause == Cause::Gone => return true,
+                Err(error) if error.cause == Cause::Unavailable => return false,
+                _ => ticks.tick().await,
             };
         }
         false

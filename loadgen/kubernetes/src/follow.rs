@@ -9,14 +9,15 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::cluster::{ApiError, Cluster, every_second};
-use crate::manifest::{LABEL, result_name};
+use crate::cluster::{Cluster, every_second};
+use crate::error::{ApiError, Cause, Outage, Tolerance};
+use crate::manifest::LABEL;
 use crate::monitor::{Condition, Monitor, progress_line};
+use crate::silence::ObservedTime;
 use crate::state::{STOP, State};
 
-/// How long the API server may be unreachable.
-const UNREACHABLE_SECONDS: u64 = 120;
 const PROGRESS_SECONDS: u64 = 5;
+const SEARCH_PROGRESS_SECONDS: u64 = 30;
 
 /// How a run ended.
 #[derive(Debug, Default)]
@@ -32,14 +33,24 @@ struct Follower<'a> {
     cluster: &'a Cluster,
     run: &'a str,
     log: fn(&str),
+    /// Pods and events of an earlier Job with the same name may still exist.
+    job_uid: Option<String>,
+    time: ObservedTime,
     monitor: Monitor,
     results: BTreeMap<usize, RunResult>,
     /// The latest message about the wait for the start.
     waiting: String,
     next_line: u64,
+    /// The number of the next line of shard 0 to print.
+    next_event: u64,
 }
 
 impl Cluster {
+    /// The command that gets the verdict of a run.
+    pub fn collect_command(&self, run: &str) -> String {
+        format!("loadgen kubernetes collect {run} -n {}", self.namespace())
+    }
+
     /// Prints a run's progress and collects its results. After an `interrupt`, the shards stop and
     /// report partial results.
     ///
@@ -55,27 +66,36 @@ impl Cluster {
             cluster: self,
             run,
             log,
+            job_uid: None,
+            time: ObservedTime::default(),
+            next_event: 0,
             monitor: Monitor::default(),
             results: BTreeMap::new(),
             waiting: String::new(),
             next_line: 0,
         };
-        let (started_at, mut ticks) = (Instant::now(), every_second());
-        let mut reached_at = None;
+        let (mut outage, mut ticks) = (Outage::default(), every_second());
         loop {
-            let second = started_at.elapsed().as_secs();
             let is_interrupted = *interrupt.borrow() != Interrupt::No;
-            match follower.poll(second, is_interrupted).await {
+            let polled = follower.poll(is_interrupted).await;
+            let tolerance = match self.has_responded() {
+                true => Tolerance::LONG,
+                false => Tolerance::SHORT,
+            };
+            match polled {
                 Ok(Some(problems)) => {
                     let results = follower.results.into_values().collect();
                     return Ok(Outcome { results, problems });
                 }
-                Ok(None) => reached_at = Some(second),
-                Err(error)
-                    if !error.is_permanent()
-                        && reached_at.is_some_and(|it| second - it < UNREACHABLE_SECONDS) =>
-                {
-                    log(&format!("{error}; retrying"));
+                Ok(None) => outage.end(log),
+                Err(error) if outage.tolerates(&error, Instant::now(), tolerance) => {
+                    outage.log(&error, log);
+                }
+                Err(error) if matches!(error.cause, Cause::Unavailable | Cause::Denied) => {
+                    return Err(format!(
+                        "cannot follow the run {run}: {error}; get its verdict later with `{}`",
+                        self.collect_command(run)
+                    ));
                 }
                 Err(error) => return Err(format!("cannot follow the run {run}: {error}")),
             }
@@ -86,28 +106,29 @@ impl Cluster {
 
 impl Follower<'_> {
     /// Returns the problems once the run has ended.
-    async fn poll(
-        &mut self,
-        second: u64,
-        is_interrupted: bool,
-    ) -> Result<Option<Vec<String>>, ApiError> {
+    async fn poll(&mut self, is_interrupted: bool) -> Result<Option<Vec<String>>, ApiError> {
         let (cluster, run) = (self.cluster, self.run);
-        let pods = cluster
-            .list(
-                "Pod",
-                &ListParams::default().labels(&format!("{LABEL}={run}")),
-            )
-            .await?;
+        let pods = self.pods().await?;
         let state = cluster.state(run).await?;
+        let second = self.time.advance(Instant::now());
         let mut conditions = self.monitor.assess(second, &state, &pods);
+        if let Some(Some(first)) = state.shards.first() {
+            for (number, line) in first.lines.range(self.next_event..) {
+                (self.log)(line);
+                self.next_event = number + 1;
+            }
+        }
         for (index, condition) in conditions.iter_mut().enumerate() {
             if let (Condition::Finished(parts), false) =
                 (&*condition, self.results.contains_key(&index))
             {
-                let names = (0..*parts).map(|part| result_name(run, index, part));
-                match RunResult::read(&cluster.read_parts("ConfigMap", names).await?) {
+                let text = cluster.read_result(run, index, *parts).await;
+                match text.and_then(|it| RunResult::read(&it).map_err(ApiError::invalid)) {
                     Ok(result) => drop(self.results.insert(index, result)),
-                    Err(error) => *condition = Condition::Lost(error.to_string()),
+                    Err(error) if matches!(error.cause, Cause::Gone | Cause::Invalid) => {
+                        *condition = Condition::Lost(format!("cannot read its result: {error}"));
+                    }
+                    Err(error) => return Err(error),
                 }
             }
         }
@@ -153,9 +174,30 @@ impl Follower<'_> {
         }
         if second >= self.next_line {
             (self.log)(&progress_line(&state));
-            self.next_line = second + PROGRESS_SECONDS;
+            self.next_line = match state.spec.is_search {
+                true => second + SEARCH_PROGRESS_SECONDS,
+                false => second + PROGRESS_SECONDS,
+            };
         }
         Ok(None)
+    }
+
+    /// The pods of the run's Job. Results that were created with `--print` outlive the Job.
+    async fn pods(&mut self) -> Result<Vec<Value>, ApiError> {
+        if self.job_uid.is_none() {
+            self.job_uid = match self.cluster.get("Job", self.run).await {
+                Ok(job) => job["metadata"]["uid"].as_str().map(str::to_owned),
+                Err(error) if error.cause == Cause::Gone => None,
+                Err(error) => return Err(error),
+            };
+        }
+        let Some(uid) = &self.job_uid else {
+            return Ok(Vec::new());
+        };
+        let selector = ListParams::default().labels(&format!("{LABEL}={}", self.run));
+        let mut pods = self.cluster.list("Pod", &selector).await?;
+        pods.retain(|it| it["metadata"]["ownerReferences"][0]["uid"] == *uid);
+        Ok(pods)
     }
 
     async fn describe_wait(
@@ -178,9 +220,13 @@ impl Follower<'_> {
             });
         text.extend(pending);
         // Only the Job's events say why it cannot create a pod, such as a quota or an admission policy.
-        if pods.len() < state.shards.len() {
-            let warnings = ListParams::default()
-                .fields(&format!("involvedObject.name={},type=Warning", self.run));
+        if let Some(uid) = self
+            .job_uid
+            .as_ref()
+            .filter(|_| pods.len() < state.shards.len())
+        {
+            let warnings =
+                ListParams::default().fields(&format!("involvedObject.uid={uid},type=Warning"));
             let events = self
                 .cluster
                 .list("Event", &warnings)
@@ -188,7 +234,8 @@ impl Follower<'_> {
                 .unwrap_or_default();
             text.extend(
                 events
-                    .first()
+                    .iter()
+                    .max_by_key(|it| it["lastTimestamp"].as_str())
                     .and_then(|it| it["message"].as_str())
                     .map(|it| format!(" ({it})")),
             );

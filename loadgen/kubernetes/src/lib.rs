@@ -4,18 +4,25 @@
 //!
 //! 1. [`manifests`] puts each shard's assignment into Secrets, and [`Cluster::start_job`] creates them with the Job.
 //! 2. Each pod runs [`run_shard`]. It reports its status in the run's ConfigMap, where shard 0 sets the start time once all shards
-//!    are ready. At the end it stores its result in further ConfigMaps.
+//!    are ready. At the end it stores its result in further ConfigMaps, which exist from the start so that no quota can reject them.
 //! 3. [`Cluster::follow`] watches statuses and pods, and returns the results.
 
+mod client;
 mod cluster;
+mod error;
 mod follow;
 mod manifest;
 mod monitor;
 mod parts;
 mod pod;
+mod quantity;
+mod quota;
+mod relay;
+mod silence;
 mod state;
 
 pub use cluster::Cluster;
 pub use follow::Outcome;
-pub use manifest::{JobOptions, manifests, run_name, yaml};
+pub use manifest::{JobOptions, Limits, manifests, run_name, yaml};
 pub use pod::run_shard;
+pub use quantity::thousandths;

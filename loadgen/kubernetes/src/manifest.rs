@@ -3,20 +3,27 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use fleet::distributed::Assignment;
+use fleet::distributed::{Assignment, Goal};
 use protocol::hash::Sha256Hex;
 use scenario::Scenario;
 use serde_json::{Value, json};
 
 use crate::parts;
+use crate::quantity::thousandths;
 use crate::state::{RUN, RunSpec};
 
 /// The label that carries the run's name on all its objects.
 pub(crate) const LABEL: &str = "app.kubernetes.io/instance";
+/// The name of the container that runs a shard. A pod may have others.
+pub(crate) const CONTAINER: &str = "loadgen";
 /// The time after the run's duration for the last responses and the results.
 const FINISH_SECONDS: u64 = 900;
+/// A search has no duration. This ends the sidecars of one that is never deleted.
+const SEARCH_SECONDS_MAX: u64 = 7 * 24 * 3_600;
 /// How long a finished Job stays, if nothing deletes it.
-const KEEP_SECONDS: u64 = 3_600;
+const KEEP_SECONDS: u64 = 24 * 3_600;
+/// By how many parts a result may outgrow those that are reserved for it.
+const EXTRA_PARTS: usize = 8;
 /// Any user but root. The image needs no entry for it.
 const USER: u32 = 65_532;
 
@@ -39,6 +46,38 @@ pub struct JobOptions {
     pub node_selector: BTreeMap<String, String>,
     /// How long all shards may take to become ready.
     pub start_timeout: Duration,
+}
+
+/// The resource limits of each pod. By default there are none, because throttling makes requests late.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Limits {
+    pub cpu: Option<String>,
+    pub memory: Option<String>,
+}
+
+impl Limits {
+    /// Sets the limits in the objects of [`manifests`].
+    ///
+    /// # Errors
+    /// If a limit is below its request.
+    pub fn apply(&self, objects: &mut [Value]) -> Result<(), String> {
+        let Some(job) = objects.last_mut() else {
+            return Ok(());
+        };
+        let resources = &mut job["spec"]["template"]["spec"]["containers"][0]["resources"];
+        for (resource, limit) in [("cpu", &self.cpu), ("memory", &self.memory)] {
+            let Some(limit) = limit else { continue };
+            let request = resources["requests"][resource].as_str().unwrap_or_default();
+            if thousandths(limit) < thousandths(request) {
+                return Err(format!(
+                    "--{resource}-limit {limit} is below each pod's request of {request}; raise it, or lower --{resource}"
+                ));
+            }
+            resources["limits"][resource] = limit.as_str().into();
+        }
+        Ok(())
+    }
 }
 
 /// A valid Job name for a scenario, which differs for each `unique` value.
@@ -82,18 +121,10 @@ pub(crate) fn set_owner(object: &mut Value, version: &str, kind: &str, name: &st
         json!([{"apiVersion": version, "kind": kind, "name": name, "uid": uid}]);
 }
 
-/// One part of a shard's result, owned by the run's ConfigMap.
-pub(crate) fn result_part(run: &str, uid: &str, shard: usize, part: usize, content: &str) -> Value {
-    let fields = json!({"immutable": true, "binaryData": {parts::KEY: content}});
-    let mut object = object(
-        "v1",
-        "ConfigMap",
-        run,
-        &result_name(run, shard, part),
-        fields,
-    );
-    set_owner(&mut object, "v1", "ConfigMap", run, uid);
-    object
+/// An empty ConfigMap for one part of a shard's result.
+pub(crate) fn result_part(run: &str, shard: usize, part: usize) -> Value {
+    let name = result_name(run, shard, part);
+    object("v1", "ConfigMap", run, &name, json!({}))
 }
 
 /// All objects of a run, with the Job last. The Secrets contain tokens and the target's credentials.
@@ -114,7 +145,10 @@ pub fn manifests(
             object("v1", "Secret", run, &secret_name(run, shard, part), fields)
         }));
     }
+    let shards = assignments.len();
     let spec = RunSpec {
+        result_parts: parts::for_result(scenario.agents().div_ceil(shards.max(1) as u64)),
+        is_search: (assignments.iter()).any(|it| matches!(it.goal(), Goal::Capacity(_))),
         version: options.version.clone(),
         agents: scenario.agents(),
         duration_seconds: scenario.duration.as_secs(),
@@ -122,10 +156,18 @@ pub fn manifests(
         secrets: counts,
     };
     let secret_names: Vec<&Value> = secrets.iter().map(|it| &it["metadata"]["name"]).collect();
+    let results = (0..shards)
+        .flat_map(|shard| (0..spec.result_parts).map(move |part| result_part(run, shard, part)));
+    let results: Vec<Value> = results.collect();
+    let result_names = (0..shards).flat_map(|shard| {
+        (0..spec.result_parts + EXTRA_PARTS).map(move |part| result_name(run, shard, part))
+    });
+    let result_names: Vec<String> = result_names.collect();
     let rules = json!({"rules": [
         {"apiGroups": [""], "resources": ["secrets"], "resourceNames": secret_names, "verbs": ["get"]},
         {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [run], "verbs": ["get", "patch"]},
-        // For the results. RBAC cannot restrict `create` by name.
+        {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": result_names, "verbs": ["get", "patch"]},
+        // For a result that outgrows its reserved parts. RBAC cannot restrict `create` by name.
         {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["create"]},
     ]});
     let binding = json!({
@@ -145,6 +187,7 @@ pub fn manifests(
         ),
     ];
     objects.extend(secrets);
+    objects.extend(results);
     let memory_bytes = assignments
         .iter()
         .map(|it| it.memory_bytes)
@@ -161,11 +204,10 @@ fn job(options: &JobOptions, spec: &RunSpec, memory_bytes: u64) -> Value {
         .clone()
         .unwrap_or_else(|| format!("{}Mi", memory_bytes.div_ceil(1 << 20)));
     let container = json!({
-        "name": "loadgen",
+        "name": CONTAINER,
         "image": options.image,
         "command": ["loadgen", "pod", run],
         "env": [{"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
-        // No CPU limit: throttling would make requests late.
         "resources": {"requests": {"cpu": options.cpu, "memory": memory}},
         "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
         "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -187,15 +229,26 @@ fn job(options: &JobOptions, spec: &RunSpec, memory_bytes: u64) -> Value {
             "labelSelector": {"matchLabels": {LABEL: run}},
         }],
     });
+    let annotations = json!({
+        // An evicted shard ends the run.
+        "karpenter.sh/do-not-disrupt": "true",
+        "cluster-autoscaler.kubernetes.io/safe-to-evict": "false",
+        "kubectl.kubernetes.io/default-container": CONTAINER,
+    });
+    let run_seconds = if spec.is_search {
+        SEARCH_SECONDS_MAX
+    } else {
+        spec.duration_seconds
+    };
     let spec = json!({"spec": {
         "completionMode": "Indexed",
         "completions": spec.secrets.len(),
         "parallelism": spec.secrets.len(),
         // A shard cannot be repeated: its tokens are used, and the others have moved on.
         "backoffLimit": 0,
-        "activeDeadlineSeconds": spec.start_timeout_seconds + spec.duration_seconds + FINISH_SECONDS,
+        "activeDeadlineSeconds": spec.start_timeout_seconds + run_seconds + FINISH_SECONDS,
         "ttlSecondsAfterFinished": KEEP_SECONDS,
-        "template": {"metadata": {"labels": labels(run)}, "spec": pod},
+        "template": {"metadata": {"labels": labels(run), "annotations": annotations}, "spec": pod},
     }});
     object("batch/v1", "Job", run, run, spec)
 }

@@ -3,6 +3,8 @@
 use record::evaluation::grouped;
 use serde_json::Value;
 
+use crate::manifest::CONTAINER;
+use crate::silence::Heartbeats;
 use crate::state::{Phase, State, Status};
 
 /// A shard whose heartbeat stops for this long is lost. Kubernetes takes five minutes to give up on an unreachable node.
@@ -19,17 +21,17 @@ pub(crate) enum Condition {
     Lost(String),
 }
 
-/// Remembers each shard's latest heartbeat, and the second in which it was first seen.
 #[derive(Debug, Default)]
-pub(crate) struct Monitor(Vec<Option<(u64, u64)>>);
+pub(crate) struct Monitor(Heartbeats);
 
 impl Monitor {
     /// The condition of each shard. `pods` must have been read before `state`, or a shard that just finished would seem lost.
     pub(crate) fn assess(&mut self, second: u64, state: &State, pods: &[Value]) -> Vec<Condition> {
-        self.0.resize(state.shards.len(), None);
-        let shards = state.shards.iter().zip(&mut self.0).enumerate();
+        let known = Vec::from_iter((0..state.shards.len()).map(|it| self.0.knows(it)));
+        self.0.observe(second, state);
+        let shards = state.shards.iter().enumerate();
         shards
-            .map(|(index, (status, last_heartbeat))| {
+            .map(|(index, status)| {
                 let Some(status) = status else {
                     let index = index.to_string();
                     let has_index =
@@ -42,46 +44,50 @@ impl Monitor {
                         ),
                     };
                 };
-                let is_new = last_heartbeat.is_none();
-                let (_, since) = match last_heartbeat {
-                    Some(last_heartbeat) if last_heartbeat.0 == status.heartbeat => *last_heartbeat,
-                    _ => *last_heartbeat.insert((status.heartbeat, second)),
-                };
                 let pod = pods
                     .iter()
                     .find(|pod| pod["metadata"]["name"] == status.pod);
                 match (&status.phase, pod) {
                     (Phase::Finished(parts), _) => Condition::Finished(*parts),
                     (Phase::Failed(reason), _) => Condition::Lost(reason.clone()),
-                    _ if second - since >= SILENT_SECONDS => {
-                        Condition::Lost(format!("no heartbeat for {SILENT_SECONDS} s"))
-                    }
                     // The pod may be newer than the list.
-                    (_, None) if is_new => Condition::Active,
+                    (_, None) if !known[index] => Condition::Active,
                     (_, None) => Condition::Lost("its pod was deleted".to_owned()),
-                    (_, Some(pod)) => {
-                        termination_reason(pod).map_or(Condition::Active, Condition::Lost)
-                    }
+                    (_, Some(pod)) => termination_reason(pod)
+                        .or_else(|| self.0.loss(index, SILENT_SECONDS))
+                        .map_or(Condition::Active, Condition::Lost),
                 }
             })
             .collect()
     }
 }
 
-/// The `reason` and `message` of a status.
+/// The `reason` and `message` of a status. A failed container's message is its log, whose last lines have the cause.
 fn explanation(status: &Value) -> Option<String> {
-    let parts: Vec<&str> = ["reason", "message"]
+    let last_lines = |text: &str| {
+        let lines: Vec<&str> = text.trim().lines().collect();
+        lines[lines.len().saturating_sub(3)..].join(" | ")
+    };
+    let parts: Vec<String> = ["reason", "message"]
         .iter()
         .filter_map(|key| status[key].as_str())
-        .map(str::trim)
+        .map(last_lines)
         .collect();
     (!parts.is_empty()).then(|| parts.join(": "))
 }
 
-/// Why a pod has ended, if it has.
+/// The entry for the shard's container in a list of containers or of their statuses.
+fn own_container(list: &Value) -> &Value {
+    let mut containers = list.as_array().into_iter().flatten();
+    containers
+        .find(|it| it["name"] == CONTAINER)
+        .unwrap_or(&Value::Null)
+}
+
+/// Why a shard's container has ended, if it has. Its pod goes on for as long as a sidecar does.
 fn termination_reason(pod: &Value) -> Option<String> {
     let status = &pod["status"];
-    let container = &status["containerStatuses"][0]["state"]["terminated"];
+    let container = &own_container(&status["containerStatuses"])["state"]["terminated"];
     let code = container["exitCode"]
         .as_i64()
         .map(|it| format!(" with exit code {it}"))
@@ -90,18 +96,39 @@ fn termination_reason(pod: &Value) -> Option<String> {
         .or_else(|| explanation(container))
         .map(|it| format!(" ({it})"))
         .unwrap_or_default();
-    matches!(status["phase"].as_str(), Some("Failed" | "Succeeded"))
-        .then(|| format!("its pod ended{code}{reason}"))
+    let limit = own_container(&pod["spec"]["containers"])["resources"]["limits"]["memory"]
+        .as_str()
+        .filter(|_| container["reason"] == "OOMKilled")
+        .map(|it| format!("; its memory limit is {it}, so raise --memory-limit"))
+        .unwrap_or_default();
+    (container.is_object() || matches!(status["phase"].as_str(), Some("Failed" | "Succeeded")))
+        .then(|| format!("its pod ended{code}{reason}{limit}"))
 }
 
 /// Why a pod is not running yet.
 fn pending_reason(pod: &Value) -> String {
     let status = &pod["status"];
     let conditions = status["conditions"].as_array().into_iter().flatten();
-    let unscheduled =
+    let mut unscheduled =
         conditions.filter(|it| it["type"] == "PodScheduled" && it["status"] == "False");
-    let mut causes = unscheduled.chain([&status["containerStatuses"][0]["state"]["waiting"]]);
-    causes.find_map(explanation).unwrap_or_else(|| {
+    let own = &own_container(&status["containerStatuses"])["state"]["waiting"];
+    // The shard's container waits for the init containers, in their order.
+    let mut init = status["initContainerStatuses"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let init = init.find(|it| it["ready"] != true).map(|it| {
+        let reason = explanation(&it["state"]["waiting"]).map(|it| format!(" ({it})"));
+        let name = it["name"].as_str().unwrap_or_default();
+        format!(
+            "its pod waits for the container {name}{}",
+            reason.unwrap_or_default()
+        )
+    });
+    let cause = unscheduled
+        .find_map(explanation)
+        .or(init.filter(|_| own.is_object()));
+    cause.or_else(|| explanation(own)).unwrap_or_else(|| {
         format!(
             "its pod is {}",
             status["phase"].as_str().unwrap_or("Pending")
@@ -113,13 +140,16 @@ fn pending_reason(pod: &Value) -> String {
 pub(crate) fn progress_line(state: &State) -> String {
     let statuses = || state.shards.iter().flatten();
     let sum = |field: fn(&Status) -> u64| grouped(statuses().map(field).sum());
+    let duration = match state.spec.is_search {
+        true => String::new(),
+        false => format!("/{}s", state.spec.duration_seconds),
+    };
     format!(
-        "{}s/{}s {}/{} enrolled | {} requests, {} failed | {}/{} shards running",
+        "{}s{duration} {}/{} enrolled | {} requests, {} failed | {}/{} shards running",
         statuses()
             .map(|it| it.progress.at.as_seconds() as u64)
             .max()
             .unwrap_or(0),
-        state.spec.duration_seconds,
         sum(|it| it.progress.enrolled),
         grouped(state.spec.agents),
         sum(|it| it.progress.requests),
@@ -134,28 +164,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::state::RunSpec;
-
-    fn state(status: Option<(Phase, u64)>) -> State {
-        State {
-            uid: String::new(),
-            spec: RunSpec {
-                version: String::new(),
-                agents: 1,
-                duration_seconds: 1,
-                start_timeout_seconds: 1,
-                secrets: vec![1],
-            },
-            start: None,
-            stop: None,
-            shards: vec![status.map(|(phase, heartbeat)| Status {
-                pod: "p".to_owned(),
-                heartbeat,
-                phase,
-                progress: Default::default(),
-            })],
-        }
-    }
 
     fn pod(status: Value) -> [Value; 1] {
         [json!({"metadata": {"name": "p", "annotations": {INDEX: "0"}}, "status": status})]
@@ -164,36 +172,58 @@ mod tests {
     #[test]
     fn shard_without_heartbeat_is_lost_despite_running_pod() {
         let (mut monitor, pods) = (Monitor::default(), pod(json!({"phase": "Running"})));
-        let mut assess = |second, heartbeat| {
-            monitor.assess(second, &state(Some((Phase::Running, heartbeat))), &pods)
+        let mut assess = |second| {
+            let state =
+                State::example(&[Some((Phase::Running, 1)), Some((Phase::Running, second))]);
+            monitor.assess(second, &state, &pods).remove(0)
         };
-        assert_eq!(assess(0, 1), [Condition::Active]);
-        assert_eq!(assess(100, 2), [Condition::Active]);
-        assert_eq!(assess(189, 2), [Condition::Active]);
+        assert!((0..90).all(|second| assess(second) == Condition::Active));
         assert_eq!(
-            assess(190, 2),
-            [Condition::Lost("no heartbeat for 90 s".to_owned())]
+            assess(90),
+            Condition::Lost("no heartbeat for 90 s".to_owned())
         );
     }
 
     #[test]
     fn pod_status_explains_pending_or_lost_shard() {
-        let assess =
-            |status, pod: [Value; 1]| Monitor::default().assess(0, &state(status), &pod).remove(0);
-        let container =
-            |phase, state| pod(json!({"phase": phase, "containerStatuses": [{"state": state}]}));
+        let assess = |status, pod: [Value; 1]| {
+            Monitor::default()
+                .assess(0, &State::example(&[status]), &pod)
+                .remove(0)
+        };
+        let container = |phase, state| {
+            let sidecar = json!({"name": "envoy", "state": {"terminated": {"exitCode": 1}}});
+            pod(
+                json!({"phase": phase, "containerStatuses": [sidecar, {"name": CONTAINER, "state": state}]}),
+            )
+        };
+        assert_eq!(
+            assess(
+                Some((Phase::Running, 1)),
+                container("Running", json!({"running": {}}))
+            ),
+            Condition::Active
+        );
+        let mut initializing =
+            container("Pending", json!({"waiting": {"reason": "PodInitializing"}}));
+        initializing[0]["status"]["initContainerStatuses"] =
+            json!([{"name": "proxy", "state": {"waiting": {"reason": "ErrImagePull"}}}]);
+        assert_eq!(
+            assess(None, initializing),
+            Condition::Pending("its pod waits for the container proxy (ErrImagePull)".to_owned())
+        );
         let unschedulable = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "Insufficient cpu"});
         assert_eq!(
             assess(None, pod(json!({"conditions": [unschedulable]}))),
             Condition::Pending("Unschedulable: Insufficient cpu".to_owned())
         );
         let killed = container(
-            "Failed",
-            json!({"terminated": {"exitCode": 137, "reason": "OOMKilled"}}),
+            "Running",
+            json!({"terminated": {"exitCode": 137, "reason": "OOMKilled", "message": "a\nb\nc\nd\n"}}),
         );
         assert_eq!(
             assess(Some((Phase::Running, 1)), killed.clone()),
-            Condition::Lost("its pod ended with exit code 137 (OOMKilled)".to_owned())
+            Condition::Lost("its pod ended with exit code 137 (OOMKilled: b | c | d)".to_owned())
         );
         assert_eq!(
             assess(Some((Phase::Finished(2), 1)), killed),

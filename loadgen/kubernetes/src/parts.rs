@@ -15,6 +15,11 @@ const PART_BYTES: usize = 720 * 1024;
 /// The size limit of a result file.
 const DOCUMENT_BYTES_MAX: u64 = 256 << 20;
 
+/// The parts to reserve for the result of a shard. Its agents' IDs do not compress; the rest takes far less than half a part.
+pub(crate) fn for_result(agents: u64) -> usize {
+    (PART_BYTES / 2 + 32 * agents as usize).div_ceil(PART_BYTES)
+}
+
 /// Compresses a document, and splits it into base64 parts.
 pub(crate) fn split(document: &[u8]) -> Vec<String> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
-use fleet::distributed::{Assignment, Peers, Progress, Start};
+use fleet::distributed::{Assignment, Peers, Start};
 use fleet::run::{NotStarted, Options, Run};
 use protocol::time::Timestamp;
 use record::{Micros, RunResult};
@@ -15,9 +15,12 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, Interval};
 
-use crate::cluster::{ApiError, Cluster, every_second};
-use crate::manifest::{result_part, secret_name};
+use crate::cluster::{Cluster, every_second, retry};
+use crate::error::{ApiError, Cause, Outage, Tolerance};
+use crate::manifest::{result_name, secret_name};
 use crate::parts;
+use crate::relay::Relay;
+use crate::silence::{Heartbeats, ObservedTime};
 use crate::state::{Phase, START, STOP, State, Status, status_key};
 
 /// How far ahead shard 0 sets the start, so that every shard reads it in time.
@@ -26,8 +29,17 @@ const START_LEAD_MS: i64 = 4_000;
 const CLOCK_SKEW_MS_MAX: i64 = 1_000;
 /// How often a shard writes its status if no other shard depends on it.
 const HEARTBEAT: Duration = Duration::from_secs(5);
-/// Attempts of a request without which the shard would be lost.
-const ATTEMPTS: u32 = 30;
+/// A start time that is closer than this is not written any more.
+const START_LEAD_MS_MIN: i64 = 1_500;
+/// For the first request. It ends before the default `--start-timeout`, so that the user learns the cause.
+const FIRST_CONTACT: Tolerance = Tolerance::of(150);
+/// After SIGTERM. A denial then most likely means that the run was deleted with its service account.
+const TERMINATING: Tolerance = Tolerance {
+    denied: 5,
+    ..Tolerance::LONG
+};
+/// After this silence of another shard, the run is stopped. A command that follows the run does that sooner.
+const SILENT_SECONDS: u64 = 120;
 
 /// A shard's connection to the run's ConfigMap.
 struct Shard<'a> {
@@ -38,7 +50,11 @@ struct Shard<'a> {
     status: Status,
     state: State,
     ticks: Interval,
-    written_at: Instant,
+    /// When the status was last written; none while an urgent change is unwritten.
+    written_at: Option<Instant>,
+    outage: Outage,
+    time: ObservedTime,
+    heartbeats: Heartbeats,
     /// Completes when Kubernetes terminates the pod; none after that.
     terminated: Option<Pin<&'a mut dyn Future<Output = ()>>>,
     /// Why this shard must stop.
@@ -58,7 +74,13 @@ pub fn run_shard(
     log: fn(&str),
 ) -> Result<(), String> {
     let _context = runtime.enter();
-    let state = runtime.block_on(retry(async || cluster.state(run).await))?;
+    let mut terminated = pin!(terminated);
+    let state = runtime.block_on(async {
+        tokio::select! {
+            state = retry(FIRST_CONTACT, log, async || cluster.state(run).await) => state.map_err(|it| it.to_string()),
+            () = &mut terminated => Err("Kubernetes terminated the pod before it could read the run".to_owned()),
+        }
+    })?;
     match state.shards.get(index) {
         None => return Err(format!("the run has no shard {index}")),
         Some(Some(status)) => {
@@ -69,7 +91,6 @@ pub fn run_shard(
         }
         Some(None) => {}
     }
-    let terminated = pin!(terminated);
     let mut shard = Shard {
         cluster,
         run,
@@ -77,13 +98,14 @@ pub fn run_shard(
         log,
         status: Status {
             pod: pod.to_owned(),
-            heartbeat: 0,
-            phase: Phase::Preparing,
-            progress: Progress::default(),
+            ..Status::default()
         },
         state,
         ticks: every_second(),
-        written_at: Instant::now(),
+        written_at: None,
+        outage: Outage::default(),
+        time: ObservedTime::default(),
+        heartbeats: Heartbeats::default(),
         terminated: Some(terminated),
         stop: None,
     };
@@ -101,17 +123,6 @@ pub fn run_shard(
     outcome.map(drop)
 }
 
-async fn retry<T>(request: impl AsyncFn() -> Result<T, ApiError>) -> Result<T, String> {
-    let mut ticks = every_second();
-    for _ in 1..ATTEMPTS {
-        match request().await {
-            Err(error) if !error.is_permanent() => ticks.tick().await,
-            result => return result.map_err(|it| it.to_string()),
-        };
-    }
-    request().await.map_err(|it| it.to_string())
-}
-
 fn now_ms() -> i64 {
     SystemClock::start().now().wall.unix_ms()
 }
@@ -125,7 +136,7 @@ impl Shard<'_> {
     /// Returns the number of ConfigMaps with the result. Synchronous, because a prepared run must not be dropped in a task.
     fn work(&mut self, runtime: &Runtime, options: Options) -> Result<usize, String> {
         let assignment = runtime.block_on(self.assignment(&options))?;
-        let scenario = assignment.scenario()?;
+        let (scenario, goal) = (assignment.scenario()?, assignment.goal());
         let prepared = runtime.block_on(async {
             let preparing = spawn_blocking(move || assignment.prepare(options));
             while !preparing.is_finished() {
@@ -143,6 +154,11 @@ impl Shard<'_> {
             .for_each(|line| (self.log)(line));
         let at = runtime.block_on(self.agree_on_start())?;
         (self.log)(&format!("starting at {at}"));
+        let relay = Relay::new(
+            (self.cluster, self.run, self.index),
+            prepared.exchange(),
+            goal,
+        );
         let (peers, receiver) = watch::channel(Peers::default());
         let run = prepared
             .start(Start {
@@ -151,7 +167,9 @@ impl Shard<'_> {
             })
             .map_err(reasons)?;
         runtime.block_on(async {
-            let result = self.exchange_progress(&scenario, run, &peers).await?;
+            let result = self
+                .exchange_progress(&scenario, run, &peers, relay)
+                .await?;
             self.store(&result).await
         })
     }
@@ -164,9 +182,21 @@ impl Shard<'_> {
             ));
         }
         self.enter(Phase::Preparing).await?;
-        let names = (0..self.state.spec.secrets[self.index])
-            .map(|part| secret_name(self.run, self.index, part));
-        let text = retry(async || self.cluster.read_parts("Secret", names.clone()).await).await?;
+        let (cluster, run, index) = (self.cluster, self.run, self.index);
+        // `kubectl create` goes on to the Job after a quota has rejected a ConfigMap.
+        for part in 0..self.state.spec.result_parts {
+            let name = result_name(run, index, part);
+            let reserved = self
+                .retry(async || cluster.get("ConfigMap", &name).await)
+                .await;
+            reserved.map_err(|it| {
+                format!("there is no place for the result: {it}; check the namespace's quota")
+            })?;
+        }
+        let names = (0..self.state.spec.secrets[index]).map(|part| secret_name(run, index, part));
+        let text = self
+            .retry(async || cluster.read_parts("Secret", names.clone()).await)
+            .await?;
         // The error could quote a token.
         serde_json::from_slice(&text).map_err(|_| {
             "cannot read the shard's Secret; build the image from this loadgen's source".to_owned()
@@ -176,16 +206,24 @@ impl Shard<'_> {
     async fn agree_on_start(&mut self) -> Result<Timestamp, String> {
         self.enter(Phase::Ready).await?;
         // The command that follows the run normally reports a timeout first, and with the cause.
-        for _ in 0..self.state.spec.start_timeout_seconds + 10 {
+        let deadline = self.time.seconds() + self.state.spec.start_timeout_seconds + 10;
+        let mut proposed = None;
+        while self.time.seconds() < deadline {
             self.check_stop()?;
             if self.index == 0
                 && self.state.start.is_none()
                 && self.state.ready_shards() == self.state.shards.len()
+                && self.outage.is_over()
             {
-                let start = Timestamp::from_unix_ms(now_ms() + START_LEAD_MS);
-                // Every attempt writes the same time, because other shards may have read a write whose response was lost.
-                self.state =
-                    retry(async || self.cluster.set(self.run, START, &start).await).await?;
+                // The state was just read, so no earlier attempt has taken effect. Repeating its time is safe even if it still does.
+                let start = proposed
+                    .filter(|it: &Timestamp| it.unix_ms() - now_ms() >= START_LEAD_MS_MIN)
+                    .unwrap_or_else(|| Timestamp::from_unix_ms(now_ms() + START_LEAD_MS));
+                proposed = Some(start);
+                match self.cluster.set(self.run, START, &start).await {
+                    Ok(state) => self.state = state,
+                    Err(error) => (self.log)(&format!("cannot set the start time: {error}")),
+                }
             }
             match self.state.start {
                 None => self.tick(false).await,
@@ -204,6 +242,7 @@ impl Shard<'_> {
         scenario: &Scenario,
         run: Run,
         peers: &watch::Sender<Peers>,
+        mut relay: Relay<'_>,
     ) -> Result<RunResult, String> {
         self.status.phase = Phase::Running;
         let snapshots = run.snapshots();
@@ -216,9 +255,22 @@ impl Shard<'_> {
                 let others = self.state.shards[1..].iter().flatten();
                 progress.decide(scenario, &Vec::from_iter(others.map(|it| &it.progress)));
             }
-            let is_urgent = !progress.waiting.is_empty()
+            let mut is_urgent = !progress.waiting.is_empty()
                 || (self.index == 0 && progress.performed != before.performed);
+            is_urgent |= relay.update(&mut self.status, self.log);
+            match relay.send(&self.state, &mut self.status).await {
+                Ok(is_sent) => is_urgent |= is_sent,
+                Err(error) if matches!(error.cause, Cause::Unavailable | Cause::Denied) => {}
+                Err(error) => {
+                    self.stop_all(format!("shard {} cannot report: {error}", self.index))
+                        .await
+                }
+            }
+            if let Some(reason) = relay.stop_reason() {
+                self.stop_all(reason).await;
+            }
             self.tick(is_urgent).await;
+            relay.receive(&self.state).await;
             let first = self.state.shards[0]
                 .as_ref()
                 .map(|it| it.progress.clone())
@@ -229,32 +281,34 @@ impl Shard<'_> {
                 stop: self.stop.clone(),
             });
         }
+        // The other shards wait for the last ruling.
+        if relay.update(&mut self.status, self.log) {
+            self.tick(true).await;
+        }
         Ok(running.await.map_err(|it| it.to_string())?.0)
     }
 
     async fn store(&mut self, result: &RunResult) -> Result<usize, String> {
         let duration = Micros::from_seconds(self.state.spec.duration_seconds);
-        if result.run.window.until < duration {
-            self.stop_all(format!("shard {} ended early", self.index))
+        let has_ended_early = match &result.capacity {
+            None => result.run.window.until < duration,
+            Some(capacity) => capacity.limited_by.is_none(),
+        };
+        if has_ended_early {
+            let reason = result.stopped.clone();
+            self.stop_all(reason.unwrap_or_else(|| format!("shard {} ended early", self.index)))
                 .await;
         }
         let parts = parts::split(result.to_text().as_bytes());
-        for (part, content) in parts.iter().enumerate() {
-            let object = result_part(self.run, &self.state.uid, self.index, part, content);
-            let create = async || match self.cluster.post(&object).await {
-                // An earlier attempt succeeded, and its response was lost.
-                Err(error) if error.status == Some(409) => Ok(()),
-                created => created.map(drop),
-            };
-            retry(create)
-                .await
-                .map_err(|it| format!("cannot store the result: {it}"))?;
-        }
+        let (cluster, run, index, state) = (self.cluster, self.run, self.index, self.state.clone());
+        self.retry(async || cluster.write_result(run, &state, index, &parts).await)
+            .await
+            .map_err(|it| format!("cannot store the result: {it}"))?;
         Ok(parts.len())
     }
 
-    /// Waits for the next second and reads the state. Also writes the status, if that is urgent or due.
-    async fn tick(&mut self, is_urgent: bool) {
+    /// Waits for the next second, or until Kubernetes terminates the pod.
+    async fn wait(&mut self) {
         let terminated = async {
             match &mut self.terminated {
                 Some(terminated) => terminated.await,
@@ -262,40 +316,113 @@ impl Shard<'_> {
             }
         };
         let is_terminated = tokio::select! {
+            biased;
             () = terminated => true,
             _ = self.ticks.tick() => false,
         };
-        let state = if is_urgent || self.written_at.elapsed() >= HEARTBEAT {
-            self.status.heartbeat += 1;
-            self.written_at = Instant::now();
-            self.cluster
-                .set(self.run, &status_key(self.index), &self.status)
-                .await
-        } else {
-            self.cluster.state(self.run).await
+        if is_terminated {
+            self.terminated = None;
+        }
+    }
+
+    /// Records a failed request, and returns whether to try again.
+    fn tolerates(&mut self, error: &ApiError) -> bool {
+        let tolerance = match self.terminated {
+            Some(_) => Tolerance::LONG,
+            None => TERMINATING,
+        };
+        let is_tolerated = self.outage.tolerates(error, Instant::now(), tolerance);
+        if is_tolerated {
+            self.outage.log(error, self.log);
+        }
+        is_tolerated
+    }
+
+    /// Repeats a request without which the shard would be lost.
+    async fn retry<T>(
+        &mut self,
+        request: impl AsyncFn() -> Result<T, ApiError>,
+    ) -> Result<T, String> {
+        // The run may have outlasted an outage.
+        self.outage = Outage::default();
+        loop {
+            match request().await {
+                Ok(response) => {
+                    self.outage.end(self.log);
+                    return Ok(response);
+                }
+                Err(error) if self.tolerates(&error) => self.wait().await,
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+    }
+
+    /// Writes the status if that is urgent or due, or else reads the state.
+    async fn synchronize(&mut self, is_urgent: bool) {
+        self.written_at = self
+            .written_at
+            .filter(|it| !is_urgent && it.elapsed() < HEARTBEAT);
+        let state = match (&self.stop, &self.state.stop, self.written_at) {
+            (.., None) => {
+                self.status.heartbeat += 1;
+                let key = status_key(self.index);
+                let state = self.cluster.set(self.run, &key, &self.status).await;
+                self.written_at = state.is_ok().then(Instant::now);
+                state
+            }
+            // An earlier attempt to stop the others failed.
+            (Some(reason), None, _) => self.cluster.set(self.run, STOP, reason).await,
+            _ => self.cluster.state(self.run).await,
         };
         match state {
-            Ok(state) => self.state = state,
-            Err(error) if error.is_permanent() => {
+            Ok(state) => {
+                self.outage.end(self.log);
+                self.heartbeats
+                    .observe(self.time.advance(Instant::now()), &state);
+                self.state = state;
+            }
+            Err(error) if self.tolerates(&error) => {}
+            // A run needs no API server until its end, but its start and a search do.
+            Err(error)
+                if error.cause == Cause::Unavailable
+                    && self.status.phase == Phase::Running
+                    && !self.state.spec.is_search => {}
+            Err(error) => {
                 self.stop.get_or_insert_with(|| {
                     format!("shard {} lost access to the run: {error}", self.index)
                 });
             }
-            Err(error) => (self.log)(&error.to_string()),
         }
+    }
+
+    /// Waits for the next second and reads the state. Stops the run if it cannot go on.
+    async fn tick(&mut self, is_urgent: bool) {
+        self.wait().await;
+        self.synchronize(is_urgent).await;
         self.stop = self.stop.take().or_else(|| self.state.stop.clone());
-        if self.state.shards[self.index]
-            .as_ref()
-            .is_some_and(|it| it.pod != self.status.pod)
-        {
-            self.stop_all(format!("two pods are running shard {}", self.index))
-                .await;
+        if let Some(reason) = self.reason_to_stop() {
+            self.stop_all(reason).await;
         }
-        if is_terminated {
-            self.terminated = None;
-            self.stop_all(format!("Kubernetes terminated shard {}", self.index))
-                .await;
+    }
+
+    fn reason_to_stop(&self) -> Option<String> {
+        let own = self.state.shards[self.index].as_ref();
+        if own.is_some_and(|it| it.pod != self.status.pod) {
+            return Some(format!("two pods are running shard {}", self.index));
         }
+        if self.terminated.is_none() {
+            return Some(format!("Kubernetes terminated shard {}", self.index));
+        }
+        // The Job does not notice a killed shard whose sidecar runs on.
+        self.state
+            .shards
+            .iter()
+            .enumerate()
+            .find_map(|(index, status)| {
+                status.as_ref().filter(|it| it.phase == Phase::Running)?;
+                let reason = self.heartbeats.loss(index, SILENT_SECONDS)?;
+                Some(format!("shard {index} is lost: {reason}"))
+            })
     }
 
     fn check_stop(&self) -> Result<(), String> {
@@ -305,8 +432,10 @@ impl Shard<'_> {
     /// Stops the run, unless it is stopping already.
     async fn stop_all(&mut self, reason: String) {
         if self.stop.is_none() {
-            // If this fails, the Job still stops the other pods when this one ends.
-            let _ = self.cluster.set(self.run, STOP, &reason).await;
+            // If this fails, `synchronize` tries again.
+            if let Ok(state) = self.cluster.set(self.run, STOP, &reason).await {
+                self.state = state;
+            }
             self.stop = Some(reason);
         }
     }
@@ -314,8 +443,18 @@ impl Shard<'_> {
     async fn enter(&mut self, phase: Phase) -> Result<(), String> {
         self.status.phase = phase;
         self.status.heartbeat += 1;
-        let key = status_key(self.index);
-        self.state = retry(async || self.cluster.set(self.run, &key, &self.status).await).await?;
+        let (cluster, run) = (self.cluster, self.run);
+        let (key, status) = (status_key(self.index), self.status.clone());
+        self.state = self
+            .retry(async || cluster.set(run, &key, &status).await)
+            .await?;
+        self.written_at = Some(Instant::now());
+        // A shard that stopped during an outage has yet to tell the others.
+        if let (Some(reason), None) = (self.stop.clone(), &self.state.stop) {
+            self.state = self
+                .retry(async || cluster.set(run, STOP, &reason).await)
+                .await?;
+        }
         Ok(())
     }
 }

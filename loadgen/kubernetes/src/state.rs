@@ -1,6 +1,8 @@
 //! The contents of a run's ConfigMap. Each value is JSON, and each shard writes only its own status, `start` and `stop`.
 
-use fleet::distributed::Progress;
+use std::collections::BTreeMap;
+
+use fleet::distributed::{Message, Progress};
 use protocol::time::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -11,7 +13,7 @@ pub(crate) const START: &str = "start";
 pub(crate) const STOP: &str = "stop";
 
 /// The constants of a run.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct RunSpec {
     /// The version of `loadgen` that wrote it. The format is not stable between versions.
     pub(crate) version: String,
@@ -20,10 +22,16 @@ pub(crate) struct RunSpec {
     pub(crate) start_timeout_seconds: u64,
     /// For each shard, the number of Secrets that hold its assignment.
     pub(crate) secrets: Vec<usize>,
+    /// The number of ConfigMaps that are reserved for each shard's result.
+    #[serde(default)]
+    pub(crate) result_parts: usize,
+    /// Whether this is a capacity search, which ignores the duration.
+    #[serde(default)]
+    pub(crate) is_search: bool,
 }
 
 /// The status of a shard.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Status {
     /// The pod that runs it. A second pod with the same index must not repeat its work.
     pub(crate) pod: String,
@@ -31,11 +39,28 @@ pub(crate) struct Status {
     pub(crate) heartbeat: u64,
     pub(crate) phase: Phase,
     pub(crate) progress: Progress,
+    /// Its latest report to shard 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) report: Option<StoredReport>,
+    /// On shard 0, its latest ruling.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ruling: Option<Message>,
+    /// On shard 0, the latest lines for the user, by number.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) lines: BTreeMap<u64, String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A report in a shard's result ConfigMaps.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct StoredReport {
+    pub(crate) round: u64,
+    pub(crate) parts: usize,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Phase {
+    #[default]
     Preparing,
     Ready,
     Running,
@@ -89,5 +114,25 @@ impl State {
             .flatten()
             .filter(|it| it.phase == Phase::Ready)
             .count()
+    }
+}
+
+#[cfg(test)]
+impl State {
+    /// A run whose shards have these phases and heartbeats, each in a pod named `p`.
+    pub(crate) fn example(shards: &[Option<(Phase, u64)>]) -> Self {
+        let status = |(phase, heartbeat)| Status {
+            pod: "p".to_owned(),
+            heartbeat,
+            phase,
+            ..Status::default()
+        };
+        Self {
+            uid: String::new(),
+            spec: RunSpec::default(),
+            start: None,
+            stop: None,
+            shards: shards.iter().map(|it| it.clone().map(status)).collect(),
+        }
     }
 }

@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use console::options::{EXIT_CODES, yes_or_no};
-use fleet_kubernetes::JobOptions;
+use fleet_kubernetes::{JobOptions, Limits, thousandths};
 use record::shard::SHARDS_MAX;
 
+use crate::capacity::{self, SearchArgs};
 use crate::run::VERSION;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   loadgen kubernetes run large-fleet --shards 8 --image IMAGE \\
+    --portal https://portal.example --tokens tokens.jsonl --i-own-this-target
+  loadgen kubernetes capacity large-fleet --shards 8 --image IMAGE --start 20000 \\
     --portal https://portal.example --tokens tokens.jsonl --i-own-this-target
   loadgen kubernetes run steady --shards 2 --image IMAGE --name test --print \\
     | kubectl create -f -
@@ -30,10 +33,31 @@ pub(crate) struct Options {
 pub(super) enum Command {
     /// Create an Indexed Job, print the verdict of all its shards, and delete it.
     #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
-    Run(Box<RunOptions>),
+    Run(Box<RunCommand>),
+    /// Find the largest fleet that a portal serves, with the load spread over the pods of an Indexed Job.
+    #[command(after_help = format!("{EXAMPLES}\n\n{}", capacity::EXIT_CODES))]
+    Capacity(Box<CapacityCommand>),
     /// Wait for an existing run and print its verdict, without deleting it.
     #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
     Collect(CollectOptions),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RunCommand {
+    #[command(flatten)]
+    pub(super) common: RunOptions,
+    /// Stop as soon as the run can no longer pass.
+    #[arg(long, env = "LOADGEN_ABORT_ON_FAILURE", value_parser = yes_or_no(), help_heading = None)]
+    pub(super) abort_on_failure: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(mut_args = capacity::adapt_option)]
+pub(super) struct CapacityCommand {
+    #[command(flatten)]
+    pub(super) common: RunOptions,
+    #[command(flatten)]
+    pub(super) search: SearchArgs,
 }
 
 #[derive(Debug, Args)]
@@ -70,11 +94,17 @@ pub(super) struct JobArgs {
     #[arg(long, value_name = "NAME", value_parser = name, env = "LOADGEN_NAME", help_heading = KUBERNETES)]
     name: Option<String>,
     /// CPU request of each pod.
-    #[arg(long, value_name = "QUANTITY", default_value = "1", env = "LOADGEN_CPU", help_heading = KUBERNETES)]
+    #[arg(long, value_name = "QUANTITY", default_value = "1", value_parser = quantity, env = "LOADGEN_CPU", help_heading = KUBERNETES)]
     cpu: String,
     /// Memory request of each pod [default: estimated from its agents].
-    #[arg(long, value_name = "QUANTITY", env = "LOADGEN_MEMORY", help_heading = KUBERNETES)]
+    #[arg(long, value_name = "QUANTITY", value_parser = quantity, env = "LOADGEN_MEMORY", help_heading = KUBERNETES)]
     memory: Option<String>,
+    /// CPU limit of each pod, for namespaces that require one. Throttling makes requests late [default: none].
+    #[arg(long, value_name = "QUANTITY", value_parser = quantity, env = "LOADGEN_CPU_LIMIT", help_heading = KUBERNETES)]
+    cpu_limit: Option<String>,
+    /// Memory limit of each pod [default: none].
+    #[arg(long, value_name = "QUANTITY", value_parser = quantity, env = "LOADGEN_MEMORY_LIMIT", help_heading = KUBERNETES)]
+    memory_limit: Option<String>,
     /// Labels that a pod's node must have, separated by commas.
     #[arg(long, value_name = "KEY=VALUE", value_parser = label, value_delimiter = ',', env = "LOADGEN_NODE_SELECTOR", help_heading = KUBERNETES)]
     node_selector: Vec<(String, String)>,
@@ -84,6 +114,12 @@ pub(super) struct JobArgs {
 }
 
 impl JobArgs {
+    pub(super) fn limits(&self) -> Limits {
+        let mut limits = Limits::default();
+        (limits.cpu, limits.memory) = (self.cpu_limit.clone(), self.memory_limit.clone());
+        limits
+    }
+
     pub(super) fn into_options(self, default_name: impl FnOnce() -> String) -> JobOptions {
         JobOptions {
             name: self.name.unwrap_or_else(default_name),
@@ -157,6 +193,11 @@ fn name(text: &str) -> Result<String, String> {
 
 fn namespace(text: &str) -> Result<String, String> {
     dns_label(text, 63)
+}
+
+fn quantity(text: &str) -> Result<String, &'static str> {
+    let quantity = thousandths(text).map(|_| text.to_owned());
+    quantity.ok_or("expected a Kubernetes quantity, such as 2, 500m or 4Gi")
 }
 
 fn label(text: &str) -> Result<(String, String), &'static str> {
