@@ -33,7 +33,7 @@ class Cluster(ExitStack):
         self.start("etcd", urls | {"data-dir": directory / "etcd"})
         self.start("kube-apiserver", kube.server_flags(etcd, port))
         until(lambda: kube.request("GET", "/readyz").ok)
-        controllers = "job,garbagecollector,ttl-after-finished,serviceaccount,clusterrole-aggregation"
+        controllers = "job,garbagecollector,ttl-after-finished,serviceaccount,clusterrole-aggregation,resourcequota"
         admin = kube.write_kubeconfig(directory / "admin.json", "test")
         self.start(
             "kube-controller-manager",

@@ -17,10 +17,12 @@ NODES = "/api/v1/nodes"
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/{}/leases"
 
 
-def issue_certificate(pki: Path, name: str, subject: str, is_ca: bool = False, days: int = 365) -> Path:
+def issue_certificate(
+    pki: Path, name: str, subject: str, is_ca: bool = False, days: int = 365, address: str = "10.96.0.1"
+) -> Path:
     new = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", days]
     leaf: list[object] = ["-CA", pki / "ca.crt", "-CAkey", pki / "ca.key", "-addext", "basicConstraints=CA:FALSE"]
-    leaf += ["-addext", "subjectAltName=IP:127.0.0.1,IP:10.96.0.1,DNS:localhost"]
+    leaf += ["-addext", f"subjectAltName=IP:127.0.0.1,IP:{address},DNS:localhost"]
     extensions = ["-addext", "keyUsage=keyCertSign,digitalSignature"] if is_ca else leaf
     run("openssl", *new, "-subj", subject, "-keyout", pki / f"{name}.key", "-out", pki / f"{name}.crt", *extensions)
     return pki / f"{name}.crt"

@@ -31,6 +31,7 @@ class Service:
         # The configuration that each start has read.
         self.starts: list[dict[str, Any]] = []
         self.ready = False
+        self.api = ExitStack()
         self.closed = threading.Event()
         self.supervisor = self.serve_supervisor()
         self.url = f"https://127.0.0.1:{self.supervisor.server_port}"
@@ -102,10 +103,19 @@ class Service:
         thread = threading.Thread(target=self.reconcile, args=(config.get("node-name", "hostname"), stopped))
         thread.start()
         processes.callback(thread.join)
-        processes.enter_context(
-            daemon(root / "api.log", "kube-apiserver", *(f"--{key}={value}" for key, value in flags.items()))
-        )
+        self.flags = flags
+        processes.callback(self.stop_api)
+        self.start_api()
         processes.callback(stopped.set)
+
+    def start_api(self, changes: dict[str, Any] | None = None) -> None:
+        """Starts the API server, in place of any running one."""
+        self.stop_api()
+        flags = (f"--{key}={value}" for key, value in (self.flags | (changes or {})).items())
+        self.api.enter_context(daemon(self.k3s.root / "api.log", "kube-apiserver", *flags))
+
+    def stop_api(self) -> None:
+        self.api.close()
 
     def api_flags(self) -> dict[str, Any]:
         return {"disable-admission-plugins": "ServiceAccount"}

@@ -1,32 +1,19 @@
 """`loadgen kubernetes` against the real API server and Job controller. Pods run as local processes."""
 
 import json
-import os
 import re
 import secrets
 import signal
-import subprocess
-import threading
-from contextlib import ExitStack
 from datetime import datetime
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-import requests
+from load_user import KINDS, SCENARIO, SEARCH, User, end, verdict, wait_for
 
 from jobs import CORE, IMAGE, NAMESPACE, Cluster
-from processes import daemon, free_port, run, until
+from processes import free_port, until, write
+from socks_proxy import socks5_proxy
 from webhook import failing_once
-
-SCENARIO = """
-name = "spread"
-duration = "{}"
-referees = []
-generator = {{ lateness_p99_at_most = "30s", dropped_share_at_most = 1.0 }}
-population = [{{ name = "nodes", count = 12, tempo = 0.02 }}]
-expect = [{{ enrolled = {{ exactly = "all" }} }}]
-"""
 
 TIMELINE = """
 [portal.document]
@@ -62,93 +49,11 @@ def show_agent_logs(cluster):
         log.unlink()
 
 
-class User(ExitStack):
-    def __init__(self, cluster, directory, portal):
-        super().__init__()
-        self.cluster, self.directory = cluster, directory
-        self.environment = {"KUBECONFIG": str(cluster.kubeconfig), "PATH": os.environ["PATH"], "HOME": str(directory)}
-        ready = directory / "ready.json"
-        self.enter_context(daemon(ready, portal, "serve", "--listen=127.0.0.1:0", "--lab=127.0.0.1:0", "--log=off"))
-        self.portal = json.loads(until(lambda: [it for it in ready.read_text().splitlines() if it.startswith("{")])[0])
-        (directory / "keys.json").write_text(json.dumps(self.portal))
-        self.http = requests.Session()
-        self.http.trust_env = False
-
-    def control(self, method, path, body=None):
-        return self.http.request(method, self.portal["lab_url"] + path, json=body, timeout=30)
-
-    def tokens(self, count):
-        request = {"cluster_id": "c", "node_name": "n", "count": count, "servers_per_cluster": 1}
-        tokens = self.control("POST", "/tokens", request).json()["tokens"]
-        (self.directory / "tokens.json").write_text(json.dumps(tokens))
-        return ["--portal", self.portal["agents_url"], "--tokens=tokens.json"]
-
-    def recording_adapter(self):
-        """A control adapter that lists its calls, and passes them to the portal."""
-        calls, user = [], self
-
-        class Handler(BaseHTTPRequestHandler):
-            def forward(self):
-                body = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "null")
-                response = user.control(self.command, self.path, body)
-                calls.append((self.command, self.path, body, self.headers["X-Key"]))
-                self.send_response_only(response.status_code)
-                self.end_headers()
-                self.wfile.write(response.content)
-
-            do_GET = do_POST = do_PUT = forward
-
-        server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        self.callback(server.shutdown)
-        return f"http://127.0.0.1:{server.server_port}", calls
-
-    def loadgen(self, *arguments):
-        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-        process = subprocess.Popen([self.cluster.loadgen, *arguments], cwd=self.directory, env=self.environment, **pipes)
-        self.callback(process.kill)
-        return process
-
-    def start(self, *options, duration="10m", more="", image=IMAGE):
-        (self.directory / "s.toml").write_text(SCENARIO.format(duration) + more)
-        return self.loadgen("kubernetes", "run", "s.toml", "--shards=3", f"--image={image}", "--out=out", *options)
-
-    def kubectl(self, *arguments, stdin=""):
-        options = [f"--kubeconfig={self.cluster.kubeconfig}", f"--cache-dir={self.directory}"]
-        return run("kubectl", *options, *arguments, stdin=stdin)
-
-    def objects(self):
-        kinds = "jobs,pods,secrets,configmaps,serviceaccounts,roles,rolebindings"
-        return self.kubectl("get", kinds, "--selector=app.kubernetes.io/name=loadgen", "--output=name").split()
-
-    def pod(self, index):
-        pods = self.cluster.kube.get(f"{CORE}/pods?labelSelector=batch.kubernetes.io/job-completion-index={index}")
-        return pods["items"][0]["metadata"]["name"]
-
-    def result(self, name="out/result.json"):
-        return json.loads((self.directory / name).read_text())
-
-
 @pytest.fixture
 def user(cluster, tmp_path, pytestconfig):
     with User(cluster, tmp_path, pytestconfig.option.portal) as user:
         yield user
-        until(lambda: not user.objects())
-
-
-def wait_for(process, text):
-    assert any(text in line for line in process.stderr)
-
-
-def end(process, code):
-    stdout, stderr = process.communicate(timeout=150)
-    print(stderr, stdout)
-    assert process.returncode == code
-    return stdout, stderr
-
-
-def verdict(process, code):
-    return end(process, code)[0].splitlines()[-1]
+    until(lambda: not user.objects())
 
 
 def test_shards_start_together_and_steps_happen_once(user):
@@ -225,7 +130,10 @@ def test_an_evicted_shard_is_not_a_pass(user):
 def test_an_interrupt_reports_and_removes_everything(user):
     process = user.start(*user.tokens(12))
     wait_for(process, "12/12 enrolled")
-    assert len(user.objects()) == 11
+    assert len(user.objects()) == 14
+    annotations = user.cluster.kube.get(f"{CORE}/pods/{user.pod(0)}")["metadata"]["annotations"]
+    assert annotations["karpenter.sh/do-not-disrupt"] == "true"
+    assert annotations["cluster-autoscaler.kubernetes.io/safe-to-evict"] == "false"
     process.send_signal(signal.SIGINT)
     assert verdict(process, 130) == "ABORTED interrupted; the report is partial"
     assert user.result()["fleet"]["enrolled"] == 12
@@ -252,8 +160,91 @@ def test_an_existing_job_is_left_alone(user):
 
 
 def test_a_failed_write_of_the_start_time_is_repeated(user):
-    has_start = "'start' in object.data && !('start' in oldObject.data)"
+    has_start = "has(object.data) && 'start' in object.data && !('start' in oldObject.data)"
     with failing_once(user.cluster.kube, "configmaps", has_start) as objects:
         assert verdict(user.start(duration="4s"), 0).startswith("PASS")
     assert len(objects) == 2
     assert objects[0]["data"]["start"] == objects[1]["data"]["start"]
+
+
+def test_a_run_survives_denials_and_a_hangup_and_is_collected_through_socks(user):
+    kube, bindings = user.cluster.kube, f"/apis/rbac.authorization.k8s.io/v1/namespaces/{NAMESPACE}/rolebindings"
+    user.callback(user.kubectl, "delete", "job", "kept")
+    process = user.start("--name=kept", duration="9s")
+    wait_for(process, "shards running")
+    subjects = {name: kube.get(f"{bindings}/{name}")["subjects"] for name in ("user", "kept")}
+    try:
+        for name in subjects:
+            kube.patch(f"{bindings}/{name}", subjects=[])
+        wait_for(process, "forbidden")
+        until(lambda: all("forbidden" in it.read_text() for it in user.cluster.directory.glob("pods/kept-*.log")))
+    finally:
+        for name in subjects:
+            kube.patch(f"{bindings}/{name}", subjects=subjects[name])
+    user.cluster.processes[user.pod(1)].send_signal(signal.SIGHUP)
+    wait_for(process, "responds again")
+    process.send_signal(signal.SIGHUP)
+    assert verdict(process, 130).endswith(f"get its verdict with `loadgen kubernetes collect kept -n {NAMESPACE}`")
+
+    config = json.loads(user.cluster.kubeconfig.read_text())
+    # Only the proxy knows this name.
+    server = {"server": "https://api.invalid", "tls-server-name": "localhost"}
+    with socks5_proxy(int(kube.url.rsplit(":", 1)[1])) as (port, logins):
+        for credentials, login in [("", ""), ("me:p%40ss@", "me:p@ss")]:
+            config["clusters"][0]["cluster"] |= server | {"proxy-url": f"socks5://{credentials}127.0.0.1:{port}"}
+            user.environment["KUBECONFIG"] = str(write(user.directory / "socks.json", json.dumps(config)))
+            assert verdict(user.collect("kept"), 0).startswith("PASS")
+            assert logins[-1] == (login, "api.invalid:443")
+
+
+def test_quotas_are_checked_before_anything_is_created(user):
+    kube, hard = user.cluster.kube, {"configmaps": "3", "limits.memory": "2Gi", "pods": "3"}
+    kube.create(f"{CORE}/resourcequotas", "small", spec={"hard": hard})
+    user.callback(kube.delete, f"{CORE}/resourcequotas/small")
+    until(lambda: kube.get(f"{CORE}/resourcequotas/small")["status"]["used"]["configmaps"] == "0")
+    _, stderr = end(user.start("--memory-limit=1Gi"), 4)
+    assert "the run needs 4 configmaps, and the quota small has 3 left" in stderr
+    assert "the run needs 3072Mi limits.memory, and the quota small has 2048Mi left" in stderr
+    assert "pods" not in stderr
+    kube.patch(f"{CORE}/resourcequotas/small", spec={"hard": {"configmaps": "4"}})
+    assert "must specify limits.memory" in verdict(user.start(), 4)
+    assert "--memory-limit 1Mi is below each pod's request" in end(user.start("--memory-limit=1Mi"), 2)[1]
+    assert user.objects() == []
+
+
+def test_a_reused_name_shows_no_events_of_the_earlier_run(user):
+    kube = user.cluster.kube
+    # This quota allows the first pod only, and `--print` skips the check.
+    kube.create(f"{CORE}/resourcequotas", "one", spec={"hard": {"pods": "1"}})
+    until(lambda: kube.get(f"{CORE}/resourcequotas/one")["status"]["hard"])
+    user.create(image="other")
+    earlier = user.collect("own")
+    wait_for(earlier, "exceeded quota: one")
+    earlier.kill()
+    kube.delete(f"{CORE}/resourcequotas/one")
+    user.kubectl("delete", KINDS, "--selector=app.kubernetes.io/instance=own")
+    user.create("--start-timeout=2s", change=lambda job: job["spec"].update(suspend=True))
+    output = "".join(end(user.collect("own"), 4))
+    assert "its pod does not exist yet" in output and "quota" not in output
+
+
+def test_abort_on_failure_adds_up_the_shards(user):
+    # Each shard enrolls 4 agents, so only the sum is too high.
+    scenario = SCENARIO.replace(
+        'enrolled = {{ exactly = "all" }}', 'count = {{ endpoint = "enroll", outcome = "ok", at_most = 11 }}'
+    )
+    line = verdict(user.start("--abort-on-failure", scenario=scenario), 1)
+    assert line.startswith("FAIL") and "stopped early: --abort-on-failure" in line
+    assert user.result()["fleet"]["enrolled"] == 12
+
+
+def test_an_interrupted_search_keeps_the_steps_of_all_shards(user):
+    process = user.start(*user.tokens(12), "--start=6", command="capacity", scenario=SEARCH)
+    wait_for(process, "measuring 12 agents")
+    process.send_signal(signal.SIGINT)
+    assert verdict(process, 130) == "ABORTED the search did not finish; 6 agents passed, unconfirmed"
+    [step] = user.result()["capacity"]["steps"]
+    # Six agents that sync every 0.6 s; one shard has two of them.
+    assert step["verdict"] == "pass" and step["requests_per_second"] > 5
+    assert all(user.result(f"out/shards/{index}.json")["account"]["enroll"]["started"] >= 2 for index in range(3))
+    end(user.loadgen("report", "out/result.json", "--format=markdown"), 0)

@@ -137,7 +137,7 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "kubelet",
         description: "drains, Helm errors and `loadgen kubernetes` work with a real kubelet and scheduler (needs root)",
-        min_count: 7,
+        min_count: 14,
         run: pytest::kubelet,
     },
     Tier {

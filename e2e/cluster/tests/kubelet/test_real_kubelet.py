@@ -1,17 +1,12 @@
-"""Drains, Helm Jobs and a load run on a node with a real kubelet, container runtime and scheduler."""
+"""Drains and Helm Jobs on a node with a real kubelet, container runtime and scheduler."""
 
 import json
-import os
-import subprocess
-from pathlib import Path
 
 import pytest
-from lab import Lab, Server
 
-from isolate import NODE_IP
 from kube import CHARTS, JOBS, NODES
-from processes import daemon, run, until, write
-from real_kubelet import BUSYBOX, RealKubelet, import_image
+from processes import run, until, write
+from real_kubelet import BUSYBOX
 
 PODS = "/api/v1/namespaces/default/pods"
 APPS = "/apis/apps/v1/namespaces/default"
@@ -19,19 +14,6 @@ EVERY_TAINT = [{"operator": "Exists"}]
 # As process 1, a container ignores SIGTERM unless it has a handler.
 POLITE = ["busybox", "sh", "-c", "trap exit TERM; busybox sleep 9999 & wait"]
 STUBBORN = ["busybox", "sleep", "9999"]
-
-
-@pytest.fixture(scope="module")
-def lab(request, tmp_path_factory):
-    """No test here takes a snapshot, so the bucket is never contacted."""
-    s3 = {"endpoint": "http://127.0.0.1:1", "region": "r", "bucket": "b", "folder": "f", "access_key": "a", "secret_key": "s"}
-    with Lab(tmp_path_factory.mktemp("kubelet"), request.config.option, s3, "0.05") as lab:
-        yield lab
-
-
-@pytest.fixture(scope="module")
-def server(lab):
-    return Server(lab, 1, {}, RealKubelet)
 
 
 @pytest.fixture(autouse=True)
@@ -165,39 +147,3 @@ def test_nearly_full_disk_is_reported(server):
     until(lambda: f"the disk is nearly full: {state} has" in str(server.report()["problems"]))
     filler.unlink()
     until(lambda: server.report()["problems"] == [])
-
-
-def test_loadgen_runs_in_real_pods(server, tmp_path, pytestconfig):
-    loadgen, image = Path(pytestconfig.option.loadgen).resolve(), "localhost/loadgen:test"
-    import_image(image, loadgen, ["loadgen"], ("/etc/ssl/certs/ca-certificates.crt",))
-    server.kube.create("/api/v1/namespaces", "load", {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}})
-    scenario = """
-        name = "pods"
-        duration = "10s"
-        referees = []
-        generator = { lateness_p99_at_most = "30s", dropped_share_at_most = 1.0 }
-        population = [{ name = "nodes", count = 8, tempo = 0.02 }]
-        expect = [{ enrolled = { exactly = "all" } }]
-    """
-    write(tmp_path / "s.toml", scenario)
-    ready = tmp_path / "ready.json"
-    serve = ["serve", f"--listen={NODE_IP}:0", "--tls=self-signed", "--lab=127.0.0.1:0", "--log=off"]
-    with daemon(ready, pytestconfig.option.portal, *serve):
-        portal = json.loads(until(lambda: [it for it in ready.read_text().splitlines() if it.startswith("{")])[0])
-        request = {"cluster_id": "c", "node_name": "n", "count": 8, "servers_per_cluster": 1}
-        tokens = server.lab.http.post(portal["lab_url"] + "/tokens", json=request).json()["tokens"]
-        write(tmp_path / "tokens.json", json.dumps(tokens))
-        target = [
-            f"--portal={portal['agents_url']}",
-            f"--ca-file={portal['ca_pem_file']}",
-            "--tokens=tokens.json",
-            "--i-own-this-target",
-        ]
-        job = ["--shards=2", "--cpu=0.2", f"--image={image}", "--namespace=load", "--out=out"]
-        environment = {"KUBECONFIG": str(server.root / "admin.yaml"), "PATH": os.environ["PATH"]}
-        command = [loadgen, "kubernetes", "run", "s.toml", *job, *target]
-        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=300)
-        assert done.returncode == 0 and done.stdout.splitlines()[-1].startswith("PASS"), done.stderr + done.stdout
-        assert len(server.lab.http.get(portal["lab_url"] + "/agents").json()["agents"]) == 8
-    assert json.loads((tmp_path / "out/result.json").read_text())["fleet"]["enrolled"] == 8
-    until(lambda: not server.kubectl("-n load get jobs,pods,secrets -o name"))
