@@ -186,6 +186,12 @@ impl AgentApi {
         {
             return self.check_in(route, head, body).await;
         }
+        if endpoint.is_none()
+            && head.method == http::Method::POST
+            && let Some(service) = checkin::parse_last_access_path(head.uri.path())
+        {
+            return self.last_access(service, head, body).await;
+        }
         // Declared before the guard, so that a reset also waits for the guard to count.
         let mut flight = self.arrive(&head, target, endpoint).await;
         if self.profile.is_strict()
@@ -265,6 +271,36 @@ impl AgentApi {
         } else {
             response
         })
+    }
+
+    /// Passes the report that a service was used to the Manager. Fault rules do not apply.
+    async fn last_access<B>(
+        &self,
+        service: u64,
+        head: Parts,
+        mut body: B,
+    ) -> Result<Response<Full<Bytes>>, Aborted>
+    where
+        B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
+        B::Error: Send,
+    {
+        let mut flight = self.arrive(&head, head.uri.path(), None).await;
+        flight.read_body(&mut body, &self.dialect).await?;
+        let headers: Vec<(&str, &[u8])> = (head.headers.iter())
+            .map(|(name, value)| (name.as_str(), value.as_bytes()))
+            .collect();
+        let peer = head.extensions.get::<Peer>();
+        let peer = peer.map_or(Ipv4Addr::LOCALHOST.into(), |peer| peer.0);
+        let now = self.clock.now().wall;
+        let response = (self.manager).record_last_access(service, peer, &headers, now);
+        let response = CheckInResponse::from(response);
+        flight.finish(Outcome {
+            status: response.encoded.status,
+            proven: response.explanation.is_none(),
+            explanation: response.explanation,
+            ..Outcome::default()
+        });
+        Ok(to_http_response(response.encoded))
     }
 
     /// Passes a check-in to the Manager. The real Manager is third-party software that accepts any

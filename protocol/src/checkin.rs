@@ -1,4 +1,4 @@
-//! The check-in protocol. Its only request, `POST /api/v1/agents`, reports a host's state to the
+//! The check-in protocol. Its main request, `POST /api/v1/agents`, reports a host's state to the
 //! Manager. The response is the host's desired configuration, unless the host already has it.
 //!
 //! The Manager is third-party software, so field order and entity tags are preserved byte for byte.
@@ -39,6 +39,17 @@ pub const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub const REPORT_BYTES_MAX: usize = 100 * 1024;
 /// Maximum length of a stored entity tag. The Manager's tags are 66 bytes long.
 const TAG_BYTES_MAX: usize = 1024;
+
+/// The path to which a host posts, without a body, that a service has been used (CHK-12).
+pub fn last_access_path(service_id: u64) -> String {
+    format!("/api/v1/services/{service_id}/last-access")
+}
+
+/// The service ID in a path from [`last_access_path`].
+pub fn parse_last_access_path(path: &str) -> Option<u64> {
+    let rest = path.strip_prefix("/api/v1/services/")?;
+    rest.strip_suffix("/last-access")?.parse().ok()
+}
 
 closed_enum! {
     /// Services that are enabled together (ENV-1).
@@ -146,6 +157,18 @@ impl Report {
     /// Serializes the report as compact, deterministic JSON.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a report's map keys are strings or integers")
+    }
+
+    /// Like [`Self::to_json`], with `postsrsd` listed before `postfix` as in the original agent.
+    /// postsrsd is managed together with Postfix, so it is not a [`Service`].
+    pub fn to_json_with_postsrsd(&self, postsrsd: &ServiceReport) -> Vec<u8> {
+        // Quotes inside strings are escaped, so only the key can match.
+        const POSTFIX: &str = r#""postfix":{"#;
+        let report = serde_json::to_string(self).expect("map keys are strings or integers");
+        let postsrsd = serde_json::to_string(postsrsd).expect("a service's report has no maps");
+        report
+            .replacen(POSTFIX, &format!(r#""postsrsd":{postsrsd},{POSTFIX}"#), 1)
+            .into_bytes()
     }
 }
 
@@ -300,6 +323,25 @@ mod tests {
             r#""volumes":{"42":{"applied":true},"43":{"applied":false,"message":"no room"}}}"#;
         assert!(text.ends_with(volumes), "{text}");
         assert_eq!(serde_json::from_str::<Report>(&text).unwrap(), report);
+    }
+
+    #[test]
+    fn postsrsd_is_listed_before_postfix() {
+        let mut report = report();
+        let status = report.services[&Service::Nginx].clone();
+        let misleading = ServiceReport {
+            detail: Some(r#""postfix":{"#.to_owned()),
+            ..status.clone()
+        };
+        report.services = [
+            (Service::Dovecot, misleading),
+            (Service::Postfix, status.clone()),
+        ]
+        .into();
+        let text = String::from_utf8(report.to_json_with_postsrsd(&status)).unwrap();
+        let expected =
+            r#"\"postfix\":{"},"postsrsd":{"state":"active","lastApply":"success"},"postfix":{"#;
+        assert!(text.contains(expected), "{text}");
     }
 
     // rule MGR-2: the original Manager's tag for a site that does not exist yet.

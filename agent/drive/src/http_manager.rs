@@ -6,9 +6,9 @@
 use agent_core::machine::{Call, Machine, Unreachable};
 use agent_core::port::Portal;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, IF_NONE_MATCH};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, Method};
-use protocol::checkin::{self, CheckIn, Reply, read_reply};
+use protocol::checkin::{self, CheckIn, Reply, ServiceReport, read_reply};
 use protocol::endpoint::Endpoint;
 use record::Outcome;
 
@@ -25,6 +25,7 @@ pub struct HttpManager<M = ()> {
     interceptor: Option<Box<dyn Interceptor>>,
     /// The API key header. An agent on the Manager's own machine needs none (ENV-3).
     authorization: Option<HeaderValue>,
+    postsrsd: Option<Box<ServiceReport>>,
     meter: M,
 }
 
@@ -46,6 +47,7 @@ impl<M: Meter> HttpManager<M> {
             connection: transport.connection(),
             interceptor: None,
             authorization: authorization.map_err(|_| InvalidApiKey)?,
+            postsrsd: None,
             meter,
         })
     }
@@ -56,6 +58,34 @@ impl<M: Meter> HttpManager<M> {
         Self {
             interceptor,
             ..self
+        }
+    }
+
+    /// Sets the status of postsrsd for the following check-ins.
+    pub fn set_postsrsd(&mut self, status: Option<ServiceReport>) {
+        self.postsrsd = status.map(Box::new);
+    }
+
+    /// Reports that a service has been used, and returns the HTTP status (CHK-12).
+    ///
+    /// # Errors
+    /// Fails if there is no response.
+    pub async fn report_last_access(&mut self, service_id: u64) -> Result<u16, Unreachable> {
+        // hyper omits the length of an empty body, and some proxies require it for a POST.
+        let mut headers = HeaderMap::from_iter([(CONTENT_LENGTH, HeaderValue::from(0))]);
+        headers.extend(self.authorization.clone().map(|it| (AUTHORIZATION, it)));
+        let exchange = Exchange {
+            method: Method::POST,
+            path: &checkin::last_access_path(service_id),
+            headers,
+            body: Bytes::new(),
+            patience: TimeoutMode::Whole,
+        };
+        match self.connection.exchange(exchange, &mut ()).await {
+            Ok(response) => Ok(response.status),
+            Err(failure) => Err(Unreachable {
+                why: self.connection.describe(failure).reason.into(),
+            }),
         }
     }
 
@@ -89,7 +119,10 @@ where
             method: Method::POST,
             path: checkin::PATH,
             headers: self.headers(&request),
-            body: Bytes::from(request.report.to_json()),
+            body: Bytes::from(match &self.postsrsd {
+                Some(status) => request.report.to_json_with_postsrsd(status),
+                None => request.report.to_json(),
+            }),
             patience: TimeoutMode::Whole,
         };
         let mut in_flight = InFlightCall::start(&mut self.meter, Endpoint::CheckIn, intended);

@@ -8,11 +8,13 @@
 //!
 //! - [`site`]: site definitions and the snapshots built from them.
 //! - [`mail`]: the mail configuration and the single mail host.
+//! - [`last_access`]: the reports that a service was used.
 //! - `checks`: check-in request handling.
 //! - `faults`: check-ins under fault rules.
 
 mod checks;
 mod faults;
+pub mod last_access;
 pub mod mail;
 pub mod site;
 
@@ -118,6 +120,7 @@ struct ManagerState {
     keys: Vec<Arc<ApiKey>>,
     rejections: BTreeMap<IpAddr, RejectionWindow>,
     mail: Option<MailInput>,
+    last_access: BTreeMap<u64, last_access::LastAccess>,
 }
 
 #[derive(Debug)]

@@ -287,6 +287,16 @@ pub const CALLS: &[Call] = &[
         handler: manager::site,
     },
     Call {
+        verb: Verb::Get,
+        path: "/last-access",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "lists the services that hosts have reported as used",
+        answer: schema_of::<Vec<portal_core::manager::last_access::LastAccess>>,
+        handler: manager::last_access,
+    },
+    Call {
         verb: Verb::Put,
         path: "/mail",
         id: None,

@@ -66,7 +66,7 @@ pub struct ManagerResponse {
 }
 
 /// The status, error code and message of a rejection, as in the original.
-type Rejection = (u16, &'static str, &'static str);
+pub(super) type Rejection = (u16, &'static str, &'static str);
 
 const CSRF: Rejection = (403, "csrf_invalid", "Invalid CSRF token");
 const UNAUTHORIZED: Rejection = (401, "unauthorized", "Authentication required");
@@ -81,7 +81,7 @@ const INVALID: Rejection = (422, "validation_failed", "siteId and hostname are r
 const TOO_LONG: Rejection = (500, "internal_error", "Internal server error");
 const TOO_LARGE: Rejection = (413, "error", "request entity too large");
 
-enum Caller {
+pub(super) enum Caller {
     /// A client on the Manager's own machine.
     Local,
     /// A client that presented the administrator key with this ID.
@@ -118,6 +118,26 @@ impl ManagerState {
 impl Manager {
     /// Handles a check-in, lists all hosts (`GET`), or removes a host's key pin.
     pub fn respond(&self, request: &ManagerRequest<'_>, now: Timestamp) -> ManagerResponse {
+        self.guarded(request, now, |state, caller, body| {
+            match (request.place, request.method) {
+                (ManagerRoute::KeyPin(host), _) => unpin(state, host),
+                (ManagerRoute::Hosts, "GET") => Ok(list(state, now)),
+                (ManagerRoute::Hosts, _) => self.check_in(state, caller, request, body, now),
+            }
+        })
+    }
+
+    /// Calls `handler` with the parsed body if the request passes rate limiting and authentication.
+    pub(super) fn guarded(
+        &self,
+        request: &ManagerRequest<'_>,
+        now: Timestamp,
+        handler: impl FnOnce(
+            &mut ManagerState,
+            &Caller,
+            Map<String, Value>,
+        ) -> Result<ManagerResponse, Rejection>,
+    ) -> ManagerResponse {
         // An unparsable body is rejected before rate limiting and authentication.
         let body = match self.parse_body(request) {
             Ok(body) => body,
@@ -138,13 +158,7 @@ impl Manager {
             true => too_many_requests(recent, now),
             false => {
                 let caller = self.authenticate(key.as_deref(), request);
-                let result = caller.and_then(|caller| match (request.place, request.method) {
-                    (ManagerRoute::KeyPin(host), _) => unpin(&mut state, host),
-                    (ManagerRoute::Hosts, "GET") => Ok(list(&state, now)),
-                    (ManagerRoute::Hosts, _) => {
-                        self.check_in(&mut state, &caller, request, body, now)
-                    }
-                });
+                let result = caller.and_then(|caller| handler(&mut state, &caller, body));
                 result.unwrap_or_else(reject)
             }
         };

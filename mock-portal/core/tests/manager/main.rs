@@ -421,3 +421,28 @@ fn mgr_5_only_one_host_holds_mail_claim() {
     );
     assert_eq!(mail_status("b", &["mail"], &[]), "holder");
 }
+
+// rule MGR-8
+#[test]
+fn mgr_8_last_access_needs_authorization_and_a_known_service() {
+    let manager = manager(Profile::Faithful);
+    manager.put_site(SiteId(1), site()).unwrap();
+    let key = format!("Bearer {}", manager.make_key(KeyInput { admin: true }).key);
+    let with_key = [("authorization", key.as_bytes())];
+    for (service, peer, headers, status) in [
+        (2, REMOTE, &[][..], 403),
+        (3, REMOTE, &with_key, 404),
+        (2, REMOTE, &with_key, 204),
+        (2, LOCAL, &[], 204),
+    ] {
+        let response = manager.record_last_access(service, peer.into(), headers, NOW);
+        assert_eq!(response.status, status);
+    }
+    let [entry] = &manager.last_access()[..] else {
+        panic!("expected one service");
+    };
+    assert_eq!(
+        (entry.service, entry.reports, entry.last_accessed_at),
+        (2, 2, NOW)
+    );
+}

@@ -94,6 +94,13 @@ pub(super) fn site(
     json_response(&view)
 }
 
+pub(super) fn last_access(
+    api: &ControlApi,
+    _: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    json_response(&api.manager.last_access())
+}
+
 const MAIL: Fields = Fields(&[
     ("hostname", Shape::Any),
     (
