@@ -33,7 +33,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 PROJECT = HERE.parent.parent
 PAGE = (PROJECT / "docs" / "check-in.md").read_text()
 PATH = "/api/v1/agents"
-HOST_IMAGE = ["site-host", "trixie", "nginx,libnginx-mod-stream,dnsmasq,ssl-cert,openssl,curl"]
+HOST_IMAGE = ["site-host", "trixie", "nginx,libnginx-mod-stream,libnginx-mod-http-js,dnsmasq,ssl-cert,openssl,curl"]
 SECONDS_MAX = 120
 
 

@@ -112,8 +112,11 @@ pub(crate) const OPENSOURCE_AGENT: Agent = Agent {
     scripts: "opensource/deb",
     // The Node agent has the same package name and versions like 2026.7.4, to which apt would otherwise upgrade.
     epoch: "1:",
+    // The Node agent's nginx.conf needs the js modules. Suggesting them protects them from `apt autoremove`.
     dependencies: "Depends: nginx, libnginx-mod-stream, dnsmasq, ssl-cert\n\
-            Suggests: postfix-pgsql, dovecot-imapd, dovecot-lmtpd, dovecot-pgsql, opendkim\n",
+            Recommends: libsasl2-modules\n\
+            Suggests: postfix-pgsql | postfix-mysql, dovecot-imapd, dovecot-lmtpd, dovecot-pgsql | dovecot-mysql, \
+            opendkim, postsrsd, libnginx-mod-http-js, libnginx-mod-stream-js\n",
     description: "Site configuration agent\n Applies nginx, dnsmasq and mail configuration from the site's Manager.",
 };
 

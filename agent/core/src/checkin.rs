@@ -8,6 +8,8 @@
 //! | [`services`] | The managed services and their test and reload commands |
 //! | [`nginx`], [`dnsmasq`], [`mail`] | Rendering configuration files |
 //! | `render`, `certificate`, `mail_settings` | Templates, certificate paths and mail settings for the renderers |
+//! | [`probe`] | Checks of the host that the mail files depend on |
+//! | [`last_use`] | Scheduling the reports of used services |
 //! | [`mailboxes`] | Garbage collection of mailboxes |
 //! | [`values`] | Validation of values from the Manager |
 //! | [`volumes`] | Validation of volume paths |
@@ -23,18 +25,20 @@ pub mod dnsmasq;
 pub mod durable;
 pub mod facts;
 mod field;
+pub mod last_use;
 pub mod log_event;
 pub mod mail;
 mod mail_settings;
 pub mod mailboxes;
 pub mod nginx;
 mod pass;
+pub mod probe;
 mod render;
 pub mod services;
 pub mod task;
 pub mod values;
 pub mod volumes;
 
-pub use pass::{Agent, rejection_reason, report};
+pub use pass::{Agent, UNKNOWN_SITE, rejection_reason, report};
 
 pub use crate::deprecated::in_checkin::*;

@@ -4,15 +4,23 @@
 //! - [`records`]: persists state between runs.
 //! - [`preview`]: computes the changes that a run would make.
 //! - [`host`]: performs the engine's tasks on files, programs and units.
+//! - [`manager`]: the connection to the Manager.
+//! - [`last_use`]: reports the services that were used.
+//! - `secrets`: removes secrets from diffs and error messages.
+//! - `sockets`: finds the open sessions of stream services.
 //! - `volumes`: creates directories strictly below a mount point.
 //! - `mailboxes`: lists the mailboxes and removes those of deleted accounts.
 //! - `owners`: maps user and group names to IDs.
 
 pub mod host;
+pub mod last_use;
 mod mailboxes;
+pub mod manager;
 mod owners;
 pub mod preview;
 pub mod records;
+mod secrets;
 pub mod settings;
+mod sockets;
 mod takeover;
 mod volumes;

@@ -46,7 +46,7 @@ fn median_ms(runs: usize, mut once: impl FnMut()) -> f64 {
 }
 
 fn measure(binary: &str) {
-    let packages = "nginx,libnginx-mod-stream,dnsmasq,ssl-cert,openssl,curl";
+    let packages = "nginx,libnginx-mod-stream,libnginx-mod-http-js,dnsmasq,ssl-cert,openssl,curl";
     let image = container::image(
         env!("CARGO_MANIFEST_DIR"),
         &["site-host", "trixie", packages],

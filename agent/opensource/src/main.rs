@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use agent_core::checkin::Agent;
+use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::log_event::{LogEvent, RunOutcome};
 use agent_core::machine::Action;
 use agent_core::port::{Clock as _, Watch};
@@ -20,9 +21,9 @@ use agent_drive::clock::NodeClock;
 use agent_drive::driver::{Driver, ExitReason, World};
 use agent_drive::files::Root;
 use agent_drive::http_manager::HttpManager;
-use agent_drive::tls::{Trust, client_config};
-use agent_drive::transport::{Settings as TransportSettings, Transport};
 use agent_node::checkin::host::Host;
+use agent_node::checkin::last_use::UsageReports;
+use agent_node::checkin::manager::{self, Manager};
 use agent_node::checkin::preview::{self, Preview};
 use agent_node::checkin::records::Records;
 use agent_node::checkin::settings::{self, Settings};
@@ -32,6 +33,7 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::CommandFactory as _;
 use protocol::text::{escape_controls_in_lines, mask_urls};
 use rustix::fs::Mode;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
 use cli::{Cli, Command};
@@ -104,6 +106,7 @@ fn exit_code(result: anyhow::Result<()>) -> ExitCode {
 fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
     // The services must be able to read the created directories, regardless of the caller's umask.
     rustix::process::umask(Mode::from_raw_mode(0o022));
+    raise_file_limit();
     let state_dir = StateDir::of("opensource-agent", root.path(&settings.state), STATE_MODE)?;
     let (records, durable, problems) = Records::open(&state_dir)?;
     for problem in problems {
@@ -112,12 +115,12 @@ fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
     let facts = settings.facts.clone();
     let seed = random_bytes().context("cannot read the system's random source")?;
     let recorder = OutcomeRecorder::default();
-    runtime()?.block_on(async {
-        let host = Host::open(root, records, settings.facts.clone()).await;
+    let outcome = runtime()?.block_on(async {
+        let host = open_host(root, records, facts.clone(), &settings).await;
         let world = World {
-            portal: manager(&settings)?,
+            portal: Manager::new(client(&settings)?, host.clone()),
             host: host.clone(),
-            store: host,
+            store: host.clone(),
             clock: NodeClock::start(),
             watch: recorder.clone(),
         };
@@ -134,14 +137,22 @@ fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
                 () = tokio::time::sleep_until(tokio::time::Instant::now() + RUN_TIMEOUT) => {}
             }
         };
-        match driver.run_until(stop).await {
-            ExitReason::Exited => Ok(()),
-            ExitReason::Stopped => {
-                bail!("the run was interrupted or took longer than {RUN_TIMEOUT:?}; the next run continues")
+        if matches!(driver.run_until(stop).await, ExitReason::Stopped) {
+            bail!("the run was interrupted or took longer than {RUN_TIMEOUT:?}; the next run continues");
+        }
+        let outcome = recorder.take();
+        let has_checked_in = outcome == Some(RunOutcome::Finished);
+        tokio::select! {
+            _ = sigterm.recv() => {}
+            result = report_last_use(root, &settings, &state_dir, &host, has_checked_in) => {
+                if let Err(error) = result {
+                    tracing::warn!("cannot report the last use of services: {error}");
+                }
             }
         }
+        Ok(outcome)
     })?;
-    match recorder.take() {
+    match outcome {
         None | Some(RunOutcome::Finished) => Ok(()),
         // The cause has already been logged.
         Some(RunOutcome::Unreachable(_)) => bail!("the host's status could not be reported"),
@@ -179,8 +190,8 @@ fn previews(
     let facts = preview::reported_facts(&settings.facts, &durable, &lost)
         .map_err(|error| anyhow!("{error}"))?;
     runtime()?.block_on(async {
-        let host = Host::open(root, records, facts.clone()).await;
-        let mut manager = manager(settings)?;
+        let host = open_host(root, records, facts.clone(), settings).await;
+        let mut manager = Manager::new(client(settings)?, host.clone());
         let snapshot = preview::fetch_snapshot(
             &mut manager,
             &host,
@@ -194,23 +205,49 @@ fn previews(
     })
 }
 
-fn manager(settings: &Settings) -> anyhow::Result<HttpManager> {
-    // A host without CA certificates must still be able to reach a Manager over plain HTTP.
-    let trust = match settings.manager.is_secure() {
-        true => Trust::Platform,
-        false => Trust::Only(Vec::new()),
+async fn open_host<'a>(
+    root: &Root,
+    records: Records<'a>,
+    facts: BootFacts,
+    settings: &Settings,
+) -> Host<'a> {
+    let host = Host::open(root, records, facts).await;
+    if let Some(key) = settings.api_key.as_ref().and_then(|key| key.expose_text()) {
+        host.conceal(key);
+    }
+    host
+}
+
+fn client(settings: &Settings) -> anyhow::Result<HttpManager> {
+    let user_agent = concat!("opensource-agent/", env!("CARGO_PKG_VERSION"));
+    Ok(manager::client(settings, user_agent)?)
+}
+
+/// Collects the services that were used, and reports them if the check-in succeeded.
+async fn report_last_use(
+    root: &Root,
+    settings: &Settings,
+    state_dir: &StateDir,
+    host: &Host<'_>,
+    has_checked_in: bool,
+) -> anyhow::Result<()> {
+    let Some(snapshot) = host.snapshot() else {
+        return Ok(());
     };
-    let transport_settings = TransportSettings {
-        answer_bytes_max: preview::RESPONSE_BYTES_MAX,
-        ..TransportSettings::default()
-    };
-    let transport = Transport::new(
-        settings.manager.clone(),
-        &client_config(&trust)?,
-        transport_settings,
-    )?;
-    let key = settings.api_key.as_ref().and_then(|key| key.expose_text());
-    Ok(HttpManager::new(&transport, key, ())?)
+    let clock = NodeClock::start();
+    let reports = UsageReports::collect(root, state_dir, &snapshot, &clock)?;
+    if has_checked_in && reports.are_due() {
+        reports.send(&mut client(settings)?, &clock).await?;
+    }
+    Ok(())
+}
+
+/// `nginx -t` inherits the limit, and opens a socket for every stream service.
+fn raise_file_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let current = maximum;
+    // On failure, nginx reports that it has too many open files.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
 }
 
 /// Captures the run's outcome from the engine's log events.

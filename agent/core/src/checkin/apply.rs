@@ -17,6 +17,7 @@ use protocol::hash::Sha256Hex;
 
 use super::durable::Work;
 use super::facts::BootFacts;
+use super::mail::forwarding;
 use super::render::DesiredFiles;
 use super::services::ManagedService;
 use super::task::{
@@ -42,6 +43,8 @@ pub(super) struct Apply {
     error: Option<String>,
     /// True if the service is running and enabled, or if the agent does not manage that.
     is_on: bool,
+    /// The files need postsrsd, but it is not running.
+    postsrsd_is_down: bool,
     was_loaded: bool,
     /// Directories that are missing or have the wrong owner or mode.
     directories: Vec<DirectorySpec>,
@@ -137,6 +140,7 @@ impl Apply {
             skipped: Vec::new(),
             error: None,
             is_on,
+            postsrsd_is_down: false,
             was_loaded: false,
             directories: Vec::new(),
         }
@@ -285,6 +289,7 @@ impl Apply {
             .map(|file| format!("{} {:o}\n{}\n", file.path, file.mode, file.content))
             .collect();
         self.content_hash = Sha256Hex::of(all_content.as_bytes());
+        self.postsrsd_is_down = forwarding::postsrsd_is_down(&desired.files, host_state);
         self.skipped = desired.lacking;
         self.changed = (desired.files.into_iter())
             .filter(|file| !file.matches(host_state.files.get(&file.path)))
@@ -320,7 +325,7 @@ impl Apply {
     /// Continues after the directories have been created.
     fn start_staging(&mut self) -> Progress {
         if self.changed.is_empty() {
-            return match self.is_on {
+            return match self.is_on && !self.postsrsd_is_down {
                 true => self.finish(false, false),
                 false => self.start_enabling(),
             };

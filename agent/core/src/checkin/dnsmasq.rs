@@ -1,6 +1,6 @@
 //! Renders dnsmasq's DNS and DHCP configuration (SVC-10).
 //!
-//! Its files stay untouched while a network setting is unset. An invalid host entry is skipped; an invalid network setting keeps
+//! Its files stay untouched while the domain, range or mask is unset. An invalid host entry is skipped; an invalid network setting keeps
 //! its previous value, because dropping it would take DHCP or DNS away from everyone.
 
 use protocol::checkin::RawSnapshot;
@@ -18,21 +18,18 @@ pub const PATH: &str = "/etc/dnsmasq.conf";
 pub const LISTS: [&str; 4] = [
     "/var/lib/dnsmasq/dhcp-hosts",
     "/var/lib/dnsmasq/hosts",
-    "/var/lib/dnsmasq/dhcp-opts",
+    OPTIONS,
     "/var/lib/dnsmasq/servers",
 ];
+const OPTIONS: &str = "/var/lib/dnsmasq/dhcp-opts";
+/// An option without a value is not sent. Without this line, dnsmasq names itself as the router.
+const NO_ROUTER: &str = "option:router\n";
 
 fn unset(site: &Field<'_>) -> Vec<&'static str> {
-    [
-        "internalDomain",
-        "dhcpRange",
-        "subnetMask",
-        "gateway",
-        "dnsForwarders",
-    ]
-    .into_iter()
-    .filter(|name| site.optional(name).is_none())
-    .collect()
+    ["internalDomain", "dhcpRange", "subnetMask"]
+        .into_iter()
+        .filter(|name| site.optional(name).is_none())
+        .collect()
 }
 
 /// The files to inspect; none while there is nothing to do.
@@ -81,15 +78,21 @@ pub(super) fn desired_files(
         None => domain?,
     };
     let range = skipped.ok(range(&site)).or_else(|| previous("dhcp-range="));
+    let forwarders = site.optional("dnsForwarders");
     let main = render_template(
         "dnsmasq.conf",
         include_str!("templates/dnsmasq.conf"),
-        &json!({"domain": domain, "range": range}),
+        &json!({"domain": domain, "range": range, "is_isolated": forwarders.is_none()}),
     )?;
-    let gateway = skipped
-        .ok(site.get("gateway").read(ipv4))
-        .map(|it| format!("option:router,{it}\n"));
-    let servers = servers(&site.get("dnsForwarders"), &mut skipped);
+    let gateway = match site.optional("gateway").map(|it| skipped.ok(it.read(ipv4))) {
+        Some(Some(address)) => Some(format!("option:router,{address}\n")),
+        Some(None) if !host_state.text(OPTIONS).is_empty() => None,
+        _ => Some(NO_ROUTER.to_owned()),
+    };
+    let servers = match &forwarders {
+        Some(forwarders) => servers(forwarders, &mut skipped),
+        None => Some(String::new()),
+    };
     let [leases, hosts] = hosts(&site.get("nodes").items()?, &domain, &mut skipped);
     let lists = LISTS
         .into_iter()

@@ -13,20 +13,29 @@
 //! Mail is deferred while the helper or OpenDKIM is down, because a message sent without its signature or unsubscribe link
 //! cannot be recalled.
 
+mod database;
 mod entries;
+pub mod forwarding;
 
 use std::collections::BTreeSet;
 
-use protocol::checkin::snapshot::{Mail, MailDatabase};
+use protocol::checkin::snapshot::Mail;
 use protocol::checkin::{RawSnapshot, Service};
 use serde::Serialize;
 use serde_json::json;
 
+use self::database::{Database, SqlTables};
+use self::forwarding::{Forwarding, SRS_PORTS};
+use super::certificate::postfix_chain;
 use super::facts::BootFacts;
 pub use super::mail_settings::{MailSettings, QUEUE};
+use super::probe::Probe;
 use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::{DirectorySpec, File, HostState, InspectRequest};
-use super::values::{self, name, one_of, pem, plain, printable, relay};
+use super::values::{self, has_implicit_tls, name, pem, plain, printable, relay};
+
+/// Postfix's main file.
+pub const MAIN_CF: &str = "/etc/postfix/main.cf";
 
 /// The fallback certificate and key for names without a certificate.
 const FALLBACK_CERTIFICATE: (&str, &str) = (
@@ -56,6 +65,23 @@ pub(super) fn inspect_request(
     }))
 }
 
+/// Like [`inspect_request`], with the optional files and the probes of Postfix.
+pub(super) fn postfix_inspect_request(
+    snapshot: &RawSnapshot,
+    facts: &BootFacts,
+) -> Result<Option<InspectRequest>, RenderError> {
+    let mut request = inspect_request(snapshot, facts, postfix)?;
+    if let (Some(request), Some((mail, _))) = (&mut request, entries::read(snapshot)?) {
+        let tables = SqlTables::new(&mail.db, None)?;
+        request.files.extend(forwarding::inputs(&tables));
+        request
+            .files
+            .extend(names(&mail)?.iter().map(|it| chain_path(it)));
+        request.files.push(Probe::SaslModules.key());
+    }
+    Ok(request)
+}
+
 /// A mail service's files; empty on a host without the claim.
 pub(super) fn desired_files(
     snapshot: &RawSnapshot,
@@ -67,10 +93,10 @@ pub(super) fn desired_files(
     let Some((mail, mut skipped)) = entries::read(snapshot)? else {
         return Ok(DesiredFiles::default());
     };
-    Ok(DesiredFiles {
-        lacking: skipped.remove(&service).unwrap_or_default().0,
-        ..render(&mail, facts, host_state)?
-    })
+    let mut desired = render(&mail, facts, host_state)?;
+    let skipped = skipped.remove(&service).unwrap_or_default();
+    desired.lacking.splice(..0, skipped.0);
+    Ok(desired)
 }
 
 /// All server names that a TLS client may request.
@@ -88,11 +114,18 @@ fn receive_domains(mail: &Mail) -> impl Iterator<Item = Result<String, values::I
     domains.map(|(index, domain)| name(|| format!("mail.receiveDomains[{index}]"), domain))
 }
 
+/// The reordered copy of a pair that Postfix cannot read as it is.
+fn chain_path(name: &str) -> String {
+    format!("/etc/postfix/chains/{name}.pem")
+}
+
 /// The available certificates: the host's default, and one per name.
 #[derive(Serialize)]
 struct Certificates {
     own: Certificate,
     others: Vec<Certificate>,
+    /// The pairs that exist but are unusable.
+    problems: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -102,6 +135,27 @@ struct Certificate {
     key: String,
     /// A fingerprint that changes with each renewal.
     mark: String,
+}
+
+impl Certificate {
+    /// A copy for Postfix, if a file has both the key and certificates. The host returns the content
+    /// of only such pairs.
+    fn chain(&self, host_state: &HostState) -> Option<File> {
+        host_state.files.get(&self.file)?;
+        let content = postfix_chain(&host_state.text(&self.file), &host_state.text(&self.key));
+        Some(File {
+            mode: 0o600,
+            ..File::world_readable(chain_path(&self.name), content)
+        })
+    }
+
+    /// The list of files from which Postfix reads the key and the certificates.
+    fn postfix_files(&self, host_state: &HostState) -> String {
+        match self.chain(host_state) {
+            Some(chain) => chain.path,
+            None => format!("{} {}", self.key, self.file),
+        }
+    }
 }
 
 impl Certificates {
@@ -122,7 +176,13 @@ impl Certificates {
             .as_ref()
             .map(|default_certificate| default_certificate.to_ascii_lowercase());
         let default_certificate = default_certificate.as_ref().and_then(usable);
+        // A certificate is optional. The error of a missing file starts with its path.
+        let unusable = host_state.no_certificate.iter();
+        let unusable = unusable.filter(|(_, reason)| !reason.starts_with('/'));
+        let problems =
+            unusable.map(|(name, reason)| format!("no certificate for {name}: {reason}"));
         Ok(Self {
+            problems: problems.collect(),
             own: default_certificate.unwrap_or_else(|| Certificate {
                 name: String::new(),
                 file: FALLBACK_CERTIFICATE.0.to_owned(),
@@ -130,39 +190,6 @@ impl Certificates {
                 mark: String::new(),
             }),
             others: names.iter().filter_map(usable).collect(),
-        })
-    }
-}
-
-/// Validated database settings.
-#[derive(Serialize)]
-struct Database {
-    /// The host and port of a remote server.
-    server: Option<(String, u16)>,
-    name: String,
-}
-
-impl Database {
-    fn read(database: &MailDatabase) -> Result<Self, RenderError> {
-        let field = |key_name: &str| format!("mail.db.{key_name}");
-        let expected = "database type; only postgres is supported";
-        one_of(
-            || field("dialect"),
-            &database.dialect,
-            &["postgres"],
-            expected,
-        )?;
-        let server = database.host.as_deref().filter(|host| !host.is_empty());
-        let server = server
-            .map(|host| name(|| field("host"), host))
-            .transpose()?;
-        let port = database.port.unwrap_or(5432);
-        Ok(Self {
-            server: server.map(|server| (server, port)),
-            name: plain(
-                || field("database"),
-                database.database.as_deref().unwrap_or_default(),
-            )?,
         })
     }
 }
@@ -265,17 +292,24 @@ pub(super) fn postfix(
     let certificates = Certificates::new(mail, host_state)?;
     let hostname = mail.hostname.as_ref();
     let hostname = hostname.map(|hostname| name(|| "mail.hostname".to_owned(), hostname));
-    let (relay, credentials) = relayhost(mail)?;
+    let hostname = hostname.transpose()?;
+    let relay = Relay::read(mail, host_state)?;
+    let tables = SqlTables::new(&mail.db, facts.mail.postfix_password.as_ref())?;
+    let forwarding = Forwarding::plan(hostname.as_deref(), &names(mail)?, &tables, host_state)?;
     let in_queue = |directory: &str| {
         let relative = directory.strip_prefix(QUEUE).unwrap_or(directory);
         relative.trim_start_matches('/').to_owned()
     };
     let context = json!({
-        "hostname": hostname.transpose()?,
+        "hostname": hostname,
         "bytes_max": u64::from(mail.message_size_limit_mb) * 1024 * 1024,
-        "certificates": certificates,
-        "relay": relay,
-        "relay_asks": !credentials.is_empty(),
+        "certificate_files": certificates.own.postfix_files(host_state),
+        "driver": tables.database.driver,
+        "forwards": forwarding.is_enabled,
+        "srs_ports": forwarding.srs_domain.map(|_| SRS_PORTS),
+        "relay": relay.hosts,
+        "relay_has_password": !relay.credentials.is_empty(),
+        "relay_has_implicit_tls": relay.has_implicit_tls,
         "helper": in_queue(&facts.mail.helper_socket),
         "opendkim": in_queue(&facts.mail.opendkim_socket),
     });
@@ -284,81 +318,100 @@ pub(super) fn postfix(
         include_str!("templates/postfix-main.cf"),
         &context,
     )?;
-    let domains: Result<String, _> = receive_domains(mail)
-        .map(|domain| Ok::<_, values::InvalidValue>(domain? + " ok\n"))
-        .collect();
+    let mut domains = receive_domains(mail).collect::<Result<BTreeSet<_>, _>>()?;
+    // Bounces are addressed to the rewritten sender.
+    domains.extend(forwarding.srs_domain.map(str::to_owned));
+    let domains = domains.into_iter().map(|domain| domain + " ok\n");
     let by_name = certificates.others.iter();
-    let by_name = by_name.map(|it| format!("# {}\n{} {} {}\n", it.mark, it.name, it.key, it.file));
+    let by_name = by_name.map(|it| {
+        let files = it.postfix_files(host_state);
+        format!("# {}\n{} {files}\n", it.mark, it.name)
+    });
+    let chains = (certificates.others.iter()).filter_map(|it| it.chain(host_state));
     let secret = |path: &str, content: String| File {
         mode: 0o600,
         ..File::world_readable(path, content)
     };
-    let database = Database::read(&mail.db)?;
-    let user = plain(|| "mail.db.postfixUser".to_owned(), &mail.db.postfix_user)?;
-    let sql_map = |name: &str, query: &str| {
-        let server = match &database.server {
-            Some((server, port)) => format!("{server}:{port}"),
-            None => "unix:/var/run/postgresql".to_owned(),
-        };
-        let password = facts.mail.postfix_password.as_ref();
-        let password = password.map(|password| format!("password = {}\n", password.0));
-        let content = format!(
-            "hosts = {server}\ndbname = {}\nuser = {user}\n{}query = {query}\n",
-            database.name,
-            password.unwrap_or_default(),
-        );
-        File {
-            mode: 0o640,
-            owner: "root:postfix",
-            ..File::world_readable(format!("/etc/postfix/sql/{name}.cf"), content)
-        }
-    };
+    let files = [
+        File::world_readable(MAIN_CF, main),
+        File::world_readable(
+            "/etc/postfix/master.cf",
+            include_str!("templates/postfix-master.cf").to_owned(),
+        ),
+        File::world_readable("/etc/postfix/vdomains", domains.collect()),
+        secret("/etc/postfix/sni_map", by_name.collect()),
+        secret("/etc/postfix/sasl_passwd", relay.credentials),
+        tables.file(
+            "/etc/postfix/sql/senders.cf",
+            "SELECT login FROM mail_senders_v WHERE sender = '%s'",
+        ),
+        tables.file(
+            "/etc/postfix/sql/mailboxes.cf",
+            "SELECT 1 FROM mail_recipients_v WHERE recipient = '%s'",
+        ),
+    ];
     Ok(DesiredFiles {
-        files: vec![
-            File::world_readable("/etc/postfix/main.cf", main),
-            File::world_readable(
-                "/etc/postfix/master.cf",
-                include_str!("templates/postfix-master.cf").to_owned(),
-            ),
-            File::world_readable("/etc/postfix/vdomains", domains?),
-            secret("/etc/postfix/sni_map", by_name.collect()),
-            secret("/etc/postfix/sasl_passwd", credentials),
-            sql_map(
-                "senders",
-                "SELECT login FROM mail_senders_v WHERE sender = '%s'",
-            ),
-            sql_map(
-                "mailboxes",
-                "SELECT 1 FROM mail_recipients_v WHERE recipient = '%s'",
-            ),
-        ],
+        files: files
+            .into_iter()
+            .chain(forwarding.files)
+            .chain(chains)
+            .collect(),
+        lacking: [certificates.problems, relay.problems, forwarding.problems].concat(),
         ..DesiredFiles::default()
     })
 }
 
-/// Returns the relay for outgoing mail, and its credentials as the content of `sasl_passwd` (empty
-/// if there are none).
-fn relayhost(mail: &Mail) -> Result<(Option<String>, String), RenderError> {
-    let Some(settings) = &mail.relayhost else {
-        return Ok((None, String::new()));
-    };
-    let field = |key_name: &str| format!("mail.relayhost.{key_name}");
-    let host = relay(|| field("host"), &settings.host)?;
-    let Some(user) = settings.username.as_deref().filter(|user| !user.is_empty()) else {
-        return Ok((Some(host), String::new()));
-    };
-    let user = values::login(|| field("username"), user)?;
-    let password = settings
-        .password
-        .as_ref()
-        .map_or("", |password| password.0.trim_end());
-    // This validator keeps the password out of its error message.
-    let password = printable(|| field("password"), password)?;
-    let credentials = host
-        .split(", ")
-        .map(|relay| format!("{relay} {user}:{password}\n"))
-        .collect();
-    Ok((Some(host), credentials))
+/// The relay for outgoing mail.
+#[derive(Default)]
+struct Relay {
+    /// The value of `relayhost`; empty without a relay.
+    hosts: String,
+    has_implicit_tls: bool,
+    /// The content of `sasl_passwd`.
+    credentials: String,
+    problems: Vec<String>,
+}
+
+impl Relay {
+    fn read(mail: &Mail, host_state: &HostState) -> Result<Self, RenderError> {
+        let Some(settings) = &mail.relayhost else {
+            return Ok(Self::default());
+        };
+        let field = |key_name: &str| format!("mail.relayhost.{key_name}");
+        let all = relay(|| field("host"), &settings.host)?;
+        // Postfix has one TLS mode for all relays.
+        let is_implicit = all.split(", ").next().is_some_and(has_implicit_tls);
+        let (hosts, skipped): (Vec<_>, Vec<_>) =
+            (all.split(", ")).partition(|host| has_implicit_tls(host) == is_implicit);
+        let skipped = skipped.iter().map(|host| {
+            let field = field("host");
+            format!("{field}: {host} is skipped; use port 465 for all relays or for none")
+        });
+        let mut relay = Self {
+            hosts: hosts.join(", "),
+            has_implicit_tls: is_implicit,
+            credentials: String::new(),
+            problems: skipped.collect(),
+        };
+        let Some(user) = settings.username.as_deref().filter(|user| !user.is_empty()) else {
+            return Ok(relay);
+        };
+        let user = values::login(|| field("username"), user)?;
+        let password = settings
+            .password
+            .as_ref()
+            .map_or("", |password| password.0.trim_end());
+        // This validator keeps the password out of its error message.
+        let password = printable(|| field("password"), password)?;
+        for host in hosts {
+            relay.credentials += &format!("{host} {user}:{password}\n");
+        }
+        if let Some(Err(error)) = host_state.probe_result(&Probe::SaslModules) {
+            let problem = format!("cannot log in to the relay, so mail is deferred: {error}");
+            relay.problems.push(problem);
+        }
+        Ok(relay)
+    }
 }
 
 /// Renders the JSON file that overrides the helper's default settings.
@@ -370,7 +423,7 @@ pub(super) fn helper(
     let settings = json!({
         "socket": format!("{}/milter.sock", facts.mail.helper_socket),
         "db": {
-            "dialect": mail.db.dialect,
+            "dialect": database::dialect(&mail.db),
             "host": mail.db.host,
             "port": mail.db.port,
             "database": mail.db.database,

@@ -6,7 +6,7 @@
 //! certificate that it loaded.
 
 mod directives;
-mod entries;
+pub(super) mod entries;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +17,19 @@ pub use self::directives::top_level_directives;
 use self::entries::{Access, Entries, StreamEntry};
 pub use super::certificate::certificate_files;
 use super::facts::BootFacts;
+use super::last_use;
 use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::{DirectorySpec, File, HostState, InspectRequest};
 
-/// The only file that the agent writes for nginx.
+/// nginx's main file.
 pub const PATH: &str = "/etc/nginx/nginx.conf";
+/// The systemd drop-in that raises the limit of open files on a site with many stream services.
+pub const LIMITS: &str = "/etc/systemd/system/nginx.service.d/opensource-agent.conf";
+/// The number of ports that safely fits into systemd's default limit of 1,024 open files.
+const PORTS_WITHOUT_LIMITS_MAX: usize = 500;
+/// The entry in [`HostState::nginx_tuning`] for the directive that disables all logs of the `http`
+/// block, including that of the last use.
+pub const ACCESS_LOG_OFF: &str = "access_log off";
 /// The directory of the static pages and the landing page that ship with the agent.
 pub const SHARE: &str = "/usr/share/opensource-agent";
 /// The upstream documentation site. If it is installed, it replaces the landing page.
@@ -38,7 +46,9 @@ pub(super) fn inspect_request(
 ) -> Result<Option<InspectRequest>, RenderError> {
     let entries = Entries::read(snapshot)?;
     Ok(Some(InspectRequest {
-        files: [PATH, CACHE, DOCUMENTATION].map(str::to_owned).into(),
+        files: [PATH, LIMITS, CACHE, DOCUMENTATION]
+            .map(str::to_owned)
+            .into(),
         certificates: entries.domains_needed(),
         nginx: true,
         auth_servers: entries
@@ -118,8 +128,13 @@ pub(super) fn desired_files(
     problems.extend(host_state.bad_auth_servers.iter().map(|(server, reason)| {
         format!("auth server {server}: {reason}; its services return 503 once nginx reloads")
     }));
+    let mut files = vec![render(loaded)?];
+    if streams.len() > PORTS_WITHOUT_LIMITS_MAX {
+        let limits = include_str!("templates/nginx-limits.conf");
+        files.push(File::world_readable(LIMITS, limits.to_owned()));
+    }
     Ok(DesiredFiles {
-        files: vec![render(loaded)?],
+        files,
         folders: vec![DirectorySpec::world_readable(CACHE)],
         lacking: problems,
     })
@@ -229,15 +244,20 @@ struct TemplateContext<'a> {
     build: Build,
     share: &'static str,
     pages_path: &'static str,
+    last_use_log: &'static str,
+    has_host_ids: bool,
+    has_stream_ids: bool,
+    access_log_is_off: bool,
     is_new: bool,
     site: String,
     hosts: Vec<Host<'a>>,
     domains: Vec<Domain<'a>>,
-    streams: Vec<Stream<'a>>,
+    streams: Vec<Stream>,
 }
 
 #[derive(Serialize)]
 struct Host<'a> {
+    id: Option<u64>,
     name: &'a str,
     certificate: String,
     mark: String,
@@ -256,10 +276,11 @@ struct Domain<'a> {
 }
 
 #[derive(Serialize)]
-struct Stream<'a> {
+struct Stream {
+    id: Option<u64>,
     port: u16,
     is_udp: bool,
-    backend: &'a str,
+    backend: String,
 }
 
 impl<'a> TemplateContext<'a> {
@@ -275,13 +296,14 @@ impl<'a> TemplateContext<'a> {
             let mark = mark(&host.domain)?;
             let (certificate, key) = host_state.certificate_files(&host.domain);
             let (access, auth_server) = match &host.access {
-                Access::Public => ("everybody", None),
+                Access::Public => ("public", None),
                 Access::Authenticated(server) if !unusable_servers.contains(server) => {
-                    ("known", Some(server.as_str()))
+                    ("authenticated", Some(server.as_str()))
                 }
                 Access::Authenticated(_) | Access::Closed => ("closed", None),
             };
             Some(Host {
+                id: host.id,
                 name: &host.name,
                 certificate,
                 mark,
@@ -300,15 +322,21 @@ impl<'a> TemplateContext<'a> {
                 key,
             })
         });
+        let has_stream_ids = streams.iter().any(|stream| stream.id.is_some());
         let streams = streams.iter().map(|stream| Stream {
+            id: stream.id,
             port: stream.port,
             is_udp: stream.is_udp,
-            backend: &stream.backend,
+            backend: stream.backend.to_string(),
         });
         Self {
             build,
             share: SHARE,
             pages_path: PAGES_PATH,
+            last_use_log: last_use::LOG,
+            has_host_ids: entries.hosts.iter().any(|host| host.id.is_some()),
+            has_stream_ids,
+            access_log_is_off: host_state.nginx_tuning.contains(ACCESS_LOG_OFF),
             is_new: entries.is_new,
             site: match host_state.files.contains_key(DOCUMENTATION) {
                 true => DOCUMENTATION.to_owned(),

@@ -37,6 +37,8 @@ const PASSES_MAX: u32 = 5;
 const RUN_MS_MAX: u64 = 5 * 60 * 1_000;
 /// The number of characters of a volume's message that the Manager stores.
 const MESSAGE_CHARS_MAX: usize = 2_000;
+/// The space in a report that is reserved for the status of postsrsd.
+const POSTSRSD_BYTES_MAX: usize = 80;
 
 /// The state machine of one run.
 #[derive(Debug)]
@@ -710,6 +712,9 @@ impl Agent {
     }
 }
 
+/// The start of the [`rejection_reason`] for a site that the Manager does not know.
+pub const UNKNOWN_SITE: &str = "unknown site";
+
 /// Returns the reason to reject a snapshot that is not for this host's site. Applying it would
 /// remove everything that the host serves.
 pub fn rejection_reason(
@@ -731,7 +736,7 @@ pub fn rejection_reason(
             "the snapshot is for site {id}, but this host serves site {own_site}"
         )),
         None if had_site() || !facts.is_with_manager => Some(format!(
-            "unknown site {own_site}; create it in the Manager, or correct SITE_ID"
+            "{UNKNOWN_SITE} {own_site}; create it in the Manager, or correct SITE_ID"
         )),
         _ => None,
     }
@@ -764,7 +769,7 @@ pub fn report(
         volumes: durable.undelivered.clone(),
     };
     while let Some(half) = report.volumes.keys().nth(report.volumes.len() / 2).copied()
-        && report.to_json().len() > REPORT_BYTES_MAX
+        && report.to_json().len() + POSTSRSD_BYTES_MAX > REPORT_BYTES_MAX
     {
         report.volumes.split_off(&half);
     }

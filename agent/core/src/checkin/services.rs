@@ -111,7 +111,7 @@ pub const MANAGED: &[ManagedService] = &[
         unit: "postfix.service",
         // Postfix passes mail to the other two.
         programs: &["postfix", "dovecot", "opendkim"],
-        looks: |snapshot, facts| mail::inspect_request(snapshot, facts, mail::postfix),
+        looks: mail::postfix_inspect_request,
         idle_reason: |_| None,
         wants: |snapshot, facts, host_state| {
             mail::desired_files(snapshot, facts, host_state, Service::Postfix, mail::postfix)

@@ -4,6 +4,8 @@
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use protocol::text::mask_urls;
+
 pub use crate::deprecated::in_checkin_values::*;
 
 /// A value that is not safe to write to a file.
@@ -19,7 +21,12 @@ pub struct InvalidValue {
 }
 
 fn invalid(field: String, value: &str, expected: &'static str) -> InvalidValue {
-    let value = value.chars().take(80).collect();
+    // A URL, relay or database host may include `user:password@`.
+    let value = match value.rsplit_once('@') {
+        Some((credentials, rest)) if credentials.contains(':') => format!("{REDACTED}@{rest}"),
+        _ => value.to_owned(),
+    };
+    let value = mask_urls(&value).chars().take(80).collect();
     InvalidValue {
         field,
         value,
@@ -255,11 +262,18 @@ pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, InvalidVa
     }
 }
 
+/// Whether a relay from [`relay`] expects TLS from the first byte (RFC 8314).
+pub(super) fn has_implicit_tls(relay: &str) -> bool {
+    let port = split_port(relay).1.unwrap_or_default();
+    port.parse() == Ok(465) || ["submissions", "smtps", "ssmtp"].contains(&port)
+}
+
 /// A SASL user name, which ends at the first colon.
 pub(super) fn login(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     match text.trim().contains(|c: char| c.is_control() || c == ':') {
         false => Ok(text.trim().to_owned()),
-        true => Err(invalid(field(), text, "user name")),
+        // The colon may be followed by the password.
+        true => Err(invalid(field(), REDACTED, "user name")),
     }
 }
 
@@ -302,6 +316,19 @@ mod tests {
             error.to_string(),
             "nginx.externalDomains[0].name is \"a;b\", which is not a valid host name"
         );
+    }
+
+    #[test]
+    fn errors_do_not_show_embedded_credentials() {
+        let errors = [
+            relay(String::new, "site:canary@[relay.example.net]:587"),
+            name(String::new, "postgres://mail:can@canary@db/accounts"),
+            server(String::new, "https://auth.example.com/?token=canary"),
+            login(String::new, "site:canary"),
+        ];
+        for error in errors.map(|it| it.unwrap_err().to_string()) {
+            assert!(!error.contains("canary"), "{error}");
+        }
     }
 
     #[test]

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use agent_core::checkin::log_event::RunOutcome;
+use agent_core::checkin::probe::Probe;
+use agent_core::checkin::services::ManagedService;
 use agent_core::checkin::task::{File, HostState};
 use protocol::checkin::{Group, RawSnapshot, Service};
 use serde_json::{Value, json};
 
 use crate::files::render;
 use crate::runs::NETWORK;
-use crate::world::{NOT_MODIFIED, World, snapshot};
+use crate::world::{NOT_MODIFIED, World, facts, snapshot};
 
 const KEY: &str = "-----BEGIN PRIVATE KEY-----\nY2FuYXJ5\n-----END PRIVATE KEY-----\n";
 
@@ -127,7 +129,7 @@ fn svc_7_validates_secrets_without_revealing_them() {
             mail["receiveDomains"][1] = "a b".into();
         }),
         (Service::Dovecot, "mail.db.dialect", |mail| {
-            mail["db"]["dialect"] = "mysql".into();
+            mail["db"]["dialect"] = "sqlite".into();
         }),
     ];
     for (service, field, change) in rows {
@@ -143,6 +145,70 @@ fn svc_7_validates_secrets_without_revealing_them() {
         !debug_output.contains("canary") && !debug_output.contains("BEGIN"),
         "{debug_output}"
     );
+}
+
+#[test]
+fn relays_share_the_tls_mode_of_the_first() {
+    for (hosts, used, is_implicit, skipped) in [
+        ("[a.example]:465", "[a.example]:465", true, 0),
+        (
+            "a.example:submissions, b.example",
+            "a.example:submissions",
+            true,
+            1,
+        ),
+        (
+            "a.example:4650, b.example:smtps",
+            "a.example:4650",
+            false,
+            1,
+        ),
+    ] {
+        let site = site(|mail| mail["relayhost"]["host"] = hosts.into());
+        let desired = render(Service::Postfix, &site, &HostState::default()).unwrap();
+        let main = &desired.files[0].content;
+        assert!(main.contains(&format!("\nrelayhost = {used}\n")), "{main}");
+        assert_eq!(main.contains("smtp_tls_wrappermode = yes"), is_implicit);
+        assert_eq!(desired.lacking.len(), skipped, "{hosts}");
+    }
+}
+
+// rule MAIL-7
+#[test]
+fn mail_7_database_outage_does_not_switch_forwarding() {
+    let site = site(|_| {});
+    let raw = serde_json::value::RawValue::from_string(site.clone()).unwrap();
+    let looks = ManagedService::of(Service::Postfix).looks;
+    let request = looks(&RawSnapshot::new(raw).unwrap(), &facts(&[]));
+    let request = request.unwrap().unwrap();
+    let lookup = (request.probes()).find(|it| matches!(it, Probe::SqlLookup { .. }));
+    let lookup = lookup.unwrap();
+    let mut state = HostState::default();
+    for (error, forwards, problems) in [
+        (Some("Connection refused"), false, 1),
+        (None, true, 0),
+        (Some("Connection refused"), true, 1),
+        (Some("permission denied for view mail_forwards_v"), false, 1),
+        (
+            Some("relation \"mail_forwards_v\" does not exist"),
+            false,
+            0,
+        ),
+    ] {
+        state.set_probe_result(&lookup, error.map_or(Ok(()), |it| Err(it.to_owned())));
+        let desired = render(Service::Postfix, &site, &state).unwrap();
+        let main = &desired.files[0];
+        assert_eq!(
+            (
+                main.content.contains("virtual_alias_maps"),
+                desired.lacking.len()
+            ),
+            (forwards, problems),
+            "{error:?}"
+        );
+        assert!((desired.files.iter()).all(|file| request.files.contains(&file.path)));
+        state.files.insert(main.path.clone(), main.expected_state());
+    }
 }
 
 const MAIL: [Service; 4] = [

@@ -3,6 +3,8 @@
 //!
 //! Under an alternative root, programs are looked up below that root and units are only simulated.
 
+mod certificates;
+mod mail;
 mod nginx;
 mod ports;
 
@@ -35,13 +37,15 @@ use agent_drive::files::{self, Durability, Root, replace, temp_path};
 use agent_drive::tls::key_pair_problem;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
-use protocol::checkin::{Service, UnitState};
+use protocol::checkin::{RawSnapshot, Service, UnitState};
 use protocol::hash::Sha256Hex;
 use protocol::seal::Sealed;
 use tokio::process::Command;
 
+use self::certificates::Doubt;
 use super::owners::Owners;
 use super::records::Records;
+use super::secrets::Secrets;
 use super::{mailboxes, volumes};
 use crate::child;
 use crate::host::systemd::Units;
@@ -58,6 +62,7 @@ const SEARCH_PATH: [&str; 6] = [
 ];
 /// nginx's enabled modules.
 const MODULES: &str = "/etc/nginx/modules-enabled";
+const SRS_SECRET: &str = "/etc/postsrsd.secret";
 const MOUNTS: &str = "/proc/self/mountinfo";
 /// The unit that owns Postfix's processes before Debian 13. On those systems `postfix.service` is
 /// always active.
@@ -90,6 +95,8 @@ struct HostInner<'a> {
     /// Without systemd, services cannot be reloaded, but all other tasks still run (CHK-8).
     units: Result<Units, String>,
     records: Mutex<Records<'a>>,
+    /// Secrets that are in neither the facts nor the snapshot.
+    secrets: Mutex<Secrets>,
 }
 
 /// The error message of a failed task.
@@ -110,7 +117,34 @@ impl<'a> Host<'a> {
             facts,
             units,
             records: Mutex::new(records),
+            secrets: Mutex::default(),
         }))
+    }
+
+    /// Keeps a secret out of diffs and error messages.
+    pub fn conceal(&self, secret: &str) {
+        let secrets = self.0.secrets.lock();
+        secrets.unwrap_or_else(PoisonError::into_inner).add(secret);
+    }
+
+    /// The last stored snapshot.
+    pub fn snapshot(&self) -> Option<Arc<RawSnapshot>> {
+        self.records().snapshot()
+    }
+
+    pub(super) fn secrets(&self) -> Secrets {
+        let secrets = self.0.secrets.lock();
+        let mut secrets = secrets.unwrap_or_else(PoisonError::into_inner).clone();
+        let mail = &self.0.facts.mail;
+        for password in mail.postfix_password.iter().chain(&mail.dovecot_password) {
+            secrets.add(&password.0);
+        }
+        let srs_secret = read_regular_file(&self.path(SRS_SECRET)).unwrap_or_default();
+        secrets.add(&String::from_utf8_lossy(&srs_secret));
+        if let Some(snapshot) = self.snapshot() {
+            secrets.add_snapshot(&snapshot);
+        }
+        secrets
     }
 
     fn path(&self, host_path: &str) -> PathBuf {
@@ -170,7 +204,7 @@ impl<'a> Host<'a> {
     pub async fn inspect(&self, query: &InspectRequest) -> io::Result<HostState> {
         let mut host_state = HostState::default();
         let owners = Owners::of(&self.0.root);
-        for path in &query.files {
+        for path in query.paths() {
             if let Some(stored_file) = file_state(&self.path(path), &owners)? {
                 host_state.files.insert(path.clone(), stored_file);
             }
@@ -178,19 +212,38 @@ impl<'a> Host<'a> {
                 host_state.left_over.push(path.clone());
             }
         }
+        for probe in query.probes() {
+            if let Some(result) = self.run_probe(&probe).await {
+                host_state.set_probe_result(&probe, result);
+            }
+        }
+        let mut doubts = BTreeMap::new();
         for domain in &query.certificates {
             host_state.certificate_names.extend(
                 self.certificate_spelling(domain)
                     .map(|it| (domain.clone(), it)),
             );
             let (certificate, key) = host_state.certificate_files(domain);
+            let paths = [certificate.clone(), key.clone()];
             let reason = match (
                 read_regular_file(&self.path(&certificate)),
                 read_regular_file(&self.path(&key)),
             ) {
                 (Ok(certificate), Ok(key)) => match key_pair_problem(&certificate, &key) {
-                    Some(reason) => reason.to_owned(),
-                    None => {
+                    Some(reason) if !query.nginx => reason.to_owned(),
+                    // nginx reads more formats, so it decides below.
+                    problem => {
+                        let doubt = problem.map(|it| Doubt::new(it, &certificate, &key));
+                        doubts.extend(doubt.map(|doubt| (domain.clone(), doubt)));
+                        // Postfix needs a reordered copy.
+                        if !query.nginx && certificates::is_combined(&certificate, &key) {
+                            let states = [&certificate, &key].map(|content| FileState {
+                                content: Some(content.clone()),
+                                mode: 0o600,
+                                owner: String::new(),
+                            });
+                            host_state.files.extend(paths.into_iter().zip(states));
+                        }
                         let fingerprint = Sha256Hex::of(&[certificate, key].concat()).to_string();
                         let fingerprint = fingerprint[..FINGERPRINT_CHARS].to_owned();
                         host_state.certificates.insert(domain.clone(), fingerprint);
@@ -215,7 +268,7 @@ impl<'a> Host<'a> {
             let modules = fs::read_dir(self.path(MODULES)).into_iter().flatten();
             let modules = modules.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
             host_state.nginx_modules = modules.collect();
-            self.inspect_nginx(query, &mut host_state).await;
+            self.inspect_nginx(query, &doubts, &mut host_state).await;
         }
         Ok(host_state)
     }
@@ -266,35 +319,39 @@ impl<'a> Host<'a> {
         records.unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// A command for an installed program, with a minimal environment.
+    fn command(&self, name: &str) -> Result<Command, TaskError> {
+        let program = self
+            .program(name)
+            .ok_or_else(|| TaskError(format!("{name} is not installed")))?;
+        let mut command = Command::new(program);
+        command
+            .env_clear()
+            .env("PATH", SEARCH_PATH.join(":"))
+            .env("LC_ALL", "C");
+        Ok(command)
+    }
+
     /// Runs a program to completion and returns its stderr.
     async fn run(&self, command: &[String]) -> Result<String, TaskError> {
         let (name, arguments) = command
             .split_first()
             .ok_or_else(|| TaskError("there is nothing to run".to_owned()))?;
-        let program = self
-            .program(name)
-            .ok_or_else(|| TaskError(format!("{name} is not installed")))?;
         let arguments = arguments
             .iter()
             .map(|argument| match argument.starts_with('/') {
                 true => self.path(argument).into_os_string(),
                 false => argument.into(),
             });
-        let output = child::output(
-            Command::new(program)
-                .args(arguments)
-                .env_clear()
-                .env("PATH", SEARCH_PATH.join(":"))
-                .env("LC_ALL", "C"),
-            child::LINES_MAX,
-        )
-        .await?;
+        let output = child::output(self.command(name)?.args(arguments), child::LINES_MAX).await?;
         // Only stderr is used, because stdout may contain the program's configuration, including
         // passwords.
         let stderr = String::from_utf8_lossy(&output.stderr);
         if output.status.success() {
             return Ok(stderr.into_owned());
         }
+        // An error message may quote a line of the configuration.
+        let stderr = self.secrets().redact(&stderr);
         let lines: Vec<&str> = stderr.split('\n').map(str::trim).collect();
         let lines = lines.into_iter().filter(|line| !line.is_empty());
         let stderr: String = lines.collect::<Vec<_>>().join("; ");
@@ -330,6 +387,9 @@ impl<'a> Host<'a> {
             Task::Enable(service) => {
                 let unit = ManagedService::of(*service).unit;
                 let units = self.units(unit)?;
+                if *service == Service::Postfix {
+                    self.start_postsrsd(false).await?;
+                }
                 units.enable(unit).await?;
                 units.start(unit).await?;
             }
@@ -338,6 +398,9 @@ impl<'a> Host<'a> {
                 let units = self.units(unit)?;
                 units.stop(unit).await?;
                 units.disable(unit).await?;
+                if *service == Service::Postfix {
+                    self.disable_postsrsd().await?;
+                }
             }
             Task::ReadMailboxes => {
                 let listing = mailboxes::read(&self.0.root, &self.0.facts.mail)?;
@@ -470,6 +533,11 @@ impl<'a> Host<'a> {
         let managed = ManagedService::of(service);
         let unit = managed.unit;
         let units = self.units(unit)?;
+        match service {
+            Service::Nginx => self.raise_nginx_file_limit(units, unit).await?,
+            Service::Postfix => self.start_postsrsd(true).await?,
+            _ => {}
+        }
         match method {
             Load::Restart => units.restart(unit).await?,
             Load::Hangup if units.processes(unit).await?.is_empty() => units.start(unit).await?,
@@ -478,7 +546,7 @@ impl<'a> Host<'a> {
                 let log = self.path(ERROR_LOG);
                 let offset = fs::metadata(&log).map_or(0, |it| it.len());
                 if !reload(units, unit).await? {
-                    let reason = rejection_since(&log, offset);
+                    let reason = rejection_since(&log, offset).map(|it| self.secrets().redact(&it));
                     let reason = reason.unwrap_or_else(|| format!("see {ERROR_LOG}"));
                     return Err(TaskError(format!(
                         "{unit} rejected its new configuration and still uses the old one: {reason}"

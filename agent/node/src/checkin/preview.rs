@@ -18,6 +18,7 @@ use serde::Serialize;
 use similar::TextDiff;
 
 use super::host::Host;
+use super::secrets::Secrets;
 
 pub use crate::deprecated::in_checkin_preview::*;
 
@@ -187,14 +188,16 @@ async fn preview_service(
         .iter()
         .map(|file| (file, host_state.files.get(&file.path)));
     let changes = files.filter(|(file, current)| !file.matches(*current));
+    let mut secrets = host.secrets();
+    secrets.add_snapshot(snapshot);
     preview.files = changes
-        .map(|(file, current)| change(file, current))
+        .map(|(file, current)| change(file, current, &secrets))
         .collect();
     preview.lacking.extend(desired.lacking);
     Ok(preview)
 }
 
-fn change(file: &File, current: Option<&FileState>) -> Change {
+fn change(file: &File, current: Option<&FileState>, secrets: &Secrets) -> Change {
     let before = current.and_then(|current| current.content.as_deref());
     let name = if current.is_some() {
         &file.path
@@ -208,6 +211,8 @@ fn change(file: &File, current: Option<&FileState>) -> Change {
         }
         true => {
             let before = String::from_utf8_lossy(before.unwrap_or_default());
+            let is_world_readable = current.is_some_and(|it| it.mode & 0o004 != 0);
+            let before = secrets.redact_old_file(&before, is_world_readable, &file.content);
             let diff = TextDiff::from_lines(&*before, &file.content);
             diff.unified_diff().header(name, &file.path).to_string()
         }

@@ -117,6 +117,10 @@ impl<'a> Records<'a> {
         self.state.write(&to_raw(durable))
     }
 
+    pub(super) fn snapshot(&self) -> Option<Arc<RawSnapshot>> {
+        self.written.1.clone()
+    }
+
     /// The cached output of `nginx -V`, if the binary has not changed since.
     pub fn nginx_build(&self, program: &Metadata) -> Option<String> {
         let cached = fs::read_to_string(&self.nginx_build).ok()?;

@@ -7,6 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use axum::Router;
 use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::routing::any;
 use mock_portal::{Config, RunningServer, Server};
 use portal_core::Settings;
 use portal_core::manager::KeyInput;
@@ -21,7 +23,7 @@ use crate::lab::{BINARY, SITE, TIMEOUT, poll_delay};
 pub(crate) const IMAGE: [&str; 3] = [
     "site-host",
     "trixie",
-    "nginx,libnginx-mod-stream,dnsmasq,ssl-cert,openssl,curl",
+    "nginx,libnginx-mod-stream,libnginx-mod-http-js,dnsmasq,ssl-cert,openssl,curl",
 ];
 pub(crate) const AGENT: &str = "opensource-agent.service";
 
@@ -33,13 +35,16 @@ pub(crate) struct Host {
     pub(crate) backend: SocketAddr,
 }
 
-/// Responds with the request's path and headers.
+/// Responds with the request's path, headers and body size.
 async fn echo(request: Request) -> axum::Json<Value> {
     let headers = request.headers().iter();
     let headers = headers.map(|(name, value)| (name.to_string(), value.to_str().unwrap_or("?")));
     let headers: serde_json::Map<_, _> =
         headers.map(|(name, value)| (name, value.into())).collect();
-    axum::Json(json!({"path": request.uri().to_string(), "headers": headers}))
+    let path = request.uri().to_string();
+    let body = axum::body::to_bytes(request.into_body(), 8 << 20).await;
+    let bytes = body.map(|body| body.len()).ok();
+    axum::Json(json!({"path": path, "headers": headers, "bytes": bytes}))
 }
 
 impl Host {
@@ -59,7 +64,15 @@ impl Host {
         let (portal, backend) = runtime.block_on(async {
             let listener = tokio::net::TcpListener::bind((address, 0)).await.unwrap();
             let backend = listener.local_addr().unwrap();
-            let router = Router::new().fallback(echo);
+            // As an auth server, it accepts every request except those for the name `denied`.
+            let authenticate = |request: Request| async move {
+                match request.headers()["host"] == "denied.example.com" {
+                    true => StatusCode::UNAUTHORIZED,
+                    false => StatusCode::ACCEPTED,
+                }
+            };
+            let router = Router::new().route("/oauth2/auth", any(authenticate));
+            let router = router.fallback(echo);
             tokio::spawn(async { axum::serve(listener, router).await.unwrap() });
             (Server::start(config).await.unwrap(), backend)
         });

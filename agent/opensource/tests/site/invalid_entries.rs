@@ -10,7 +10,7 @@ use crate::containers::{Host, IMAGE};
 const STATE: &str = "/var/lib/opensource-agent/state.json";
 
 /// Runs the agent against a Manager that returns `snapshot` unchecked. Returns the output and the last report.
-fn run(host: &Host, arguments: &str, snapshot: &Value) -> (String, Value) {
+pub(crate) fn run(host: &Host, arguments: &str, snapshot: &Value) -> (String, Value) {
     let report = Arc::new(Mutex::new(Value::Null));
     let (last, response) = (Arc::clone(&report), json!({"data": snapshot}));
     let router = Router::new().fallback(move |Json(report): Json<Value>| {
@@ -32,14 +32,14 @@ fn run(host: &Host, arguments: &str, snapshot: &Value) -> (String, Value) {
     (output, report.lock().unwrap().take())
 }
 
-fn service(host: &Host, name: &str, domain: &str, auth: Option<&str>) -> Value {
+pub(crate) fn service(host: &Host, name: &str, domain: &str, auth: Option<&str>) -> Value {
     json!({
         "internalPort": host.backend.port(), "container": {"ipv4Address": host.backend.ip()}, "backendProtocol": "http",
         "externalHostname": name, "authRequired": auth.is_some(), "externalDomain": {"name": domain, "authServer": auth},
     })
 }
 
-fn snapshot(services: &[Value]) -> Value {
+pub(crate) fn snapshot(services: &[Value]) -> Value {
     json!({
         "site": {
             "id": 1, "internalDomain": "lab.internal.", "dhcpRange": "10.9.0.100 - 10.9.0.200", "subnetMask": "/24",
@@ -153,8 +153,8 @@ fn invalid_entries_are_named_and_the_rest_is_served() {
 fn takeover_from_the_node_agent_loses_nothing() {
     let host = Host::new(&IMAGE, "");
     host.create_certificate("Example.org");
-    host.sh("cd /opt && mkdir -p opensource-server/agent/dist opensource-server/mie-opensource-landing/site/users
-        cd opensource-server && touch agent/dist/index.js && printf guide > mie-opensource-landing/site/users/index.html
+    host.sh("cd /opt && mkdir -p opensource-server/mie-opensource-landing/site/users
+        cd opensource-server && printf guide > mie-opensource-landing/site/users/index.html
         install -d -o 100070 -m 700 /mnt/volumes/db && mkdir -p /var/lib/opensource-agent /etc/nginx/snippets");
     host.write(
         "/etc/nginx/conf.d/own.conf",
@@ -170,18 +170,22 @@ fn takeover_from_the_node_agent_loses_nothing() {
         concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/opensource/deb"),
         "/opt/deb",
     );
-    let timer = host.sh("systemctl --quiet enable opensource-agent.timer
-        sh /opt/deb/preinst upgrade 2026.7.4 2>&1 && sh /opt/deb/postinst configure 2026.7.4
-        systemctl show --value -p ActiveState -p UnitFileState opensource-agent.timer");
+    host.write("/opt/upgrade.sh", include_str!("upgrade.sh"));
+    let timer = host.sh("sh -eu /opt/upgrade.sh 2>&1");
     assert!(
         timer.contains("opensource-agent check") && timer.ends_with("inactive\ndisabled"),
         "{timer}"
     );
 
+    assert_eq!(
+        host.sh("curl -s http://127.0.0.1/script http://127.0.0.1/502.html"),
+        "script page"
+    );
+
     let mut site = snapshot(&[service(&host, "web", "Example.org", None)]);
     site["site"]["volumes"] = json!([{"id": 1, "hostPath": "/mnt/volumes/db", "mode": "rw", "uid": 100_000, "gid": 100_000}]);
     let (diff, report) = run(&host, "check", &site);
-    assert!(diff.contains("server_name web.example.org;"));
+    assert!(diff.contains("server_name web.example.org;") && !diff.contains("canary"));
     assert_eq!(
         (
             &report["services"]["nginx"]["lastApply"],
@@ -203,6 +207,9 @@ fn takeover_from_the_node_agent_loses_nothing() {
         host.sh("cat /var/lib/opensource-agent/state.node.json"),
         state
     );
+
+    // These share the container, to save its start.
+    crate::web::run_all(&host);
 }
 
 // rule MAIL-3

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -107,6 +107,30 @@ impl Lab {
         self.write(&path, text);
         let executable = fs::Permissions::from_mode(0o755);
         fs::set_permissions(self.path(&path), executable).unwrap();
+    }
+
+    /// Installs mail programs that accept everything, and their users. postsrsd is not among them.
+    pub(crate) fn install_mail(&self) {
+        for binary in [
+            "postfix", "dovecot", "opendkim", "doveconf", "postmap", "doveadm",
+        ] {
+            self.install(binary, "#!/bin/sh\n");
+        }
+        self.write("opt/opensource-server/mail-helper/config.json", "{}");
+        // Only root can give files to other users.
+        let metadata = fs::metadata(self.path("opt")).unwrap();
+        let ids = |id| match metadata.uid() {
+            0 => (id, id),
+            uid => (uid, metadata.gid()),
+        };
+        let (mut users, mut groups) = (String::new(), String::new());
+        for (id, name) in (101..).zip(["opendkim", "vmail", "opensource-mail", "postfix"]) {
+            let (uid, gid) = ids(id);
+            users += &format!("{name}:x:{uid}:{gid}\n");
+            groups += &format!("{name}:x:{gid}:\n");
+        }
+        self.write("etc/passwd", &users);
+        self.write("etc/group", &groups);
     }
 
     pub(crate) fn read(&self, path: &str) -> String {

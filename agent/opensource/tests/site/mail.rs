@@ -1,19 +1,27 @@
-//! Tests on a real mail host: Debian 13 with Postfix, Dovecot, OpenDKIM and the account database.
+//! Tests on a real mail host: Debian 13 with Postfix, postsrsd, Dovecot, OpenDKIM, PostgreSQL and MariaDB.
 //! Only the helper is a stub.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::containers::{AGENT, Host};
+use crate::invalid_entries::run;
 use crate::lab::SITE;
 
-const PACKAGES: &str = "ssl-cert,openssl,curl,postfix,postfix-pgsql,dovecot-imapd,dovecot-lmtpd,dovecot-pgsql,opendkim,opendkim-tools,postgresql,python3-milter";
+const PACKAGES: &str = "ssl-cert,openssl,curl,postfix,postfix-pgsql,postfix-mysql,postsrsd,libsasl2-modules,dovecot-imapd,dovecot-lmtpd,dovecot-pgsql,dovecot-mysql,opendkim,opendkim-tools,postgresql,mariadb-server,python3-milter,python3-aiosmtpd";
 /// Mailboxes without an account are removed after a second instead of a month.
 const SETTINGS: &str = "AGENT_SERVICES=mail
 MAIL_POSTFIX_DB_PASSWORD=postfixes
 MAIL_DOVECOT_DB_PASSWORD=dovecots
 GC_RETENTION_MS=1000
 ";
-const SERVICES: [&str; 4] = ["opendkim", "dovecot", "postfix", "opensource-mail-helper"];
+const SERVICES: [&str; 5] = [
+    "opendkim",
+    "dovecot",
+    "postsrsd",
+    "postfix",
+    "opensource-mail-helper",
+];
+const PSQL: &str = "su postgres -c 'psql --set ON_ERROR_STOP=1 accounts'";
 const HELPER: &str = "/opt/opensource-server/mail-helper";
 
 /// Starts a host with everything that the mail packages install.
@@ -27,14 +35,17 @@ pub(crate) fn mail_host() -> Host {
     let unit = "opensource-mail-helper.service";
     host.container
         .copy(&format!("{here}/{unit}"), "/etc/systemd/system/");
-    host.container
-        .copy(&format!("{here}/accounts.sql"), "/srv/accounts.sql");
+    host.container.copy(here, "/srv/mail");
     host.wait_until("the database is up", |host| {
         host.container
             .status_of(&["su", "postgres", "-c", "psql -c 'SELECT 1'"])
             == Some(0)
     });
-    host.sh("su postgres -c 'psql --quiet --file /srv/accounts.sql'");
+    host.sh(&format!(
+        r#"su postgres -c "psql -c 'CREATE DATABASE accounts'" &&
+        echo "CREATE USER mail_dovecot PASSWORD 'dovecots'; CREATE USER mail_postfix PASSWORD 'postfixes';" |
+        cat - /srv/mail/accounts.sql | {PSQL}"#
+    ));
     host.container.exec(&["systemctl", "daemon-reload"]);
     host
 }
@@ -47,6 +58,7 @@ fn configure_mail(host: &Host, accounts: &[&str]) {
         "domains": [{"name": "example.com", "selector": "s1", "private_key": key}],
         "accounts": accounts,
         "database": {"host": "127.0.0.1", "name": "accounts"},
+        "relay": {"host": "[10.9.0.9]:465", "username": "site", "password": "relay secret"},
     });
     let mail = serde_json::from_value(mail).unwrap();
     host.portal.manager.put_mail(mail);
@@ -58,9 +70,13 @@ fn send(host: &Host, port: u16, from: &str, to: &str) -> String {
         587 => "--ssl-reqd --insecure --user ann@example.com:secret",
         _ => "",
     };
+    let sender = match from {
+        "" => String::new(),
+        from => format!("--mail-from {from}"),
+    };
     let script = format!(
         "printf 'From: {from}\\r\\nTo: {to}\\r\\nSubject: hello\\r\\n\\r\\nhello\\r\\n' > /tmp/sent; \
-         curl --silent --max-time 30 {auth_options} --url smtp://127.0.0.1:{port} --mail-from {from} --mail-rcpt {to} \
+         curl --silent --max-time 30 {auth_options} --url smtp://127.0.0.1:{port} {sender} --mail-rcpt {to} \
          --upload-file /tmp/sent --write-out '%{{response_code}}' || true"
     );
     host.sh(&script)
@@ -70,16 +86,19 @@ fn reported_statuses(host: &Host) -> Vec<String> {
     SERVICES.map(|service| host.reported_status(service)).into()
 }
 
-// rules SVC-1, MAIL-1, MAIL-2, MAIL-3, MAIL-4, MAIL-5, MAIL-6
+// rules SVC-1, MAIL-1, MAIL-2, MAIL-3, MAIL-4, MAIL-5, MAIL-6, MAIL-7
 #[test]
 fn mail_host_delivers_signs_and_stores_mail() {
     let host = mail_host();
     host.configure_site(&[], &[]);
-    configure_mail(&host, &["a1", "b2"]);
+    // nginx accepts a certificate and its key in one file, so Postfix must too.
+    host.create_certificate("mail.example.com");
+    host.sh("cat /etc/ssl/private/mail.example.com.key >> /etc/ssl/certs/mail.example.com.crt");
+    configure_mail(&host, &["a1", "b2", "c3", "f4"]);
     host.run();
     assert_eq!(
         reported_statuses(&host),
-        ["success"; 4],
+        ["success"; 5],
         "{}",
         host.container.journal()
     );
@@ -118,8 +137,132 @@ fn mail_host_delivers_signs_and_stores_mail() {
     );
     assert_eq!(send(&host, 25, "x@example.net", "ann@example.com"), "250");
 
+    for options in ["", "-servername mail.example.com"] {
+        let handshake = format!("openssl s_client -connect 127.0.0.1:465 {options} 2>&1");
+        assert!(host.sh(&handshake).contains("subject=CN=mail.example.com"));
+    }
+    many_imap_clients_connect(&host);
+    start_relay(&host);
+    // So far the Manager had no forwarding view, so mail stays in the mailbox until that is full.
+    assert_eq!(send(&host, 25, "x@example.net", "fwd@example.com"), "250");
+    host.wait_until("the message arrives", |host| {
+        message_count(host, "f4") == "1"
+    });
+    assert_eq!(send(&host, 25, "x@example.net", "fwd@example.com"), "554");
+    host.sh(&format!("cat /srv/mail/forwards.sql | {PSQL}"));
+    host.run();
+    assert_eq!(reported_statuses(&host), ["success"; 5]);
+    mail_is_forwarded_and_its_bounce_returns(&host);
+    missing_parts_are_repaired_or_reported(&host);
     mail_services_follow_the_claim(&host);
+    mail_works_with_mariadb(&host);
     deleted_account_mailbox_is_removed(&host);
+}
+
+/// Dovecot's default limit is 100 TLS connections.
+fn many_imap_clients_connect(host: &Host) {
+    let script = "import imaplib; clients = [imaplib.IMAP4_SSL('127.0.0.1', timeout=30) for _ in range(110)]; print(len([it.noop() for it in clients]))";
+    assert_eq!(host.container.exec(&["python3", "-c", script]), "110");
+}
+
+/// The relay has its own network namespace, because Postfix listens on port 465 too.
+fn start_relay(host: &Host) {
+    host.sh("ip netns add relay && ip link add relay type veth peer name eth0 netns relay &&
+        ip address add 10.9.0.2/24 dev relay && ip link set relay up &&
+        ip -n relay address add 10.9.0.9/24 dev eth0 && ip -n relay link set eth0 up && ip -n relay link set lo up &&
+        systemd-run --quiet ip netns exec relay python3 /srv/mail/relay.py");
+    host.wait_until("the relay listens", |host| {
+        host.sh("ip netns exec relay ss -Hltn").contains(":465 ")
+    });
+}
+
+/// Sends a message and returns the sender and the recipient with which it reaches the relay.
+fn relayed(host: &Host, port: u16, from: &str, to: &str) -> (String, String) {
+    host.sh(": > /srv/relayed");
+    let status = send(host, port, from, to);
+    assert_eq!(status, "250", "{}", host.container.journal());
+    let envelope = || host.sh("cat /srv/relayed");
+    host.wait_until("the relay gets the message", |_| !envelope().is_empty());
+    let envelope = envelope();
+    let (from, to) = envelope.split_once(' ').unwrap();
+    (from.to_owned(), to.to_owned())
+}
+
+fn mail_is_forwarded_and_its_bounce_returns(host: &Host) {
+    let (rewritten, to) = relayed(host, 25, "x@example.org", "fwd@example.com");
+    assert_eq!(to, "far@example.net");
+    assert!(
+        rewritten.starts_with("SRS0=") && rewritten.ends_with("=example.org=x@mail.example.com"),
+        "{rewritten}"
+    );
+    assert_eq!(
+        relayed(host, 25, "", &rewritten),
+        ("<>".into(), "x@example.org".into())
+    );
+    let forged = rewritten.replace("=x@", "=y@");
+    assert_eq!(send(host, 25, "", &forged), "550");
+
+    // The site's own senders are not rewritten.
+    host.sh("rm -rf /var/vmail/c3");
+    assert_eq!(
+        relayed(host, 587, "ann@example.com", "copy@example.com"),
+        ("ann@example.com".into(), "far@example.net".into())
+    );
+    host.wait_until("the copy arrives", |host| message_count(host, "c3") == "1");
+    assert_eq!(message_count(host, "f4"), "1");
+}
+
+fn message_count(host: &Host, account: &str) -> String {
+    host.sh(&format!(
+        "ls /var/vmail/{account}/Maildir/new 2> /dev/null | wc -l"
+    ))
+}
+
+fn missing_parts_are_repaired_or_reported(host: &Host) {
+    host.sh("systemctl stop postsrsd; mv /usr/lib/*/sasl2/libplain.so /srv/");
+    host.run();
+    assert_eq!(host.sh("systemctl is-active postsrsd"), "active");
+    assert_eq!(
+        host.reported_status("postfix"),
+        "failure cannot log in to the relay, so mail is deferred: libsasl2-modules is not installed"
+    );
+    host.sh("mv /srv/libplain.so /usr/lib/*/sasl2/");
+
+    // A database error is not mistaken for a missing view.
+    let output = host.sh("MAIL_POSTFIX_DB_PASSWORD=canary opensource-agent check");
+    assert!(
+        output.contains("cannot query the mail database")
+            && output.contains("password authentication failed")
+            && !output.contains("/etc/postfix/main.cf")
+            && !output.contains("canary"),
+        "{output}"
+    );
+}
+
+fn mail_works_with_mariadb(host: &Host) {
+    host.sh(r#"systemctl stop postgresql &&
+        mariadb -e "CREATE DATABASE accounts; CREATE USER mail_dovecot IDENTIFIED BY 'dovecots', mail_postfix IDENTIFIED BY 'postfixes'" &&
+        mariadb accounts < /srv/mail/accounts.sql"#);
+    // The mock Manager has only PostgreSQL.
+    let stored = host.sh("cat /var/lib/opensource-agent/snapshot.json");
+    let mut snapshot = serde_json::from_str::<Value>(&stored).unwrap()["record"]["snapshot"].take();
+    let mut apply = |dialect: &str, server: Option<&str>| {
+        snapshot["mail"]["db"]["dialect"] = dialect.into();
+        snapshot["mail"]["db"]["host"] = server.into();
+        let (log, report) = run(host, "", &snapshot);
+        for service in SERVICES {
+            assert_eq!(report["services"][service]["lastApply"], "success", "{log}");
+        }
+    };
+    apply("mysql", Some("127.0.0.1"));
+    let (_, to) = relayed(host, 587, "ann@example.com", "far@example.net");
+    assert_eq!(to, "far@example.net");
+
+    host.sh("mariadb accounts < /srv/mail/forwards.sql");
+    apply("mariadb", None);
+    mail_is_forwarded_and_its_bounce_returns(host);
+    let helper = host.sh(&format!("cat {HELPER}/config.local.json"));
+    assert!(helper.contains(r#""dialect": "mysql""#), "{helper}");
 }
 
 fn mail_services_follow_the_claim(host: &Host) {
@@ -138,12 +281,12 @@ fn mail_services_follow_the_claim(host: &Host) {
         };
         SERVICES.iter().map(unit).collect::<Vec<_>>()
     };
-    assert_eq!(states(host), ["inactive\ndisabled"; 4]);
-    assert_eq!(reported_statuses(host), ["success"; 4]);
+    assert_eq!(states(host), ["inactive\ndisabled"; 5]);
+    assert_eq!(reported_statuses(host), ["success"; 5]);
 
     host.portal.manager.release_mail();
     host.run();
-    assert_eq!(states(host), ["active\nenabled"; 4]);
+    assert_eq!(states(host), ["active\nenabled"; 5]);
     let read = "curl --silent --insecure --user bob@example.com:secret 'imaps://127.0.0.1/INBOX;MAILINDEX=1'";
     assert!(
         host.sh(read).contains("Subject: hello"),

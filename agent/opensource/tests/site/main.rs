@@ -17,12 +17,14 @@ mod fault_injection;
 #[cfg(feature = "lab")]
 mod invalid_entries;
 mod lab;
+mod last_use;
 #[cfg(feature = "lab")]
 mod lifecycle;
 #[cfg(feature = "lab")]
 mod mail;
-
-use std::os::unix::fs::MetadataExt as _;
+mod upgrade;
+#[cfg(feature = "lab")]
+mod web;
 
 use lab::Lab;
 use serde_json::json;
@@ -239,9 +241,9 @@ fn svc_6_administrator_files_are_backed_up() {
 fn svc_11_check_reports_blockers() {
     let lab = Lab::new();
     std::fs::remove_file(lab.path("usr/sbin/dnsmasq")).unwrap();
-    lab.configure_site(|site| site["gateway"] = serde_json::Value::Null);
+    lab.configure_site(|site| site["dhcp_range"] = serde_json::Value::Null);
     let stdout = lab.stdout_of(&["check"]);
-    let expected = "dnsmasq: nothing would change\ndnsmasq: dnsmasq is not installed\ndnsmasq: unchanged because the site's network settings are incomplete; set gateway in the Manager\n";
+    let expected = "dnsmasq: nothing would change\ndnsmasq: dnsmasq is not installed\ndnsmasq: unchanged because the site's network settings are incomplete; set dhcpRange in the Manager\n";
     assert!(stdout.ends_with(expected), "{stdout}");
     let elsewhere = lab.command().arg("check").env("SITE_ID", "2").output();
     assert_eq!(
@@ -296,26 +298,7 @@ fn svc_11_check_does_not_acquire_mail_claim() {
 #[test]
 fn svc_11_check_does_not_release_mail_claim() {
     let lab = Lab::new();
-    for binary in [
-        "postfix", "dovecot", "opendkim", "doveconf", "postmap", "doveadm",
-    ] {
-        lab.install(binary, "#!/bin/sh\n");
-    }
-    lab.write("opt/opensource-server/mail-helper/config.json", "{}");
-    // Only root can give files to other users.
-    let metadata = std::fs::metadata(lab.path("opt")).unwrap();
-    let ids = |id| match metadata.uid() {
-        0 => (id, id),
-        uid => (uid, metadata.gid()),
-    };
-    let (mut users, mut groups) = (String::new(), String::new());
-    for (id, name) in (101..).zip(["opendkim", "vmail", "opensource-mail", "postfix"]) {
-        let (uid, gid) = ids(id);
-        users += &format!("{name}:x:{uid}:{gid}\n");
-        groups += &format!("{name}:x:{gid}:\n");
-    }
-    lab.write("etc/passwd", &users);
-    lab.write("etc/group", &groups);
+    lab.install_mail();
     lab.portal.manager.put_mail(Default::default());
     let with_mail = [("AGENT_SERVICES", "nginx,mail")];
     assert_eq!(lab.run_with(&with_mail).code, 0);

@@ -10,23 +10,24 @@ use crate::checkin::render::RenderError;
 use crate::checkin::values::{address, name, one_of, server};
 
 #[derive(Default)]
-pub(super) struct Entries {
-    pub(super) hosts: Vec<HostEntry>,
-    pub(super) streams: Vec<StreamEntry>,
-    pub(super) domains: Vec<String>,
-    pub(super) skipped: Skipped,
+pub(crate) struct Entries {
+    pub(crate) hosts: Vec<HostEntry>,
+    pub(crate) streams: Vec<StreamEntry>,
+    pub(crate) domains: Vec<String>,
+    pub(crate) skipped: Skipped,
     /// The site has no HTTP service, not even an invalid one. Only then does the default server lead to the Manager.
-    pub(super) is_new: bool,
+    pub(crate) is_new: bool,
 }
 
-pub(super) struct HostEntry {
-    pub(super) name: String,
-    pub(super) domain: String,
-    pub(super) backend: String,
-    pub(super) access: Access,
+pub(crate) struct HostEntry {
+    pub(crate) id: Option<u64>,
+    pub(crate) name: String,
+    pub(crate) domain: String,
+    pub(crate) backend: String,
+    pub(crate) access: Access,
 }
 
-pub(super) enum Access {
+pub(crate) enum Access {
     Public,
     /// Requests are authenticated by the server at this URL.
     Authenticated(String),
@@ -34,16 +35,17 @@ pub(super) enum Access {
     Closed,
 }
 
-pub(super) struct StreamEntry {
-    pub(super) field: String,
-    pub(super) port: u16,
-    pub(super) is_udp: bool,
-    pub(super) backend: String,
+pub(crate) struct StreamEntry {
+    pub(crate) id: Option<u64>,
+    pub(crate) field: String,
+    pub(crate) port: u16,
+    pub(crate) is_udp: bool,
+    pub(crate) backend: SocketAddr,
 }
 
 impl Entries {
     /// Fails only if a whole list is missing, which must not be taken for an empty one.
-    pub(super) fn read(snapshot: &RawSnapshot) -> Result<Self, RenderError> {
+    pub(crate) fn read(snapshot: &RawSnapshot) -> Result<Self, RenderError> {
         let nginx = Field::section(snapshot, "nginx");
         if nginx.is_null() {
             return Err(nginx.error("it is missing"));
@@ -83,7 +85,7 @@ impl Entries {
         Ok(entries)
     }
 
-    pub(super) fn domains_needed(&self) -> BTreeSet<String> {
+    pub(crate) fn domains_needed(&self) -> BTreeSet<String> {
         self.hosts
             .iter()
             .map(|host| &host.domain)
@@ -126,11 +128,18 @@ fn host(service: &Field<'_>, skipped: &mut Skipped) -> Option<HostEntry> {
         .ok_for(&name, access(service))
         .unwrap_or(Access::Closed);
     Some(HostEntry {
+        id: id(service),
         name,
         domain,
         backend,
         access,
     })
+}
+
+/// A service without a valid ID is served, but its use is not reported.
+fn id(service: &Field<'_>) -> Option<u64> {
+    let id = service.get("id").text().ok()?.trim().parse().ok();
+    id.filter(|id| *id > 0)
 }
 
 fn access(service: &Field<'_>) -> Result<Access, RenderError> {
@@ -156,6 +165,7 @@ fn backend(service: &Field<'_>) -> Result<SocketAddr, RenderError> {
 fn stream(service: &Field<'_>) -> Result<StreamEntry, RenderError> {
     let port = service.get("externalPort");
     Ok(StreamEntry {
+        id: id(service),
         port: port.port()?,
         field: port.path,
         is_udp: service
@@ -163,6 +173,6 @@ fn stream(service: &Field<'_>) -> Result<StreamEntry, RenderError> {
             .text()?
             .trim()
             .eq_ignore_ascii_case("udp"),
-        backend: backend(service)?.to_string(),
+        backend: backend(service)?,
     })
 }

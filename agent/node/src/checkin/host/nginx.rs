@@ -1,57 +1,53 @@
 //! Detects problems that would make nginx reject a whole configuration: certificates, host names,
-//! ports and duplicate settings.
+//! ports, duplicate settings and its limit of open files.
 //!
 //! Certificates and names are tested by nginx itself, because the result depends on its TLS library
 //! and the system's resolver.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use agent_core::checkin::nginx::{PATH, top_level_directives};
+use agent_core::checkin::nginx::{ACCESS_LOG_OFF, LIMITS, PATH, top_level_directives};
 use agent_core::checkin::task::{HostState, InspectRequest};
 use futures_util::future::join_all;
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
-use super::{Host, ports, read_regular_file};
+use super::{Doubt, Host, TaskError, Units, ports, read_regular_file};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 const PROBES_AT_ONCE: usize = 32;
 const INCLUDE_DEPTH_MAX: u32 = 3;
 
+/// nginx's verdict on a `server` block.
+pub(super) enum Verdict {
+    Accepted,
+    Rejected(String),
+    /// The test failed for an unrelated reason.
+    Unknown,
+}
+
 impl Host<'_> {
-    pub(super) async fn inspect_nginx(&self, query: &InspectRequest, host_state: &mut HostState) {
-        self.read_tuning(
-            "conf.d/*.conf",
-            INCLUDE_DEPTH_MAX,
-            &mut host_state.nginx_tuning,
-        );
+    pub(super) async fn inspect_nginx(
+        &self,
+        query: &InspectRequest,
+        doubts: &BTreeMap<String, Doubt>,
+        host_state: &mut HostState,
+    ) {
+        let mut tuning = Vec::new();
+        self.read_tuning("conf.d/*.conf", INCLUDE_DEPTH_MAX, &mut tuning);
+        let names = tuning.iter().filter_map(|directive| directive.first());
+        host_state.nginx_tuning = names.cloned().collect();
+        if tuning.iter().any(|it| it.join(" ") == ACCESS_LOG_OFF) {
+            host_state.nginx_tuning.insert(ACCESS_LOG_OFF.to_owned());
+        }
         if self.0.root.is_system_root() && !query.ports.is_empty() {
             host_state.busy_ports = ports::busy(&query.ports, host_state.nginx_runs);
         }
 
-        let current = host_state.text(PATH);
-        let untested = host_state
-            .certificates
-            .iter()
-            .filter(|(_, fingerprint)| !host_state.nginx_runs || !current.contains(*fingerprint))
-            .map(|(domain, _)| {
-                let (certificate, key) = host_state.certificate_files(domain);
-                (
-                    domain.clone(),
-                    format!(
-                        "ssl_certificate {:?}; ssl_certificate_key {:?};",
-                        self.path(&certificate),
-                        self.path(&key)
-                    ),
-                )
-            })
-            .collect();
-        for (domain, reason) in self.rejected(untested, "SSL").await {
-            host_state.certificates.remove(&domain);
-            host_state.no_certificate.insert(domain, reason);
-        }
+        self.test_certificates(doubts, &tuning, host_state).await;
 
         let with_host_name = query.auth_servers.iter().filter(|url| {
             url.split(['/', ':'])
@@ -61,27 +57,58 @@ impl Host<'_> {
         let probes = with_host_name
             .map(|url| (url.clone(), format!("location / {{ proxy_pass {url}; }}")))
             .collect();
-        host_state
-            .bad_auth_servers
-            .extend(self.rejected(probes, "upstream").await);
+        for (url, verdict) in self.test_servers(probes, "upstream").await {
+            if let Verdict::Rejected(reason) = verdict {
+                host_state.bad_auth_servers.insert(url, reason);
+            }
+        }
     }
 
-    /// Tests named `server` bodies. Returns those that time out or whose error mentions `topic`, each with the reason.
-    async fn rejected(&self, probes: Vec<(String, String)>, topic: &str) -> Vec<(String, String)> {
-        let mut rejected = Vec::new();
+    /// Applies the drop-in with the limit of open files, if there is one, to future starts and to
+    /// the running processes, because a restart would drop all connections.
+    pub(super) async fn raise_nginx_file_limit(
+        &self,
+        units: &Units,
+        unit: &str,
+    ) -> Result<(), TaskError> {
+        if !self.0.root.is_system_root() || !self.path(LIMITS).exists() {
+            return Ok(());
+        }
+        units.reload().await?;
+        let hard_limit = getrlimit(Resource::Nofile).maximum;
+        let limit = Rlimit {
+            current: hard_limit,
+            maximum: hard_limit,
+        };
+        for pid in units.processes(unit).await? {
+            if let Some(pid) = pid.try_into().ok().and_then(Pid::from_raw) {
+                // A worker may have exited. If the master's limit stays too low, the reload fails.
+                let _ = prlimit(Some(pid), Resource::Nofile, limit);
+            }
+        }
+        Ok(())
+    }
+
+    /// Tests named `server` bodies. One is rejected if it times out or its error mentions `topic`.
+    pub(super) async fn test_servers(
+        &self,
+        probes: Vec<(String, String)>,
+        topic: &str,
+    ) -> Vec<(String, Verdict)> {
+        let mut verdicts = Vec::new();
         for batch in probes.chunks(PROBES_AT_ONCE) {
             let mut running = Vec::new();
             for (slot, (_, body)) in batch.iter().enumerate() {
                 running.push(self.probe_server(slot, body, topic));
             }
-            for ((name, _), reason) in batch.iter().zip(join_all(running).await) {
-                rejected.extend(reason.map(|reason| (name.clone(), reason)));
+            for ((name, _), verdict) in batch.iter().zip(join_all(running).await) {
+                verdicts.push((name.clone(), verdict.unwrap_or(Verdict::Unknown)));
             }
         }
-        rejected
+        verdicts
     }
 
-    async fn probe_server(&self, slot: usize, body: &str, topic: &str) -> Option<String> {
+    async fn probe_server(&self, slot: usize, body: &str, topic: &str) -> Option<Verdict> {
         let file = format!("{}/probe-{slot}.conf", self.0.facts.mail.state);
         // The final unknown directive ends the test before nginx opens ports or creates files.
         fs::write(
@@ -93,7 +120,7 @@ impl Host<'_> {
         let outcome = tokio::time::timeout(PROBE_TIMEOUT, self.run(&command)).await;
         let _ = fs::remove_file(self.path(&file));
         let Ok(outcome) = outcome else {
-            return Some("nginx timed out testing it".to_owned());
+            return Some(Verdict::Rejected("nginx timed out testing it".to_owned()));
         };
         // Without the time, process ID and file name, the reason is the same in every run.
         let output = outcome.err()?.0;
@@ -102,11 +129,19 @@ impl Host<'_> {
             .1
             .trim_start_matches(|c: char| c.is_ascii_digit() || "#: ".contains(c));
         let reason = reason.split("; ").next()?.split(" in /").next()?;
-        reason.contains(topic).then(|| reason.to_owned())
+        if reason.contains("end_of_probe") {
+            return Some(Verdict::Accepted);
+        }
+        (reason.contains(topic)).then(|| Verdict::Rejected(reason.to_owned()))
     }
 
-    /// Collects the directive names in the files that `pattern` includes. The file name may have one `*`.
-    fn read_tuning(&self, pattern: &str, depth: u32, names: &mut BTreeSet<String>) -> Option<()> {
+    /// Collects the directives in the files that `pattern` includes. The file name may have one `*`.
+    fn read_tuning(
+        &self,
+        pattern: &str,
+        depth: u32,
+        directives: &mut Vec<Vec<String>>,
+    ) -> Option<()> {
         let pattern = self.0.root.path(Path::new(PATH).parent()?.join(pattern));
         let file_pattern = pattern.file_name()?.to_str()?;
         let matches = |name: &str| {
@@ -126,9 +161,9 @@ impl Host<'_> {
             )) {
                 match &directive[..] {
                     [name, included] if name == "include" && depth > 0 => {
-                        _ = self.read_tuning(included, depth - 1, names);
+                        _ = self.read_tuning(included, depth - 1, directives);
                     }
-                    _ => names.extend(directive.into_iter().next()),
+                    _ => directives.push(directive),
                 }
             }
         }

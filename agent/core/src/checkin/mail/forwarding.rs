@@ -1,0 +1,119 @@
+//! Mail forwarding and sender rewriting (MAIL-7).
+//!
+//! Nothing in a snapshot announces forwarding, and Postfix defers all mail if a lookup table fails.
+//! Each run therefore probes the Manager's view and postsrsd, and configures only the parts that
+//! exist. postsrsd is managed together with Postfix: its file is one of Postfix's, and the host
+//! starts it first and stops it last.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::MAIN_CF;
+use super::database::SqlTables;
+use crate::checkin::probe::Probe;
+use crate::checkin::render::{RenderError, render_template};
+use crate::checkin::task::{File, HostState};
+
+/// postsrsd's loopback ports for rewriting a sender and for reversing that.
+pub const SRS_PORTS: [u16; 2] = [10_001, 10_002];
+
+const POSTSRSD: &str = "/etc/default/postsrsd";
+const FORWARDS: &str = "/etc/postfix/sql/forwards.cf";
+const FORWARD_ONLY: &str = "/etc/postfix/sql/forward-only.cf";
+
+const VIEW: &str = "mail_forwards_v";
+const FORWARDS_QUERY: &str = "SELECT destination FROM mail_forwards_v WHERE source = '%s'";
+/// An account that keeps a copy has a row with its own address as the destination.
+const FORWARD_ONLY_QUERY: &str = "SELECT 'OK' FROM mail_forwards_v WHERE source = '%s' \
+    GROUP BY source HAVING COUNT(CASE WHEN destination = source THEN 1 END) = 0";
+
+/// Whether a `main.cf` depends on postsrsd.
+pub fn uses_postsrsd(main_cf: &str) -> bool {
+    main_cf.contains(&format!("tcp:127.0.0.1:{}", SRS_PORTS[0]))
+}
+
+pub(crate) fn postsrsd_is_down(desired: &[File], host_state: &HostState) -> bool {
+    desired.iter().any(|file| file.path == POSTSRSD)
+        && matches!(host_state.probe_result(&Probe::PostsrsdRuns), Some(Err(_)))
+}
+
+fn view_probe(tables: &SqlTables<'_>) -> Probe {
+    Probe::SqlLookup {
+        driver: tables.database.driver.to_owned(),
+        table: tables.configuration(FORWARDS_QUERY),
+    }
+}
+
+/// The paths and probes that [`Forwarding::plan`] depends on.
+pub(super) fn inputs(tables: &SqlTables<'_>) -> impl Iterator<Item = String> {
+    let probes = [
+        view_probe(tables),
+        Probe::PostsrsdUsable,
+        Probe::PostsrsdRuns,
+    ];
+    let paths = [POSTSRSD, FORWARDS, FORWARD_ONLY].map(str::to_owned);
+    paths.into_iter().chain(probes.map(|probe| probe.key()))
+}
+
+/// The parts of forwarding that this host and its Manager support.
+#[derive(Default)]
+pub(super) struct Forwarding<'a> {
+    pub(super) is_enabled: bool,
+    /// The domain of rewritten senders, if postsrsd is used.
+    pub(super) srs_domain: Option<&'a str>,
+    pub(super) files: Vec<File>,
+    pub(super) problems: Vec<String>,
+}
+
+impl<'a> Forwarding<'a> {
+    /// Senders in `own_domains` are not rewritten.
+    pub(super) fn plan(
+        hostname: Option<&'a str>,
+        own_domains: &BTreeSet<String>,
+        tables: &SqlTables<'_>,
+        host_state: &HostState,
+    ) -> Result<Self, RenderError> {
+        let mut plan = Self::default();
+        let was_enabled = host_state.text(MAIN_CF).contains(FORWARDS);
+        plan.is_enabled = match host_state.probe_result(&view_probe(tables)) {
+            Some(Ok(())) => true,
+            // PostgreSQL has the view but no grant.
+            Some(Err(error)) if error.contains(VIEW) && error.contains("permission denied") => {
+                let problem = format!("mail is not forwarded until {VIEW} is readable: {error}");
+                plan.problems.push(problem);
+                false
+            }
+            // An older Manager. MySQL does not distinguish a missing view from a missing grant.
+            Some(Err(error)) if error.contains(VIEW) => false,
+            Some(Err(error)) => {
+                let problem = format!("cannot query the mail database: {error}");
+                plan.problems.push(problem);
+                was_enabled
+            }
+            None => was_enabled,
+        };
+        if plan.is_enabled {
+            plan.files.extend([
+                tables.file(FORWARDS, FORWARDS_QUERY),
+                tables.file(FORWARD_ONLY, FORWARD_ONLY_QUERY),
+            ]);
+        }
+        match (hostname, host_state.probe_result(&Probe::PostsrsdUsable)) {
+            (Some(domain), Some(Ok(()))) => {
+                let own_domains = Vec::from_iter(own_domains.iter().map(String::as_str)).join(",");
+                let context =
+                    json!({"domain": domain, "own_domains": own_domains, "ports": SRS_PORTS});
+                let template = include_str!("../templates/postsrsd");
+                let content = render_template("postsrsd", template, &context)?;
+                plan.files.push(File::world_readable(POSTSRSD, content));
+                plan.srs_domain = Some(domain);
+            }
+            (Some(_), Some(Err(error))) if plan.is_enabled => plan.problems.push(format!(
+                "forwarded mail keeps its sender and may fail SPF: {error}"
+            )),
+            _ => {}
+        }
+        Ok(plan)
+    }
+}

@@ -1,0 +1,129 @@
+//! Decides which certificates nginx can serve (SVC-8).
+//!
+//! nginx itself tests each new pair, because it reads more formats than the agent does. It misses
+//! one error: with a key of another type than the certificate it starts, but every handshake fails.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use agent_core::checkin::nginx::PATH;
+use agent_core::checkin::task::HostState;
+use memchr::memmem;
+use rustls::pki_types::SubjectPublicKeyInfoDer;
+use rustls::pki_types::pem::PemObject as _;
+
+use super::Host;
+use super::nginx::Verdict;
+use crate::child;
+
+const MISMATCH: &str = "the key does not match the certificate";
+
+/// A problem that the agent's own parser found in a pair.
+pub(super) struct Doubt {
+    reason: &'static str,
+    /// False if the files may only be in a format that the parser does not know.
+    is_definite: bool,
+}
+
+impl Doubt {
+    pub(super) fn new(reason: &'static str, certificate: &[u8], key: &[u8]) -> Self {
+        let is_pem = memmem::find(certificate, b"CERTIFICATE-----").is_some()
+            && memmem::find(key, b"PRIVATE KEY-----").is_some();
+        Self {
+            reason,
+            is_definite: reason == MISMATCH || !is_pem,
+        }
+    }
+}
+
+/// Whether one of the files has both a key and a certificate.
+pub(super) fn is_combined(certificate: &[u8], key: &[u8]) -> bool {
+    memmem::find(certificate, b"PRIVATE KEY-----").is_some()
+        || memmem::find(key, b"CERTIFICATE-----").is_some()
+}
+
+impl Host<'_> {
+    /// Moves the unusable pairs from `certificates` to `no_certificate`. `tuning` has the
+    /// operator's directives.
+    pub(super) async fn test_certificates(
+        &self,
+        doubts: &BTreeMap<String, Doubt>,
+        tuning: &[Vec<String>],
+        host_state: &mut HostState,
+    ) {
+        let settings: String = tuning
+            .iter()
+            .filter_map(|it| self.tls_setting(it))
+            .collect();
+        let paths = |domain: &str| {
+            let (certificate, key) = host_state.certificate_files(domain);
+            (self.path(&certificate), self.path(&key))
+        };
+        let current = host_state.text(PATH);
+        let untested: Vec<_> = (host_state.certificates.iter())
+            .filter(|(_, fingerprint)| !host_state.nginx_runs || !current.contains(*fingerprint))
+            .map(|(domain, _)| {
+                let (certificate, key) = paths(domain);
+                let pair = format!("ssl_certificate {certificate:?}; ssl_certificate_key {key:?};");
+                (domain.clone(), format!("{settings}{pair}"))
+            })
+            .collect();
+        let mut unusable = Vec::new();
+        for (domain, verdict) in self.test_servers(untested, "SSL").await {
+            let doubt = doubts.get(&domain).filter(|doubt| doubt.is_definite);
+            let doubt = doubt.map(|doubt| doubt.reason.to_owned());
+            let reason = match verdict {
+                Verdict::Rejected(reason) => doubt.or(Some(reason)),
+                Verdict::Unknown => doubt,
+                Verdict::Accepted => {
+                    let (certificate, key) = paths(&domain);
+                    match self.have_same_key_type(&certificate, &key).await {
+                        Some(is_same) => (!is_same).then(|| MISMATCH.to_owned()),
+                        None => doubt,
+                    }
+                }
+            };
+            unusable.extend(reason.map(|reason| (domain, reason)));
+        }
+        for (domain, reason) in unusable {
+            host_state.certificates.remove(&domain);
+            host_state.no_certificate.insert(domain, reason);
+        }
+    }
+
+    /// The directive in nginx's syntax, if it affects which pairs nginx accepts.
+    fn tls_setting(&self, directive: &[String]) -> Option<String> {
+        match directive {
+            [name, file] if name == "ssl_password_file" => {
+                let file = self.0.root.path(Path::new(PATH).parent()?.join(file));
+                Some(format!("{name} {file:?}; "))
+            }
+            [name, ciphers] if name == "ssl_ciphers" => Some(format!("{name} {ciphers:?}; ")),
+            _ => None,
+        }
+    }
+
+    /// `None` if openssl is missing or cannot read a file.
+    async fn have_same_key_type(&self, certificate: &Path, key: &Path) -> Option<bool> {
+        let of_certificate = self.key_type(&["x509", "-noout", "-pubkey"], certificate);
+        let of_key = self.key_type(&["pkey", "-pubout", "-passin", "pass:"], key);
+        Some(of_certificate.await? == of_key.await?)
+    }
+
+    /// The algorithm's object identifier in the public key that an openssl command prints.
+    async fn key_type(&self, arguments: &[&str], file: &Path) -> Option<Vec<u8>> {
+        let mut openssl = self.command("openssl").ok()?;
+        openssl.args(arguments).arg("-in").arg(file);
+        let output = child::output(&mut openssl, child::LINES_MAX).await.ok()?;
+        let public_key = SubjectPublicKeyInfoDer::from_pem_slice(&output.stdout).ok()?;
+        // RFC 5280: SEQUENCE { SEQUENCE { OBJECT IDENTIFIER, … }, … }
+        let identifier = skip_der_header(skip_der_header(&public_key)?)?;
+        let length = usize::from(*identifier.get(1)?);
+        Some(identifier.get(2..2 + length)?.to_vec())
+    }
+}
+
+fn skip_der_header(value: &[u8]) -> Option<&[u8]> {
+    let length_bytes = value.get(1)?.saturating_sub(0x80);
+    value.get(2 + usize::from(length_bytes)..)
+}

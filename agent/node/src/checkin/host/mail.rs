@@ -1,0 +1,178 @@
+//! Performs the mail probes, and runs postsrsd together with Postfix (MAIL-7).
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, Write as _};
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use agent_core::checkin::mail::MAIN_CF;
+use agent_core::checkin::mail::forwarding::{SRS_PORTS, uses_postsrsd};
+use agent_core::checkin::probe::Probe;
+use protocol::checkin::UnitState;
+use rustix::process::geteuid;
+use tokio::net::TcpStream;
+
+use super::{Host, Owners, POLL_INTERVAL, POLLS_MAX, TaskError, wait};
+use crate::child;
+
+const POSTSRSD: &str = "postsrsd.service";
+/// Only postsrsd 2 has this file. It has other settings and another lookup protocol.
+const POSTSRSD_2_CONFIGURATION: &str = "/etc/postsrsd.conf";
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl Host<'_> {
+    /// `None` if the probe could not be performed.
+    pub(super) async fn run_probe(&self, probe: &Probe) -> Option<Result<(), String>> {
+        let require = |condition: bool, error: &str| condition.then_some(()).ok_or(error.into());
+        match probe {
+            Probe::PostsrsdUsable => Some(self.check_postsrsd().await),
+            Probe::PostsrsdRuns => Some(require(
+                self.postsrsd_state().await? == UnitState::Active,
+                "postsrsd is not running",
+            )),
+            Probe::SaslModules => Some(require(
+                self.has_sasl_modules(),
+                "libsasl2-modules is not installed",
+            )),
+            Probe::SqlLookup { driver, table } => {
+                let directory = self.path(&self.0.facts.mail.state).join("probe");
+                let result = self.look_up(&directory, driver, table).await;
+                let _ = fs::remove_dir_all(&directory);
+                result
+            }
+            _ => None,
+        }
+    }
+
+    fn has_sasl_modules(&self) -> bool {
+        let per_architecture = fs::read_dir(self.path("/usr/lib")).into_iter().flatten();
+        (["/usr/lib", "/usr/lib64"]
+            .map(|it| self.path(it))
+            .into_iter())
+        .chain(per_architecture.flatten().map(|entry| entry.path()))
+        .any(|directory| directory.join("sasl2/libplain.so").exists())
+    }
+
+    /// Queries a table as Postfix's user, which a local database authenticates. The temporary
+    /// configuration in `directory` makes this independent of the files in use.
+    async fn look_up(
+        &self,
+        directory: &Path,
+        driver: &str,
+        table: &str,
+    ) -> Option<Result<(), String>> {
+        let (user, group) = Owners::of(&self.0.root).ids("postfix").ok()?;
+        let password = self.0.facts.mail.postfix_password.as_ref();
+        let password = password.map(|it| format!("password = {}\n", it.0));
+        let write = |name: &str, content: &str| -> io::Result<()> {
+            let mut options = File::options();
+            options.write(true).create(true).truncate(true).mode(0o600);
+            let mut file = options.open(directory.join(name))?;
+            file.set_permissions(Permissions::from_mode(0o640))?;
+            fchown(&file, None, Some(group.as_raw()))?;
+            file.write_all(content.as_bytes())?;
+            // Postfix waits up to two seconds before it reads a file that has just changed.
+            file.set_modified(SystemTime::UNIX_EPOCH)
+        };
+        fs::create_dir_all(directory).ok()?;
+        fs::set_permissions(directory, Permissions::from_mode(0o711)).ok()?;
+        write("main.cf", "compatibility_level = 3.6\n").ok()?;
+        write("table.cf", &[table, &password.unwrap_or_default()].concat()).ok()?;
+
+        let mut postmap = self.command("postmap").ok()?;
+        postmap.arg("-c").arg(directory);
+        postmap.args(["-q", "probe@opensource-agent.invalid"]);
+        postmap.arg(format!("{driver}:{}/table.cf", directory.display()));
+        if self.0.root.is_system_root() && geteuid().is_root() {
+            postmap.uid(user.as_raw()).gid(group.as_raw());
+        }
+        let lookup = child::output(&mut postmap, child::LINES_MAX);
+        let Ok(output) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else {
+            return Some(Err("the query timed out".to_owned()));
+        };
+        // The exit code is 1 both for an unknown key and for an error.
+        let stderr = String::from_utf8_lossy(&output.ok()?.stderr).into_owned();
+        Some(match lookup_error(&stderr) {
+            Some(error) => Err(self.secrets().redact(error)),
+            None => Ok(()),
+        })
+    }
+
+    pub(in crate::checkin) fn has_postsrsd(&self) -> bool {
+        self.program("postsrsd").is_some()
+    }
+
+    pub(in crate::checkin) async fn postsrsd_state(&self) -> Option<UnitState> {
+        self.0.units.as_ref().ok()?.state(POSTSRSD).await.ok()
+    }
+
+    async fn check_postsrsd(&self) -> Result<(), String> {
+        if !self.has_postsrsd() {
+            return Err("postsrsd is not installed".to_owned());
+        }
+        if self.path(POSTSRSD_2_CONFIGURATION).exists() {
+            return Err("postsrsd 2 is not supported; install version 1".to_owned());
+        }
+        let is_busy = |port: &u16| {
+            let error = TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).err();
+            error.is_some_and(|it| it.kind() == ErrorKind::AddrInUse)
+        };
+        let state = self.postsrsd_state().await;
+        if self.0.root.is_system_root()
+            && state.is_some_and(|it| it != UnitState::Active)
+            && let Some(port) = SRS_PORTS.into_iter().find(is_busy)
+        {
+            return Err(format!("another program uses postsrsd's port {port}"));
+        }
+        Ok(())
+    }
+
+    /// Enables and starts postsrsd if Postfix's files need it, and waits until it listens. With
+    /// `restart`, a running postsrsd rereads its file.
+    pub(super) async fn start_postsrsd(&self, restart: bool) -> Result<(), TaskError> {
+        let main_cf = fs::read(self.path(MAIN_CF)).unwrap_or_default();
+        if !uses_postsrsd(&String::from_utf8_lossy(&main_cf)) {
+            return Ok(());
+        }
+        let units = self.units(POSTSRSD)?;
+        units.enable(POSTSRSD).await?;
+        match restart {
+            true => units.restart(POSTSRSD).await?,
+            false => units.start(POSTSRSD).await?,
+        }
+        if !self.0.root.is_system_root() {
+            return Ok(());
+        }
+        // systemd reports success as soon as the process exists.
+        for _ in 0..POLLS_MAX {
+            let connection = TcpStream::connect((Ipv4Addr::LOCALHOST, SRS_PORTS[0])).await;
+            if connection.is_ok() && units.state(POSTSRSD).await? == UnitState::Active {
+                return Ok(());
+            }
+            wait(POLL_INTERVAL).await;
+        }
+        Err(TaskError(format!(
+            "{POSTSRSD} did not start; see `journalctl -u {POSTSRSD}`"
+        )))
+    }
+
+    pub(super) async fn disable_postsrsd(&self) -> Result<(), TaskError> {
+        if self.has_postsrsd() {
+            let units = self.units(POSTSRSD)?;
+            units.stop(POSTSRSD).await?;
+            units.disable(POSTSRSD).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The cause of a failed lookup, which `postmap` prints as the last warning before its fatal error.
+fn lookup_error(stderr: &str) -> Option<&str> {
+    let (warnings, fatal) = stderr.split_once("postmap: fatal: ")?;
+    let cause = warnings.rsplit_once("postmap: warning: ");
+    let cause = cause.map_or(fatal, |(_, warning)| warning).lines().next()?;
+    // PostgreSQL's excerpt of the query would name the view in unrelated errors.
+    cause.split("?LINE ").next()
+}

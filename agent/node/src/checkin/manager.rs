@@ -1,0 +1,76 @@
+//! A site host's connection to its Manager.
+
+use agent_core::checkin::Agent;
+use agent_core::machine::{Call, Unreachable};
+use agent_core::port::Portal;
+use agent_drive::http_manager::HttpManager;
+use agent_drive::tls::{Trust, client_config};
+use agent_drive::transport::{Settings as TransportSettings, Transport};
+use http::header::USER_AGENT;
+use protocol::checkin::{CheckIn, RESPONSE_BYTES_MAX, Reply, Service, ServiceReport};
+
+use super::host::Host;
+use super::settings::Settings;
+
+/// The client cannot be created from the settings.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ClientError(String);
+
+/// Creates a client that identifies itself as `user_agent`, because firewalls often block requests
+/// without that header.
+///
+/// # Errors
+/// Fails if the system's CA certificates or the settings are unusable.
+pub fn client(settings: &Settings, user_agent: &str) -> Result<HttpManager, ClientError> {
+    fn failed(error: impl ToString) -> ClientError {
+        ClientError(error.to_string())
+    }
+    // A host without CA certificates must still be able to reach a Manager over plain HTTP.
+    let trust = match settings.manager.is_secure() {
+        true => Trust::Platform,
+        false => Trust::Only(Vec::new()),
+    };
+    let transport_settings = TransportSettings {
+        answer_bytes_max: RESPONSE_BYTES_MAX,
+        ..TransportSettings::default()
+    };
+    let headers = [(USER_AGENT, user_agent.parse().map_err(failed)?)];
+    let transport = Transport::customized(
+        settings.manager.clone(),
+        &client_config(&trust).map_err(failed)?,
+        transport_settings,
+        headers.into_iter().collect(),
+        Vec::new(),
+    );
+    let key = settings.api_key.as_ref().and_then(|key| key.expose_text());
+    HttpManager::new(&transport.map_err(failed)?, key, ()).map_err(failed)
+}
+
+/// Sends a host's check-ins. If postsrsd is installed, they include its own unit state and the
+/// result of Postfix, with which it is applied.
+pub struct Manager<'a> {
+    client: HttpManager,
+    host: Host<'a>,
+}
+
+impl<'a> Manager<'a> {
+    pub fn new(client: HttpManager, host: Host<'a>) -> Self {
+        Self { client, host }
+    }
+}
+
+impl Portal<Agent> for Manager<'_> {
+    async fn call(&mut self, call: Call<CheckIn>) -> Result<Reply, Unreachable> {
+        let postsrsd = match call.request.report.services.get(&Service::Postfix) {
+            Some(postfix) if self.host.has_postsrsd() => Some(ServiceReport {
+                state: self.host.postsrsd_state().await,
+                last_apply: postfix.last_apply,
+                detail: None,
+            }),
+            _ => None,
+        };
+        self.client.set_postsrsd(postsrsd);
+        Portal::<Agent>::call(&mut self.client, call).await
+    }
+}
