@@ -5,6 +5,7 @@ use record::{Exit, Outcome, RunResult};
 use scenario::shipped;
 
 use super::live_vs_sim::{assert_same_verdicts, assert_similar_counts, run_live_and_simulated};
+use super::portal::Portal;
 use super::program::{DOCUMENT, TestDir, assert_counters_consistent};
 
 /// Each shipped check-in scenario, a text in it, and a replacement with which it must fail.
@@ -114,6 +115,33 @@ fn shipped_scenarios_and_faulty_variants_match_live_runs() {
             }
         });
     }
+}
+
+#[test]
+fn unknown_site_is_listed_among_the_errors() {
+    let portal = Portal::plain();
+    let dir = TestDir::with_scenario(
+        r#"
+name = "unknown"
+duration = "2s"
+generator = { lateness_p99_at_most = "30s", dropped_share_at_most = 1.0 }
+[[population]]
+name = "hosts"
+protocol = "check-in"
+count = 1
+tempo = 0.02
+[[expect]]
+enrolled = { exactly = "all" }
+"#,
+    );
+    let output = dir.run(&["--manager", &portal.running.manager_url]);
+    output.assert_verdict(1, "FAIL");
+    let mut lines = output.stdout.lines();
+    let listed = lines.find(|line| line.contains("HTTP 200 unknown_site"));
+    assert!(
+        listed.is_some_and(|it| it.contains("unknown site 1")),
+        "{output:#?}"
+    );
 }
 
 // Only the first of three partitions would have a host with a wrong key.

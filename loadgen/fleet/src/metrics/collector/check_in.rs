@@ -4,9 +4,10 @@ use agent_core::checkin;
 use agent_core::checkin::log_event::RunOutcome;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input};
-use protocol::checkin::EntityTag;
-use record::Micros;
+use protocol::checkin::{CheckInErrorResponse, EntityTag};
+use record::responses::{ErrorKind, Occurrences};
 use record::series::Gauge;
+use record::{Micros, Outcome};
 
 use super::MetricsCollector;
 
@@ -46,6 +47,9 @@ impl MetricsCollector {
 
     /// Records the end of a check-in run. A finished run counts as a sync.
     pub(super) fn check_in_ended(&mut self, index: usize, ending: &RunOutcome, at: Micros) {
+        if let RunOutcome::Refused(rejection) = ending {
+            self.list_rejected_snapshot(index, rejection);
+        }
         if *ending != RunOutcome::Finished {
             self.set_state(index, Gauge::BackingOff, at);
             return;
@@ -55,6 +59,30 @@ impl MetricsCollector {
         agent.enrolled_at.get_or_insert(at);
         self.set_state(index, Gauge::Healthy, at);
         self.record_sync(index, at);
+    }
+
+    /// Lists a valid response whose snapshot the host rejected among the errors. A Manager responds
+    /// to an unknown site with HTTP 200 and an empty snapshot.
+    fn list_rejected_snapshot(&mut self, index: usize, rejection: &CheckInErrorResponse) {
+        let (Some((endpoint, outcome @ Outcome::Ok)), Some(message)) =
+            (self.agents[index].last_call, &rejection.message)
+        else {
+            return;
+        };
+        let code = match message.starts_with(checkin::UNKNOWN_SITE) {
+            true => "unknown_site",
+            false => "other_site",
+        };
+        let kind = ErrorKind {
+            injected: self.agents[index]
+                .interference
+                .caused(Outcome::BrokenAnswer),
+            endpoint,
+            outcome,
+            status: Some(rejection.status),
+            code: Some(code.to_owned()),
+        };
+        (self.fleet.responses).error(kind, &Occurrences::one(Some(message)));
     }
 
     /// Records that a snapshot is fully applied. Only the end of the tag is compared, because a
