@@ -20,6 +20,13 @@ use crate::child;
 const POSTSRSD: &str = "postsrsd.service";
 /// Only postsrsd 2 has this file. It has other settings and another lookup protocol.
 const POSTSRSD_2_CONFIGURATION: &str = "/etc/postsrsd.conf";
+/// It sends log messages to a socket that does not exist. Otherwise a Manager without the
+/// forwarding view would cause a fatal error in the mail log in every run.
+const PROBE_MAIN_CF: &str = "compatibility_level = 3.6
+maillog_file = /dev/null
+maillog_file_prefixes = /dev
+queue_directory = /nonexistent
+";
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Host<'_> {
@@ -78,7 +85,7 @@ impl Host<'_> {
         };
         fs::create_dir_all(directory).ok()?;
         fs::set_permissions(directory, Permissions::from_mode(0o711)).ok()?;
-        write("main.cf", "compatibility_level = 3.6\n").ok()?;
+        write("main.cf", PROBE_MAIN_CF).ok()?;
         write("table.cf", &[table, &password.unwrap_or_default()].concat()).ok()?;
 
         let mut postmap = self.command("postmap").ok()?;
