@@ -7,13 +7,17 @@ from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 
 
+def record(envelope):
+    with open("/srv/relayed", "a") as log:
+        for recipient in envelope.rcpt_tos:
+            print(envelope.mail_from, recipient, file=log)
+
+
 class Handler:
     async def handle_DATA(self, _server, session, envelope):
         if not session.authenticated:
             return "530 Authentication required"
-        with open("/srv/relayed", "a") as log:
-            for recipient in envelope.rcpt_tos:
-                print(envelope.mail_from, recipient, file=log)
+        record(envelope)
         return "250 OK"
 
 
