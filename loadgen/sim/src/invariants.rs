@@ -186,7 +186,7 @@ impl InvariantCheckers {
         };
         disk.observe(event, &self.context.release_keys, &mut recorder);
         pacing.observe(event, &mut recorder);
-        convergence.observe(event, &mut recorder);
+        convergence.observe(event, pacing, &mut recorder);
         results.observe(event, &mut recorder);
         window.observe(event, &mut recorder);
         self.clusters.observe(*cluster, agent, event, &mut recorder);

@@ -3,7 +3,7 @@
 //!
 //! Only the driver knows the time of the last fault and the desired generation, and supplies them
 //! at the end of the run ([`ConvergenceTarget`]). The checker tracks when the agent applied its
-//! generation, its latest `Retry-After` deadline and whether it is idle.
+//! generation, until when it was excused from applying it, and whether it is idle.
 
 use std::sync::Arc;
 
@@ -12,8 +12,10 @@ use agent_core::machine::{Wake, WakeReason};
 use agent_core::pbx::durable::Durable;
 use agent_core::time::Monotonic;
 use protocol::id::Generation;
+use protocol::pbx::call::ResponseBody;
 
 use super::CheckRecorder;
+use super::pacing::PacingChecker;
 use crate::trace::Event;
 
 /// The state that a reachable agent on a healthy node must converge to.
@@ -35,8 +37,9 @@ pub(super) struct Convergence {
     reached: Option<(Generation, Monotonic)>,
     /// The applied generation in the latest stored state.
     newest: Generation,
-    /// The end of the latest wait that the portal requested (ANS-7).
-    retry_after_until: Monotonic,
+    /// The end of the latest wait that the portal requested (ANS-7), or the last offer of a document
+    /// whose manifest the agent must not request again (ANS-2).
+    excused_until: Monotonic,
     is_idle: bool,
 }
 
@@ -46,17 +49,22 @@ impl Convergence {
             limits,
             reached: None,
             newest: Generation(0),
-            retry_after_until: Monotonic::default(),
+            excused_until: Monotonic::default(),
             is_idle: false,
         }
     }
 
-    pub(super) fn observe(&mut self, event: &Event, recorder: &mut CheckRecorder<'_>) {
+    pub(super) fn observe(
+        &mut self,
+        event: &Event,
+        pacing: &PacingChecker,
+        recorder: &mut CheckRecorder<'_>,
+    ) {
         let now = recorder.now.monotonic;
         match event {
             Event::Booted(durable) => {
                 // A restarted agent does not remember an earlier `Retry-After`.
-                self.retry_after_until = now;
+                self.excused_until = now;
                 self.stored(durable, now);
             }
             Event::Stored(durable) => {
@@ -70,7 +78,17 @@ impl Convergence {
             Event::Waits(Some(Wake {
                 at,
                 why: WakeReason::PortalsWord { .. },
-            })) => self.retry_after_until = *at,
+            })) => self.excused_until = *at,
+            Event::Answered {
+                body: ResponseBody::Sync(response),
+                ..
+            } if response
+                .desired
+                .as_ref()
+                .is_some_and(|it| pacing.forbids_manifest_of(it)) =>
+            {
+                self.excused_until = now;
+            }
             _ => {}
         }
     }
@@ -101,7 +119,7 @@ impl Convergence {
         // 330 s: a call may have just failed, and after the longest backoff the next sync may be
         // one interval away.
         let limits = &self.limits;
-        let deadline = (since.max(self.retry_after_until))
+        let deadline = (since.max(self.excused_until))
             .plus_ms(limits.backoff_ms_max + limits.sync_interval_ms + modelled_ms);
         let reached = self
             .reached

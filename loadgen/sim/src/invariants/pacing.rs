@@ -15,7 +15,9 @@ use agent_core::time::Monotonic;
 use foldhash::fast::FixedState;
 use protocol::endpoint::Endpoint;
 use protocol::id::ReleaseVersion;
+use protocol::json::RawJson;
 use protocol::pbx::call::{ErrorResponse, Request, RetryAfter};
+use protocol::pbx::sync::DesiredState;
 use protocol::problem::ProblemCode;
 
 use super::CheckRecorder;
@@ -107,6 +109,16 @@ impl PacingChecker {
 
     pub(super) fn limits(&self) -> &Arc<Limits> {
         &self.limits
+    }
+
+    /// Whether the request for this document's manifest was rejected too often to be sent again (ANS-2).
+    pub(super) fn forbids_manifest_of(&self, document: &RawJson) -> bool {
+        self.rejected.iter().any(|(rejected, times)| {
+            rejected.0 == Endpoint::Manifest
+                && *times >= REJECTIONS_MAX
+                && DesiredState::read(document)
+                    .is_ok_and(|it| key_of(&Request::Manifest(it.release)) == *rejected)
+        })
     }
 
     pub(super) fn observe(&mut self, event: &Event, recorder: &mut CheckRecorder<'_>) {

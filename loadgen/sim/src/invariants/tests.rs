@@ -806,6 +806,44 @@ fn invariant_10_exempts_retry_after_and_idle_agents() {
 }
 
 #[test]
+fn invariant_10_exempts_only_a_document_whose_manifest_was_rejected_three_times() {
+    for (rejections, release, is_exempt) in [
+        (3, "2026.11.1", true),
+        (2, "2026.11.1", false),
+        (3, "2026.12.1", false),
+    ] {
+        let mut run = Run::new();
+        for second in 0..rejections {
+            run.at(second * 20).reject(
+                &manifest_request(),
+                error_response(400, ProblemCode::Replayed),
+            );
+        }
+        let sealed = serde_json::json!(<protocol::seal::Sealed>::from_bytes(vec![0; 64]));
+        let document = serde_json::json!({
+            "generation": 2, "release": release, "agent_version": "1.4.0", "addons": [],
+            "host": {"snapshot_schedule": "0 */6 * * *", "snapshot_retention": 14, "ingress_mode": "bundled"},
+            "maintenance_window": {"days": ["sun"], "start": "02:00", "duration_minutes": 120, "time_zone": "UTC"},
+            "secrets": {"hcloud_token": sealed, "s3": {
+                "endpoint": "https://s3.example", "region": "r", "bucket": "b", "folder": "f",
+                "access_key": sealed, "secret_key": sealed,
+            }},
+        });
+        let body = ResponseBody::Sync(Arc::new(SyncResponse {
+            portal_time: Timestamp::from_unix_ms(0),
+            desired: Some(protocol::json::RawJson::of(&document)),
+            operation: None,
+        }));
+        let call = run.at(980).call(&sync_request(1));
+        check_convergence(run.emit(Event::Answered { call, body }).at(1_000));
+        match is_exempt {
+            true => assert_eq!(run.report(10).judged, 0),
+            false => run.assert_violated(10, "generation 2 is not reached"),
+        }
+    }
+}
+
+#[test]
 fn invariant_10_forbids_return_to_older_document() {
     let mut run = Run::new();
     run.emit(applied(1)).emit(applied(3)).emit(applied(3));
