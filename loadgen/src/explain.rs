@@ -46,7 +46,7 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
 }
 
 fn to_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Value {
-    let timeline = scenario.timeline.iter();
+    let timeline = scenario.timeline.iter().zip(scenario.step_texts());
     json!({
         "scenario": scenario.name,
         "about": scenario.about,
@@ -56,7 +56,7 @@ fn to_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Valu
         "forecast": forecast,
         "preflight": { "told": fit.told, "missing": fit.missing, "processes": fit.parts() },
         "timeline": timeline
-            .map(|entry| json!({ "at_seconds": entry.at.as_secs_f64(), "what": entry.text_in(&scenario.populations) }))
+            .map(|(entry, text)| json!({ "at_seconds": entry.at.as_secs_f64(), "what": text }))
             .collect::<Vec<_>>(),
         "expectations": expectations(scenario),
         "referees": required_invariants(scenario)
@@ -89,10 +89,14 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Vec
         .map(|resource| format!("missing: {resource}"));
     let machine: Vec<String> = fit.told.iter().cloned().chain(missing).collect();
     add_section("Resources, including the mock portal", machine);
-    let timeline = scenario.timeline.iter().map(|entry| {
-        let at = Micros::from(entry.at).to_string();
-        format!("{at:<11} {}", entry.text_in(&scenario.populations))
-    });
+    let timeline = scenario
+        .timeline
+        .iter()
+        .zip(scenario.step_texts())
+        .map(|(entry, text)| {
+            let at = Micros::from(entry.at).to_string();
+            format!("{at:<11} {text}")
+        });
     add_section("Timeline", timeline.collect());
     add_section("Expected", expectations(scenario));
     let required = required_invariants(scenario)

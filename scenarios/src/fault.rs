@@ -12,6 +12,7 @@ mod audit;
 mod describe;
 pub mod kind;
 pub(crate) mod lifetime;
+mod names;
 mod overlap;
 pub mod profile;
 pub mod rules;

@@ -24,6 +24,7 @@ use crate::node::{Cost, Spread};
 use crate::portal::ClearText;
 use crate::share::Share;
 use crate::timeline::inject::Inject;
+use crate::timeline::scope::Scoped;
 use crate::timeline::{Condition, Defect, ServerSelector};
 
 /// A non-negative count.
@@ -294,10 +295,10 @@ choice! {
             ClearFaults = "clear_faults";
         }
         tables {
-            /// Every cluster gets this document.
-            SetDocument(Box<Document>) = "set_document";
-            /// Replaces the site of every check-in agent.
-            SetSite(Site) = "set_site";
+            /// Every cluster, or those of one population, gets this document.
+            SetDocument(Box<Scoped<Document>>) = "set_document";
+            /// Replaces the site of every check-in agent, or of those of one population.
+            SetSite(Scoped<Site>) = "set_site";
             /// A share of the clusters gets an operation.
             Operation(Box<Operation>) = "operation";
             /// A share of the agents is revoked.

@@ -146,6 +146,15 @@ impl Scenario {
         text: &str,
         overrides: Overrides,
     ) -> Result<Self, ValidationErrors> {
+        Self::parse_scoped(file, text, overrides).map(|(scenario, _)| scenario)
+    }
+
+    /// Like [`Self::parse_with`], and also returns [`Self::step_populations`].
+    pub(crate) fn parse_scoped(
+        file: &str,
+        text: &str,
+        overrides: Overrides,
+    ) -> Result<(Self, Vec<Option<usize>>), ValidationErrors> {
         let mut reader = Reader::default();
         let scenario = syntax::with_tree(text, &mut reader, |node, reader| {
             let mut raw = raw::Scenario::read(node, reader)?;
@@ -157,7 +166,7 @@ impl Scenario {
             Some(mut scenario) if reader.errors.is_empty() => {
                 scenario.text = redact_secrets(text, reader.secrets);
                 scenario.overrides = overrides;
-                Ok(scenario)
+                Ok((scenario, reader.step_populations))
             }
             _ => {
                 if reader.errors.is_empty() {
@@ -522,21 +531,34 @@ fn parse_timeline(
             let fix = "a unique name; injections are counted by name";
             reader.report_at(action, message, Some(Suggestion::Write(fix.to_owned())));
         }
+        let limited_to = at
+            .value
+            .action
+            .valid()
+            .and_then(|action| match &action.value {
+                raw::Action::SetDocument(document) => document.population.as_ref(),
+                raw::Action::SetSite(site) => site.population.as_ref(),
+                _ => None,
+            });
+        let population = limited_to.and_then(|name| populations.position(&name.value.0));
         match (
             TimelineEntry::from_raw(at.value, schedule.times(index), populations, reader),
             &mut entries,
         ) {
-            (Some(steps), Some(entries)) => entries.extend(steps),
+            (Some(steps), Some(entries)) => {
+                entries.extend(steps.into_iter().map(|step| (step, population)))
+            }
             (None, _) => entries = None,
             (Some(_), None) => {}
         }
     }
-    if let Some(entries) = &mut entries {
-        // The sort is stable, so steps with the same time keep their file order.
-        entries.sort_by_key(|entry| entry.at);
-        crate::fault::lifetime::extend_until_cleared(entries);
-    }
-    entries
+    let mut entries = entries?;
+    // The sort is stable, so steps with the same time keep their file order.
+    entries.sort_by_key(|(entry, _)| entry.at);
+    let (mut entries, step_populations): (Vec<_>, _) = entries.into_iter().unzip();
+    reader.step_populations = step_populations;
+    crate::fault::lifetime::extend_until_cleared(&mut entries);
+    Some(entries)
 }
 
 /// Reports `wrong_keys` if the Manager does not require keys.

@@ -155,13 +155,17 @@ impl<'a> Skips<'a> {
 
     /// Describes each skipped step.
     pub(crate) fn steps(self) -> impl Iterator<Item = (String, Skip<'a>)> {
-        self.scenario.timeline.iter().filter_map(move |step| {
+        let steps = self
+            .scenario
+            .timeline
+            .iter()
+            .zip(self.scenario.step_texts());
+        steps.filter_map(move |(step, text)| {
             let skip = self.step(&step.action)?;
             Some((
                 format!(
-                    "skipped step at {}: {} ({})",
+                    "skipped step at {}: {text} ({})",
                     duration_text(step.at),
-                    step.text_in(&self.scenario.populations),
                     skip.reason
                 ),
                 skip,

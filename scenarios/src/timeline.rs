@@ -2,6 +2,7 @@
 
 pub(crate) mod inject;
 pub(crate) mod schedule;
+pub(crate) mod scope;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -136,7 +137,7 @@ impl Condition {
 /// The action of a timeline step.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// Every cluster gets this document, under a new generation.
+    /// Every cluster gets this document, under a new generation. See also [`crate::Scenario::step_populations`].
     SetDocument(Box<DocumentSpec>),
     /// Replaces the site of every check-in agent.
     SetSite(SiteSpec),
@@ -255,9 +256,9 @@ impl TimelineEntry {
         let once = raw.once.optional()?;
         let action = match raw.action.value()? {
             raw::Action::ResetPortal => Some(Action::ResetPortal),
-            raw::Action::SetDocument(document) => DocumentSpec::from_raw(*document)
+            raw::Action::SetDocument(document) => DocumentSpec::from_raw(document.value)
                 .map(|document| Action::SetDocument(Box::new(document))),
-            raw::Action::SetSite(site) => SiteSpec::from_raw(site).map(Action::SetSite),
+            raw::Action::SetSite(site) => SiteSpec::from_raw(site.value).map(Action::SetSite),
             raw::Action::Operation(operation) => {
                 OperationSpec::from_raw(*operation, reader).map(Action::Operation)
             }
@@ -313,8 +314,11 @@ impl TimelineEntry {
             }
             raw::Action::Revoke(revoke) => (Some(Protocol::Pbx), revoke.population.valid()),
             raw::Action::Crash(crash) => (None, crash.population.valid()),
-            raw::Action::SetDocument(_) | raw::Action::Release(_) => (Some(Protocol::Pbx), None),
-            raw::Action::SetSite(_) => (Some(Protocol::CheckIn), None),
+            raw::Action::SetDocument(document) => {
+                (Some(Protocol::Pbx), document.population.as_ref())
+            }
+            raw::Action::Release(_) => (Some(Protocol::Pbx), None),
+            raw::Action::SetSite(site) => (Some(Protocol::CheckIn), site.population.as_ref()),
             raw::Action::Inject(inject) => {
                 (inject.injection.rule.protocol(), inject.population.as_ref())
             }

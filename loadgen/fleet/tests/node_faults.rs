@@ -378,6 +378,17 @@ fn fault_that_ends_early_or_is_partly_hidden_qualifies_pass() {
 }
 
 #[test]
+fn misspelled_name_among_several_is_reported() {
+    let rule = inject(
+        "a",
+        r#"fault.delay = "1s", when.node = ["n-1", "m-2"], lasts = "2m""#,
+    );
+    let (_, result) = run_timeline(&[("1m", rule)], ENROLLED);
+    let warning = "fault `a` selects `m-2`, which matches no node of this run";
+    assert!(result.reason.contains(warning), "{}", result.reason);
+}
+
+#[test]
 fn portal_reset_ends_rules_at_portal_only() {
     let steps = [
         (

@@ -269,3 +269,44 @@ fn digest_depends_on_seed_but_not_on_wire_or_trace() {
         assert_ne!(digest(&["--seed", "77"]), first);
     }
 }
+
+const CANARIES: &str = r#"
+name = "canaries"
+duration = "7s"
+generator = { lateness_p99_at_most = "30s", dropped_share_at_most = 1.0 }
+invariants = []
+population = [
+    { name = "hosts", protocol = "check-in", count = 5, tempo = 0.02, node = { boot_time = "0s", crash_share = 0.4 } },
+    { name = "early-hosts", protocol = "check-in", count = 2, tempo = 0.02, node = { boot_time = "0s" } },
+    { name = "nodes", count = 4, tempo = 0.01, node = { boot_time = "0s" } },
+    { name = "early-nodes", count = 3, tempo = 0.01, node = { boot_time = "0s" } },
+]
+timeline = [
+    { at = "2s", do.set_site = { population = "early-hosts", services = 5 } },
+    { at = "2s", do.set_document = { population = "early-nodes", release = "2026.11.1", agent_version = "1.4.0" } },
+    { at = "3s", do.set_site = { services = 6 } },
+    { at = "3s", do.set_document = { release = "2026.11.1", agent_version = "1.4.0" } },
+]
+expect = [{ convergence = { share = 1.0, within = "4s" } }]
+"#;
+
+#[test]
+fn documents_and_sites_reach_one_population_and_hosts_crash() {
+    let (live, simulated) =
+        run_live_and_simulated(&format!("{CANARIES}{DOCUMENT}"), &[], Exit::Held);
+    for result in [live, simulated] {
+        let steps = result.timeline.iter();
+        let targets: Vec<u64> = steps
+            .map(|it| it.outcome_at(record::Micros(u64::MAX)).unwrap().meant)
+            .collect();
+        assert_eq!(targets, [2, 3, 7, 7]);
+        assert!(result.timeline[1].what.ends_with(", in `early-nodes` only"));
+        let convergence = serde_json::json!(result.fleet.convergence);
+        let documents = convergence["documents"].as_array().unwrap().iter();
+        assert_eq!(
+            Vec::from_iter(documents.map(|it| it["owed"].clone())),
+            [14, 5, 14]
+        );
+        assert_eq!(result.fleet.crashes, 2);
+    }
+}

@@ -6,6 +6,7 @@ use record::micros::Window;
 use record::{Micros, Outcome, RunResult};
 
 use super::lifetime::{Ending, Lifetime, lifetimes};
+use super::names::FleetNames;
 use super::{DEFAULT_DURATION, overlap};
 use crate::form::leaf::duration_text;
 use crate::scenario::Scenario;
@@ -69,11 +70,15 @@ impl Scenario {
             .map(|it| it.rule().name.as_str())
             .collect();
         let mut warned = BTreeSet::new();
+        // An external target's tokens give the agents further names.
+        let has_known_names = result.is_some_and(|it| it.run.portal.is_none());
+        let names = has_known_names.then(|| FleetNames::new(&self.populations));
         for lifetime in &lifetimes {
             let name = &lifetime.rule().name;
             if !active.contains(name.as_str()) {
                 (audit.never_active.entry(name.clone())).or_insert_with(|| late_start(lifetime));
-            } else if let Some(warning) = early_end(lifetime)
+            } else if let Some(warning) =
+                early_end(lifetime).or_else(|| names.as_ref()?.unknown_in(lifetime.rule()))
                 && warned.insert(name)
             {
                 audit.warnings.push(format!("fault `{name}` {warning}"));

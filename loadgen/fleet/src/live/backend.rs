@@ -13,7 +13,7 @@ use scenario::fault::Injection;
 
 use super::shard::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectContent, ExpectRevocation, Identify, InjectAtNodes,
-    Shard, SitesDescribed, UpdateRelay,
+    Shard, SitesDescribed, SkipDocument, UpdateRelay,
 };
 use crate::content::Template;
 use crate::target::control::{
@@ -88,6 +88,10 @@ impl<P> FleetControl for Backend<'_, P> {
     ) -> Result<(), WorkerLost> {
         let (at, _) = self.now();
         self.agents.request(SitesDescribed { tags, at }).await
+    }
+
+    async fn skip_document(&mut self, agents: Vec<Vec<u64>>) -> Result<(), WorkerLost> {
+        self.agents.run(SkipDocument(agents)).await
     }
 
     async fn expect_revocation(

@@ -127,7 +127,7 @@ impl Coordinator {
                 .capability()
                 .is_some_and(|it| !self.unavailable.contains_key(&it))
             {
-                error = error.or(self.perform(&action).await.why.pop_first());
+                error = error.or(self.perform(None, &action).await.why.pop_first());
             }
         }
         error
@@ -214,7 +214,7 @@ impl Coordinator {
                 return due.push_front((number, action));
             }
             let started_at = self.now();
-            let outcome = self.perform(action).await;
+            let outcome = self.perform(Some(number), action).await;
             if outcome.at.since(started_at) > SLOW_STEP {
                 self.notes.push(format!(
                     "this step took {}, and later steps waited for it: {}",
@@ -308,11 +308,11 @@ impl Coordinator {
         Micros::from_ms(self.clock.now().monotonic.as_ms())
     }
 
-    /// Performs an action in every shard.
-    async fn perform(&mut self, action: &Action) -> StepOutcome {
+    /// Performs an action in every shard. `number` is its index in the timeline, if it comes from there.
+    async fn perform(&mut self, number: Option<usize>, action: &Action) -> StepOutcome {
         let (scenario, clock) = (Arc::clone(&self.scenario), self.clock);
         let results = self
-            .broadcast(async |shard| shard.perform(&scenario, action, clock).await)
+            .broadcast(async |shard| shard.perform(&scenario, number, action, clock).await)
             .await;
         let outcome = StepResult::combine(self.now(), &results);
         self.notes.extend(

@@ -36,6 +36,7 @@ pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
 pub use self::progress::{Look, Scrape, ShardSample, ShardTotals, Show, Violations, Weigh};
 pub(super) use self::results::AttachHistories;
 pub use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
+pub(super) use self::steps::SkipDocument;
 pub use self::steps::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
 };
@@ -134,6 +135,7 @@ impl Worker for Shard {
         match name {
             ExpectContent::NAME => ExpectContent::run_json(arguments, self).await,
             CollectContent::NAME => CollectContent::run_json(arguments, self).await,
+            SkipDocument::NAME => SkipDocument::run_json(arguments, self).await,
             AttachHistories::NAME => AttachHistories::run_json(arguments, self).await,
             _ => Err(unknown_command(name)),
         }

@@ -33,6 +33,7 @@ impl ShardHandle {
     pub(super) async fn perform(
         &mut self,
         scenario: &Scenario,
+        number: Option<usize>,
         action: &Action,
         clock: SystemClock,
     ) -> Result<StepResult, WorkerLost> {
@@ -46,6 +47,7 @@ impl ShardHandle {
                 interpreter
                     .perform(
                         scenario,
+                        number,
                         action,
                         &mut Backend {
                             agents,
@@ -59,6 +61,7 @@ impl ShardHandle {
                 interpreter
                     .perform(
                         scenario,
+                        number,
                         action,
                         &mut Backend {
                             agents,

@@ -53,9 +53,10 @@ pub(crate) fn no_response_note(agents: u64) -> String {
 /// The timeline before any step has run. Steps that need an unavailable capability are marked as
 /// skipped.
 pub(crate) fn timeline(scenario: &Scenario, unavailable: &Unavailable) -> Vec<Step> {
-    let steps = scenario.timeline.iter().map(|entry| Step {
+    let steps = scenario.timeline.iter().zip(scenario.step_texts());
+    let steps = steps.map(|(entry, what)| Step {
         due: entry.at.into(),
-        what: entry.text_in(&scenario.populations),
+        what,
         became: match scenario.skips(unavailable).step(&entry.action).is_some() {
             true => StepStatus::LeftOut,
             false => StepStatus::ToCome,

@@ -2,7 +2,7 @@
 //!
 //! A backend implements [`PortalControl`] and [`FleetControl`]. The futures of the virtual backend are always ready.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use protocol::checkin::EntityTag;
@@ -38,6 +38,8 @@ pub(crate) trait FleetControl {
         &mut self,
         tags: Vec<Vec<Option<EntityTag>>>,
     ) -> Result<(), WorkerLost>;
+    /// Counts a document or snapshot that these agents do not get, so that a later step has the same number for all agents.
+    async fn skip_document(&mut self, agents: Vec<Vec<u64>>) -> Result<(), WorkerLost>;
     /// Marks the enrolled ones among these agents as meant to stop, and returns their identities.
     async fn expect_revocation(
         &mut self,
@@ -60,6 +62,8 @@ pub(crate) struct Interpreter {
     selection: Selection,
     ledger: Ledger,
     documents_set: u64,
+    /// [`Scenario::step_populations`], computed when first needed.
+    step_populations: OnceLock<Vec<Option<usize>>>,
     /// Whether this part counts the steps that all parts perform alike, such as adding a fault rule.
     is_first_part: bool,
 }
@@ -119,6 +123,7 @@ impl Interpreter {
             selection,
             ledger: Ledger::default(),
             documents_set: 0,
+            step_populations: OnceLock::new(),
             is_first_part: part == 0,
         }
     }
@@ -127,9 +132,20 @@ impl Interpreter {
         !self.ledger.queued.is_empty()
     }
 
+    /// The population to which a timeline step limits its document or site.
+    fn population_of(&self, scenario: &Scenario, step: Option<usize>) -> Option<usize> {
+        let step = step?;
+        *self
+            .step_populations
+            .get_or_init(|| scenario.step_populations())
+            .get(step)?
+    }
+
+    /// Performs an action. `number` is its index in the timeline, if it comes from there.
     pub(crate) async fn perform(
         &mut self,
         scenario: &Scenario,
+        number: Option<usize>,
         action: &Action,
         backend: &mut (impl PortalControl + FleetControl),
     ) -> Result<StepResult, WorkerLost> {
@@ -144,16 +160,27 @@ impl Interpreter {
             Action::SetDocument(document) => {
                 self.documents_set += 1;
                 let template = Arc::new(Template::new(document, self.documents_set));
+                let only = self.population_of(scenario, number);
+                let clusters = self.selection.cluster_ids(only);
                 let request = SetClusterDocuments {
-                    clusters: self.selection.all_clusters(),
+                    clusters: clusters.concat(),
                     template: Arc::clone(&template),
                 };
                 let results = backend.set_documents(request).await?;
-                let generations = step.count_grouped(results, &self.selection.clusters);
+                let generations = step.count_grouped(results, &clusters);
                 backend.expect_documents(template, generations).await?;
+                if let Some(only) = only {
+                    backend
+                        .skip_document(self.selection.others(populations, only))
+                        .await?;
+                }
             }
             Action::SetSite(spec) => {
-                let sites = self.selection.sites(populations);
+                let only = self.population_of(scenario, number);
+                let mut sites = self.selection.sites(populations);
+                for (index, sites) in sites.iter_mut().enumerate() {
+                    sites.retain(|_| only.is_none_or(|only| only == index));
+                }
                 let results = backend
                     .describe_sites(DescribeSites {
                         sites: sites.concat(),
@@ -163,6 +190,11 @@ impl Interpreter {
                 backend
                     .expect_snapshots(step.count_grouped(results, &sites))
                     .await?;
+                if let Some(only) = only {
+                    backend
+                        .skip_document(self.selection.others(populations, only))
+                        .await?;
+                }
             }
             Action::Operation(operation) => step = self.queue(scenario, operation, backend).await?,
             Action::Revoke { share } => {

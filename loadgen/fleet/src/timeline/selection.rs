@@ -35,9 +35,25 @@ impl Selection {
         }
     }
 
-    pub(crate) fn all_clusters(&self) -> Vec<ClusterId> {
-        let clusters = self.clusters.iter().flatten();
-        clusters.map(|servers| servers.cluster.clone()).collect()
+    /// The clusters by population. With `only`, the other populations have none.
+    pub(super) fn cluster_ids(&self, only: Option<usize>) -> Vec<Vec<ClusterId>> {
+        let ids = |(index, clusters): (usize, &Vec<ClusterServers>)| {
+            let selected = clusters
+                .iter()
+                .filter(|_| only.is_none_or(|only| only == index));
+            selected.map(|servers| servers.cluster.clone()).collect()
+        };
+        self.clusters.iter().enumerate().map(ids).collect()
+    }
+
+    /// The agents of the other populations that have the same protocol as population `except`.
+    pub(super) fn others(&self, populations: &[Population], except: usize) -> Vec<Vec<u64>> {
+        let agents = |(index, range): (usize, &IndexRange)| {
+            let is_other =
+                index != except && populations[index].protocol == populations[except].protocol;
+            (range.first..range.end()).filter(|_| is_other).collect()
+        };
+        self.ranges.iter().enumerate().map(agents).collect()
     }
 
     /// The sites of the agents that check in, by population.

@@ -150,7 +150,7 @@ impl<'a> Partition<'a> {
         partition.interpreter =
             Interpreter::new(Selection::new(ranges, partition.clusters.clone()), number);
         for action in initial_actions(scenario) {
-            partition.perform(&action);
+            partition.perform(None, &action);
         }
         Ok(partition)
     }
@@ -255,6 +255,17 @@ impl<'a> Partition<'a> {
             starts_at,
             starts: Some(Arc::new(starts)),
         });
+        self.plan_crash(number, config, spec, up_at);
+    }
+
+    /// Schedules the crash that `crash_share` gives an agent which is up at `up_at`.
+    fn plan_crash(
+        &mut self,
+        number: usize,
+        config: &PopulationConfig,
+        spec: &AgentSpec,
+        up_at: Monotonic,
+    ) {
         if let Some(crash) = config.crash_time(spec) {
             let CrashRemnants { task, write } = crash_remnants(spec);
             // An agent that has not booted yet crashes as soon as it has.
@@ -298,7 +309,10 @@ impl<'a> Partition<'a> {
     pub(super) fn step(&mut self, number: usize, action: &Action) {
         let observer = self.simulation.observer();
         observer.trace_step(self.simulation.now(), &self.timeline[number].what);
-        let outcome = StepResult::combine(run_time(self.simulation.now()), &[self.perform(action)]);
+        let outcome = StepResult::combine(
+            run_time(self.simulation.now()),
+            &[self.perform(Some(number), action)],
+        );
         self.notes.extend(
             outcome
                 .why
@@ -308,10 +322,10 @@ impl<'a> Partition<'a> {
         self.timeline[number].became = StepStatus::Done(outcome);
     }
 
-    fn perform(&mut self, action: &Action) -> StepResult {
+    fn perform(&mut self, number: Option<usize>, action: &Action) -> StepResult {
         self.stepped_at = self.simulation.now();
         let mut interpreter = std::mem::take(&mut self.interpreter);
-        let result = immediately(interpreter.perform(self.scenario, action, self));
+        let result = immediately(interpreter.perform(self.scenario, number, action, self));
         self.interpreter = interpreter;
         result
     }

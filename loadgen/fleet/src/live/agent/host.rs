@@ -71,6 +71,19 @@ pub(super) async fn run_check_ins(
     outages.mark_unchanged();
     let mut due = arrived_at + context.kind.boot_time(&spec.lineage, 0);
     let mut power_restored_at = Duration::ZERO;
+    // A host that has not booted yet crashes as soon as it has. One that resumes after a pause has missed its crash.
+    let crash_at = context.kind.crash_time(spec).filter(|at| *at >= arrived_at);
+    let mut crash_at = crash_at.map(|at| at.max(due));
+    let mut power_cut = async || {
+        tokio::select! {
+            biased;
+            () = context.sleep_until(crash_at.unwrap_or_default()), if crash_at.is_some() => {
+                crash_at = None;
+                Duration::ZERO
+            }
+            duration = Outage::wait_for_next(&mut outages, spec.index) => duration,
+        }
+    };
     for run in 0.. {
         let started_at = loop {
             tokio::select! {
@@ -79,7 +92,7 @@ pub(super) async fn run_check_ins(
                     true => break context.since_start(),
                     false => return,
                 },
-                duration = Outage::wait_for_next(&mut outages, spec.index) => {
+                duration = power_cut() => {
                     recorder.set_state(Gauge::Down);
                     power_restored_at = power_restored_at.max(context.since_start() + duration);
                     due = power_restored_at + context.kind.boot_time(&spec.lineage, run);
@@ -112,7 +125,7 @@ pub(super) async fn run_check_ins(
                     due = due.max(context.since_start());
                 }
             },
-            duration = Outage::wait_for_next(&mut outages, spec.index) => {
+            duration = power_cut() => {
                 recorder.set_state(Gauge::Down);
                 power_restored_at = context.since_start() + duration;
                 due = power_restored_at + context.kind.boot_time(&spec.lineage, run);

@@ -13,7 +13,7 @@ use super::{AgentSlot, Shard};
 use crate::live::agent::Outage;
 use crate::metrics::collector::lock;
 use crate::plan::roster::by_agent;
-use crate::worker::WorkerRequest;
+use crate::worker::{InternalCommand, WorkerRequest};
 
 /// Notifies the shard that the portal has a new document for its clusters.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -59,6 +59,21 @@ impl WorkerRequest<Shard> for SitesDescribed {
             if let Some(tag) = tag {
                 lock(&shard.collectors[slot.collector]).site_described(slot.index, tag, self.at);
             }
+        }
+    }
+}
+
+/// Notifies the shard that these agents, by population, do not get the latest document or snapshot.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SkipDocument(pub(crate) Vec<Vec<u64>>);
+
+impl InternalCommand<Shard> for SkipDocument {
+    const NAME: &'static str = "skip_document";
+    type Response = ();
+
+    async fn run(self, shard: &mut Shard) {
+        for slot in shard.slots_of(&self.0) {
+            lock(&shard.collectors[slot.collector]).document_skipped(slot.index);
         }
     }
 }

@@ -48,6 +48,11 @@ impl MetricsCollector {
         self.update_converged(index);
     }
 
+    /// Records that a document was set for other agents only.
+    pub(crate) fn document_skipped(&mut self, index: usize) {
+        self.agents[index].documents_set += 1;
+    }
+
     /// An exempt agent is not expected to apply its pending documents.
     pub(super) fn waive_documents(&mut self, index: usize, at: Micros) {
         let agent = &mut self.agents[index];

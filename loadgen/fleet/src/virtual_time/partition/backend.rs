@@ -91,13 +91,28 @@ impl FleetControl for Partition<'_> {
         tags: Vec<Vec<Option<EntityTag>>>,
     ) -> Result<(), WorkerLost> {
         let now = self.simulation.now();
-        // A partition with hosts has no other agents.
-        for (number, tag) in tags.into_iter().flatten().enumerate() {
+        let described = self.ranges.iter().zip(&tags);
+        let described: Vec<Vec<u64>> = described
+            .map(|(range, tags)| (range.first..).take(tags.len()).collect())
+            .collect();
+        for (number, tag) in self
+            .agent_numbers(&described)
+            .into_iter()
+            .zip(tags.into_iter().flatten())
+        {
             if let Some(tag) = tag {
                 let since = run_time(now.max(self.agents[number].arrives_at));
                 let (collector, index) = self.simulation.observer_mut().collector(number);
                 collector.site_described(index, tag, since);
             }
+        }
+        Ok(())
+    }
+
+    async fn skip_document(&mut self, agents: Vec<Vec<u64>>) -> Result<(), WorkerLost> {
+        for number in self.agent_numbers(&agents) {
+            let (collector, index) = self.simulation.observer_mut().collector(number);
+            collector.document_skipped(index);
         }
         Ok(())
     }

@@ -47,6 +47,8 @@ impl Partition<'_> {
         host.starts_at = starts_at;
         host.api_key = config.api_key(spec.index, Some(api_key)).map(str::to_owned);
         host.tempo = config.population.tempo;
-        self.simulation.add_host(host);
+        let number = self.simulation.add_host(host);
+        let up_at = starts_at.plus_ms(ms(config.boot_time(&spec.lineage, 0)));
+        self.plan_crash(number, config, spec, up_at);
     }
 }
