@@ -98,7 +98,7 @@ pub(crate) fn run_lifecycles(
         starts += start_count;
     }
     let points: usize = visited.iter().map(BTreeSet::len).sum();
-    let counts = json!({"counts": {"lives": visited.len(), "points": points, "starts": starts}});
+    let counts = json!({"counts": {"lifecycles": visited.len(), "crash points": points, "agent starts": starts}});
     writeln!(std::io::stdout().lock(), "\nproved {counts}").unwrap();
     visited
 }

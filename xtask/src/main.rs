@@ -36,7 +36,7 @@ struct Cli {
 enum Command {
     /// Run the test tiers and print the number of tests in each.
     Test(test::Options),
-    /// Run the benchmarks and write the benchmark pages.
+    /// Run the benchmarks and write docs/benchmarks.md.
     Bench(bench::Options),
     /// Run the extended tests in resumable parts and write docs/proofs.md.
     Prove(extended_tests::Options),

@@ -27,15 +27,7 @@ pub(crate) struct ReleaseBuild {
 pub(crate) const LOADGEN: ReleaseBuild = ReleaseBuild {
     name: "loadgen",
     package: "loadgen",
-    cargo_args: &[
-        "build",
-        "--profile",
-        "dist-speed",
-        "--features",
-        "fast-signing",
-        "--bin",
-        "loadgen",
-    ],
+    cargo_args: &["build", "--profile", "dist-speed", "--bin", "loadgen"],
     training_runs: &[
         &["sim", "steady", "--duration", "4h"],
         &["sim", "steady", "--agents", "20000", "--duration", "3m"],

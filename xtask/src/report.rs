@@ -63,21 +63,38 @@ impl Provenance {
     }
 }
 
+impl Provenance {
+    /// The abbreviated commit.
+    pub(crate) fn short_commit(&self) -> &str {
+        self.commit.get(..7).unwrap_or(&self.commit)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn example(commit: &str) -> Self {
+        Self {
+            commit: commit.to_owned(),
+            date: "2026-11-30".to_owned(),
+            machine: "2 × AMD EPYC".to_owned(),
+            system: "Linux 6.18".to_owned(),
+            compiler: "rustc 1.95.0".to_owned(),
+        }
+    }
+}
+
 impl fmt::Display for Provenance {
-    /// Formats as a Markdown list.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
-            commit,
             date,
             machine,
             system,
             compiler,
+            ..
         } = self;
+        let compiler = compiler.split(" (").next().unwrap_or(compiler);
         write!(
             f,
-            "- Commit: `{commit}`\n\
-             - Date: {date}\n\
-             - Machine: {machine}, {system}, {compiler}\n"
+            "commit `{}` on {date}, with {machine}, {system} and {compiler}",
+            self.short_commit()
         )
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 
 use crate::project::Project;
 
@@ -37,23 +37,6 @@ const OHA: CargoTool = CargoTool {
     version: "1.16.0",
     arguments: &["--no-default-features", "--features", "rustls"],
 };
-
-/// A Debian package followed by its dependencies outside the base system, as (name, version). They
-/// are unpacked, not installed.
-type DebianPackages = &'static [(&'static str, &'static str)];
-
-const WRK: DebianPackages = &[
-    ("wrk", "4.1.0-3+b2"),
-    (
-        "libluajit-5.1-2",
-        "2.1.0~beta3+git20220320+dfsg-4.1+deb12u1",
-    ),
-];
-
-const HEY: DebianPackages = &[("hey", "0.1.4-2+b4")];
-
-/// Our client package for goose, which is a library.
-const GOOSE: &str = "loadgen/fleet/benches/peers/goose";
 
 /// A Python virtual environment: its directory name and its pinned requirements file.
 pub(crate) struct PythonEnvironment {
@@ -92,50 +75,15 @@ pub(crate) const CLUSTER: PythonEnvironment = PythonEnvironment {
     packages: "e2e/cluster/requirements.txt",
 };
 
-/// k6 and Locust.
-const PEERS: PythonEnvironment = PythonEnvironment {
-    home: "python-peers",
-    packages: "loadgen/fleet/benches/peers/requirements.txt",
-};
-
-/// A third-party load generator that the benchmarks compare with ours.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Peer {
-    Wrk,
-    Oha,
-    Hey,
-    K6,
-    Locust,
-    Goose,
-}
-
-impl Peer {
-    /// The name and version.
-    pub(crate) const fn label(self) -> &'static str {
-        match self {
-            Peer::Wrk => "wrk 4.1.0",
-            Peer::Oha => "oha 1.16.0",
-            Peer::Hey => "hey 0.1.4",
-            Peer::K6 => "k6 1.1.0",
-            Peer::Locust => "Locust 2.47.0",
-            Peer::Goose => "goose 0.19.0",
-        }
-    }
-
-    /// Installs the tool if necessary. Returns its binary, and the directory of any extra shared
-    /// libraries that it needs.
-    pub(crate) fn install(self, project: &Project) -> Result<(PathBuf, Option<PathBuf>)> {
-        let without_libraries = |binary: Result<PathBuf>| Ok((binary?, None));
-        let python_tool = |name: &str| Ok(python(project, &PEERS)?.with_file_name(name));
-        match self {
-            Peer::Wrk => debian(project, WRK),
-            Peer::Hey => debian(project, HEY),
-            Peer::Oha => without_libraries(cargo(project, &OHA)),
-            Peer::K6 => without_libraries(python_tool("k6")),
-            Peer::Locust => without_libraries(python_tool("locust")),
-            Peer::Goose => without_libraries(goose(project)),
-        }
-    }
+/// Installs the load generators that the benchmarks compare with ours, and returns the paths of wrk, oha and k6.
+pub(crate) fn peers(project: &Project) -> Result<[PathBuf; 3]> {
+    let home = project.tools.join("wrk-4.2.0-k6-1.2.3");
+    let directory = home.join("bin");
+    let [wrk, k6] = ["wrk", "k6"].map(|name| directory.join(name));
+    // Full paths, so that other versions in `PATH` are not taken for these.
+    let binaries = format!("'{}' '{}'", wrk.display(), k6.display());
+    conda(project, &home, &["wrk=4.2.0", "k6=1.2.3"], &binaries, "")?;
+    Ok([wrk, cargo(project, &OHA)?, k6])
 }
 
 /// Installs `cargo-deny` if necessary and returns its path.
@@ -202,7 +150,7 @@ fn conda(
     let find = format!("PATH=$0:$PATH; for name in {binaries}; do command -v $name || exit; done");
     if !project
         .run(
-            "find kubernetes",
+            "find programs",
             Command::new("sh").args(["-c", &find, path]),
         )?
         .success
@@ -222,10 +170,10 @@ fn conda(
             .env("MAMBA_ROOT_PREFIX", project.tools.join("mamba"))
             .env("MAMBA_REGISTER_ENVS", "false");
         project
-            .run("install kubernetes", &mut install)
+            .run("install from conda-forge", &mut install)
             .and_then(|output| output.ensure_success("micromamba failed"))
             .with_context(|| {
-                format!("install micromamba, or put these into KUBEBUILDER_ASSETS: {binaries}")
+                format!("install micromamba, or provide these (those of Kubernetes in KUBEBUILDER_ASSETS): {binaries}")
             })?;
     }
     Ok(())
@@ -272,64 +220,6 @@ fn cargo(project: &Project, tool: &CargoTool) -> Result<PathBuf> {
         .ensure_success(&format!("{name} could not be installed"))?;
     fs::remove_dir_all(&build).with_context(|| format!("remove {}", build.display()))?;
     Ok(binary)
-}
-
-/// Unpacks Debian packages into their own directory. Returns the binary and the library directory.
-fn debian(project: &Project, packages: DebianPackages) -> Result<(PathBuf, Option<PathBuf>)> {
-    let [(name, version), ..] = packages else {
-        bail!("the package list is empty");
-    };
-    let home = project.tools.join(format!("{name}-{version}"));
-    let binary = home.join("usr/bin").join(name);
-    let libraries = home.join(format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH));
-    let installed = Ok((binary, Some(libraries)));
-    if home.is_dir() {
-        return installed;
-    }
-    eprintln!("xtask: unpacking {name} {version} into {}", home.display());
-    let staging = project.tools.join(format!("{name}-half"));
-    if staging.is_dir() {
-        fs::remove_dir_all(&staging).with_context(|| format!("remove {}", staging.display()))?;
-    }
-    fs::create_dir_all(&staging).with_context(|| format!("create {}", staging.display()))?;
-    let mut download = Command::new("env");
-    download
-        .arg(format!("--chdir={}", staging.display()))
-        .args(["apt-get", "download", "--quiet"])
-        .args(
-            packages
-                .iter()
-                .map(|(name, version)| format!("{name}={version}")),
-        );
-    project
-        .run(&format!("download {name}"), &mut download)?
-        .ensure_success(&format!("apt-get could not download {name} {version}"))?;
-    for file in fs::read_dir(&staging)?.flatten() {
-        let mut unpack = Command::new("dpkg-deb");
-        unpack.arg("--extract").arg(file.path()).arg(&staging);
-        project
-            .run(&format!("unpack {name}"), &mut unpack)?
-            .ensure_success(&format!("dpkg-deb could not unpack {name}"))?;
-    }
-    // Rename last, so that an interrupted installation is repeated.
-    fs::rename(&staging, &home).with_context(|| format!("rename {}", staging.display()))?;
-    installed
-}
-
-/// Builds the goose client. Cargo skips the build if it is up to date.
-fn goose(project: &Project) -> Result<PathBuf> {
-    eprintln!("xtask: building the goose client …");
-    let build = project.tools.join("goose");
-    let mut cargo = Command::new("cargo");
-    cargo
-        .args(["build", "--release", "--locked", "--manifest-path"])
-        .arg(project.root.join(GOOSE).join("Cargo.toml"))
-        .arg("--target-dir")
-        .arg(&build);
-    project
-        .run("build goose", &mut cargo)?
-        .ensure_success("cannot build the goose client")?;
-    Ok(build.join("release/peer-goose"))
 }
 
 /// Creates or reuses a virtual environment and returns its interpreter. Requires `python3` with

@@ -105,7 +105,7 @@ fn agents_spread_their_retries_after_outage() {
         }
         *counts.entry("agents".to_owned()).or_default() += result.fleet.agents;
         *counts.entry("requests".to_owned()).or_default() += result.account.total().started;
-        *counts.entry("herds".to_owned()).or_default() += 1;
+        *counts.entry("scenarios".to_owned()).or_default() += 1;
     }
     // Writes to stdout directly, to bypass the test harness's output capture.
     let line = json!({ "what": "herds", "counts": counts });

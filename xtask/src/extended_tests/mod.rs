@@ -4,7 +4,7 @@
 //! Most extended tests are workspace tests with more seeds or cases, or the full mutant matrix.
 //! They are split into parts of under nine minutes, which run in parallel, one per CPU. Live fleets
 //! are the exception: they run in real time, for up to an hour. Parts that passed at this commit
-//! are cached, so an interrupted run can resume. A test's section of the page, with its commit, is
+//! are cached, so an interrupted run can resume. A test's row on the page, with its commit, is
 //! updated as soon as the test passes.
 //!
 //! A test reports its coverage by printing a line `proved {"what": …, "counts": {…}}`.
@@ -36,7 +36,7 @@ const PART_SECONDS_MAX: &str = "540";
 /// Options of `cargo xtask prove`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Run only these extended tests, and keep the other sections of docs/proofs.md.
+    /// Run only these extended tests, and keep the other rows of docs/proofs.md.
     #[arg(value_name = "TEST", value_parser = names())]
     tests: Vec<String>,
     /// Rerun parts that already passed at this commit.
@@ -105,10 +105,10 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
             report::format_counts(&sums)
         )?;
         let previous = fs::read_to_string(&path).unwrap_or_default();
-        let section = report::section(prepared.extended_test, &prepared.provenance, &sums);
+        let row = report::row(prepared.extended_test, &prepared.provenance, &sums);
         fs::write(
             &path,
-            report::with_section(&previous, prepared.extended_test, &section),
+            report::with_row(&previous, prepared.extended_test, &row),
         )
         .with_context(|| format!("write {}", path.display()))?;
         eprintln!("xtask: updated {PAGE}");
@@ -307,7 +307,7 @@ fn run_live(project: &Project, loadgen: &Path, part: &Part) -> Result<Counts> {
         .ensure_success(&format!("the live run of {herd} failed"))?;
     Ok(Counts::from([
         ("agents".to_owned(), LIVE_AGENTS),
-        ("herds".to_owned(), 1),
+        ("scenarios".to_owned(), 1),
     ]))
 }
 

@@ -123,7 +123,7 @@ fn node_survives_power_loss() {
             );
         }
     }
-    let counts = json!({"counts": {"cuts": cuts()}});
+    let counts = json!({"counts": {"power cuts": cuts()}});
     writeln!(std::io::stdout().lock(), "\nproved {counts}").unwrap();
     drop(node);
     drop(disk);

@@ -9,11 +9,10 @@ use anyhow::{Context as _, Result, ensure};
 use fleet::usage::ThreadGroup;
 use protocol::endpoint::Endpoint;
 use record::{Outcome, RunResult};
-use toml::{Table, Value};
+use toml::Table;
 
 use crate::machine::{ProcessTree, resident_kib, threads_of, uptime_seconds, wait};
 use crate::peers::{self, Peer};
-use crate::ten_thousand::failed_requests;
 use crate::{Measurements, example};
 
 fn start(loadgen: &str, arguments: &[&str], out: &Path) -> Result<Child> {
@@ -53,83 +52,53 @@ fn syncs(result: &RunResult) -> f64 {
     result.account.endpoint(Endpoint::Sync).ended[Outcome::Ok] as f64
 }
 
-/// Shipped scenarios in virtual time, as they are.
-pub(crate) fn shipped(loadgen: &str) -> Result<Measurements> {
-    let names = [
-        "steady",
-        "portal-outage",
-        "operations-mix",
-        "hostile-portal",
-        "release-rollout",
-    ];
-    let measurements = names
-        .into_iter()
-        .map(|name| Ok((name, run(loadgen, &["sim", name])?.0)));
-    let mut measurements: Measurements = measurements.collect::<Result<_>>()?;
+fn named<const N: usize>(values: [(&str, f64); N]) -> Measurements {
+    values.map(|(name, value)| (name.to_owned(), value)).into()
+}
+
+/// Shipped scenarios in virtual time.
+pub(crate) fn virtual_time(loadgen: &str) -> Result<Measurements> {
+    let (steady, _) = run(loadgen, &["sim", "steady"])?;
     let (signed, _) = run(loadgen, &["sim", "steady", "--wire=signed"])?;
-    measurements.insert("typed_to_signed", measurements["steady"] / signed);
-    Ok(measurements)
+    let (day, result) = run(loadgen, &["sim", "steady", "--duration=24h"])?;
+    Ok(named([
+        ("steady_s", steady),
+        ("signed_s", signed),
+        ("day_s", day),
+        ("day_sync_us", day * 1e6 / syncs(&result)),
+    ]))
 }
 
-/// `steady` for long enough that syncs outweigh enrollments, on each wire.
-pub(crate) fn wires(loadgen: &str) -> Result<Measurements> {
-    let sync_us = |wire| {
-        let (cpu_seconds, result) = run(loadgen, &["sim", "steady", "--duration=2h", wire])?;
-        anyhow::Ok(cpu_seconds * 1e6 / syncs(&result))
-    };
-    let (typed, json, signed) = (
-        sync_us("--wire=typed")?,
-        sync_us("--wire=json")?,
-        sync_us("--wire=signed")?,
-    );
-    Ok([
-        ("typed_us", typed),
-        ("json_us", json),
-        ("signed_us", signed),
-        ("typed_to_signed", typed / signed),
-    ]
-    .into())
-}
-
-/// A day of `steady`.
-pub(crate) fn day(loadgen: &str) -> Result<Measurements> {
-    let (cpu_seconds, result) = run(
-        loadgen,
-        &["sim", "steady", "--agents=1000", "--duration=24h"],
-    )?;
-    Ok([
-        ("cpu_s", cpu_seconds),
-        ("sync_us", cpu_seconds * 1e6 / syncs(&result)),
-    ]
-    .into())
-}
-
-/// A live signed sync against an unsigned request of oha.
-pub(crate) fn live(loadgen: &str, oha: &str) -> Result<Measurements> {
+/// A live signed sync against the unsigned requests of other load generators.
+pub(crate) fn live(loadgen: &str, peers: [Peer<'_>; 3]) -> Result<Measurements> {
     let mut scenario: Table = example::steady()?.text.parse()?;
     scenario.extend(CLOSED_LOOP.parse::<Table>()?);
-    scenario.insert("timeline".to_owned(), Value::Array(Vec::new()));
+    scenario.remove("timeline");
     let file = tempfile::NamedTempFile::new()?;
     fs::write(&file, toml::to_string(&scenario)?)?;
     let path = file.path().to_string_lossy();
-    let [short, long] = ["--duration=12s", "--duration=30s"]
+    let [short, long] = ["--duration=8s", "--duration=20s"]
         .map(|duration| run(loadgen, &["run", &path, "--shards=1", duration]));
-    let ((_, short), (_, long)) = (short?, long?);
-    let sync_us = (long.generator.cpu_us as f64 - short.generator.cpu_us as f64)
-        / (syncs(&long) - syncs(&short));
-    let oha_us = peers::measure(Peer::Oha(oha))?["client_us"];
-    Ok([
-        ("sync_us", sync_us),
-        ("oha_us", oha_us),
-        ("ratio", sync_us / oha_us),
-    ]
-    .into())
+    let ((short_seconds, short), (long_seconds, long)) = (short?, long?);
+    let extra_syncs = syncs(&long) - syncs(&short);
+    let sync_us = (long.generator.cpu_us as f64 - short.generator.cpu_us as f64) / extra_syncs;
+    let portal_us = (long_seconds - short_seconds) * 1e6 / extra_syncs - sync_us;
+    let mut measurements = named([("sync_us", sync_us), ("portal_us", portal_us)]);
+    for peer in peers {
+        let (name, cost) = (peer.name(), peers::measure(peer)?);
+        measurements.extend([
+            (format!("{name}_us"), cost.request_us),
+            (format!("{name}_kib"), cost.connection_kib),
+            (format!("{name}_ratio"), sync_us / cost.request_us),
+        ]);
+    }
+    Ok(measurements)
 }
 
 /// Replaces keys of `steady`. A sync is due 60 ms after the previous one, which two cores cannot keep up with.
 const CLOSED_LOOP: &str = r#"
 warm_up = "0s"
-referees = []
+invariants = []
 generator = { lateness_p99_at_most = "10s" }
 population = [{ name = "nodes", count = 1000, tempo = 0.002, arrival = { ramp = { over = "4s" } } }]
 expect = [{ enrolled = { exactly = "all" } }, { share = { endpoint = "sync", outcome = "ok", at_least = 0.999 } }]
@@ -170,7 +139,12 @@ pub(crate) fn large_fleet(loadgen: &str) -> Result<Measurements> {
         .response
         .context("no sync was measured")?;
     let lateness = result.figures.lateness.context("no request was measured")?;
-    Ok([
+    let total = result.account.total();
+    let failures = total
+        .ended
+        .iter()
+        .filter(|(outcome, _)| !outcome.is_success() && *outcome != Outcome::Aborted);
+    Ok(named([
         (
             "agent_kib",
             result.generator.rss_bytes_peak as f64 / 1024.0 / agents,
@@ -178,17 +152,10 @@ pub(crate) fn large_fleet(loadgen: &str) -> Result<Measurements> {
         ("portal_kib", last.2 / agents),
         ("generator_cores", cores(0)),
         ("portal_cores", cores(1)),
-        ("requests", result.account.total().started as f64),
-        (
-            "errors",
-            failed_requests(&result)
-                .iter()
-                .map(|(_, count)| *count as f64)
-                .sum(),
-        ),
+        ("requests", total.started as f64),
+        ("errors", failures.map(|(_, count)| *count as f64).sum()),
         ("account_errors", result.counter_errors().len() as f64),
         ("response_p99_ms", response.p99.0 as f64 / 1e3),
         ("lateness_p99_ms", lateness.p99.0 as f64 / 1e3),
-    ]
-    .into())
+    ]))
 }

@@ -10,21 +10,9 @@ use rustix::time::{ClockId, clock_gettime};
 /// The unit of CPU time in `/proc`, the same on every Linux system (`USER_HZ`).
 const TICKS_PER_SECOND: f64 = 100.0;
 
-pub(crate) fn process_cpu_seconds() -> f64 {
-    seconds(ClockId::ProcessCPUTime)
-}
-
-pub(crate) fn thread_cpu_seconds() -> f64 {
-    seconds(ClockId::ThreadCPUTime)
-}
-
 /// Returns the monotonic time since boot.
 pub(crate) fn uptime_seconds() -> f64 {
-    seconds(ClockId::Monotonic)
-}
-
-fn seconds(clock: ClockId) -> f64 {
-    let time = clock_gettime(clock);
+    let time = clock_gettime(ClockId::Monotonic);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 

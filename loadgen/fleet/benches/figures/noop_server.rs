@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use fleet::usage::{process_cpu_us, raise_files_limit};
+use fleet::usage::raise_files_limit;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
@@ -28,10 +28,8 @@ use tokio::sync::watch;
 
 use crate::example::settled_node;
 
-/// The files in the server's directory: a sample report, the response body and the CA certificate.
+/// The sample report in the server's directory.
 pub(crate) const REPORT: &str = "report.json";
-pub(crate) const RESPONSE: &str = "answer.json";
-pub(crate) const CA: &str = "ca.pem";
 
 /// The server's port and counters.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -43,8 +41,6 @@ pub(crate) struct ServerStats {
     pub(crate) open: u64,
     /// Connections accepted since the start.
     pub(crate) accepted: u64,
-    /// The CPU time of the server process.
-    pub(crate) cpu_us: u64,
 }
 
 /// A handle to the server process.
@@ -55,7 +51,7 @@ pub(crate) struct NoopServer {
 }
 
 impl NoopServer {
-    /// Starts the server, which writes its files to `directory`.
+    /// Starts the server, which writes the sample report to `directory`.
     pub(crate) fn start(directory: &Path) -> Result<Self> {
         let mut process = Command::new(env::current_exe()?)
             .arg("nothing")
@@ -100,8 +96,6 @@ pub(crate) fn run_server(directory: &Path) -> Result<()> {
     let response_body = Bytes::from(serde_json::to_vec(&example.response)?);
     let certificate = Certificate::self_signed(None)?;
     fs::write(directory.join(REPORT), serde_json::to_vec(&example.report)?)?;
-    fs::write(directory.join(RESPONSE), &response_body)?;
-    fs::write(directory.join(CA), certificate.ca_pem().unwrap_or_default())?;
     drop(example);
     raise_files_limit();
 
@@ -128,7 +122,6 @@ pub(crate) fn run_server(directory: &Path) -> Result<()> {
             requests: requests.load(Relaxed),
             open: connections.open.load(Relaxed),
             accepted: connections.accepted.load(Relaxed),
-            cpu_us: process_cpu_us(),
         };
         writeln!(io::stdout(), "{}", serde_json::to_string(&stats)?)?;
     }

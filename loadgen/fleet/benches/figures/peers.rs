@@ -1,10 +1,8 @@
-//! Measures the cost of posting a report to the no-op server, for our transport and for other load
-//! generators.
+//! Measures what it costs other load generators to post a report to the no-op server.
 //!
 //! All clients are measured in the same way, from outside: the kernel supplies the usage of the
 //! process tree, and the server counts the requests. A client's own statistics are ignored.
 
-use std::env;
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -13,11 +11,10 @@ use std::time::Duration;
 
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use fleet::usage::raise_files_limit;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::Measurements;
 use crate::machine::{ProcessTree, wait};
 use crate::noop_server::{NoopServer, REPORT, ServerStats};
 
@@ -25,28 +22,28 @@ use crate::noop_server::{NoopServer, REPORT, ServerStats};
 /// from the larger run.
 const FEW_CONNECTIONS: u64 = 100;
 const MANY_CONNECTIONS: u64 = 1_000;
-/// The timeout for opening all connections. Locust is the slowest, because it warns above 100 new
-/// users per second.
+/// The timeout for opening all connections.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 const SETTLE: Duration = Duration::from_secs(1);
 const MEASURE: Duration = Duration::from_secs(4);
 /// Clients exit after this time if they are not killed first.
 const CLIENT_SECONDS_MAX: u64 = 90;
 
-/// A client to measure. External ones carry the path of their binary.
+/// A client to measure, with the path of its binary.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Peer<'a> {
-    /// The agents' transport.
-    Ours,
     Wrk(&'a str),
     Oha(&'a str),
-    Hey(&'a str),
     K6(&'a str),
-    Locust(&'a str),
-    Goose(&'a str),
 }
 
-pub(crate) fn measure(peer: Peer<'_>) -> Result<Measurements> {
+/// A client's CPU time per request and memory per connection.
+pub(crate) struct Cost {
+    pub(crate) request_us: f64,
+    pub(crate) connection_kib: f64,
+}
+
+pub(crate) fn measure(peer: Peer<'_>) -> Result<Cost> {
     let allowed = raise_files_limit();
     ensure!(
         allowed > MANY_CONNECTIONS + 100,
@@ -71,22 +68,16 @@ pub(crate) fn measure(peer: Peer<'_>) -> Result<Measurements> {
     server.stop()?;
     let requests = (many.last.requests - many.first.requests) as f64;
     ensure!(requests > 0.0, "the server received no requests");
-    let server_us = many.last.cpu_us - many.first.cpu_us;
+    ensure!(
+        many.last.accepted == many.first.accepted,
+        "{} did not reuse its connections",
+        peer.name()
+    );
     let memory = many.resident_kib - few.resident_kib;
-    Ok([
-        ("client_us", many.client_us / requests),
-        ("server_us", server_us as f64 / requests),
-        (
-            "connection_kib",
-            memory / (MANY_CONNECTIONS - FEW_CONNECTIONS) as f64,
-        ),
-        ("requests_per_second", requests / many.seconds),
-        (
-            "handshakes",
-            (many.last.accepted - many.first.accepted) as f64,
-        ),
-    ]
-    .into())
+    Ok(Cost {
+        request_us: many.client_us / requests,
+        connection_kib: memory / (MANY_CONNECTIONS - FEW_CONNECTIONS) as f64,
+    })
 }
 
 /// The samples of one client run.
@@ -94,7 +85,6 @@ struct ClientRun {
     first: ServerStats,
     last: ServerStats,
     client_us: f64,
-    seconds: f64,
     /// Sampled after the connections have settled.
     resident_kib: f64,
 }
@@ -108,7 +98,7 @@ fn run(
 ) -> Result<ClientRun> {
     let clock = SystemClock::start();
     let client = Client::start(
-        peer.command(directory, server.stats()?.port, connections)?,
+        peer.command(directory, server.stats()?.port, connections),
         directory,
     )?;
     let mut stats = server.stats()?;
@@ -134,9 +124,9 @@ fn run(
         }
     }
     wait(SETTLE);
-    let (first, before, started_at) = (server.stats()?, client.tree()?, clock.now());
+    let (first, before) = (server.stats()?, client.tree()?);
     wait(measure);
-    let (last, after, ended_at) = (server.stats()?, client.tree()?, clock.now());
+    let (last, after) = (server.stats()?, client.tree()?);
     ensure!(
         last.open >= connections,
         "{} of {connections} connections are open at the end: {}",
@@ -147,12 +137,10 @@ fn run(
     while server.stats()?.open > 0 {
         wait(Duration::from_millis(20));
     }
-    let elapsed_ms = ended_at.monotonic.as_ms() - started_at.monotonic.as_ms();
     Ok(ClientRun {
         first,
         last,
         client_us: (after.cpu_seconds - before.cpu_seconds) * 1e6,
-        seconds: elapsed_ms as f64 / 1e3,
         resident_kib: before.resident_kib,
     })
 }
@@ -219,26 +207,21 @@ impl Drop for Client {
     }
 }
 
-impl<'a> Peer<'a> {
-    pub(crate) fn from_name(name: &str, program: &'a str) -> Result<Self> {
-        Ok(match name {
-            "wrk" => Peer::Wrk(program),
-            "oha" => Peer::Oha(program),
-            "hey" => Peer::Hey(program),
-            "k6" => Peer::K6(program),
-            "locust" => Peer::Locust(program),
-            "goose" => Peer::Goose(program),
-            _ => bail!("unknown peer {name}"),
-        })
+impl Peer<'_> {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Peer::Wrk(_) => "wrk",
+            Peer::Oha(_) => "oha",
+            Peer::K6(_) => "k6",
+        }
     }
 
     /// Builds the command that posts in a closed loop over `connections` connections, without
     /// requiring a trusted certificate.
-    fn command(self, directory: &Path, port: u16, connections: u64) -> Result<Command> {
+    fn command(self, directory: &Path, port: u16, connections: u64) -> Command {
         let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/peers");
         let body = directory.join(REPORT);
-        let base = format!("https://127.0.0.1:{port}");
-        let url = format!("{base}/sync");
+        let url = format!("https://127.0.0.1:{port}/sync");
         let connections = connections.to_string();
         let duration = format!("{CLIENT_SECONDS_MAX}s");
         let json = "application/json";
@@ -252,13 +235,7 @@ impl<'a> Peer<'a> {
         };
         let path = |path: &Path| path.to_string_lossy().into_owned();
         let (body, script) = (path(&body), |name: &str| path(&scripts.join(name)));
-        Ok(match self {
-            Peer::Ours => {
-                let own_exe = env::current_exe()?;
-                let directory = path(directory);
-                let port = port.to_string();
-                command(&path(&own_exe), &["post", &directory, &port, &connections])
-            }
+        match self {
             Peer::Wrk(program) => command(
                 program,
                 &[
@@ -295,30 +272,6 @@ impl<'a> Peer<'a> {
                     &url,
                 ],
             ),
-            // hey uses `PortalKind` as the TLS server name, and rustls rejects the default of
-            // address and port.
-            Peer::Hey(program) => command(
-                program,
-                &[
-                    "-c",
-                    &connections,
-                    "-z",
-                    &duration,
-                    "-m",
-                    "POST",
-                    "-T",
-                    json,
-                    "-A",
-                    json,
-                    "-host",
-                    "localhost",
-                    "-t",
-                    "30",
-                    "-D",
-                    &body,
-                    &url,
-                ],
-            ),
             Peer::K6(program) => command(
                 program,
                 &[
@@ -335,40 +288,6 @@ impl<'a> Peer<'a> {
                     &script("k6.js"),
                 ],
             ),
-            Peer::Locust(program) => command(
-                program,
-                &[
-                    "--headless",
-                    "--skip-log",
-                    "--only-summary",
-                    "--host",
-                    &base,
-                    "--users",
-                    &connections,
-                    "--spawn-rate",
-                    "100",
-                    "--run-time",
-                    &duration,
-                    "--locustfile",
-                    &script("locustfile.py"),
-                ],
-            ),
-            Peer::Goose(program) => command(
-                program,
-                &[
-                    "--host",
-                    &base,
-                    "--users",
-                    &connections,
-                    "--increase-rate",
-                    &connections,
-                    "--run-time",
-                    &duration,
-                    "--accept-invalid-certs",
-                    "--no-telnet",
-                    "--no-print-metrics",
-                ],
-            ),
-        })
+        }
     }
 }

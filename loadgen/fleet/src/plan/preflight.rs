@@ -15,14 +15,14 @@ pub use crate::deprecated::in_preflight::*;
 
 /// Open files reserved for uses other than agent connections.
 const FILES_SPARE: u64 = 200;
-/// Memory of a connected agent: engine, node model, HTTP and TLS (measured, docs/component-benchmarks.md).
+/// Memory of a connected agent: engine, node model, HTTP and TLS (measured, docs/benchmarks.md).
 const AGENT_BYTES: u64 = 45 * 1024;
 /// Memory of a connection at the embedded portal, its agent's records included.
 const PORTAL_BYTES: u64 = 45 * 1024;
 /// Base memory of a process: histograms, series, code.
 const PROCESS_BYTES: u64 = 96 * 1024 * 1024;
 /// The minimum CPU time of a sync on an otherwise idle generator, and below on the portal
-/// (measured, docs/component-benchmarks.md).
+/// (measured, docs/benchmarks.md).
 const SYNC_US: u64 = 60;
 const PORTAL_SYNC_US: u64 = 70;
 /// Above this number of connections from one address to one port, the kernel's search for a free

@@ -221,7 +221,7 @@ fn every_operation_survives_every_crash_and_second_crash_in_recovery() {
         return;
     }
     let recoveries: u64 = for_each(&cells, name, run_cell).into_iter().sum();
-    let counts = json!({"cells": cells.len(), "crashes while recovering": recoveries});
+    let counts = json!({"first crashes": cells.len(), "crashes while recovering": recoveries});
     let mut out = io::stdout().lock();
     writeln!(
         out,
