@@ -18,6 +18,9 @@ pub struct SystemClock {
     wall_ms_at_start: i64,
     offset_ms: i64,
     drift_ppm: i64,
+    /// Timers fire only at multiples of `tick_ms`, plus `phase_ms`.
+    tick_ms: u16,
+    phase_ms: u16,
 }
 
 impl SystemClock {
@@ -43,6 +46,8 @@ impl SystemClock {
             wall_ms_at_start: i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX),
             offset_ms: 0,
             drift_ppm: 0,
+            tick_ms: 1,
+            phase_ms: 0,
         }
     }
 
@@ -55,6 +60,25 @@ impl SystemClock {
             drift_ppm,
             ..self
         }
+    }
+
+    /// Returns a clock whose timers fire only every `tick_ms`, starting at `phase_ms`. Many timers
+    /// then share one wake-up of their thread.
+    #[must_use]
+    pub fn with_tick(self, tick_ms: u16, phase_ms: u16) -> Self {
+        let tick_ms = tick_ms.max(1);
+        Self {
+            tick_ms,
+            phase_ms: phase_ms % tick_ms,
+            ..self
+        }
+    }
+
+    /// The time at which a timer for `at` fires.
+    pub fn next_tick(&self, at: Monotonic) -> Monotonic {
+        let (tick, phase) = (u64::from(self.tick_ms), u64::from(self.phase_ms));
+        let wait = (tick + phase - at.as_ms() % tick) % tick;
+        Monotonic::from_ms(at.as_ms().saturating_add(wait))
     }
 
     /// The current time, with monotonic time measured from `start`.
@@ -110,7 +134,7 @@ impl Clock for SystemClock {
     }
 
     async fn sleep_until(&self, at: Monotonic) {
-        sleep_until(self.start, at).await;
+        sleep_until(self.start, self.next_tick(at)).await;
     }
 }
 
@@ -140,6 +164,17 @@ mod tests {
         assert_eq!(now.wall.unix_ms() - before.wall.unix_ms(), 20_000);
         assert_eq!(skewed.monotonic, now.monotonic);
         assert_eq!(skewed.wall.unix_ms() - now.wall.unix_ms(), -90_000 + 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn timers_fire_at_the_next_tick() {
+        let clock = SystemClock::start().with_tick(20, 7);
+        for (due, fired) in [(0, 7), (7, 7), (8, 27), (46, 47), (1_000, 1_007)] {
+            clock.sleep_until(Monotonic::from_ms(due)).await;
+            assert_eq!(clock.now().monotonic.as_ms(), fired);
+        }
+        let never = Monotonic::from_ms(u64::MAX);
+        assert_eq!(clock.next_tick(never), never);
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,10 +5,12 @@
 
 mod content_watch;
 mod host;
+mod on_wake;
 mod presence;
 
 use std::collections::HashMap;
 use std::future::pending;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -28,6 +30,7 @@ use tokio::sync::watch;
 use tracing::Instrument as _;
 
 use self::content_watch::ContentWatch;
+use self::on_wake::on_wake;
 use self::presence::Presence;
 pub(super) use self::presence::Size;
 use crate::live::manifest_cache::{CachingPortal, ManifestCache};
@@ -110,8 +113,11 @@ impl Outage {
 
 /// Sleeps until `offset` after the start of the run.
 async fn sleep_until_offset(clock: SystemClock, offset: Duration) {
-    let ms = u64::try_from(offset.as_millis()).unwrap_or(u64::MAX);
-    clock.sleep_until(Monotonic::from_ms(ms)).await;
+    clock.sleep_until(monotonic(offset)).await;
+}
+
+fn monotonic(offset: Duration) -> Monotonic {
+    Monotonic::from_ms(u64::try_from(offset.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// The state that the live agents of a population share.
@@ -216,6 +222,13 @@ impl PopulationContext {
         }
     }
 
+    /// How late it is for a timer that was set for `offset`.
+    fn delay_since(&self, offset: Duration) -> Duration {
+        let due = self.clock.next_tick(monotonic(offset));
+        self.since_start()
+            .saturating_sub(Duration::from_millis(due.as_ms()))
+    }
+
     fn since_start(&self) -> Duration {
         Duration::from_millis(self.clock.now().monotonic.as_ms())
     }
@@ -294,6 +307,16 @@ pub(super) fn run_agent(
     }
 }
 
+/// The reason that a running agent ends before the run does.
+enum Interruption {
+    /// The crash that `crash_share` plans.
+    Crash,
+    PowerCut(Duration),
+    Reboot,
+    /// Only the agent's process restarts.
+    Restart,
+}
+
 /// Runs and reboots an agent until it is paused or the run ends. `boots` counts the boots across
 /// pauses.
 async fn run_boots(
@@ -355,7 +378,7 @@ async fn run_boots(
             is_restart = true;
             continue;
         }
-        let recorder = recorder.with_start_delay(context.since_start().saturating_sub(up_at));
+        let recorder = recorder.with_start_delay(context.delay_since(up_at));
         let world = World {
             portal: CachingPortal {
                 portal: HttpPortal::new(
@@ -391,31 +414,39 @@ async fn run_boots(
         );
         // The span adds the node name to the agent's log events.
         let span = tracing::error_span!(target: "agent_drive", "agent", node = %spec.node);
-        let running = Box::pin(driver.run(presence.end()).instrument(span));
-        let crashes = async {
-            match crash_at {
-                Some(offset) => context.sleep_until(offset).await,
-                None => pending().await,
+        let stop = pin!(presence.end());
+        let running = Box::pin(driver.run(on_wake(stop)).instrument(span));
+        let planned_crash = crash_at;
+        let interruption = pin!(async {
+            tokio::select! {
+                biased;
+                () = context.sleep_until(planned_crash.unwrap_or_default()), if planned_crash.is_some() => Interruption::Crash,
+                duration = Outage::wait_for_next(&mut outages, spec.index) => Interruption::PowerCut(duration),
+                () = node.wait_for_reboot() => Interruption::Reboot,
+                () = node.wait_for_rollback() => Interruption::Restart,
             }
-        };
-        let mut outage_duration = Duration::ZERO;
+        });
         // Dropping the `running` future simulates the crash.
-        tokio::select! {
+        let interruption = tokio::select! {
             biased;
             exit = running => match exit {
                 ExitReason::Stopped => return,
-                ExitReason::Exited => is_restart = true,
+                ExitReason::Exited => Interruption::Restart,
             },
-            () = crashes => {
+            interruption = on_wake(interruption) => interruption,
+        };
+        let mut outage_duration = Duration::ZERO;
+        match interruption {
+            Interruption::Crash => {
                 crash_at = None;
                 node.crash(crash_remnants(spec), Duration::ZERO);
             }
-            duration = Outage::wait_for_next(&mut outages, spec.index) => {
+            Interruption::PowerCut(duration) => {
                 outage_duration = duration;
                 node.crash(crash_remnants(spec), duration);
             }
-            () = node.wait_for_reboot() => {}
-            () = node.wait_for_rollback() => is_restart = true,
+            Interruption::Reboot => {}
+            Interruption::Restart => is_restart = true,
         }
         recorder.set_state(Gauge::Down);
         down_at = context.since_start() + outage_duration;

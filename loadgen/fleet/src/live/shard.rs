@@ -10,6 +10,7 @@ mod lifecycle;
 mod progress;
 mod results;
 mod steps;
+mod tick;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

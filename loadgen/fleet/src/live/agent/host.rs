@@ -99,7 +99,7 @@ pub(super) async fn run_check_ins(
                 }
             }
         };
-        let recorder = recorder.with_start_delay(started_at.saturating_sub(due));
+        let recorder = recorder.with_start_delay(context.delay_since(due));
         let portal = HttpManager::new(&context.transport, key, recorder.clone());
         let world = World {
             portal: portal

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::tick::timer_tick;
 use super::{PendingAgent, Shard};
 use crate::live::agent::{Clusters, Role, Stage, run_agent};
 use crate::metrics::collector::AgentRecorder;
@@ -27,7 +28,8 @@ impl WorkerRequest<Shard> for Begin {
     type Answer = ();
 
     async fn done_by(self, shard: &mut Shard) {
-        shard.clock = SystemClock::starting_at(self.at.instant());
+        let (tick_ms, phase_ms) = timer_tick(&shard.scenario.populations, &shard.rosters);
+        shard.clock = SystemClock::starting_at(self.at.instant()).with_tick(tick_ms, phase_ms);
         let contexts = shard.population_contexts();
         let mut clusters = Clusters::default();
         for PendingAgent {

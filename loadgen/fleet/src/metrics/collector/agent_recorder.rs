@@ -114,11 +114,16 @@ impl Meter for AgentRecorder {
     }
 
     fn ended(&mut self, call: &CallRecord) {
+        let started = self.micros(call.started);
+        // The wait for a timer tick is planned, so it is neither lateness nor part of the response time.
+        let tick_wait =
+            run_time(self.clock.next_tick(call.intended)).since(run_time(call.intended));
+        let due = self.due(call.intended);
         let sample = Sample {
             endpoint: call.endpoint,
             outcome: call.outcome,
-            intended: self.due(call.intended),
-            started: self.micros(call.started),
+            intended: due + tick_wait.min(started.since(due)),
+            started,
             first_byte_out: call.first_byte_out.map(|at| self.micros(at)),
             ended: self.micros(call.ended),
             connect: call.connect.map(|connect| ConnectTimes {
