@@ -6,6 +6,7 @@
 //! as excused.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -105,6 +106,8 @@ pub struct AnomalyDetector {
 struct AgentHistory {
     /// The time of the latest response.
     ended: Duration,
+    /// The [`report_hash`] of the latest report, if it had no unknown fields.
+    known_report: Option<u64>,
     last_sync: Option<Duration>,
     /// The time up to which past syncs have used the rate budget. Each sync uses one minimum
     /// interval.
@@ -128,6 +131,11 @@ impl AnomalyDetector {
 
     pub fn clear(&mut self) {
         self.agents.clear();
+    }
+
+    /// The [`report_hash`] that was last stored for an agent.
+    pub(super) fn known_report(&mut self, agent: &AgentId) -> Option<&mut Option<u64>> {
+        Some(&mut self.agents.get_mut(agent)?.known_report)
     }
 
     /// Returns the anomalies of a request, given the agent's earlier ones. Requests must be passed
@@ -182,6 +190,15 @@ impl AgentHistory {
 /// Limits on the number and length of reported unknown field paths.
 const UNKNOWN_FIELDS_MAX: usize = 10;
 const FIELD_PATH_BYTES_MAX: usize = 100;
+
+/// Hashes a report without its sequence number, which is all that changes between most syncs. Returns `None` for an agent's first
+/// report, and for a layout other than ours.
+pub(super) fn report_hash(body: &[u8]) -> Option<u64> {
+    let text = body.strip_prefix(br#"{"protocol":1,"sequence":"#)?;
+    let (digits, rest) = text.split_at(text.iter().position(|byte| !byte.is_ascii_digit())?);
+    let hasher = BuildHasherDefault::<DefaultHasher>::default();
+    (!matches!(digits, b"0" | b"1")).then(|| hasher.hash_one(rest))
+}
 
 /// The results of inspecting the fields of a request body.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -310,6 +327,17 @@ mod tests {
             .collect();
         let many = BodyFields::inspect(Endpoint::Sync, format!("{{{many}\"x\":1}}").as_bytes());
         assert!(many.unknown.len() == 10 && many.unknown.iter().all(|name| name.len() == 100));
+    }
+
+    #[test]
+    fn report_hash_ignores_only_the_sequence_number() {
+        let hash = |sequence: u32, rest: &str| {
+            report_hash(format!(r#"{{"protocol":1,"sequence":{sequence},{rest}}}"#).as_bytes())
+        };
+        assert!(hash(2, r#""a":1"#).is_some());
+        assert_eq!(hash(2, r#""a":1"#), hash(100, r#""a":1"#));
+        assert_ne!(hash(2, r#""a":1"#), hash(2, r#""b":1"#));
+        assert_eq!(hash(1, r#""a":1"#), None);
     }
 
     #[test]

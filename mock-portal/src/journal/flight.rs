@@ -15,7 +15,7 @@ use protocol::id::AgentId;
 use protocol::problem::ProblemCode;
 use tokio::time::Instant;
 
-use super::flag::{BodyFields, RequestTiming};
+use super::flag::{BodyFields, RequestTiming, report_hash};
 use super::{Entry, Flag, Journal, Line, Match, Node, Page, Ring, StoredBody};
 use crate::agent_api::{Aborted, BODY_TIME_MAX, read_body};
 use crate::clock::Clock;
@@ -306,7 +306,18 @@ impl Flight<'_> {
             return;
         };
         let canonical = dialect.request_to_canonical(endpoint, body).ok();
-        let fields = BodyFields::inspect(endpoint, canonical.as_deref().unwrap_or_default());
+        let canonical = canonical.as_deref().unwrap_or_default();
+        let hash = report_hash(canonical).filter(|_| endpoint == Endpoint::Sync);
+        let is_known = hash.is_some()
+            && self
+                .journal
+                .detector()
+                .known_report(agent)
+                .is_some_and(|known| *known == hash);
+        let fields = match is_known {
+            true => BodyFields::default(),
+            false => BodyFields::inspect(endpoint, canonical),
+        };
         let timing = RequestTiming {
             endpoint,
             began: self.started_at,
@@ -316,6 +327,8 @@ impl Flight<'_> {
         outcome.flags = self.journal.evaluate(agent, timing);
         if !fields.unknown.is_empty() {
             outcome.flags.push(Flag::UnknownMembers);
+        } else if !is_known && let Some(known) = self.journal.detector().known_report(agent) {
+            *known = hash;
         }
         outcome.unknown_members = fields.unknown;
     }
