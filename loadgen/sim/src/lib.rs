@@ -13,6 +13,7 @@ pub mod disk;
 pub mod faults;
 pub mod host;
 pub mod invariants;
+pub mod sealing;
 pub mod signing;
 pub mod simulation;
 pub mod site;

@@ -112,6 +112,7 @@ impl PortalSetup {
     pub(crate) fn settings(&self) -> portal_core::Settings {
         portal_core::Settings {
             fault_seed: Some(self.fault_seed),
+            seal: fleet_sim::sealing::seal,
             ..portal_core::Settings::of_seed(self.seed)
         }
     }

@@ -12,8 +12,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::effects::{EffectCounter, TaskError};
 use super::{Bootstrap, Keys, SimHost};
-use crate::boxes;
 use crate::signing::NodeKey;
+use crate::{boxes, sealing};
 
 /// Bounds the cache of opened secrets if the agent never opens any, which would replace it.
 const REVEALED_MAX: usize = 16;
@@ -171,5 +171,5 @@ fn unseal<'a>(
     let fake = keys
         .clone()
         .find_map(|it| Some((it.handle, boxes::open(&it.handle.sealing, sealed)?)));
-    fake.or_else(|| keys.find_map(|it| Some((it.handle, it.sealing.open(sealed).ok()?))))
+    fake.or_else(|| keys.find_map(|it| Some((it.handle, sealing::open(&it.sealing, sealed).ok()?))))
 }

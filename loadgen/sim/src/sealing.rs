@@ -1,0 +1,118 @@
+//! Real sealed boxes for simulated nodes and the embedded portal, with the same bytes as
+//! [`protocol::seal`].
+//!
+//! X25519 is two fifths of an enrollment's cost on both sides. The `fast-signing` feature takes it
+//! from aws-lc. Whatever that does not accept is left to `protocol`, so errors are those of a real
+//! node.
+
+use protocol::seal::{Sealed, SealingPublicKey, SealingSecretKey, Secret, Unopenable};
+use rand_chacha::ChaCha20Rng;
+
+/// Creates a box. Has the signature of [`portal_core::Settings::seal`].
+pub fn seal(recipient: &SealingPublicKey, secret: &[u8], rng: &mut ChaCha20Rng) -> Sealed {
+    #[cfg(feature = "fast-signing")]
+    if let Some(sealed) = fast::seal(recipient, secret, rng) {
+        return sealed;
+    }
+    protocol::seal::seal(recipient, secret, rng)
+}
+
+/// Like [`SealingSecretKey::open`].
+pub(crate) fn open(key: &SealingSecretKey, sealed: &Sealed) -> Result<Secret, Unopenable> {
+    #[cfg(feature = "fast-signing")]
+    if let Some(secret) = fast::open(key, sealed) {
+        return Ok(secret);
+    }
+    key.open(sealed)
+}
+
+#[cfg(feature = "fast-signing")]
+mod fast {
+    use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};
+    use blake2::{Blake2b, Digest as _};
+    use crypto_secretbox::aead::Aead as _;
+    use crypto_secretbox::consts::U24;
+    use crypto_secretbox::{Kdf as _, Key, KeyInit as _, Nonce, XSalsa20Poly1305};
+    use rand_chacha::rand_core::Rng as _;
+
+    use super::{ChaCha20Rng, Sealed, SealingPublicKey, SealingSecretKey, Secret};
+
+    pub(super) fn seal(
+        recipient: &SealingPublicKey,
+        secret: &[u8],
+        rng: &mut ChaCha20Rng,
+    ) -> Option<Sealed> {
+        let mut seed = [0; 32];
+        rng.fill_bytes(&mut seed);
+        let (ephemeral, cipher) = exchange(&seed, &recipient.0)?;
+        let ciphertext = cipher
+            .encrypt(&nonce(&ephemeral, &recipient.0), secret)
+            .ok()?;
+        Some(Sealed::from_bytes([&ephemeral[..], &ciphertext].concat()))
+    }
+
+    pub(super) fn open(key: &SealingSecretKey, sealed: &Sealed) -> Option<Secret> {
+        let (ephemeral, ciphertext) = sealed.as_bytes().split_first_chunk()?;
+        let (recipient, cipher) = exchange(key.seed(), ephemeral)?;
+        let secret = cipher.decrypt(&nonce(ephemeral, &recipient), ciphertext);
+        secret.ok().map(Secret::from)
+    }
+
+    /// Returns the public key of `seed`, and the cipher that it shares with `peer`.
+    fn exchange(seed: &[u8; 32], peer: &[u8; 32]) -> Option<([u8; 32], XSalsa20Poly1305)> {
+        let key = PrivateKey::from_private_key(&X25519, seed).ok()?;
+        let public = key.compute_public_key().ok()?.as_ref().try_into().ok()?;
+        let cipher = agree(&key, UnparsedPublicKey::new(&X25519, peer), (), |shared| {
+            let key = XSalsa20Poly1305::kdf(Key::from_slice(shared), &[0; 16].into());
+            Ok(XSalsa20Poly1305::new(&key))
+        });
+        Some((public, cipher.ok()?))
+    }
+
+    fn nonce(ephemeral: &[u8; 32], recipient: &[u8; 32]) -> Nonce {
+        Blake2b::<U24>::new()
+            .chain_update(ephemeral)
+            .chain_update(recipient)
+            .finalize()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand_chacha::rand_core::SeedableRng as _;
+
+    use super::*;
+
+    #[test]
+    fn boxes_match_reference_implementation() {
+        for seed in 0..32 {
+            let key = SealingSecretKey::from_seed([seed; 32]);
+            let secret = vec![seed; usize::from(seed) * 7];
+            let rng = || ChaCha20Rng::from_seed([!seed; 32]);
+            let reference = protocol::seal::seal(&key.public(), &secret, &mut rng());
+            assert_eq!(seal(&key.public(), &secret, &mut rng()), reference);
+            assert_eq!(open(&key, &reference).unwrap().expose(), secret);
+            #[cfg(feature = "fast-signing")]
+            assert!(
+                fast::open(&key, &reference).is_some()
+                    && fast::seal(&key.public(), &secret, &mut rng()).is_some()
+            );
+        }
+    }
+
+    #[test]
+    fn invalid_boxes_have_the_errors_of_a_real_node() {
+        let key = SealingSecretKey::from_seed([1; 32]);
+        let other = SealingSecretKey::from_seed([2; 32]).public();
+        for (sealed, error) in [
+            (
+                seal(&other, b"x", &mut ChaCha20Rng::from_seed([3; 32])),
+                Unopenable::Authentication,
+            ),
+            (Sealed::from_bytes(vec![0; 64]), Unopenable::LowOrder),
+            (Sealed::from_bytes(vec![9; 40]), Unopenable::TooShort),
+        ] {
+            assert_eq!(open(&key, &sealed).unwrap_err(), error);
+        }
+    }
+}
