@@ -300,7 +300,11 @@ fn documents_and_sites_reach_one_population_and_hosts_crash() {
             .map(|it| it.outcome_at(record::Micros(u64::MAX)).unwrap().meant)
             .collect();
         assert_eq!(targets, [2, 3, 7, 7]);
-        assert!(result.timeline[1].what.ends_with(", in `early-nodes` only"));
+        assert!(
+            result.timeline[1]
+                .what
+                .starts_with("every cluster of `early-nodes` gets")
+        );
         let convergence = serde_json::json!(result.fleet.convergence);
         let documents = convergence["documents"].as_array().unwrap().iter();
         assert_eq!(
@@ -309,4 +313,20 @@ fn documents_and_sites_reach_one_population_and_hosts_crash() {
         );
         assert_eq!(result.fleet.crashes, 2);
     }
+}
+
+#[test]
+fn embedded_manager_serves_snapshots_larger_than_a_portal_response() {
+    let dir = TestDir::with_scenario(
+        r#"
+        name = "large-site"
+        duration = "3s"
+        generator = { lateness_p99_at_most = "30s" }
+        population = [{ name = "hosts", protocol = "check-in", count = 1, node = { boot_time = "0s" } }]
+        portal.site.services = 3000
+        expect = [{ share = { endpoint = "check-in", outcome = "answer_too_large", at_most = 0.0 } }]
+        "#,
+    );
+    dir.run(&[]).assert_verdict(0, "PASS");
+    assert!(check_ins(&dir.result(), Outcome::Ok) > 0);
 }

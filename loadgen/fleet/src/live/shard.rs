@@ -76,6 +76,8 @@ pub struct Shard {
     scenario: Arc<Scenario>,
     rosters: Vec<IndexRange>,
     transport: Transport,
+    /// For hosts that check in with the embedded portal. A snapshot may be larger than a portal's response.
+    check_in_transport: Transport,
     release_keys: Arc<ReleaseKeys>,
     address: TargetAddress,
     /// Present if the target is external.
@@ -159,7 +161,9 @@ impl Shard {
         let mut shard = Self {
             rosters: setup.rosters.iter().map(Roster::range).collect(),
             transport: setup.portal.transport()?,
-
+            check_in_transport: setup
+                .portal
+                .transport_up_to(protocol::checkin::RESPONSE_BYTES_MAX)?,
             release_keys,
             collectors: Vec::new(),
             clusters: Vec::new(),
@@ -266,7 +270,10 @@ impl Shard {
                     &self.release_keys,
                     &self.faults,
                 ),
-                transport: self.transport.clone(),
+                transport: match (population.protocol, &self.external) {
+                    (Protocol::CheckIn, None) => self.check_in_transport.clone(),
+                    _ => self.transport.clone(),
+                },
                 spoken: self
                     .external
                     .as_ref()

@@ -30,6 +30,11 @@ impl TargetAddress {
     /// # Errors
     /// If the URL or the CA certificate is invalid.
     pub fn transport(&self) -> Result<Transport, String> {
+        self.transport_up_to(self.response_bytes_max())
+    }
+
+    /// Like [`Self::transport`], with this limit on the size of a response.
+    pub(crate) fn transport_up_to(&self, response_bytes_max: usize) -> Result<Transport, String> {
         let trust = match &self.ca_pem {
             Some(pem) => Trust::only_pem(pem.as_bytes()).map_err(|error| error.to_string())?,
             None => Trust::Platform,
@@ -43,7 +48,7 @@ impl TargetAddress {
         let settings = Settings {
             proxy: None,
             time_outs: Timeouts::default(),
-            answer_bytes_max: self.response_bytes_max(),
+            answer_bytes_max: response_bytes_max,
         };
         Transport::new(base, &tls, settings).map_err(|error| error.to_string())
     }
