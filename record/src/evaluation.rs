@@ -204,8 +204,11 @@ impl Evaluation {
 impl ViolationDetails {
     /// Builds the details from the time of the first violation, the known agent names and the total
     /// number of agents. Returns `None` if neither a time nor a name is known.
-    pub fn new(at: Option<Micros>, (agents, count): (Vec<AgentName>, u64)) -> Option<Self> {
+    pub fn new(at: Option<Micros>, (mut agents, count): (Vec<AgentName>, u64)) -> Option<Self> {
         let more = count.saturating_sub(agents.len() as u64);
+        // An agent is ranked once for each of its operations.
+        let mut named = std::collections::BTreeSet::new();
+        agents.retain(|agent| named.insert(agent.clone()));
         let by = (!agents.is_empty()).then_some(Violators {
             agents,
             more,
@@ -358,6 +361,16 @@ fn format_rounded(value: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_each_agent_once() {
+        let agents = ["a", "b", "a"].map(|node| AgentName {
+            cluster: "c".to_owned(),
+            node: node.to_owned(),
+        });
+        let details = ViolationDetails::new(None, (agents.to_vec(), 3)).unwrap();
+        assert_eq!(details.to_string(), "by a, b");
+    }
 
     #[test]
     fn formats_quantities_with_units() {

@@ -84,7 +84,13 @@ impl Scenario {
         let texts = steps.map(|(step, population)| {
             let text = step.text_in(&self.populations);
             match population.and_then(|index| self.populations.get(index)) {
-                Some(population) => format!("{text}, in `{}` only", population.name),
+                Some(population) => {
+                    ["every cluster", "every site"]
+                        .iter()
+                        .fold(text, |text, subject| {
+                            text.replace(subject, &format!("{subject} of `{}`", population.name))
+                        })
+                }
                 None => text,
             }
         });
