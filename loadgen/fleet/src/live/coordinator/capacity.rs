@@ -282,7 +282,10 @@ impl Searcher<'_> {
                 let rule = json!({"name": "outage", "fault": "refuse", "lasts": format!("{}ms", outage.lasts.as_millis())});
                 let rule =
                     Injection::from_json(&rule).expect("the plan has validated the duration");
-                let outcome = self.run.perform(None, &Action::Inject(Box::new(rule))).await;
+                let outcome = self
+                    .run
+                    .perform(None, &Action::Inject(Box::new(rule)))
+                    .await;
                 is_on_time = !has_passed(self.run, start + 1);
                 if is_alone {
                     start = Duration::from(outcome.at).as_secs();

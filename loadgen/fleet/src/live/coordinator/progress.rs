@@ -15,8 +15,10 @@ use crate::live::options::DashboardRequest;
 use crate::live::shard::{Hold, Look, Scrape, ShardSample, ShardTotals, Show, Weigh};
 use crate::usage::{self, ProcessUsage};
 
-/// How often expectations are evaluated during a run. Each time copies every histogram.
-const EVALUATION_INTERVAL_SECONDS: u64 = 5;
+/// How often expectations are evaluated during a run. Each time copies every histogram and every agent's record.
+const fn evaluation_interval_seconds(agents: u64) -> u64 {
+    if agents < 20_000 { 5 } else { 20 }
+}
 
 impl Coordinator {
     /// The state of agent arrivals at `now`.
@@ -52,7 +54,8 @@ impl Coordinator {
             }
             self.metrics.send_replace(total);
         }
-        let should_evaluate = second.is_multiple_of(EVALUATION_INTERVAL_SECONDS);
+        let should_evaluate =
+            second.is_multiple_of(evaluation_interval_seconds(self.scenario.agents()));
         let generator = self.sample_generator(should_evaluate).await;
         // Expectations are about the whole fleet, which neither one shard nor a capacity search runs.
         let runs_whole_fleet = self.membership.is_none() && !self.is_searching;
