@@ -117,12 +117,17 @@ impl StateDir {
         let Ok(state_dir) = fs::metadata(root.path(PATH)) else {
             return Some(false);
         };
-        let locks = fs::read_to_string("/proc/locks").ok()?;
         // proc_locks(5): `1: FLOCK  ADVISORY  WRITE 10445 fe:00:10503719 0 EOF`. The inode follows
         // the last colon.
         let inode = format!(":{} ", state_dir.ino());
-        let mut locks = locks.lines();
-        Some(locks.any(|lock| lock.contains(" FLOCK ") && lock.contains(&inode)))
+        let is_ours = |lock: &str| lock.contains(" FLOCK ") && lock.contains(&inode);
+        // The file takes several reads, and a line is skipped if another lock is released between two of them.
+        for _ in 0..5 {
+            if fs::read_to_string("/proc/locks").ok()?.lines().any(is_ours) {
+                return Some(true);
+            }
+        }
+        Some(false)
     }
 
     pub fn path(&self) -> &Path {
