@@ -331,7 +331,7 @@ mod tests {
         let status = report.services[&Service::Nginx].clone();
         let misleading = ServiceReport {
             detail: Some(r#""postfix":{"#.to_owned()),
-            ..status.clone()
+            ..status
         };
         report.services = [
             (Service::Dovecot, misleading),

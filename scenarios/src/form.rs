@@ -244,8 +244,8 @@ impl<'a> Table<'a> {
             }
             let field = node.field_at(key, span.clone());
             if *key == "population" && matches!(value.get_ref(), DeValue::String(_)) {
-                let message = "unknown key: only expectations, `operation`, `crash`, `revoke` and the `when` of a \
-                               scenario's fault can select a population";
+                let message = "unknown key: only expectations, `set_document`, `set_site`, `operation`, `crash`, `revoke` \
+                               and the `when` of a scenario's fault can select a population";
                 reader.report(&field, message, None);
             } else {
                 let suggestion = reader.suggest(key, keys.iter().copied());

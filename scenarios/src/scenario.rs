@@ -546,7 +546,7 @@ fn parse_timeline(
             &mut entries,
         ) {
             (Some(steps), Some(entries)) => {
-                entries.extend(steps.into_iter().map(|step| (step, population)))
+                entries.extend(steps.into_iter().map(|step| (step, population)));
             }
             (None, _) => entries = None,
             (Some(_), None) => {}

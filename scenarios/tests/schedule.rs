@@ -271,7 +271,13 @@ fn each_mistake_gets_one_error() {
             "applies to `pbx` agents, but `hosts`",
         ),
         (
-            format!(r#"{{ {at}, do.set_site.population = "hosts" }}"#),
+            format!(r#"{{ {at}, do.set_site.population = "core" }}"#),
+            "the step applies to `check-in` agents, but `core` has `pbx` agents",
+        ),
+        (
+            format!(
+                r#"{{ {at}, do.restart_portal = {{ with_data = true, population = "hosts" }} }}"#
+            ),
             "can select a population",
         ),
     ];

@@ -263,7 +263,7 @@ impl Shard<'_> {
                 Err(error) if matches!(error.cause, Cause::Unavailable | Cause::Denied) => {}
                 Err(error) => {
                     self.stop_all(format!("shard {} cannot report: {error}", self.index))
-                        .await
+                        .await;
                 }
             }
             if let Some(reason) = relay.stop_reason() {

@@ -58,7 +58,7 @@ pub(super) async fn launch(
             match (signal, level) {
                 (None, Interrupt::No) => drop(hangup.send_replace(true)),
                 (Some(SignalEffect::Harder), Interrupt::Gently) => {
-                    raise_interrupt(&interrupt, Interrupt::AtOnce)
+                    raise_interrupt(&interrupt, Interrupt::AtOnce);
                 }
                 _ => raise_interrupt(&interrupt, Interrupt::Gently),
             }
