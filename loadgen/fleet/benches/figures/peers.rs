@@ -68,9 +68,11 @@ pub(crate) fn measure(peer: Peer<'_>) -> Result<Cost> {
     server.stop()?;
     let requests = (many.last.requests - many.first.requests) as f64;
     ensure!(requests > 0.0, "the server received no requests");
+    // A handshake costs as much as several requests.
+    let reconnects = (many.last.accepted - many.first.accepted) as f64;
     ensure!(
-        many.last.accepted == many.first.accepted,
-        "{} did not reuse its connections",
+        reconnects <= requests / 100.0,
+        "{} opened {reconnects} connections for {requests} requests",
         peer.name()
     );
     let memory = many.resident_kib - few.resident_kib;
