@@ -231,6 +231,18 @@ impl InvariantCheckers {
         agents.any(|agent| agent.results.is_pending(operation))
     }
 
+    /// A small copy for [`Self::reports`] and [`Self::stored_at_portal`]. It keeps only the agents with
+    /// an unacknowledged result, so agent indices do not apply to it.
+    #[must_use]
+    pub fn summary(&self) -> Self {
+        let pending = self.agents.iter().filter(|it| it.results.has_pending());
+        Self {
+            agents: pending.cloned().collect(),
+            stats: self.stats.clone(),
+            ..Self::new(self.context.clone())
+        }
+    }
+
     /// Merges the agents and results of another shard. The shards must not share a cluster.
     pub fn append(&mut self, other: Self) {
         self.agents.extend(other.agents);

@@ -206,6 +206,15 @@ impl MetricsCollector {
         }
     }
 
+    /// A copy with only what the final report needs, so that reporting does not raise the peak memory.
+    pub(crate) fn for_report(&self) -> Self {
+        Self {
+            referees: self.referees.summary(),
+            histories: Arc::clone(&self.histories),
+            ..self.without_checkers()
+        }
+    }
+
     /// Registers an agent that has not started yet, and returns its index. The caller numbers the
     /// clusters.
     pub fn register(

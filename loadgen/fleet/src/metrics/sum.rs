@@ -44,13 +44,12 @@ pub struct ShardReport {
 }
 
 impl Report {
-    /// Builds the final report from `collectors`.
+    /// Builds the final report from `collectors`, without the resource usage.
     pub(crate) fn build(
         &self,
         collectors: Vec<MetricsCollector>,
         now: Now,
         populations: Vec<PopulationPart>,
-        generator: Generator,
     ) -> ShardReport {
         let identities = collectors
             .iter()
@@ -83,7 +82,7 @@ impl Report {
             referees: sum.invariants.reports(&BTreeSet::new()),
             complaints: sum.problems,
             identities,
-            generator,
+            generator: Generator::default(),
         }
     }
 }

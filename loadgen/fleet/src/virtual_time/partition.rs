@@ -20,7 +20,7 @@ use portal_core::Portal;
 use protocol::id::Generation;
 use protocol::pbx::operation::{EventState, OperationKind};
 use record::PortalCounters;
-use record::result::{Generator, IndexRange, InvariantReport, Protocol};
+use record::result::{IndexRange, InvariantReport, Protocol};
 use record::timeline::{Step, StepStatus, Unavailable};
 use scenario::{Action, Scenario};
 
@@ -396,7 +396,7 @@ impl<'a> Partition<'a> {
             finals,
         };
         let populations = populations(self.scenario, &self.ranges);
-        let mut shard = report.build(collectors, now, populations, Generator::default());
+        let mut shard = report.build(collectors, now, populations);
         shard.fleet.struck = injection_counts;
         shard.referees.extend(content.reports());
         if let Some(looping) = &self.looping {

@@ -97,6 +97,10 @@ pub(super) struct ResultChecker {
 }
 
 impl ResultChecker {
+    pub(super) fn has_pending(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Whether this operation's result is still unacknowledged.
     pub(super) fn is_pending(&self, operation: &OperationId) -> bool {
         self.waiting.contains(operation)

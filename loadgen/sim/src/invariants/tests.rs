@@ -893,6 +893,21 @@ fn invariant_11_requires_each_result_exactly_once() {
 }
 
 #[test]
+fn summary_keeps_results_and_only_agents_with_pending_ones() {
+    let mut run = Run::new();
+    let now = run.now();
+    run.checkers.stored_at_portal(now, &operation("op_1"), 2);
+    run.emit_for(1, Event::OperationEnded(operation("op_2")));
+    let expected = run.checkers.reports(&BTreeSet::new());
+    let mut summary = run.checkers.summary();
+    assert_eq!(summary.agents.len(), 1);
+    // The portal cannot have an undelivered result yet, so this is no violation.
+    summary.stored_at_portal(now, &operation("op_2"), 0);
+    assert_eq!(summary.reports(&BTreeSet::new()), expected);
+    assert_eq!(run.report(11).breaches, 1);
+}
+
+#[test]
 fn invariant_12_detects_reused_signature() {
     let mut run = Run::new();
     let first = run.at(7).call(&manifest_request());

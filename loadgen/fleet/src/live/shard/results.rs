@@ -57,13 +57,7 @@ impl WorkerRequest<Shard> for Report {
         let collectors = shard
             .collectors
             .iter()
-            .map(|collector| lock(collector).clone());
-        let generator = Generator {
-            processes: 1,
-            cpu_us: usage::cpu_us(ThreadGroup::Agents),
-            rss_bytes_peak: usage::rss_bytes_peak(),
-            files_peak: shard.files_peak.max(usage::open_files()),
-        };
+            .map(|collector| lock(collector).for_report());
         let populations = populations(&shard.scenario, &shard.rosters);
         let mut injection_counts = shard.faults.injection_counts();
         injection_counts.extend(
@@ -72,12 +66,14 @@ impl WorkerRequest<Shard> for Report {
                 .into_iter()
                 .flat_map(|rules| rules.injection_counts()),
         );
-        let mut report = self.build(
-            collectors.collect(),
-            shard.clock.now(),
-            populations,
-            generator,
-        );
+        let mut report = self.build(collectors.collect(), shard.clock.now(), populations);
+        // Read last, so that the peak includes building the report.
+        report.generator = Generator {
+            processes: 1,
+            cpu_us: usage::cpu_us(ThreadGroup::Agents),
+            rss_bytes_peak: usage::rss_bytes_peak(),
+            files_peak: shard.files_peak.max(usage::open_files()),
+        };
         report.fleet.struck = injection_counts;
         report
     }
