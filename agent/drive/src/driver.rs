@@ -141,7 +141,8 @@ where
             let mut stop = pin!(stop);
             let mut timer = None;
             let mut timer_deadline = None;
-            let mut deferred_result = None;
+            // Boxed, because it is rare and an input is large.
+            let mut deferred_result: Option<Box<Input<M>>> = None;
             let mut now = self.world.clock.now();
             loop {
                 while let Some(action) = self.machine.poll_action() {
@@ -178,14 +179,14 @@ where
                     let input = input.or(|| leases.poll(context));
                     let input = input.or(|| {
                         if let Some(input) = deferred_result.take() {
-                            return Poll::Ready(input);
+                            return Poll::Ready(*input);
                         }
                         let result = tasks.poll(context);
                         match (log.take(), result) {
                             (None, result) => result,
                             (Some((ticket, lines)), result) => {
                                 if let Poll::Ready(input) = result {
-                                    deferred_result = Some(input);
+                                    deferred_result = Some(Box::new(input));
                                 }
                                 Poll::Ready(Input::Progress(ticket, lines))
                             }

@@ -23,6 +23,7 @@ use agent_drive::intercept::Interceptor;
 use agent_drive::{DialectHeaders, Driver, ExitReason, HttpPortal, SystemClock, Transport, World};
 use fleet_sim::cluster::SimCluster;
 use fleet_sim::host::SimHost;
+use futures_util::future::OptionFuture;
 use protocol::checkin::SiteId;
 use protocol::id::ClusterId;
 use record::series::Gauge;
@@ -380,7 +381,7 @@ async fn run_boots(
         }
         let recorder = recorder.with_start_delay(context.delay_since(up_at));
         let world = World {
-            portal: CachingPortal {
+            portal: Box::new(CachingPortal {
                 portal: HttpPortal::new(
                     &context.transport_for(spec),
                     context.spoken.clone(),
@@ -396,7 +397,7 @@ async fn run_boots(
                 )),
                 node: node.clone(),
                 shelf: context.shelf.clone(),
-            },
+            }),
             host: node.clone(),
             store: node.clone(),
             clock: node.clone(),
@@ -416,11 +417,13 @@ async fn run_boots(
         let span = tracing::error_span!(target: "agent_drive", "agent", node = %spec.node);
         let stop = pin!(presence.end());
         let running = Box::pin(driver.run(on_wake(stop)).instrument(span));
-        let planned_crash = crash_at;
+        // Boxed, so that only an agent with a planned crash needs memory for its timer.
+        let planned_crash: OptionFuture<_> =
+            crash_at.map(|at| Box::pin(context.sleep_until(at))).into();
         let interruption = pin!(async {
             tokio::select! {
                 biased;
-                () = context.sleep_until(planned_crash.unwrap_or_default()), if planned_crash.is_some() => Interruption::Crash,
+                Some(()) = planned_crash => Interruption::Crash,
                 duration = Outage::wait_for_next(&mut outages, spec.index) => Interruption::PowerCut(duration),
                 () = node.wait_for_reboot() => Interruption::Reboot,
                 () = node.wait_for_rollback() => Interruption::Restart,

@@ -57,6 +57,16 @@ impl Portal<Agent> for CachingPortal {
     }
 }
 
+/// A driver stores its portal twice and moves it into every call, so a boxed one takes less memory.
+impl Portal<Agent> for Box<CachingPortal> {
+    fn call(
+        &mut self,
+        call: Call<Request>,
+    ) -> impl Future<Output = Result<Reply, Unreachable>> + Send {
+        CachingPortal::call(self, call)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use protocol::sign::SigningKey;

@@ -95,7 +95,8 @@ impl Node {
                 None => armed.await,
                 Some(at) => tokio::select! {
                     () = armed => {}
-                    () = self.0.clock.sleep_until(at) => {
+                    // Boxed, so that only a node with an armed timer needs memory for it.
+                    () = Box::pin(self.0.clock.sleep_until(at)) => {
                         let now = self.now();
                         let mut host = self.host();
                         let is_due = host.rolls_back_at().is_some_and(|at| at <= now);

@@ -29,8 +29,9 @@ struct Binary {
 #[derive(Debug)]
 pub(super) struct Binaries {
     running: Binary,
-    previous: Option<Binary>,
-    new: Option<Binary>,
+    // Boxed, because most nodes of a large fleet never have these.
+    previous: Option<Box<Binary>>,
+    new: Option<Box<Binary>>,
     trial: Option<Trial>,
     timer: Option<Timer>,
 }
@@ -116,7 +117,7 @@ impl Binaries {
         trial.state = TrialState::RolledBack;
         self.new = None;
         if let Some(previous) = &self.previous {
-            self.running = previous.clone();
+            self.running.clone_from(previous);
         }
         true
     }
@@ -131,10 +132,10 @@ impl Binaries {
             return Err(format!("{} does not match the hash in its manifest", binary.url).into());
         }
         effects.next()?;
-        self.new = Some(Binary {
+        self.new = Some(Box::new(Binary {
             version: binary.version.clone(),
             sha256: Some(binary.sha256),
-        });
+        }));
         Ok(())
     }
 
@@ -150,7 +151,7 @@ impl Binaries {
 
     pub(super) fn back_up(&mut self, effects: &mut EffectCounter) -> Result<(), TaskError> {
         effects.next()?;
-        self.previous = Some(self.running.clone());
+        self.previous = Some(Box::new(self.running.clone()));
         Ok(())
     }
 
@@ -185,7 +186,7 @@ impl Binaries {
         let new = self.new.clone().filter(|new| new.sha256 == Some(sha256));
         let new = new.ok_or(NO_NEW_BINARY)?;
         effects.next()?;
-        (self.running, self.new) = (new, None);
+        (self.running, self.new) = (*new, None);
         Ok(())
     }
 
