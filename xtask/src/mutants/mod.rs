@@ -47,6 +47,8 @@ enum Check {
     RequestCounters,
     /// Each agent must have exactly one identity of its own.
     Identities,
+    /// Each fault of the scenario must trigger.
+    FaultsTriggered,
     /// An expectation whose text contains this string.
     Expectation(&'static str),
 }
@@ -69,6 +71,9 @@ impl Check {
                 number == *failed_number
             }
             (Self::Expectation(substring), Failure::Expectation(text)) => text.contains(substring),
+            (Self::FaultsTriggered, Failure::Other(reason)) => {
+                reason.starts_with("a fault never triggered")
+            }
             (Self::RequestCounters, Failure::RequestCounters)
             | (Self::Identities, Failure::Identities) => true,
             _ => false,
@@ -82,6 +87,7 @@ impl fmt::Display for Check {
             Self::Invariant(number) => write!(f, "invariant {number}"),
             Self::RequestCounters => write!(f, "the request counter check"),
             Self::Identities => write!(f, "the duplicate identity check"),
+            Self::FaultsTriggered => write!(f, "the check that faults trigger"),
             Self::Expectation(substring) => write!(f, "the expectation `… {substring} …`"),
         }
     }
@@ -311,7 +317,7 @@ mod tests {
         scenario: "its-own",
         detected_by: Check::Invariant(6),
         also_allowed: &[Check::Expectation("are back within")],
-        allowed_elsewhere: &[Check::Identities],
+        allowed_elsewhere: &[Check::Identities, Check::FaultsTriggered],
     };
 
     #[test]
@@ -349,6 +355,7 @@ mod tests {
     fn mutant_must_fail_its_check_and_only_allowed_others() {
         let six = || Failure::Invariant(6);
         let recovery = || Failure::Expectation("all are back within 20 s".to_owned());
+        let other = |reason: &str| vec![Failure::Other(reason.to_owned())];
         for (scenario, failures, is_expected) in [
             ("its-own", vec![six()], true),
             ("its-own", vec![recovery(), six()], true),
@@ -360,6 +367,8 @@ mod tests {
             ("another", vec![Failure::Identities], true),
             ("another", vec![six()], true),
             ("another", vec![Failure::Invariant(1)], false),
+            ("another", other("a fault never triggered: fault `f`"), true),
+            ("another", other("the run did not finish"), false),
         ] {
             let mismatch = MUTANT.mismatch(scenario, &failures);
             assert_eq!(mismatch.is_none(), is_expected, "{scenario}: {mismatch:?}");

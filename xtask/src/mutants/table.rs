@@ -1,7 +1,7 @@
 //! The mutants and the checks that must detect them. Each name also occurs in the source at the
 //! defect; the `mutants` tier checks that the build contains all of them.
 
-use super::Check::{self, Expectation, Identities, Invariant, RequestCounters};
+use super::Check::{self, Expectation, FaultsTriggered, Identities, Invariant, RequestCounters};
 use super::Mutant;
 
 /// The default fleet size.
@@ -28,6 +28,7 @@ pub(super) const AGENTS_BY_SCENARIO: &[(&str, u64)] = &[
 // Expectations, identified by a substring of their text.
 const ENROLLED: Check = Expectation("agents are enrolled");
 const OPERATIONS: Check = Expectation("operations end as");
+const UNFINISHED: Check = Expectation("operations end as `unfinished`");
 const RESULTS: Check = Expectation("operation results reach the portal");
 const CONVERGENCE: Check = Expectation("apply a new document within");
 const SYNCS: Check = Expectation("of sync requests end");
@@ -231,7 +232,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "muddled-portal",
         detected_by: RESULTS,
         also_allowed: &[],
-        allowed_elsewhere: &[Invariant(2), Invariant(11)],
+        allowed_elsewhere: &[Invariant(2), Invariant(11), UNFINISHED],
     },
     Mutant {
         name: "reports-an-end-twice",
@@ -259,7 +260,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "steady",
         detected_by: OPERATIONS,
         also_allowed: &[],
-        allowed_elsewhere: &[NO_WRONG_KEYS],
+        // A fault in a skipped step cannot trigger.
+        allowed_elsewhere: &[NO_WRONG_KEYS, FaultsTriggered],
     },
     Mutant {
         name: "collects-secrets",
@@ -490,6 +492,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "operations-mix",
         detected_by: OPERATIONS,
         also_allowed: &[],
-        allowed_elsewhere: &[CONVERGED, CONVERGENCE, UPDATED],
+        // Without a release no node boots a new image, so a fault after that boot cannot trigger.
+        allowed_elsewhere: &[CONVERGED, CONVERGENCE, UPDATED, FaultsTriggered],
     },
 ];
