@@ -71,7 +71,8 @@ fn main() {
     let syncs = lab.portal.counters().received[Endpoint::Sync] - syncs;
     assert!(syncs >= 17, "only {syncs} syncs: {}", lab.read("agent.log"));
     let status = fs::read_to_string(format!("{process}/status")).unwrap();
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    // The peak, because the kernel may have reclaimed an idle agent's code pages by now.
+    let resident = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let resident_kib: f64 = resident
         .unwrap()
         .trim()

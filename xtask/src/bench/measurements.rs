@@ -138,7 +138,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                  loopback. Idle use is measured for ten minutes, starting one minute after enrollment.",
         metrics: &[
             metric("enrollment_ms", "Start to enrollment (wall time)", "ms"),
-            metric("resident_mib", "Idle memory", "MiB").at_most(15.0),
+            metric("resident_mib", "Peak memory, enrollment included", "MiB").at_most(15.0),
             metric("core_percent", "Idle CPU, share of one core", "%"),
         ],
     },
