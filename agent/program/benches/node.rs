@@ -71,18 +71,17 @@ fn main() {
     let syncs = lab.portal.counters().received[Endpoint::Sync] - syncs;
     assert!(syncs >= 17, "only {syncs} syncs: {}", lab.read("agent.log"));
     let status = fs::read_to_string(format!("{process}/status")).unwrap();
-    // The peak, because the kernel may have reclaimed an idle agent's code pages by now.
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let resident_kib: f64 = resident
-        .unwrap()
-        .trim()
-        .trim_end_matches(" kB")
-        .parse()
-        .unwrap();
+    let mib = |field: &str| {
+        let line = status.lines().find_map(|line| line.strip_prefix(field));
+        let kib = line.unwrap().trim().trim_end_matches(" kB");
+        kib.parse::<f64>().unwrap() / 1024.0
+    };
 
     let measurements = json!({
         "enrollment_ms": to_enrollment.as_secs_f64() * 1e3,
-        "resident_mib": resident_kib / 1024.0,
+        // The peak, because the kernel may have reclaimed an idle agent's code pages by now.
+        "resident_mib": mib("VmHWM:"),
+        "anonymous_mib": mib("RssAnon:"),
         "core_percent": 100.0 * cpu_used / IDLE_TIME.as_secs_f64(),
     });
     writeln!(std::io::stdout().lock(), "{measurements}").unwrap();

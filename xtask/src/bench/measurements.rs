@@ -135,10 +135,12 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 1,
         subject: Subject::Node,
         method: "The published `pbx-agent run` under `--root`, with a portal, a metadata service and a fake Kubernetes API on \
-                 loopback. Idle use is measured for ten minutes, starting one minute after enrollment.",
+                 loopback. Idle use is measured for ten minutes, starting one minute after enrollment. Most of the peak is pages \
+                 of the binary, which the kernel can reclaim.",
         metrics: &[
             metric("enrollment_ms", "Start to enrollment (wall time)", "ms"),
             metric("resident_mib", "Peak memory, enrollment included", "MiB").at_most(15.0),
+            metric("anonymous_mib", "Idle heap and stacks", "MiB"),
             metric("core_percent", "Idle CPU, share of one core", "%"),
         ],
     },

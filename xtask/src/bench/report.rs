@@ -53,18 +53,23 @@ pub(super) fn section(measurement: &Measurement, provenance: &Provenance, runs: 
         let Some(values) = spread(runs, metric.name) else {
             continue;
         };
-        let [lowest, median, highest] = values.map(|value| format_value(value, metric.unit));
+        let [lowest, mut median, highest] = values.map(|value| format_value(value, metric.unit));
+        // Rounding must not hide a narrow miss.
+        let limit = metric.limit.map(|limit| format_value(limit, metric.unit));
+        if is_missed(metric, runs) && limit.as_ref() == Some(&median) {
+            median = format!("just over {median}");
+        }
         let range = match runs.len() {
             1 => String::new(),
             _ => format!(" {lowest} to {highest} |"),
         };
-        let limit = metric.limit.map_or("–".to_owned(), |limit| {
+        let limit = limit.map_or("–".to_owned(), |limit| {
             let status = if is_missed(metric, runs) {
                 "**missed**"
             } else {
                 "met"
             };
-            format!("{}: {status}", format_value(limit, metric.unit))
+            format!("{limit}: {status}")
         });
         let _ = writeln!(text, "| {} | {median} |{range} {limit} |", metric.label);
     }
@@ -156,6 +161,7 @@ mod tests {
                 "| A sync | 61 µs | 49 µs to 70 µs | 60 µs: **missed** |",
             ),
             (&[60.0], "| A sync | 60 µs | 60 µs: met |"),
+            (&[60.01], "| A sync | just over 60 µs | 60 µs: **missed** |"),
         ] {
             let runs = runs(values);
             let text = section(&MEASUREMENT, &Provenance::example("78842aa"), &runs);
