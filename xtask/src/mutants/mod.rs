@@ -236,11 +236,12 @@ impl<'a> MutantRunner<'a> {
         &self.scenarios
     }
 
-    fn sim(&self, scenario: &str) -> Command {
+    /// The command for a scenario, with `scale` times its usual fleet.
+    fn sim(&self, scenario: &str, scale: u64) -> Command {
         let other = AGENTS_BY_SCENARIO
             .iter()
             .find(|(name, _)| *name == scenario);
-        let agents = other.map_or(DEFAULT_AGENTS, |(_, agents)| *agents);
+        let agents = scale * other.map_or(DEFAULT_AGENTS, |(_, agents)| *agents);
         let mut sim = Command::new("timeout");
         sim.arg(RUN_SECONDS_MAX).arg(&self.binary);
         sim.args(["sim", scenario, "--agents", &agents.to_string()]);
@@ -252,7 +253,7 @@ impl<'a> MutantRunner<'a> {
     pub(crate) fn run_mutant(&self, mutant: &Mutant, scenario: &str) -> Result<Option<String>> {
         let name = format!("mutant-{}-{scenario}", mutant.name);
         let out = self.project.target.join("mutants/results").join(&name);
-        let mut sim = self.sim(scenario);
+        let mut sim = self.sim(scenario, 1);
         sim.args(["--mutant", mutant.name, "--out"]).arg(&out);
         let output = self.project.run(&name, &mut sim)?;
         let failures = match fs::read_to_string(out.join("result.json")) {
@@ -275,35 +276,51 @@ impl<'a> MutantRunner<'a> {
     }
 
     /// Runs a scenario without a mutant for `count` seeds from `first`. Returns a message for each
-    /// failure.
+    /// failure. If a random fault missed the small fleet, that seed must pass with a larger one.
     pub(crate) fn run_baseline(
         &self,
         scenario: &str,
         first: u64,
         count: u64,
     ) -> Result<Vec<String>> {
-        let seeds = format!("{first}..{}", first + count - 1);
-        let name = format!("truth-{scenario}-{first}");
-        let mut sim = self.sim(scenario);
-        sim.args(["--json", "--seeds", &seeds, "--out"]);
-        sim.arg(self.project.target.join("mutants/results").join(&name));
-        let output = self.project.run(&name, &mut sim)?;
-        let summaries = output
-            .text
-            .lines()
-            .filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let (passed, failed): (Vec<_>, Vec<_>) = summaries.partition(|it| it["exit_code"] == 0);
-        let mut failures: Vec<String> = failed
-            .iter()
-            .map(|it| format!("{}: {}", it["command"], it["reason"]))
-            .collect();
-        if passed.len() + failures.len() != usize::try_from(count)? {
-            failures.push(format!(
-                "{scenario}: not all runs of the seeds {seeds} finished"
-            ));
+        let mut failures = Vec::new();
+        for mut summary in self.run_seeds(scenario, first, count, 1)? {
+            if let Some(seed) = seed_missed_by_random_fault(&summary) {
+                summary = self.run_seeds(scenario, seed, 1, 4)?.remove(0);
+            }
+            if summary["exit_code"] != 0 {
+                failures.push(format!("{}: {}", summary["command"], summary["reason"]));
+            }
         }
         Ok(failures)
     }
+
+    /// Returns the JSON summary of each seed.
+    fn run_seeds(&self, scenario: &str, first: u64, count: u64, scale: u64) -> Result<Vec<Value>> {
+        let seeds = format!("{first}..{}", first + count - 1);
+        let name = format!("truth-{scenario}-{first}-x{scale}");
+        let mut sim = self.sim(scenario, scale);
+        sim.args(["--json", "--seeds", &seeds, "--out"]);
+        sim.arg(self.project.target.join("mutants/results").join(&name));
+        let output = self.project.run(&name, &mut sim)?;
+        let lines = output.text.lines();
+        let summaries: Vec<Value> = lines
+            .filter_map(|it| serde_json::from_str(it).ok())
+            .collect();
+        ensure!(
+            summaries.len() == usize::try_from(count)?,
+            "{scenario}: not all runs of the seeds {seeds} finished"
+        );
+        Ok(summaries)
+    }
+}
+
+/// The seed of a run that failed no check, but in which a rare random fault never triggered.
+fn seed_missed_by_random_fault(summary: &Value) -> Option<u64> {
+    let reason = summary["reason"].as_str()?;
+    let is_missed =
+        summary["verdict"] == "no_data" && reason.contains("it is random and may have missed");
+    summary["seed"].as_u64().filter(|_| is_missed)
 }
 
 #[cfg(test)]
@@ -349,6 +366,20 @@ mod tests {
             failed_checks(&json!({ "verdict": "pass", "reason": "9 held" })),
             []
         );
+    }
+
+    #[test]
+    fn only_missed_random_fault_gets_larger_fleet() {
+        let missed = "a fault never triggered: fault `f`: it is random and may have missed";
+        let hidden = "a fault never triggered: fault `f`: fault `g` hides it";
+        for (verdict, reason, seed) in [
+            ("no_data", missed, Some(444)),
+            ("no_data", hidden, None),
+            ("fail", missed, None),
+        ] {
+            let summary = json!({ "verdict": verdict, "reason": reason, "seed": 444 });
+            assert_eq!(seed_missed_by_random_fault(&summary), seed, "{summary}");
+        }
     }
 
     #[test]
