@@ -206,6 +206,12 @@ impl<O> Simulation<O> {
         (self.nodes[agent].crash_plan.as_ref()).map_or(&[], |plan| &plan.opportunities)
     }
 
+    /// The index of the first opportunity after an agent's first planned crash, if that has occurred.
+    /// A crash after a call or a write waits for it to end, and other opportunities can begin meanwhile.
+    pub fn first_recovery_opportunity(&self, agent: usize) -> Option<usize> {
+        self.nodes[agent].crash_plan.as_ref()?.recovery_from
+    }
+
     /// The number of random faults injected at an agent, by kind.
     pub fn fault_counts(&self, agent: usize) -> &BTreeMap<RandomFault, u64> {
         &self.nodes[agent].fault_counts

@@ -47,6 +47,8 @@ pub struct PlannedCrash {
 pub(super) struct CrashPlan {
     planned: BTreeMap<usize, Interruption>,
     pub(super) opportunities: Vec<CrashOpportunity>,
+    /// The number of opportunities that had begun when the first crash occurred.
+    pub(super) recovery_from: Option<usize>,
     /// The operation's latest step.
     step: Option<Step>,
     /// The index of the running task's opportunity.
@@ -75,6 +77,10 @@ impl CrashPlan {
             effects: u32::from(site != Site::Task),
         });
         self.planned.get(&index).copied()
+    }
+
+    pub(super) fn crashed(&mut self) {
+        self.recovery_from.get_or_insert(self.opportunities.len());
     }
 
     /// Records the number of durable effects of the task that just ended.

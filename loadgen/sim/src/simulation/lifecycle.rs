@@ -253,6 +253,9 @@ impl SimNode {
 
     /// Crashes as planned. A write in flight is lost.
     pub(super) fn crash_as(&mut self, now: Now, interruption: Interruption) {
+        if let Some(plan) = &mut self.crash_plan {
+            plan.crashed();
+        }
         self.disk.crash(InFlight::Lost);
         match self.running.take() {
             Some((task, true)) => {

@@ -46,6 +46,8 @@ pub(crate) struct Harness {
 pub(crate) struct RunResult {
     pub(crate) view: OperationView,
     pub(crate) opportunities: Vec<CrashOpportunity>,
+    /// The first opportunity after the first crash, unless a reboot came before that crash.
+    pub(crate) recovery_from: Option<usize>,
     id: OperationId,
 }
 
@@ -111,11 +113,13 @@ impl Harness {
         // Leave time for delayed effects, such as rollback timers.
         harness.advance_ms(25 * MINUTE_MS);
         let opportunities = harness.simulation.crash_opportunities(AGENT).to_vec();
+        let recovery_from = harness.simulation.first_recovery_opportunity(AGENT);
         (
             harness,
             RunResult {
                 view,
                 opportunities,
+                recovery_from,
                 id,
             },
         )

@@ -167,7 +167,9 @@ fn cells() -> Vec<(usize, Cell)> {
 fn run_cell((number, cell): &(usize, Cell)) -> u64 {
     let first = (cell.planned, cell.location);
     let result = run(cell.case, &[first]);
-    let recovery = points(&result.opportunities, cell.planned.occasion + 1);
+    // A crash at an earlier opportunity would prevent the first one, and has a cell of its own.
+    let from = result.recovery_from.unwrap_or(cell.planned.occasion + 1);
+    let recovery = points(&result.opportunities, from);
     let chosen: Vec<_> = match second_crashes() {
         SecondCrashes::All | SecondCrashes::Cell(_) => recovery,
         // Multiply by a prime to spread the choice over all kinds of points.
