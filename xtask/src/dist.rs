@@ -153,6 +153,12 @@ fn build_agents(project: &Project, target: &str) -> Result<PathBuf> {
         failure.push_str(&format!(
             "; a cross build needs {cpu}-linux-gnu-gcc and `rustup target add {target}`"
         ));
+    } else {
+        let glibc = project.run("glibc", Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
+        // An agent reads all its relocations at start. Unpacked, they take 0.6 MB of its size and memory.
+        if supports_packed_relocations(&glibc.text) {
+            flags.push_str(" -C link-arg=-Wl,-z,pack-relative-relocs");
+        }
     }
     let names = [PBX_AGENT.name, OPENSOURCE_AGENT.name];
     let mut build = Command::new("cargo");
@@ -180,6 +186,13 @@ fn build_agents(project: &Project, target: &str) -> Result<PathBuf> {
         );
     }
     Ok(directory)
+}
+
+/// Whether this C library, such as `glibc 2.36`, can start a static binary with packed relocations.
+fn supports_packed_relocations(library: &str) -> bool {
+    let minor = library.trim().strip_prefix("glibc 2.");
+    let minor = minor.and_then(|it| it.split('.').next()?.parse::<u32>().ok());
+    minor.is_some_and(|minor| minor >= 36)
 }
 
 /// Packs `loadgen` and `mock-portal`. Returns the names of the bare `loadgen` and of the archive.
@@ -429,6 +442,21 @@ fn files(path: &Path) -> Result<Vec<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn relocations_are_packed_only_with_recent_glibc() {
+        let libraries = [
+            "glibc 2.36\n",
+            "glibc 2.41.9000",
+            "glibc 2.35",
+            "glibc 2.4",
+            "",
+        ];
+        assert_eq!(
+            libraries.map(supports_packed_relocations),
+            [true, true, false, false, false]
+        );
+    }
 
     #[test]
     fn pre_release_sorts_before_release() {
