@@ -223,7 +223,7 @@ pub(super) const EXTENDED_TESTS: &[ExtendedTest] = &[
     },
     ExtendedTest {
         name: "truth",
-        description: "the unmodified agent and portal pass the scenarios with every seed tried",
+        description: "the unmodified agent and portal pass the scenarios with every seed tried; a seed that a random fault misses is repeated with more agents",
         workload: Workload::Baseline,
         paths: PRODUCT_PATHS,
         cases: Some(Cases {
