@@ -206,7 +206,7 @@ impl MetricsCollector {
         }
     }
 
-    /// A copy with only what the final report needs, so that reporting does not raise the peak memory.
+    /// A copy for the final report. It omits the per-agent state of the checkers, to save memory.
     pub(crate) fn for_report(&self) -> Self {
         Self {
             referees: self.referees.summary(),
