@@ -10,6 +10,7 @@ pub mod config;
 mod deprecated;
 pub mod host;
 pub mod records;
+mod redact;
 pub mod server_id;
 pub mod state;
 pub mod status;
