@@ -71,7 +71,7 @@ pub struct Obstacles {
     pub platform_refuses: Option<String>,
     /// Deployments that never become available.
     pub unavailable: BTreeSet<(String, String)>,
-    /// Whether the helm-controller lacks the `retry` failure policy.
+    /// Whether the helm-controller lacks the `retry` failure policy and `forceConflicts`.
     pub is_old_controller: bool,
 }
 
@@ -80,8 +80,10 @@ pub struct Obstacles {
 enum Installed {
     /// Helm's release Secret exists.
     There,
-    /// The HelmChart is deleted. The remaining resources and the Secret disappear at this time.
-    Leaving(Monotonic),
+    /// As `There`, and its `pre-delete` hook fails.
+    HookFails,
+    /// The hook has failed. The HelmChart is gone, the workloads run, and nothing retries.
+    Uninstalling,
     Gone,
 }
 
@@ -107,7 +109,7 @@ enum Body {
 
 /// The fields of a HelmChart's `spec` that the API server knows. Strict validation rejects any
 /// other.
-const CHART_SPEC_FIELDS: [&str; 25] = [
+const CHART_SPEC_FIELDS: [&str; 29] = [
     "authPassCredentials",
     "authSecret",
     "backOffLimit",
@@ -118,6 +120,7 @@ const CHART_SPEC_FIELDS: [&str; 25] = [
     "dockerRegistrySecret",
     "driver",
     "failurePolicy",
+    "forceConflicts",
     "helmVersion",
     "insecureSkipTLSVerify",
     "jobImage",
@@ -127,9 +130,12 @@ const CHART_SPEC_FIELDS: [&str; 25] = [
     "repoCA",
     "repoCAConfigMap",
     "securityContext",
+    "serverSide",
     "set",
+    "takeOwnership",
     "targetNamespace",
     "timeout",
+    "values",
     "valuesContent",
     "valuesSecrets",
     "version",
@@ -177,19 +183,18 @@ impl AddonsApi<'_> {
                 |it| matches!(&it.body, Body::Chart { release: chart_release, .. } if chart_release.name == release.name),
             )
         };
-        let is_orphaned = |release: &&Release| {
-            let installed = addons.releases.get(*release);
-            installed.is_some_and(|it| *it != Installed::Gone) && !has_chart(release)
-        };
+        let orphaned = addons.releases.iter().filter(|(release, installed)| {
+            let is_listed = match installed {
+                Installed::There | Installed::HookFails => request.releases.contains(release),
+                Installed::Uninstalling => true,
+                Installed::Gone => false,
+            };
+            is_listed && !has_chart(release)
+        });
         let is_down = |it: &&DeploymentRef| !addons.is_available(it, now, costs, obstacles);
         ObservedAddons {
             objects: objects.map(to_observed).collect(),
-            releases: request
-                .releases
-                .iter()
-                .filter(is_orphaned)
-                .cloned()
-                .collect(),
+            releases: orphaned.map(|(release, _)| release.clone()).collect(),
             unavailable: request
                 .deployments
                 .iter()
@@ -326,6 +331,13 @@ impl AddonsApi<'_> {
         (stored.is_managed, stored.addon) = (true, addon.to_string());
     }
 
+    /// Makes the `pre-delete` hook of an installed release fail, until its chart is applied again.
+    pub fn break_pre_delete_hook(&mut self, release: &Release) {
+        if let Some(installed @ Installed::There) = self.addons.releases.get_mut(release) {
+            *installed = Installed::HookFails;
+        }
+    }
+
     /// Creates an application on the Platform.
     pub fn create_application(&mut self, name: &str) {
         self.addons.applications.insert(name.to_owned());
@@ -348,7 +360,6 @@ impl AddonsApi<'_> {
 impl Addons {
     /// Applies the controllers' progress up to `now`.
     fn advance(&mut self, now: Monotonic, costs: &AddonCosts, obstacles: &Obstacles) {
-        // The HelmChart disappears before its release does.
         let releases = &mut self.releases;
         self.objects.retain(|_, object| {
             let Some(since) = object.deleting_since else {
@@ -360,18 +371,16 @@ impl Addons {
             if obstacles.broken_charts.contains(chart) {
                 return true;
             }
-            let is_expired = since.plus_ms(costs.uninstall_ms / 2) <= now;
-            if is_expired {
-                let until = since.plus_ms(costs.uninstall_ms);
-                releases.insert(release.clone(), Installed::Leaving(until));
+            let is_job_complete = since.plus_ms(costs.uninstall_ms) <= now;
+            // The Job completes even if Helm fails.
+            if is_job_complete && let Some(installed) = releases.get_mut(release) {
+                *installed = match installed {
+                    Installed::HookFails | Installed::Uninstalling => Installed::Uninstalling,
+                    Installed::There | Installed::Gone => Installed::Gone,
+                };
             }
-            !is_expired
+            !is_job_complete
         });
-        for (_, installed) in self.releases.iter_mut() {
-            if matches!(*installed, Installed::Leaving(until) if until <= now) {
-                *installed = Installed::Gone;
-            }
-        }
     }
 
     fn is_available(
@@ -494,4 +503,45 @@ pub(crate) fn fingerprint_of(value: &impl Hash) -> Fingerprint {
     let mut hash = DefaultHasher::new();
     value.hash(&mut hash);
     Fingerprint(hash.finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn release_outlives_its_chart_only_if_the_pre_delete_hook_fails() {
+        let chart = Object {
+            id: "HelmChart/web".parse().unwrap(),
+            labels: BTreeMap::new(),
+            annotations: BTreeMap::new(),
+            content: Content::Spec(serde_json::Map::new()),
+        };
+        let release = Release {
+            name: "web".to_owned(),
+            namespace: NAMESPACE.to_owned(),
+        };
+        let (costs, start) = (AddonCosts::default(), Monotonic::default());
+        for hook_fails in [false, true] {
+            let mut api = AddonsApi {
+                addons: &mut Addons::default(),
+                obstacles: &Obstacles::default(),
+                uids: &mut 0,
+            };
+            api.apply(&chart, Fingerprint(1), start);
+            if hook_fails {
+                api.break_pre_delete_hook(&release);
+            }
+            api.delete_by_hand(&chart.id, start);
+            let observed = api.observe(
+                &AddonQuery::default(),
+                start.plus_ms(costs.uninstall_ms),
+                &costs,
+            );
+            assert_eq!(observed.objects, []);
+            assert_eq!(observed.releases.contains(&release), hook_fails);
+        }
+    }
 }

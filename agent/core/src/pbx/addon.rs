@@ -4,11 +4,13 @@
 //! |---|---|
 //! | [`object`] | The allowlist of objects; no other object can be represented |
 //! | [`render`](mod@render) | Rendering a template into objects |
+//! | `chart` | Adapting rendered charts to helm-controller |
 //! | [`observed`] | The observed cluster state, and the persisted record of applied objects |
 //! | `table` | The decision table, which maps facts to a state, a message and one action |
 //! | `order` | Dependency order and cycle detection |
 //! | `plan` | One round: observe the cluster, then evaluate the table for each add-on in order |
 
+mod chart;
 pub mod object;
 pub mod observed;
 mod order;

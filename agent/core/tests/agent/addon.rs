@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use agent_core::pbx::addon::object::{Content, Object};
-use agent_core::pbx::addon::observed::{Fingerprint, Status};
+use agent_core::pbx::addon::observed::{Fingerprint, Release, Status};
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::task::{Task, Uid};
 use protocol::pbx::call::ResponseBody;
@@ -16,7 +16,7 @@ use protocol::pbx::sync::{AddonSpec, AddonState, DesiredState, DocumentResult};
 use protocol::seal::{Sealed, Secret};
 use protocol::sign::SigningKey;
 use protocol::verified::{ReleaseKeys, SignedManifest};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::world::{
     World, api_down, desired, document, facts, failure, healthy, manifest, release_keys, sealed,
@@ -133,6 +133,12 @@ impl World {
         tasks.collect()
     }
 
+    /// Runs the cycle that follows an apply and finds its charts deployed, and forgets the tasks so far.
+    fn finish_install(&mut self) {
+        self.states();
+        self.addon_tasks();
+    }
+
     /// The objects of all `ApplyAddon` tasks.
     fn applied(&self) -> Vec<Object> {
         let objects = self.node.performed.iter().filter_map(|task| match &**task {
@@ -240,11 +246,12 @@ fn sync_3_reapplies_only_manually_changed_objects() {
         }),
     ];
     for (case, change) in changes {
+        world.addon_tasks();
         change(&mut world);
         world.run_ten_minutes();
         assert_eq!(
             world.addon_tasks(),
-            ["secrets", "look", "apply b b"],
+            ["secrets", "look", "apply b b", "secrets", "look"],
             "{case}"
         );
         assert_eq!(world.states(), ["a applied", "b applied"], "{case}");
@@ -258,7 +265,7 @@ fn add_5_deletes_only_objects_of_disabled_add_on() {
     let mut world = World::enrolled();
     let release = signed_release(vec![addon("a", &[], &[]), addon("b", &[], &[])]);
     world.set_addons(1, &release, "a b");
-    world.addon_tasks();
+    world.finish_install();
     // A user's object that has the add-on's labels.
     let mut foreign = world.node.addons.find("HelmChart/a").unwrap().clone();
     foreign.id = "HelmChart/mine".parse().unwrap();
@@ -289,7 +296,9 @@ fn add_5_deletes_only_objects_of_disabled_add_on() {
     let objects = &mut world.node.addons.observed.objects;
     objects.retain(|object| object.id.name() != "a");
     world.states();
-    assert_eq!(world.states(), [pending, "b applied"]);
+    let states = world.states();
+    let failed = "a failed: cannot uninstall release a: it remains after its HelmChart was deleted";
+    assert!(states[0].starts_with(failed), "{states:?}");
     world
         .node
         .addons
@@ -397,7 +406,7 @@ fn add_6_failed_render_uninstalls_nothing() {
     let mut world = World::enrolled();
     let valid = vec![addon("a", &[], &[]), addon("b", &[], &[])];
     world.set_addons(1, &signed_release(valid.clone()), "a b");
-    world.addon_tasks();
+    world.finish_install();
     let mut invalid = valid;
     invalid[0].template = "{{ options.missing }}".to_owned();
     invalid[1].template = chart("b").replace("chart: b", "chart: b, version: '2'");
@@ -486,6 +495,11 @@ fn add_12_reconciles_every_cycle_until_health_check_passes() {
     world.node.addons.observed.unavailable.clear();
     world.states();
     assert_eq!(world.addon_tasks(), ["secrets", "look", "apply b b"]);
+    world.node.addons.find("HelmChart/b").unwrap().status = Status::Chart {
+        is_deployed: true,
+        failed: None,
+        namespace: "b".to_owned(),
+    };
     assert_eq!(world.states(), ["a applied", "b applied"]);
     world.addon_tasks();
     world.states();
@@ -659,7 +673,10 @@ fn sync_6_only_leader_manages_add_ons() {
     world.node.remove_other_servers();
     world.states();
     world.states();
-    assert_eq!(world.addon_tasks(), ["secrets", "look", "apply a a"]);
+    assert_eq!(
+        world.addon_tasks(),
+        ["secrets", "look", "apply a a", "secrets", "look"]
+    );
     assert_eq!(world.states(), ["a applied"]);
     world.node.another_leads();
     world.states();
@@ -744,7 +761,7 @@ fn failing_chart_is_never_reinstalled_once_deployed() {
         };
         assert_eq!(
             (&spec["backOffLimit"], &spec["timeout"]),
-            (&json!(5), &json!("10m"))
+            (&json!(5), &json!("10m0s"))
         );
         spec["failurePolicy"].as_str().unwrap().to_owned()
     };
@@ -781,6 +798,159 @@ fn failing_chart_is_never_reinstalled_once_deployed() {
     );
 }
 
+// rule ADD-13: a portal seals secret options again for each document, so the objects are applied
+// again although nothing has changed.
+#[test]
+fn add_13_failed_release_stays_failed_when_its_objects_are_applied_again() {
+    let release = signed_release(vec![addon("a", &[], &[]), addon("b", &["a"], &[])]);
+    let mut world = World::enrolled();
+    world.set_addons(1, &release, "a");
+    world.finish_install();
+    let chart = world.node.addons.find("HelmChart/a").unwrap();
+    chart.fingerprint = Fingerprint(7);
+    chart.status = Status::Chart {
+        is_deployed: false,
+        failed: Some("job failed".to_owned()),
+        namespace: "a".to_owned(),
+    };
+    world.set_addons(2, &release, "a b");
+    assert_eq!(world.addon_tasks(), ["secrets", "look", "apply a a"]);
+    assert_eq!(
+        world.states(),
+        [
+            "a failed: release a is failed, needs retry: job failed",
+            "b pending: waiting for add-on a"
+        ]
+    );
+    assert_eq!(world.states(), ["a applied", "b applied"]);
+}
+
+// rule ADD-13: without a health check it is `applied` at once, but a failure need not wait for the
+// next periodic reapply.
+#[test]
+fn add_13_chart_is_inspected_in_every_cycle_until_helm_has_finished() {
+    let mut world = World::enrolled();
+    world.node.addons.charts_are_slow = true;
+    world.set_addons(1, &signed_release(vec![addon("a", &[], &[])]), "a");
+    assert_eq!([world.states(), world.states()], [["a applied"]; 2]);
+    world.node.addons.find("HelmChart/a").unwrap().status = Status::Chart {
+        is_deployed: false,
+        failed: Some("job failed".to_owned()),
+        namespace: "a".to_owned(),
+    };
+    world.states();
+    assert_eq!(
+        world.states(),
+        ["a failed: release a is failed, needs retry: job failed"]
+    );
+}
+
+// rules ADD-13, SYNC-6: the HelmChart is gone, so a new leader has no object to adopt.
+#[test]
+fn add_13_new_leader_reports_a_release_that_was_not_uninstalled() {
+    let mut renamed = addon("a", &[], &[]);
+    renamed.template = chart("x");
+    let mut needs_options = addon("b", &[], &[]);
+    needs_options.template.push_str("# {{ options.missing }}");
+    let others = [addon("c", &[], &[]), addon("rival", &[], &["a"])];
+    let release = signed_release([[renamed, needs_options], others].concat());
+    let mut world = World::enrolled();
+    world.node.addons.observed.releases = [("x", "x"), ("b", "b"), ("c", "of-a-user")]
+        .map(|(name, namespace)| Release {
+            name: name.to_owned(),
+            namespace: namespace.to_owned(),
+        })
+        .into();
+    world.set_addons(1, &release, "-a -c rival");
+    let states = world.states();
+    assert!(
+        states[0].starts_with("a failed: cannot uninstall release x"),
+        "{states:?}"
+    );
+    assert!(
+        states[0].ends_with("`helm uninstall --no-hooks -n x x`"),
+        "{states:?}"
+    );
+    assert_eq!(
+        states[1..3],
+        [
+            "c removed",
+            "rival pending: waiting for add-on a to be removed"
+        ]
+    );
+    assert!(
+        states[3].starts_with("b failed: cannot uninstall release b"),
+        "{states:?}"
+    );
+    world.node.addons.observed.releases.clear();
+    world.states();
+    assert_eq!(world.states(), ["a removed", "c removed", "rival applied"]);
+}
+
+/// The applied specs of a chart and its configuration that have these additional fields.
+fn applied_specs(offers_retry: bool, chart: &str, config: &str) -> Vec<Value> {
+    let object = |kind: &str, fields: &str| {
+        format!(
+            "---\napiVersion: helm.cattle.io/v1\nkind: {kind}\nmetadata: {{name: a, namespace: kube-system}}\nspec: {{ {fields} }}\n"
+        )
+    };
+    let mut template = addon("a", &[], &[]);
+    template.template = object("HelmChart", chart) + &object("HelmChartConfig", config);
+    let mut world = World::enrolled();
+    world.node.addons.observed.offers_retry = offers_retry;
+    world.set_addons(1, &signed_release(vec![template]), "a");
+    let specs = world
+        .applied()
+        .into_iter()
+        .map(|object| match object.content {
+            Content::Spec(spec) => Value::Object(spec),
+            Content::Secret { .. } => panic!("{object:?}"),
+        });
+    specs.collect()
+}
+
+#[test]
+fn conflicts_are_forced_where_helm_controller_and_the_template_allow_it() {
+    let rows = [
+        (true, "", "", json!([true, true])),
+        (false, "", "", json!([null, null])),
+        (true, "forceConflicts: false", "", json!([null, null])),
+        (true, "", "forceConflicts: false", json!([null, false])),
+        (true, "", "serverSide: 'false'", json!([null, null])),
+    ];
+    for (offers_retry, chart, config, expected) in rows {
+        let specs = applied_specs(offers_retry, chart, config);
+        let forced: Value = specs
+            .iter()
+            .map(|it| it["forceConflicts"].clone())
+            .collect();
+        assert_eq!(forced, expected, "{offers_retry} {chart} {config}");
+    }
+}
+
+// rule SYNC-3: otherwise helm-controller's rewrite of a new chart counts as a manual change.
+#[test]
+fn sync_3_chart_is_applied_in_the_form_that_helm_controller_writes() {
+    for (timeout, expected) in [
+        ("45s", "45s"),
+        ("300s", "5m0s"),
+        ("1.5h", "1h30m0s"),
+        ("1h5s", "1h0m5s"),
+    ] {
+        let chart = format!(
+            "timeout: {timeout}, backOffLimit: 0, bootstrap: false, version: '', set: {{}}, securityContext: {{}}, \
+             valuesSecrets: [{{name: s, keys: [], ignoreUpdates: false}}]"
+        );
+        assert_eq!(
+            applied_specs(false, &chart, "")[0],
+            json!({
+                "timeout": expected, "backOffLimit": 0, "securityContext": {}, "valuesSecrets": [{"name": "s"}],
+                "failurePolicy": "reinstall",
+            })
+        );
+    }
+}
+
 // rule ADD-6: template changes that would harm a running chart are rejected.
 #[test]
 fn add_6_template_cannot_drop_or_move_existing_objects() {
@@ -802,7 +972,7 @@ fn add_6_template_cannot_drop_or_move_existing_objects() {
         let mut world = World::enrolled();
         let valid = vec![addon("a", &[], &[]), addon("b", &[], &[])];
         world.set_addons(1, &signed_release(valid.clone()), "a b");
-        world.addon_tasks();
+        world.finish_install();
         let mut invalid = valid;
         invalid[0].template = template;
         let mut second = release(invalid);

@@ -255,7 +255,7 @@ impl Object {
         };
         (self.id.kind == ObjectKind::HelmChart)
             .then(|| spec.get("targetNamespace").and_then(Value::as_str))
-            .map(|target| target.unwrap_or(NAMESPACE))
+            .map(|target| target.filter(|it| !it.is_empty()).unwrap_or(NAMESPACE))
     }
 }
 

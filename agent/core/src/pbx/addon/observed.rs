@@ -36,7 +36,8 @@ pub struct ObservedAddons {
     /// All objects of ADD-2's kinds that have the label `pbx.io/managed=true` (ADD-3) or were
     /// applied by an agent, sorted by name.
     pub objects: Vec<ObservedObject>,
-    /// The queried releases that still have a Helm release Secret but no HelmChart of any owner.
+    /// The releases that still have a Helm release Secret but no HelmChart of any owner, and that
+    /// were queried or have the status `uninstalling`.
     pub releases: Vec<Release>,
     /// The queried Deployments that are unavailable, or whose status is older than their spec.
     pub unavailable: Vec<DeploymentRef>,

@@ -26,13 +26,14 @@ use protocol::pbx::sync::{AddonReport, AddonSpec, AddonState, DesiredState};
 use protocol::verified::Verified;
 use serde_json::{Map, Value};
 
-use super::object::{Content, Object, ObjectId, ObjectKind, PLATFORM_ADDON, labels_of};
+use super::chart;
+use super::object::{Content, NAMESPACE, Object, ObjectId, ObjectKind, PLATFORM_ADDON, labels_of};
 use super::observed::{
     AddonQuery, AddonRecord, AppliedObject, ApplyDigest, ObjectRecord, ObservedAddons,
-    ObservedObject, Status,
+    ObservedObject, Release, Status,
 };
 use super::order::Requirements;
-use super::render::{Inputs, render};
+use super::render::{Inputs, RenderError, render};
 use super::table::{
     AddonAction, ClusterState, Comparison, Decision, Facts, Platform, RelatedAddon, decide,
 };
@@ -184,6 +185,8 @@ struct Round {
     /// ones, with dependencies first.
     names: Vec<AddonName>,
     next: usize,
+    /// Releases of add-ons that have neither a HelmChart nor a record.
+    unrecorded: Vec<(AddonName, Release)>,
     /// The objects of the add-on that is being applied.
     objects: Vec<Object>,
     /// The add-ons that were applied in this round. Their observed state is stale.
@@ -334,6 +337,36 @@ impl Round {
         }
     }
 
+    /// Attributes releases that a previous leader failed to uninstall. Their HelmCharts are gone, so
+    /// only the templates show which add-on they belong to. They are not recorded, because the name
+    /// is no proof that an agent installed them.
+    fn unrecorded_releases(
+        &self,
+        shared: &Shared,
+        desired: &DesiredState,
+    ) -> Vec<(AddonName, Release)> {
+        let recorded = observation_query(&shared.journal.addons).releases;
+        let owner = |release: &Release| {
+            let manifest = self.manifest.as_deref()?;
+            let installs_it = |template: &&AddonTemplate| {
+                match render_template(shared, manifest, template, spec(desired, &template.name)) {
+                    Ok(objects) => objects.iter().any(|it| {
+                        it.id.name() == release.name
+                            && it.release_namespace() == Some(&release.namespace)
+                    }),
+                    // A disabled add-on may lack the options that its template needs.
+                    Err(_) => template.name.as_str() == release.name,
+                }
+            };
+            Some(manifest.addons.iter().find(installs_it)?.name.clone())
+        };
+        let releases = self.observed.releases.iter();
+        releases
+            .filter(|release| !recorded.contains(release))
+            .filter_map(|release| Some((owner(release)?, release.clone())))
+            .collect()
+    }
+
     /// Verifies the manifest and determines the processing order, after the round's first
     /// observation.
     fn begin(&mut self, shared: &mut Shared, accepted: &AcceptedDocument, desired: &DesiredState) {
@@ -356,9 +389,12 @@ impl Round {
             }
         }
         self.adopt(shared);
+        self.unrecorded = self.unrecorded_releases(shared, desired);
         let mut all: Vec<AddonName> = Vec::new();
         let listed = desired.addons.iter().map(|addon| &addon.name);
-        for name in listed.chain(shared.journal.addons.iter().map(|record| &record.name)) {
+        let recorded = shared.journal.addons.iter().map(|record| &record.name);
+        let unrecorded = self.unrecorded.iter().map(|(name, _)| name);
+        for name in listed.chain(recorded).chain(unrecorded) {
             if !all.contains(name) {
                 all.push(name.clone());
             }
@@ -525,8 +561,10 @@ impl Round {
         let cluster_state = &mut facts.cluster_state;
         match action_result {
             ActionResult::Applied => {
+                // A failed release stays failed: the apply may have changed nothing, and Helm has
+                // not run yet.
                 facts.comparison = Comparison::Same;
-                cluster_state.failed_release = None;
+                cluster_state.is_installing = true;
                 // A health check can pass only in an observation made after the change.
                 cluster_state.is_healthy =
                     self.template(name).is_some_and(|it| it.health.is_none());
@@ -597,15 +635,24 @@ impl Round {
         })
     }
 
-    fn is_present(&self, shared: &Shared, name: &AddonName) -> bool {
-        let record = shared
-            .journal
-            .addons
+    /// An add-on's releases that exist without a HelmChart.
+    fn orphans_of(&self, shared: &Shared, name: &AddonName) -> impl Iterator<Item = Release> {
+        let records = shared.journal.addons.iter();
+        let recorded = records
+            .filter(move |record| record.name == *name)
+            .flat_map(AddonRecord::releases);
+        let unrecorded = self
+            .unrecorded
             .iter()
-            .find(|record| record.name == *name);
-        let mut releases = record.into_iter().flat_map(AddonRecord::releases);
+            .filter(move |(addon, _)| addon == name);
+        recorded
+            .chain(unrecorded.map(|(_, release)| release.clone()))
+            .filter(|release| self.observed.releases.contains(release))
+    }
+
+    fn is_present(&self, shared: &Shared, name: &AddonName) -> bool {
         self.objects_of(shared, name).next().is_some()
-            || releases.any(|release| self.observed.releases.contains(&release))
+            || self.orphans_of(shared, name).next().is_some()
     }
 
     fn cluster_state(&self, shared: &Shared, name: &AddonName) -> ClusterState {
@@ -622,11 +669,32 @@ impl Round {
                 is_cleared: true,
             });
         }
+        // helm-controller removes a HelmChart when the uninstall Job completes, which it does even
+        // if Helm fails.
+        let has_chart = |release: &Release| {
+            let mut ids = self.observed.objects.iter().map(|it| &it.id);
+            ids.any(|id| id.kind() == ObjectKind::HelmChart && id.name() == release.name)
+        };
+        let orphan = self.orphans_of(shared, name).find(|it| !has_chart(it));
+        cluster_state.failed_uninstall = orphan.map(|Release { name, namespace }| {
+            let cause = format!(
+                "it remains after its HelmChart was deleted, for example because a pre-delete hook failed; \
+                 switch the add-on on and off to try again, or run `helm uninstall --no-hooks -n {namespace} {name}`"
+            );
+            (name, cause)
+        });
         for (observed, _) in self.objects_of(shared, name) {
             match observed.is_deleting {
                 true => cluster_state.deleting = Some(observed.id.to_string()),
                 false => cluster_state.has_deletable = true,
             }
+            cluster_state.is_installing |= matches!(
+                observed.status,
+                Status::Chart {
+                    is_deployed: false,
+                    ..
+                }
+            );
             match (&observed.status, &mut cluster_state.platform) {
                 (
                     Status::Chart {
@@ -716,20 +784,13 @@ impl Round {
         let (Some(template), Some(spec)) = (self.template(name), spec(desired, name)) else {
             return Err("the release has no such add-on".to_owned());
         };
-        let mut objects = render(Inputs {
-            addon: name,
-            template: &template.template,
-            options: &spec.options,
-            secret_options: &spec.secret_options,
-            cluster: &shared.facts.config.cluster_id,
-            release: &manifest.version,
-        })
-        .map_err(|error| error.to_string())?;
+        let mut objects = render_template(shared, manifest, template, Some(spec))
+            .map_err(|error| error.to_string())?;
         for object in &mut objects {
             self.check_ownership(shared, name, object)?;
             self.set_failure_handling(shared, name, object);
         }
-        inherit_failure_policy(&mut objects, self.observed.offers_retry);
+        chart::adapt(&mut objects, self.observed.offers_retry);
         let mut owned = self
             .objects_of(shared, name)
             .filter(|(observed, _)| !observed.is_deleting);
@@ -768,6 +829,8 @@ impl Round {
         let mut owned = self.objects_of(shared, name);
         let existing = owned.find(|(observed, _)| observed.id == *id);
         let old_namespace = existing.and_then(|(_, record)| record.release_namespace.as_deref());
+        // An empty `targetNamespace` means the chart's own.
+        let old_namespace = old_namespace.map(|it| if it.is_empty() { NAMESPACE } else { it });
         match (old_namespace, object.release_namespace()) {
             (Some(old), Some(new)) if old != new => Err(format!(
                 "its template moves the release of {id} from namespace {old} to {new}; it is kept where it is"
@@ -930,30 +993,21 @@ impl Round {
     }
 }
 
-/// A HelmChartConfig overrides its chart's failure policy, and the API server defaults it to `reinstall`, which uninstalls a
-/// release after a failed upgrade. So it gets the policy of the add-on's chart, or a safe one for a chart of k3s.
-fn inherit_failure_policy(objects: &mut [Object], offers_retry: bool) {
-    let policies: BTreeMap<String, Value> = objects
-        .iter()
-        .filter_map(|object| match (object.id.kind(), &object.content) {
-            (ObjectKind::HelmChart, Content::Spec(spec)) => Some((
-                object.id.name().to_owned(),
-                spec.get("failurePolicy")?.clone(),
-            )),
-            _ => None,
-        })
-        .collect();
-    let safe = Value::from(if offers_retry { "retry" } else { "abort" });
-    for object in objects {
-        if let (ObjectKind::HelmChartConfig, Content::Spec(spec)) =
-            (object.id.kind(), &mut object.content)
-        {
-            spec.insert(
-                "failurePolicy".to_owned(),
-                policies.get(object.id.name()).unwrap_or(&safe).clone(),
-            );
-        }
-    }
+/// Renders a template with the document's options, or with none if the document omits the add-on.
+fn render_template(
+    shared: &Shared,
+    manifest: &Manifest,
+    template: &AddonTemplate,
+    spec: Option<&AddonSpec>,
+) -> Result<Vec<Object>, RenderError> {
+    render(Inputs {
+        addon: &template.name,
+        template: &template.template,
+        options: spec.map_or(&Map::new(), |spec| &spec.options),
+        secret_options: spec.map_or(&BTreeMap::new(), |spec| &spec.secret_options),
+        cluster: &shared.facts.config.cluster_id,
+        release: &manifest.version,
+    })
 }
 
 fn unexpected_output(output: &TaskOutput) -> String {

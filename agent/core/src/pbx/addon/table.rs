@@ -57,6 +57,8 @@ pub(super) struct ClusterState {
     pub(super) failed_release: Option<(String, String)>,
     /// The name of a release that could not be uninstalled, and the cause.
     pub(super) failed_uninstall: Option<(String, String)>,
+    /// Helm has not deployed the current version of one of its charts.
+    pub(super) is_installing: bool,
     /// Its health check passes, or it has none.
     pub(super) is_healthy: bool,
     /// Its Platform, if it has one.
@@ -166,7 +168,11 @@ fn decide_enabled(facts: &Facts) -> Decision {
                 failed_transiently(format!("release {release} is failed, needs retry: {cause}"))
             }
             None if !cluster_state.is_healthy => pending("health check not passing yet"),
-            None => settled(AddonState::Applied),
+            // Without a health check it counts as applied, but Helm can still fail.
+            None => Decision {
+                recheck: cluster_state.is_installing,
+                ..settled(AddonState::Applied)
+            },
         },
     }
 }
@@ -217,7 +223,7 @@ fn decide_disabled(facts: &Facts) -> Decision {
     }
 }
 
-/// Waits for a deletion, unless its uninstall Job has failed.
+/// Waits for a deletion, unless the uninstall has failed.
 fn uninstalling(cluster_state: &ClusterState, waiting: impl Into<String>) -> Decision {
     match &cluster_state.failed_uninstall {
         Some((release, cause)) => {
