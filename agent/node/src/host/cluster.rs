@@ -1,7 +1,8 @@
 //! The client for the Kubernetes API of the node's k3s. Each submodule covers one area of the API.
 //!
 //! The client is built from k3s's kubeconfig, and rebuilt after a connection or authentication error because k3s renews its
-//! certificates. The engine owns deadlines and retries.
+//! certificates. `retry` repeats a request for a few seconds while the API server is briefly
+//! unavailable. The engine owns deadlines and all other retries.
 
 mod access;
 mod addons;
@@ -13,6 +14,7 @@ mod helm_jobs;
 mod leases;
 mod managed;
 mod nodes;
+mod retry;
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
@@ -222,7 +224,7 @@ impl Cluster {
             Config::from_custom_kubeconfig(self.read_kubeconfig()?, &KubeConfigOptions::default())
                 .await;
         let mut config = config.map_err(|error| self.kubeconfig_error(error))?;
-        // kube's own retries can last longer than a task may.
+        // kube's own retries can last longer than a task may, and would repeat evictions.
         config.default_retry = false;
         config.proxy_url = None;
 
@@ -249,6 +251,7 @@ impl Cluster {
             .map_err(|error| self.kubeconfig_error(error))?;
 
         let client = Client::try_from(config).map_err(|error| self.kubeconfig_error(error))?;
+        let client = retry::with_retries(client);
         *self.cached() = Some(client.clone());
         Ok(client)
     }
