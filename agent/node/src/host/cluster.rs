@@ -10,11 +10,13 @@ mod drain;
 mod edit_role;
 mod health;
 mod helm;
+mod helm_errors;
 mod helm_jobs;
 mod leases;
 mod managed;
 mod nodes;
 mod retry;
+mod secret_values;
 
 use std::fmt::Debug;
 use std::net::SocketAddr;

@@ -1,30 +1,60 @@
 //! Collects a node's diagnostics (OP-11). The content is limited to the variants of [`Section`]. No
-//! file, environment variable or Secret is read.
+//! file, environment variable or Secret is included, and the document's secrets are removed from the
+//! logs.
+
+use std::sync::PoisonError;
 
 use agent_core::machine::LogLine;
 use agent_core::pbx::diagnostics::{self, SECTION_LINES_MAX, Section};
 use agent_drive::files::Root;
 use protocol::pbx::operation::DiagCollectResult;
+use protocol::pbx::sync::DesiredState;
+use protocol::seal::Secret;
 use tokio::process::Command;
 
 use super::binaries::AGENT_UNIT;
 use super::systemd::Units;
-use super::{NodeInner, k3s};
-use crate::child;
+use super::{NodeInner, TaskError, k3s};
+use crate::redact::Redactor;
+use crate::{child, records};
 
 const JOURNALCTL: &str = "/usr/bin/journalctl";
 
 pub(super) async fn collect(node: &NodeInner<'_>) -> DiagCollectResult {
     let lines = |text: String| text.lines().map(LogLine::from).collect::<Vec<_>>();
+    let redactor = document_redactor(node);
+    let log = |text: String| match &redactor {
+        Ok(redactor) => text
+            .lines()
+            .map(|line| LogLine::new(redactor.redact(line)))
+            .collect(),
+        Err(TaskError(cause)) => lines(format!(
+            "the log was left out, because it cannot be redacted: {cause}"
+        )),
+    };
     diagnostics::bundle([
         (Section::Versions, lines(versions(node).await)),
         (Section::Units, lines(units(&node.units).await)),
-        (Section::K3sLog, lines(journal(&node.root, k3s::UNIT).await)),
+        (Section::K3sLog, log(journal(&node.root, k3s::UNIT).await)),
         (
             Section::AgentLog,
-            lines(journal(&node.root, AGENT_UNIT).await),
+            log(journal(&node.root, AGENT_UNIT).await),
         ),
     ])
+}
+
+/// The API server logs the values of objects that it rejects, and an earlier agent may have logged Helm's errors. The
+/// values come from the stored document, because diagnostics must also work while the API is down.
+fn document_redactor(node: &NodeInner<'_>) -> Result<Redactor, TaskError> {
+    let document = records::peek(&node.root)?.durable.document;
+    let desired = document
+        .map(|it| serde_json::from_str::<DesiredState>(it.raw.get()))
+        .transpose()?;
+    let records = node.records.lock().unwrap_or_else(PoisonError::into_inner);
+    let secrets: Vec<Secret> = (desired.iter().flat_map(DesiredState::sealed_values))
+        .filter_map(|(_, sealed)| records.open_sealed(sealed))
+        .collect();
+    Ok(Redactor::new(secrets.iter().map(Secret::expose)))
 }
 
 async fn versions(node: &NodeInner<'_>) -> String {

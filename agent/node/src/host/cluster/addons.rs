@@ -1,5 +1,6 @@
 //! Reads, applies and deletes the objects of add-ons.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
 use agent_core::pbx::addon::object::{
@@ -20,8 +21,10 @@ use serde_json::{Value, json};
 use super::health::is_rolled_out;
 use super::helm::{Revision, chart_status, release_of};
 use super::managed::{applied_at, empty_object, fingerprint, resource};
+use super::secret_values::{addon_secret_name, values_of_secret};
 use super::{ApiError, Cluster, KUBE_SYSTEM, Result, qualified_name, uid};
 use crate::host::now;
+use crate::redact::Redactor;
 
 impl Cluster {
     /// Reads everything that the add-on planner needs.
@@ -33,23 +36,23 @@ impl Cluster {
         let jobs = self.list(&self.namespaced(KUBE_SYSTEM).await?, "").await?;
         let revisions = self.revisions().await?;
         let mut observed: Vec<ObservedObject> = objects
-            .into_iter()
+            .iter()
             .map(|(id, object)| ObservedObject {
                 addon: object
                     .labels()
                     .get(ADDON_LABEL)
                     .cloned()
                     .unwrap_or_default(),
-                is_applied: applied_at(&object).is_some(),
-                uid: uid(&object),
-                fingerprint: fingerprint(&object),
+                is_applied: applied_at(object).is_some(),
+                uid: uid(object),
+                fingerprint: fingerprint(object),
                 is_deleting: object.metadata.deletion_timestamp.is_some(),
                 status: match id.kind() {
                     ObjectKind::HelmChartConfig | ObjectKind::Secret => Status::None,
-                    ObjectKind::HelmChart => chart_status(&object, &jobs, &revisions, now()),
-                    ObjectKind::Platform => platform_status(&object),
+                    ObjectKind::HelmChart => chart_status(object, &jobs, &revisions, now()),
+                    ObjectKind::Platform => platform_status(object, &objects),
                 },
-                id,
+                id: id.clone(),
             })
             .collect();
         observed.sort_by(|a, b| a.id.cmp(&b.id));
@@ -105,10 +108,13 @@ impl Cluster {
         Ok(objects)
     }
 
-    /// Those of `releases` that are still installed and have no HelmChart.
-    async fn orphaned(&self, releases: &[Release], revisions: &[Revision]) -> Result<Vec<Release>> {
-        let mut installed = releases.to_vec();
-        installed.retain(|release| revisions.iter().any(|it| it.release == *release));
+    /// The installed releases without a HelmChart that are among `queried`, or whose uninstall did not finish.
+    async fn orphaned(&self, queried: &[Release], revisions: &[Revision]) -> Result<Vec<Release>> {
+        let mut installed: BTreeSet<Release> = revisions
+            .iter()
+            .filter(|it| it.status == "uninstalling" || queried.contains(&it.release))
+            .map(|it| it.release.clone())
+            .collect();
         if !installed.is_empty() {
             let charts = self
                 .list(
@@ -118,7 +124,7 @@ impl Cluster {
                 .await?;
             installed.retain(|release| !charts.iter().any(|chart| release_of(chart) == *release));
         }
-        Ok(installed)
+        Ok(installed.into_iter().collect())
     }
 
     /// The `SaaSApplication` objects, as `namespace/name` (ADD-15).
@@ -153,22 +159,30 @@ impl Cluster {
             {
                 dynamic.data["spec"]["failurePolicy"] = "abort".into();
             }
-            self.validate(kind, &dynamic).await?;
+            self.redact_error(&dynamic, self.validate(kind, &dynamic).await)
+                .await?;
             desired.push((kind, dynamic));
         }
-        let mut applied = Vec::new();
-        for (kind, object) in &desired {
-            let object = self.overwrite(*kind, object).await?;
+        // A chart that precedes its values would be installed without them, and then upgraded.
+        let mut order: Vec<_> = desired.iter().enumerate().collect();
+        order.sort_by_key(|(_, (kind, _))| match kind {
+            ObjectKind::Secret => 0,
+            ObjectKind::HelmChartConfig => 1,
+            ObjectKind::HelmChart | ObjectKind::Platform => 2,
+        });
+        let mut applied = BTreeMap::new();
+        for (index, (kind, object)) in order {
+            let object = self
+                .redact_error(object, self.overwrite(*kind, object).await)
+                .await?;
             crash_point!("addon.applied");
             if *kind == ObjectKind::HelmChart {
                 self.chart_applied_at.store(now().as_second(), Relaxed);
             }
-            applied.push(AppliedObject {
-                uid: uid(&object),
-                fingerprint: fingerprint(&object),
-            });
+            let (uid, fingerprint) = (uid(&object), fingerprint(&object));
+            applied.insert(index, AppliedObject { uid, fingerprint });
         }
-        Ok(applied)
+        Ok(applied.into_values().collect())
     }
 
     /// Applies a Platform that installs nothing, unless applications exist. Returns those (ADD-15).
@@ -183,12 +197,12 @@ impl Cluster {
 
     /// Deletes an object, unless it has been replaced (ADD-5).
     pub(in crate::host) async fn delete_object(&self, target: &DeletionTarget) -> Result<()> {
-        self.delete(
-            &self.api_of(target.id.kind()).await?,
-            target.id.name(),
-            &target.uid,
-        )
-        .await?;
+        let (kind, name) = (target.id.kind(), target.id.name());
+        let deleted = self
+            .delete(&self.api_of(kind).await?, name, &target.uid)
+            .await;
+        self.redact_error(&empty_object(kind, name), deleted)
+            .await?;
         crash_point!("addon.deleted");
         Ok(())
     }
@@ -223,13 +237,19 @@ pub(super) fn condition(object: &DynamicObject, kind: &str, status: &str) -> Opt
     Some(matching["message"].as_str().unwrap_or_default().to_owned())
 }
 
-fn platform_status(platform: &DynamicObject) -> Status {
+fn platform_status(platform: &DynamicObject, objects: &[(ObjectId, DynamicObject)]) -> Status {
+    let own_secret = addon_secret_name(platform);
+    let secrets = objects.iter().filter(|(id, _)| {
+        id.kind() == ObjectKind::Secret && Some(id.name()) == own_secret.as_deref()
+    });
+    let values = secrets.flat_map(|(_, secret)| values_of_secret(secret));
     let status = &platform.data["status"];
     let is_empty = |list: &Value| list.as_array().is_none_or(Vec::is_empty);
     Status::Platform {
         is_empty: is_empty(&platform.data["spec"]["components"]),
         is_cleared: status["observedGeneration"].as_i64() == platform.metadata.generation
             && is_empty(&status["inventory"]["entries"]),
-        refuses: condition(platform, "Removable", "False"),
+        refuses: condition(platform, "Removable", "False")
+            .map(|it| Redactor::new(values).redact(&it)),
     }
 }

@@ -23,6 +23,7 @@ pub(super) struct Revision {
     pub(super) release: Release,
     pub(super) number: u64,
     pub(super) status: String,
+    pub(super) created_at: Timestamp,
     changed_at: Timestamp,
 }
 
@@ -58,12 +59,13 @@ impl Cluster {
             .into_iter()
             .filter_map(|secret| {
                 let mut labels = secret.labels?;
+                let created_at = secret.creation_timestamp.map(|at| at.0).unwrap_or_default();
                 let changed_at = ["modifiedAt", "createdAt"]
                     .iter()
-                    .find_map(|key| Timestamp::from_second(labels.get(*key)?.parse().ok()?).ok())
-                    .or(secret.creation_timestamp.map(|at| at.0));
+                    .find_map(|key| Timestamp::from_second(labels.get(*key)?.parse().ok()?).ok());
                 Some(Revision {
-                    changed_at: changed_at.unwrap_or_default(),
+                    created_at,
+                    changed_at: changed_at.unwrap_or(created_at),
                     release: Release {
                         name: labels.remove("name")?,
                         namespace: secret.namespace?,
@@ -173,6 +175,7 @@ pub(super) fn chart_status(
             .unwrap_or("it ran out of attempts");
         Some(format!("Job {} failed: {message}", job.name_any()))
     };
+    let attempts = Attempts::of(chart);
     let cause = if chart.metadata.deletion_timestamp.is_some() {
         any_job
             .filter(|job| job.name_any().starts_with("helm-delete-"))
@@ -194,13 +197,19 @@ pub(super) fn chart_status(
                     failed_revision(&release, revisions)?.number
                 ))
             })
+            .or_else(|| {
+                let has_succeeded =
+                    any_job.is_some_and(|job| job_condition(job, "Complete").is_some());
+                (attempts.was_exhausted && !has_succeeded)
+                    .then(|| "the previous Job failed".to_owned())
+            })
     };
     let failed = cause.map(|cause| {
         let state = match latest {
             Some(it) => format!("{} (revision {})", it.status, it.number),
             None => "not installed".to_owned(),
         };
-        let attempts = Attempts::of(chart).describe(any_job.and_then(paused_at).is_some());
+        let attempts = attempts.describe(any_job.and_then(paused_at).is_some());
         format!("{cause}; release status: {state}{attempts}")
     });
     Status::Chart {

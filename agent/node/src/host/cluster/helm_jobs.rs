@@ -5,28 +5,21 @@
 //! It leaves an unfinished Job alone until the configuration changes, so the agent suspends the
 //! replacement, and deletes it when the next retry is due.
 
-use std::io::Read as _;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use agent_core::machine::LogLine;
 use agent_core::pbx::addon::object::ObjectKind;
-use agent_core::pbx::diagnostics::without_secret;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
-use flate2::read::GzDecoder;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Pod, Secret};
-use kube::api::{DynamicObject, LogParams, Patch, PatchParams};
+use kube::api::{DynamicObject, Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
-use protocol::text::printable;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::helm::{Revision, failed_revision, job_condition, job_name, release_of};
+use super::helm_errors::ErrorSource;
 use super::managed::applied_at;
-use super::{ApiError, Cluster, FIELD_MANAGER, KUBE_SYSTEM, Kind, Result, uid, with_probe_timeout};
+use super::{ApiError, Cluster, FIELD_MANAGER, KUBE_SYSTEM, Kind, Result, uid};
 use crate::host::now;
 
 /// The HelmChart's annotation that holds [`Attempts`], so that they outlive the Job and the leader.
@@ -41,10 +34,10 @@ const WATCH_SECONDS: u64 = 660;
 /// Short, because the check delays a sync.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRIES_MAX: u32 = 5;
-/// Only the start of a release is read, because its description precedes its chart.
-const RELEASE_BYTES_MAX: u64 = 64 * 1024;
 
 /// The attempts to apply one configuration of a chart.
+///
+/// Do not reuse the names `error` and `revision`: version 0.2.0 stored an error that can contain a secret under them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Attempts {
@@ -54,8 +47,10 @@ pub(super) struct Attempts {
     job: Option<String>,
     retries: u32,
     /// The last failed revision whose description was read.
-    revision: u64,
-    error: Option<String>,
+    described_revision: u64,
+    redacted_error: Option<String>,
+    /// Whether a Job has run out of attempts and none has completed since, with any configuration.
+    pub(super) was_exhausted: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -83,7 +78,7 @@ impl Attempts {
             }
             (true, retries) => format!("; waiting for retry {} of {RETRIES_MAX}", retries + 1),
         };
-        match &self.error {
+        match &self.redacted_error {
             Some(error) => format!("{retries}; last error: {error}"),
             None => retries,
         }
@@ -106,6 +101,9 @@ impl Attempts {
                 return Action::Wait;
             }
             self.retries = self.retries.saturating_add(1);
+        } else if job.spec.as_ref().and_then(|it| it.suspend) == Some(true) {
+            // helm-controller creates a Job suspended, and would resume it whoever else has suspended it.
+            return Action::Wait;
         } else if is_replacement && is_release_failed && job_condition(job, "Complete").is_none() {
             return Action::Suspend;
         } else {
@@ -132,9 +130,9 @@ fn config_of(job: &Job) -> String {
 }
 
 impl Cluster {
-    /// Supervises the Jobs for a while after a chart was applied. The engine does not poll an
-    /// add-on without a health check, and its Job can fail and lose its log between two maintenance
-    /// runs. The next maintenance run reports any errors.
+    /// Supervises the Jobs in each cycle for a while after a chart was applied, even while the
+    /// document's tasks are failing or waiting, because a Job loses its log when it fails. The next
+    /// maintenance run reports any errors.
     pub(in crate::host) async fn watch_new_helm_jobs(&self) {
         if now()
             .as_second()
@@ -154,30 +152,17 @@ impl Cluster {
         }
         let (jobs, revisions) = (self.namespaced(KUBE_SYSTEM).await?, self.revisions().await?);
         for chart in &charts {
-            let Some(name) = job_name(chart) else {
-                continue;
+            let job = match job_name(chart) {
+                Some(name) => self.find(&jobs, name).await?,
+                None => None,
             };
-            let Some(job) = self.find(&jobs, name).await? else {
-                continue;
+            let (attempts, action) = match &job {
+                Some(job) => self.review(chart, job, &revisions).await,
+                None => (Attempts::of(chart), Action::Wait),
             };
-            let failed = failed_revision(&release_of(chart), &revisions)
-                .filter(|_| chart.metadata.deletion_timestamp.is_none());
-            let stored = Attempts::of(chart);
-            let mut attempts = Attempts::default();
-            let mut action = Action::Wait;
-            if failed.is_some() || job_condition(&job, "Complete").is_none() {
-                attempts.config = config_of(&job);
-                if attempts.config == stored.config {
-                    attempts = stored.clone();
-                }
-                self.record_error(&mut attempts, &job, failed).await;
-                action = attempts.decide(&job, failed.is_some(), now());
-            }
-            if failed.is_none() && attempts.error.is_none() {
-                attempts = Attempts::default();
-            }
-            if attempts != stored {
-                let text = (attempts != Attempts::default()).then(|| json!(attempts).to_string());
+            let text = (attempts != Attempts::default()).then(|| json!(attempts).to_string());
+            // Comparing the text also removes the fields of other versions.
+            if chart.annotations().get(ATTEMPTS) != text.as_ref() {
                 // The version keeps two supervisors from acting on the same attempt.
                 let metadata = json!({"annotations": {ATTEMPTS: text}, "resourceVersion": chart.resource_version()});
                 if !self
@@ -187,16 +172,55 @@ impl Cluster {
                     continue;
                 }
             }
+            let Some(job) = job else {
+                continue;
+            };
             match action {
                 Action::Wait => {}
                 Action::Suspend => {
                     let patch = json!({"metadata": {"annotations": {PAUSED_AT: now().to_string()}}, "spec": {"suspend": true}});
                     self.merge(&jobs, &job, patch).await?;
                 }
-                Action::Delete => self.delete(&jobs, name, &uid(&job)).await?,
+                Action::Delete => self.delete(&jobs, &job.name_any(), &uid(&job)).await?,
             }
         }
         Ok(())
+    }
+
+    /// Updates a chart's attempts from its Job, and decides what to do with the Job.
+    async fn review(
+        &self,
+        chart: &DynamicObject,
+        job: &Job,
+        revisions: &[Revision],
+    ) -> (Attempts, Action) {
+        let failed = failed_revision(&release_of(chart), revisions)
+            .filter(|_| chart.metadata.deletion_timestamp.is_none());
+        let is_complete = job_condition(job, "Complete").is_some();
+        if failed.is_none() && is_complete {
+            return (Attempts::default(), Action::Wait);
+        }
+        let (mut attempts, config) = (Attempts::of(chart), config_of(job));
+        let was_exhausted =
+            !is_complete && (attempts.was_exhausted || job_condition(job, "Failed").is_some());
+        if attempts.config != config {
+            attempts = Attempts {
+                config,
+                ..Attempts::default()
+            };
+        }
+        attempts.was_exhausted = was_exhausted;
+        let source = ErrorSource {
+            chart,
+            job,
+            revisions,
+        };
+        self.record_error(&mut attempts, source, failed).await;
+        let action = attempts.decide(job, failed.is_some(), now());
+        if failed.is_none() && attempts.redacted_error.is_none() && !was_exhausted {
+            attempts = Attempts::default();
+        }
+        (attempts, action)
     }
 
     /// Patches an object, unless it is gone or has been replaced. Returns whether it did.
@@ -217,94 +241,28 @@ impl Cluster {
         }
     }
 
-    /// Keeps the newest error that can be read. Kubernetes deletes a Job's pod, and so its log, when the Job fails.
-    async fn record_error(&self, attempts: &mut Attempts, job: &Job, failed: Option<&Revision>) {
-        let mut error = self.pod_error(job).await;
-        if let Some(failed) = failed.filter(|it| it.number != attempts.revision) {
-            attempts.revision = failed.number;
+    /// Keeps the newest error that can be read. Kubernetes deletes a Job's pod, and so its log, when the Job fails. An error
+    /// that cannot be read or redacted now is tried again in the next cycle.
+    async fn record_error(
+        &self,
+        attempts: &mut Attempts,
+        source: ErrorSource<'_>,
+        failed: Option<&Revision>,
+    ) {
+        let Ok(mut error) = self.pod_error(source).await else {
+            return;
+        };
+        if let Some(failed) = failed.filter(|it| it.number != attempts.described_revision) {
             if error.is_none() {
-                error = self.description(failed).await;
+                let Ok(description) = self.revision_error(source, failed).await else {
+                    return;
+                };
+                error = description;
             }
+            attempts.described_revision = failed.number;
         }
-        if let Some(error) = error {
-            attempts.error = Some(format!(
-                "{:.500}",
-                printable(&without_secret(LogLine::new(error)))
-            ));
+        if error.is_some() {
+            attempts.redacted_error = error;
         }
-    }
-
-    async fn pod_error(&self, job: &Job) -> Option<String> {
-        let api = self.namespaced::<Pod>(KUBE_SYSTEM).await.ok()?;
-        let selector = format!("batch.kubernetes.io/controller-uid={}", uid(job).0);
-        let pod = self
-            .list(&api, &selector)
-            .await
-            .ok()?
-            .into_iter()
-            .max_by_key(Pod::creation_timestamp)?;
-        let container = pod.status.as_ref()?.container_statuses.as_ref()?.first()?;
-        let state = container.state.as_ref()?;
-        let previous = container
-            .last_state
-            .as_ref()
-            .and_then(|it| it.terminated.as_ref());
-        let Some(terminated) = state.terminated.as_ref().or(previous) else {
-            // For example, the image cannot be pulled.
-            return state.waiting.as_ref()?.message.clone();
-        };
-        let params = LogParams {
-            container: Some(container.name.clone()),
-            previous: state.running.is_some(),
-            tail_lines: Some(50),
-            limit_bytes: Some(64 * 1024),
-            ..LogParams::default()
-        };
-        // A kubelet that cannot be reached is reported as a status, so it does not discard the client.
-        let log =
-            with_probe_timeout(async { self.checked(api.logs(&pod.name_any(), &params).await) })
-                .await;
-        // The other lines trace the script's commands, which contain values.
-        let from_helm = log
-            .unwrap_or_default()
-            .lines()
-            .rfind(|it| it.starts_with("Error: "))
-            .map(str::to_owned);
-        from_helm.or_else(|| {
-            let last = terminated
-                .message
-                .as_deref()
-                .and_then(|it| it.lines().next_back());
-            (terminated.exit_code != 0).then(|| match last {
-                Some(line) => format!("exit code {} after: {line}", terminated.exit_code),
-                None => format!("exit code {}", terminated.exit_code),
-            })
-        })
-    }
-
-    /// Helm's description of a revision. The release is stored as base64 of gzipped JSON.
-    async fn description(&self, revision: &Revision) -> Option<String> {
-        let api = self
-            .namespaced::<Secret>(&revision.release.namespace)
-            .await
-            .ok()?;
-        let name = format!(
-            "sh.helm.release.v1.{}.v{}",
-            revision.release.name, revision.number
-        );
-        let encoded = self
-            .find(&api, &name)
-            .await
-            .ok()??
-            .data?
-            .remove("release")?;
-        let mut start = Vec::new();
-        GzDecoder::new(&BASE64.decode(encoded.0).ok()?[..])
-            .take(RELEASE_BYTES_MAX)
-            .read_to_end(&mut start)
-            .ok()?;
-        let text = String::from_utf8_lossy(&start);
-        let (_, value) = text.split_once("\"description\":")?;
-        String::deserialize(&mut serde_json::Deserializer::from_str(value)).ok()
     }
 }

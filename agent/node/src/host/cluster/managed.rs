@@ -56,7 +56,8 @@ impl Cluster {
         desired
             .labels_mut()
             .insert(secret.label.0.to_owned(), secret.label.1.to_owned());
-        self.overwrite(ObjectKind::Secret, &desired).await.map(drop)
+        let written = self.overwrite(ObjectKind::Secret, &desired).await;
+        self.redact_error(&desired, written).await.map(drop)
     }
 
     /// The text values of a Secret in `kube-system`. Empty if it does not exist.
@@ -85,13 +86,15 @@ impl Cluster {
         key: &str,
         text: &str,
     ) -> Result<()> {
-        let patch = Patch::Merge(json!({"data": {key: BASE64.encode(text)}}));
+        let change = empty_object(ObjectKind::Secret, name)
+            .data(json!({"data": {key: BASE64.encode(text)}}));
+        let patch = Patch::Merge(&change.data);
         let api = self.api_of(ObjectKind::Secret).await?;
-        self.checked(
+        let patched = self.checked(
             api.patch(name, &PatchParams::apply(FIELD_MANAGER), &patch)
                 .await,
-        )
-        .map(drop)
+        );
+        self.redact_error(&change, patched).await.map(drop)
     }
 
     /// Checks with a dry run that the API server accepts an object.
