@@ -4,16 +4,19 @@ import base64
 import gzip
 import hashlib
 import json
+import re
 import time
 from datetime import UTC, datetime
 from typing import Any
 
 from k3s import K3s
+from klipper import delete_pods, revisions, run_pod
 from kube import CHARTS, JOBS, LEASES, NODES, SECRETS, Kube
 
 ETCD = "etcd.k3s.cattle.io"
 BOOT_ID = "proc/sys/kernel/random/boot_id"
 CONFIG_HASH = "helmcharts.helm.cattle.io/configHash"
+MANAGED_BY = "helmcharts.cattle.io/managed-by"
 LONG_AGO = "2020-01-01T00:00:00Z"
 
 
@@ -56,60 +59,98 @@ def remove_members(k3s: K3s, own: str) -> None:
             k3s.kube.patch(f"{NODES}/{name}", metadata={"annotations": done})
 
 
-def define_helm(kube: Kube) -> None:
-    """The fields that the tests use, with helm-controller's defaults."""
+def define_helm(kube: Kube, is_old: bool = False) -> None:
+    """The fields that the tests use, with helm-controller's defaults. `retry` and `forceConflicts` came in the same release."""
     text, anything = {"type": "string"}, {"x-kubernetes-preserve-unknown-fields": True}
-    policy = {"type": "string", "enum": ["abort", "reinstall", "retry"], "default": "reinstall"}
+    policy = {"type": "string", "enum": ["abort", "reinstall", *([] if is_old else ["retry"])], "default": "reinstall"}
     config: dict[str, Any] = {"valuesContent": text, "valuesSecrets": anything, "failurePolicy": policy}
-    chart = config | dict.fromkeys(["chart", "version", "targetNamespace", "timeout"], text)
+    config |= {} if is_old else {"forceConflicts": {"type": "boolean"}}
+    chart = config | dict.fromkeys(["chart", "chartContent", "version", "targetNamespace", "timeout"], text)
     chart |= {"set": anything, "backOffLimit": {"type": "integer"}, "driver": {"type": "string", "default": "secret"}}
+    chart |= {"createNamespace": {"type": "boolean"}}
     kube.define("helm.cattle.io", "v1", "HelmChart", chart)
     kube.define("helm.cattle.io", "v1", "HelmChartConfig", config)
 
 
-def revisions(kube: Kube, name: str) -> list[dict[str, str]]:
-    """The labels of a release's revisions, oldest first."""
-    secrets = kube.get(f"{SECRETS}?labelSelector=owner=helm,name={name}")["items"]
-    return sorted((it["metadata"]["labels"] for it in secrets), key=lambda it: int(it["version"]))
+def go_duration(text: str) -> str:
+    seconds = sum(int(count) * {"h": 3600, "m": 60, "s": 1}[unit] for count, unit in re.findall(r"(\d+)([hms])", text))
+    return f"{seconds // 3600}h{seconds // 60 % 60}m{seconds % 60}s".removeprefix("0h").removeprefix("0m")
+
+
+def claim(kube: Kube, chart: Any) -> None:
+    """helm-controller writes the whole chart back from its Go type, which drops empty fields and reformats the timeout."""
+    spec = {key: None for key, value in chart["spec"].items() if not value and key != "backOffLimit"}
+    timeout = {"timeout": go_duration(chart["spec"]["timeout"])} if "timeout" in chart["spec"] else {}
+    metadata = {
+        "resourceVersion": chart["metadata"]["resourceVersion"],
+        "finalizers": ["wrangler.cattle.io/on-helm-chart-remove"],
+        "annotations": {MANAGED_BY: "helm-controller"},
+    }
+    kube.patch(f"{CHARTS}/{chart['metadata']['name']}?fieldManager=k3s", metadata=metadata, spec=spec | timeout)
+
+
+def pod_template(kube: Kube, chart: Any) -> Any:
+    """Its hash covers the chart, its HelmChartConfig, and those Secrets of `valuesSecrets` that exist."""
+    config = kube.get(f"{CHARTS[:-1]}configs/{chart['metadata']['name']}").get("spec", {})
+    spec = chart["spec"] | config
+    secrets = [] if "deletionTimestamp" in chart["metadata"] else spec.get("valuesSecrets", [])
+    inputs = [chart["spec"], config, [kube.get(f"{SECRETS}/{it['name']}").get("data") for it in secrets]]
+    settings = {
+        "TIMEOUT": go_duration(spec.get("timeout", "5m")),
+        "FAILURE_POLICY": spec["failurePolicy"],
+        "FORCE_CONFLICTS": json.dumps(spec.get("forceConflicts", False)),
+    }
+    sources = [{"secret": {"name": it["name"], "items": [{"key": key, "path": key} for key in it["keys"]]}} for it in secrets]
+    container = {"name": "helm", "image": "helm", "env": [{"name": key, "value": value} for key, value in settings.items()]}
+    return {
+        "metadata": {"annotations": {CONFIG_HASH: hashlib.sha256(json.dumps(inputs).encode()).hexdigest()[:63]}},
+        "spec": {
+            "restartPolicy": "OnFailure",
+            "containers": [container],
+            "volumes": [{"name": "values", "projected": {"sources": sources}}] if sources else [],
+        },
+    }
 
 
 def helm(kube: Kube) -> None:
     """As helm-controller does, replaces a Job when the chart changes, or when it completes without a deployed release."""
     for chart in kube.get(CHARTS)["items"]:
         name, is_deleting = chart["metadata"]["name"], "deletionTimestamp" in chart["metadata"]
-        config = hashlib.sha256(json.dumps(chart["spec"]).encode()).hexdigest()[:63]
+        if not is_deleting and MANAGED_BY not in chart["metadata"].get("annotations", {}):
+            claim(kube, chart)
+            continue
+        template = pod_template(kube, chart)
         job_name = f"helm-{'delete' if is_deleting else 'install'}-{name}"
         job = kube.get(f"{JOBS}/{job_name}")
-        if job and job["spec"]["template"]["metadata"]["annotations"][CONFIG_HASH] == config:
+        if job and job["spec"]["template"]["metadata"]["annotations"] == template["metadata"]["annotations"]:
+            # A Job is created suspended, and resumed only once.
+            if job["metadata"]["generation"] == 1:
+                kube.patch(f"{JOBS}/{job_name}", spec={"suspend": False})
+                kube.patch(f"{JOBS}/{job_name}/status", status={"startTime": LONG_AGO, "active": 1})
+                continue
             if not job["status"].get("conditions"):
                 run_helm_job(kube, chart, job)
                 continue
             if "completionTime" not in job["status"]:
                 continue
+            # A complete uninstall Job is enough, even if the release remains.
             if is_deleting:
                 kube.delete(f"{JOBS}/{job_name}")
+                delete_pods(kube, job_name)
                 kube.patch(f"{CHARTS}/{name}", metadata={"finalizers": None})
                 continue
             if [it["status"] for it in revisions(kube, name)[-1:]] == ["deployed"]:
                 continue
-        claim = {
-            "finalizers": ["wrangler.cattle.io/on-helm-chart-remove"],
-            "annotations": {"helmcharts.cattle.io/managed-by": "helm-controller"},
-        }
-        kube.patch(f"{CHARTS}/{name}?fieldManager=k3s", metadata=claim)
         kube.patch(f"{CHARTS}/{name}/status?fieldManager=k3s", status={"jobName": job_name})
         for old in {job_name, f"helm-install-{name}"}:
             kube.delete(f"{JOBS}/{old}")
-        pod = {
-            "metadata": {"annotations": {CONFIG_HASH: config}},
-            "spec": {"restartPolicy": "OnFailure", "containers": [{"name": "helm", "image": "helm"}]},
-        }
-        kube.create(JOBS, job_name, {"labels": {"helmcharts.helm.cattle.io/chart": name}}, spec={"template": pod})
-        kube.patch(f"{JOBS}/{job_name}/status", status={"startTime": LONG_AGO, "active": 1})
+            delete_pods(kube, old)
+        spec = {"template": template, "suspend": True, "backoffLimit": chart["spec"].get("backOffLimit", 1000)}
+        kube.create(JOBS, job_name, {"labels": {"helmcharts.helm.cattle.io/chart": name}}, spec=spec)
 
 
 def run_helm_job(kube: Kube, chart: Any, job: Any) -> None:
-    """The Job controller and klipper-helm. The chart's version decides what happens:
+    """The Job controller and klipper-helm. Real Helm runs a chart with `chartContent`. For any other, its version decides:
 
     `broken` fails a revision after two seconds, and exits 0 as the policy `retry` does. `missing` exhausts the Job without a
     revision. `hanging` has been upgrading for years. `permanent` exhausts the uninstall Job.
@@ -131,6 +172,14 @@ def run_helm_job(kube: Kube, chart: Any, job: Any) -> None:
 
     if job["spec"]["suspend"]:
         kube.patch(path, status={"active": 0})
+        delete_pods(kube, job["metadata"]["name"])
+        return
+    if "chartContent" in chart["spec"]:
+        match run_pod(kube, chart, job):
+            case True:
+                finish("SuccessCriteriaMet", "Complete", completionTime=LONG_AGO)
+            case False:
+                finish("FailureTarget", "Failed")
         return
     if version == ("permanent" if "deletionTimestamp" in chart["metadata"] else "missing"):
         finish("FailureTarget", "Failed")

@@ -96,7 +96,7 @@ pub(crate) fn cargo_semver_checks(project: &Project) -> Result<PathBuf> {
     cargo(project, &CARGO_SEMVER_CHECKS)
 }
 
-/// Returns a search path with Kubernetes, etcd and SeaweedFS. `KUBEBUILDER_ASSETS` comes first;
+/// Returns a search path with Kubernetes, etcd, SeaweedFS and Helm. `KUBEBUILDER_ASSETS` comes first;
 /// missing binaries are installed from conda-forge.
 pub(crate) fn kubernetes(project: &Project) -> Result<String> {
     const BINARIES: &str = "kube-apiserver kube-controller-manager kubectl etcd etcdctl weed";
@@ -113,7 +113,12 @@ pub(crate) fn kubernetes(project: &Project) -> Result<String> {
         path = format!("{assets}:{path}");
     }
     conda(project, &home, &PACKAGES, BINARIES, &path)?;
-    Ok(path)
+    let home = project.tools.join("helm-4.1.3");
+    let directory = home.join("bin");
+    // The full path, so that a Helm 3 in `PATH` is not taken for it.
+    let helm = format!("'{}'", directory.join("helm").display());
+    conda(project, &home, &["kubernetes-helm=4.1.3"], &helm, "")?;
+    Ok(format!("{}:{path}", directory.display()))
 }
 
 /// The search path of [`kubernetes`], with a kubelet.

@@ -14,7 +14,7 @@ def pytest_addoption(parser):
     parser.addoption("--agent", help="pbx-agent, built with the lab feature")
     parser.addoption("--portal", help="mock-portal")
     parser.addoption("--loadgen", help="loadgen")
-    parser.addoption("--assets", help="directories with the Kubernetes, etcd and SeaweedFS binaries, separated by colons")
+    parser.addoption("--assets", help="directories with the Kubernetes, etcd, Helm and SeaweedFS binaries, separated by colons")
 
 
 def pytest_configure(config):

@@ -2,7 +2,8 @@
 
 import pytest
 
-from controllers import LONG_AGO, revisions
+from controllers import LONG_AGO
+from klipper import revisions
 from kube import CHARTS, JOBS, SECRETS
 from processes import until
 
