@@ -60,7 +60,9 @@ fn may_retry(request: &Parts, status: StatusCode) -> bool {
         // The request was not processed.
         429 | 503 => true,
         // The request may have taken effect.
-        500 | 502 | 504 => is_idempotent,
+        502 | 504 => is_idempotent,
+        // For an apply, this is also the status of an object that violates its schema.
+        500 => request.method == Method::GET,
         _ => false,
     }
 }
@@ -100,7 +102,7 @@ mod tests {
                 "",
                 &[429, 500, 502, 503, 504],
             ),
-            (Method::PATCH, pod, apply, &[429, 500, 502, 503, 504]),
+            (Method::PATCH, pod, apply, &[429, 502, 503, 504]),
             (Method::PATCH, pod, merge, &[429, 503]),
             (Method::PUT, pod, "", &[429, 503]),
             (Method::POST, "/api/v1/namespaces", "", &[429, 503]),
