@@ -1,4 +1,4 @@
-"""A stand-in for the pod of a Helm Job. It runs real Helm as klipper-helm's script does, and serves its log as a kubelet does."""
+"""A stand-in for the pod of a Helm Job. It runs real Helm as klipper-helm does, and serves its log as a kubelet does."""
 
 import base64
 import gzip
@@ -35,7 +35,7 @@ def delete_pods(kube: Kube, job_name: str) -> None:
 
 
 def run_pod(kube: Kube, chart: Any, job: Any) -> bool | None:
-    """Starts or restarts the Job's container when that is due. Returns whether the Job succeeded, or None until it has ended."""
+    """Starts or restarts the Job's container when due. Returns whether the Job succeeded, or None until it has ended."""
     name, uid, spec = job["metadata"]["name"], job["metadata"]["uid"], job["spec"]["template"]["spec"]
     pod_name = f"{name}-{uid[:8]}"
     pod = kube.get(f"{PODS}/{pod_name}")

@@ -1,6 +1,7 @@
 """Add-ons whose charts are installed by real Helm."""
 
 import base64
+import gzip
 import io
 import json
 import re
@@ -183,7 +184,7 @@ def test_failed_addon_stays_failed_until_helm_succeeds(server):
     deploy(server, "fourth")
 
 
-def test_api_error_that_quotes_a_secret_is_redacted(server):
+def test_api_errors_and_diagnostics_are_redacted(server):
     kube, policies = server.kube, "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolic"
     rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["secrets"]}
     quote = "'cannot change ' + oldObject.data['values.yaml'] + ' to ' + object.data['values.yaml']"
@@ -192,10 +193,14 @@ def test_api_error_that_quotes_a_secret_is_redacted(server):
     kube.create(f"{policies}ies", "quote", spec={"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]})
     kube.create(f"{policies}ybindings", "quote", spec={"policyName": "quote", "validationActions": ["Deny"]})
     until(lambda: not kube.request("PATCH", f"{SECRETS}/pbx-addon-shop?dryRun=All", {}, "merge-patch+json").ok)
-    want(server, pin="another")
+    want(server, pin="journal")
     message = server.addon_reaches("shop", "failed", "cannot change")
     kube.delete(f"{policies}ybindings/quote")
     assert message.endswith("cannot change [redacted] to [redacted]")
+
+    # Under `--root` the logs are one fixed sentence, so the secret is a word of that sentence.
+    bundle = gzip.decompress(base64.b64decode(server.succeeds("diag.collect")["bundle"]))
+    assert bundle.count(b"has no [redacted] under --root") == 2
 
 
 def test_failed_pre_delete_hook_is_a_failure_for_every_leader(server):
