@@ -17,6 +17,7 @@
 mod endpoints;
 mod file;
 mod format;
+pub(crate) mod invalid_part;
 mod messages;
 mod plan;
 mod signed;
@@ -236,6 +237,31 @@ impl Dialect {
         message: Message,
         wire: &'a [u8],
     ) -> Result<Cow<'a, [u8]>, JsonError> {
+        let mode = match message {
+            Message::Error => Mode::ReadError,
+            _ => Mode::Read,
+        };
+        self.read(message, wire, mode)
+    }
+
+    /// Translates a sync response for an agent. An error in the document or the operation stays in that part, and is reported
+    /// when the part is parsed (WIRE-5).
+    ///
+    /// # Errors
+    /// As [`Self::to_canonical`], for the rest of the response.
+    pub fn sync_response_to_canonical<'a>(
+        &self,
+        wire: &'a [u8],
+    ) -> Result<Cow<'a, [u8]>, JsonError> {
+        self.read(Message::SyncResponse, wire, Mode::ReadSync)
+    }
+
+    fn read<'a>(
+        &self,
+        message: Message,
+        wire: &'a [u8],
+        mode: Mode,
+    ) -> Result<Cow<'a, [u8]>, JsonError> {
         let Some(plan) = self.plan(message) else {
             return Ok(wire.into());
         };
@@ -245,10 +271,6 @@ impl Dialect {
                 why: format!("{} bytes; the limit is {BODY_BYTES_MAX}", wire.len()),
             });
         }
-        let mode = match message {
-            Message::Error => Mode::ReadError,
-            _ => Mode::Read,
-        };
         let translated = translate(plan, json::scan(wire)?.as_str(), mode)?;
         Ok(translated.map_or(wire.into(), Cow::Owned))
     }

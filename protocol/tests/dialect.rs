@@ -11,7 +11,8 @@ use protocol::dialect::{Dialect, Message, SignedRequest};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::json::RawJson;
-use protocol::pbx::call::{Reply, read_reply};
+use protocol::pbx::call::{Reply, ResponseBody, read_reply};
+use protocol::pbx::operation::ParamsError;
 use protocol::pbx::sync::{DesiredState, DocumentError};
 use protocol::problem::ProblemCode;
 use protocol::sign::{SigningKey, VerifyingKey, canonical};
@@ -154,6 +155,138 @@ fn json_stays_strict_key_2() {
         let error = read(&dialect, Message::SyncResponse, wire).unwrap_err();
         assert!(error.contains(cause), "{wire:.80}: {error}");
     }
+}
+
+/// A sync response with a valid document and a valid operation, in [`isolating_dialect`].
+fn valid_sync_response() -> Value {
+    let sealed = json!({"sealed": "A".repeat(64)});
+    json!({
+        "portalTime": 1_796_000_523,
+        "desired": {
+            "generation": 7, "release": "1", "agentVersion": "1.4.0",
+            "host": {"snapshotSchedule": "0 * * * *", "snapshotRetention": 5, "ingressMode": "bundled"},
+            "maintenanceWindow": {"days": ["SUNDAY"], "start": "01:00", "durationMinutes": 60, "timeZone": "UTC"},
+            "secrets": {"hcloudToken": sealed, "hcloudNetwork": "n", "s3": {
+                "endpoint": "e", "region": "r", "bucket": "b", "folder": "f", "accessKey": sealed, "secretKey": sealed,
+            }},
+            "addons": [{"name": "a", "enabled": true, "options": {}, "secretOptions": {}}],
+        },
+        "operation": {"id": "op_1", "kind": "DRAIN", "target": "n-1", "params": {"node": "n-2"}},
+    })
+}
+
+fn isolating_dialect() -> Dialect {
+    dialect(json!({
+        "field_naming": "camelCase", "body_time_format": "unix_seconds", "key_encoding": "hex",
+        "values": {"operation_kind": {"node.drain": "DRAIN"}, "role": {"view": "VIEW"}, "weekday": {"sun": "SUNDAY"}},
+    }))
+}
+
+/// Sets one field of a valid sync response, and returns the errors of its document and its operation.
+fn part_errors(
+    object: &str,
+    name: &str,
+    value: Value,
+) -> (Option<DocumentError>, Option<ParamsError>) {
+    let mut wire = valid_sync_response();
+    wire.pointer_mut(object).unwrap()[name] = value;
+    let reply = read_reply(
+        &isolating_dialect(),
+        Endpoint::Sync,
+        200,
+        &[],
+        wire.to_string().as_bytes(),
+    );
+    let Reply::Done(ResponseBody::Sync(response)) = reply else {
+        panic!("{object}/{name}: {reply:?}");
+    };
+    (
+        DesiredState::read(response.desired.as_ref().unwrap()).err(),
+        response.operation.as_ref().unwrap().params().err(),
+    )
+}
+
+// rule WIRE-5
+#[test]
+fn invalid_operation_fails_alone_wire_5() {
+    assert_eq!(
+        part_errors("/operation/params", "dryRun", json!(true)),
+        (None, None)
+    );
+    for (object, name, value, cause) in [
+        (
+            "/operation/params",
+            "recipientKey",
+            "AA==",
+            "recipientKey: the dialect expects a string in hex",
+        ),
+        ("/operation/params", "role", "view", "expects \"VIEW\""),
+        // Ignoring this one would turn a dry run into a drain.
+        (
+            "/operation/params",
+            "dry_run",
+            "true",
+            "names this field operation.params.dryRun",
+        ),
+        ("/operation", "kind", "node.drain", "expects \"DRAIN\""),
+    ] {
+        let (document, operation) = part_errors(object, name, json!(value));
+        assert_eq!(document, None, "{name}");
+        let error = operation.unwrap();
+        assert!(
+            matches!(error, ParamsError::Shape { .. }) && error.to_string().contains(cause),
+            "{error}"
+        );
+    }
+}
+
+// rule WIRE-5
+#[test]
+fn invalid_document_fails_alone_wire_5() {
+    for (object, name, value, cause) in [
+        (
+            "/desired",
+            "agent_version",
+            json!("1.4.0"),
+            "names this field desired.agentVersion",
+        ),
+        (
+            "/desired/maintenanceWindow",
+            "days",
+            json!(["sun"]),
+            "days[0]: the dialect expects \"SUNDAY\"",
+        ),
+        (
+            "/desired/addons/0",
+            "secret_options",
+            json!({}),
+            "names this field secretOptions",
+        ),
+    ] {
+        let (document, operation) = part_errors(object, name, value);
+        assert_eq!(operation, None, "{name}");
+        let error = document.unwrap();
+        assert!(
+            matches!(error, DocumentError::Shape { .. }) && error.to_string().contains(cause),
+            "{error}"
+        );
+        assert_eq!(error.generation().map(|it| it.0), Some(7));
+    }
+}
+
+// rule ANS-9
+#[test]
+fn invalid_portal_time_breaks_the_whole_sync_response() {
+    let mut wire = valid_sync_response();
+    wire["portalTime"] = json!("now");
+    let reply = read_reply(
+        &isolating_dialect(),
+        Endpoint::Sync,
+        200,
+        &[],
+        wire.to_string().as_bytes(),
+    );
+    assert!(matches!(reply, Reply::Broken { .. }), "{reply:?}");
 }
 
 #[test]

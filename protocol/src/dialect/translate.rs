@@ -8,9 +8,10 @@ use std::fmt;
 
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
+use super::invalid_part::{self, InvalidPart};
 use super::plan::{Conversion, Field, Scope, Side};
 use crate::json::JsonError;
 
@@ -21,6 +22,8 @@ pub(super) enum Mode {
     Write,
     /// Wire to canonical: rejects the message.
     Read,
+    /// Wire to canonical, for a sync response: rejects only the document or the operation that has it (WIRE-5).
+    ReadSync,
     /// Wire to canonical: drops it, so that the other fields of an error remain readable (WIRE-4).
     ReadError,
 }
@@ -41,6 +44,7 @@ pub(super) fn translate(
 }
 
 /// JSON that is parsed only as deep as the plan reaches. Objects keep their order and their duplicate fields.
+#[derive(Clone)]
 enum Node<'a> {
     Text(Cow<'a, str>),
     Object(Entries<'a>),
@@ -81,11 +85,12 @@ impl<'a> Node<'a> {
     }
 
     /// The object at `path`. With `create`, missing objects are added.
-    fn descend(&mut self, path: &'a [String], create: bool) -> Option<&mut Entries<'a>> {
+    fn descend(&mut self, path: &'a [impl AsRef<str>], create: bool) -> Option<&mut Entries<'a>> {
         let entries = self.as_object()?;
         let Some((name, rest)) = path.split_first() else {
             return Some(entries);
         };
+        let name = name.as_ref();
         let index = match entries.iter().position(|(key, _)| key == name) {
             Some(index) => index,
             None if create => {
@@ -174,7 +179,7 @@ impl Mode {
     fn source(self) -> Side {
         match self {
             Self::Write => Side::Canonical,
-            Self::Read | Self::ReadError => Side::Wire,
+            Self::Read | Self::ReadSync | Self::ReadError => Side::Wire,
         }
     }
 
@@ -195,15 +200,33 @@ impl Mode {
         self.check_unknown(scope, &[], &mut source)?;
 
         let mut target = Node::Object(Vec::new());
+        let mut invalid_parts = Vec::new();
         for &index in scope.deepest_first[to].iter().rev() {
             let field = &scope.fields[index];
+            let part = invalid_part::containing(&field.path[to]).filter(|_| self == Self::ReadSync);
             for value in std::mem::take(&mut removed[index]) {
-                if let (Some(value), Some((name, parent))) = (self.field(scope, field, value)?, field.path[to].split_last())
+                // An offer cannot be read without its kind, so an invalid one stays.
+                let kept = (part.is_some() && field.path[to] == ["operation", "kind"])
+                    .then(|| value.clone());
+                let value = match (self.field(scope, field, value), part) {
+                    (Err(JsonError::Shape { path, why }), Some(part)) => {
+                        invalid_parts.push((part, InvalidPart { path, why }));
+                        kept
+                    }
+                    (result, _) => result?,
+                };
+                if let (Some(value), Some((name, parent))) = (value, field.path[to].split_last())
                     // A null that was moved out of an absent object does not create that object.
                     && let Some(entries) = target.descend(parent, self == Self::Write || !value.is_null())
                 {
                     entries.push((name.into(), value));
                 }
+            }
+        }
+        for (part, error) in invalid_parts.into_iter().rev() {
+            if let Some(entries) = target.descend(part, true) {
+                entries.retain(|(name, _)| name != invalid_part::FIELD);
+                entries.push((invalid_part::FIELD.into(), Node::of(&json!(error))));
             }
         }
         if let (Node::Object(known), Node::Object(unknown)) = (&mut target, source) {

@@ -208,6 +208,9 @@ pub(super) fn canonical_body<'a>(
     if body.len() > BODY_BYTES_MAX {
         return Err(BrokenBody::TooLarge(body.len()));
     }
+    if endpoint == Endpoint::Sync && dialect.success_statuses(endpoint).contains(&status) {
+        return Ok(dialect.sync_response_to_canonical(body)?);
+    }
     Ok(dialect.response_to_canonical(endpoint, status, body)?.1)
 }
 

@@ -16,6 +16,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::enroll::S3Access;
+use crate::dialect::invalid_part;
 use crate::hash::Sha256Hex;
 use crate::id::{EntryName, KeyId, NodeName, OperationId, ReleaseVersion, SnapshotName};
 use crate::json::{self, JsonError, RawJson};
@@ -295,13 +296,15 @@ impl OperationOffer {
                 });
             }
         };
-        params.map_err(|error| {
-            let params: Value = serde_json::from_str(self.params.get()).unwrap_or_default();
-            match find_unsealed_secret(&params, self.kind.secrets()) {
-                Some(field) => ParamsError::UnsealedSecret { field },
-                None => ParamsError::Shape { why: error },
-            }
-        })
+        invalid_part::check(&self.params)
+            .and(params)
+            .map_err(|error| {
+                let params: Value = serde_json::from_str(self.params.get()).unwrap_or_default();
+                match find_unsealed_secret(&params, self.kind.secrets()) {
+                    Some(field) => ParamsError::UnsealedSecret { field },
+                    None => ParamsError::Shape { why: error },
+                }
+            })
     }
 }
 

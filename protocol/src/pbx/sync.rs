@@ -19,6 +19,7 @@ use serde_json::{Map, Value};
 use super::ProtocolVersion;
 use super::enroll::BootstrapSecrets;
 use super::operation::{OperationKind, OperationOffer, Step};
+use crate::dialect::invalid_part;
 use crate::hash::Sha256Hex;
 use crate::id::{
     AddonName, AgentVersion, Arch, EntryName, Generation, NodeName, OperationId, ReleaseVersion,
@@ -421,7 +422,9 @@ impl DesiredState {
     /// Parses the raw document from a sync response. A plaintext secret takes precedence over any
     /// other error (SEAL-2).
     pub fn read(raw: &RawValue) -> Result<Self, DocumentError> {
-        json::parse(raw.get().as_bytes()).map_err(|error| Self::classify_error(raw, error))
+        invalid_part::check(raw)
+            .and_then(|()| json::parse(raw.get().as_bytes()))
+            .map_err(|error| Self::classify_error(raw, error))
     }
 
     fn classify_error(raw: &RawValue, error: JsonError) -> DocumentError {

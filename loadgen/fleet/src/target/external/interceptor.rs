@@ -68,10 +68,15 @@ fn canonical_response<'a>(
     endpoint: Endpoint,
     response: &'a RawResponse,
 ) -> Option<Cow<'a, RawResponse>> {
-    match dialect
-        .response_to_canonical(endpoint, response.status, &response.body)
-        .ok()?
-    {
+    let is_success = (dialect.success_statuses(endpoint)).contains(&response.status);
+    // As for an agent, an invalid document or operation does not make a sync response unreadable.
+    let canonical = match endpoint {
+        Endpoint::Sync if is_success => {
+            (dialect.sync_response_to_canonical(&response.body)).map(|body| (200, body))
+        }
+        _ => dialect.response_to_canonical(endpoint, response.status, &response.body),
+    };
+    match canonical.ok()? {
         (status, Cow::Borrowed(_)) if status == response.status => Some(Cow::Borrowed(response)),
         (status, body) => Some(Cow::Owned(RawResponse {
             status,
