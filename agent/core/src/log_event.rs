@@ -143,7 +143,7 @@ pub enum LogEvent {
         /// The new signing key.
         key: KeyId,
     },
-    /// The portal does not know the operation, so its events are dropped (OPS-8).
+    /// Events are dropped, because the portal does not know the operation or cannot store them (OPS-8).
     EventsDropped { operation: OperationId, count: u64 },
     /// The portal rejected an event, which is dropped (ANS-2).
     EventUndeliverable {
@@ -355,7 +355,7 @@ impl fmt::Display for LogEvent {
             Self::KeysRotated { key } => format!("keys rotated; now signing with {key}"),
             Self::EventsDropped { operation, count } => {
                 format!(
-                    "the portal does not know operation {operation}; {count} events are dropped"
+                    "the portal does not accept the events of operation {operation}; {count} are dropped"
                 )
             }
             Self::EventUndeliverable {

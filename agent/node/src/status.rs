@@ -125,12 +125,14 @@ impl Status {
         problems.extend(
             (durable.enrollment.as_deref()).map(|it| describe_enroll_step(it.step).to_owned()),
         );
-        problems.extend(durable.undeliverable.iter().map(|lost| {
-            format!(
-                "events of operation {} could not be delivered",
-                lost.operation
-            )
-        }));
+        let mut undelivered: Vec<_> =
+            (durable.undeliverable.iter().map(|it| &it.operation)).collect();
+        undelivered.dedup();
+        problems.extend(
+            undelivered
+                .iter()
+                .map(|id| format!("events of operation {id} could not be delivered")),
+        );
         let has_token = config.as_ref().is_none_or(|it| it.agent.token.is_some());
         let has_no_identity =
             identity.is_none() && durable.enrollment.is_none() && problems.is_empty();

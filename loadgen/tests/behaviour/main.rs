@@ -17,6 +17,7 @@
 //! | [`commands`] | the commands other than `run` and `check` |
 //! | [`screen`] | the live screen: terminal restoration, the report and hang-ups |
 //! | [`sim`] | virtual time, with one seed and with many |
+//! | [`dropped_events`] | operations that end although the portal rejected some events |
 //! | [`explore`] | searching for failures, and shrinking them |
 //! | [`live_vs_sim`] | agreement between live and simulated runs |
 //! | [`check_in`] | check-in hosts in virtual time, compared with live runs |
@@ -39,6 +40,7 @@ mod bad_input;
 mod capacity;
 mod check_in;
 mod commands;
+mod dropped_events;
 mod exit_codes;
 mod explore;
 mod external;

@@ -3,18 +3,26 @@
 //! Only persisted events are sent, and the portal acknowledges them by sequence number.
 //! Undeliverable events are dropped so that they cannot block others: an event that is rejected
 //! three times when sent alone (ANS-2), the events of an operation that the portal does not know
-//! (404), and events after a gap that cannot be filled.
+//! (404), and events after a gap. While the portal offers the operation, [`recovery`] replaces them.
+
+mod attempts;
+mod recovery;
 
 use std::sync::Arc;
 
+use protocol::hash::Sha256Hex;
 use protocol::id::OperationId;
-use protocol::limits::{BODY_BYTES_MAX, EVENTS_PER_CALL_MAX, LOG_CALL_BYTES_MAX};
+use protocol::limits::{
+    BODY_BYTES_MAX, EVENTS_PER_CALL_MAX, LOG_CALL_BYTES_MAX, SAME_REQUEST_SENT_MAX,
+};
 use protocol::mutant;
 use protocol::pbx::call::{ErrorResponse, Request};
 use protocol::pbx::operation::{EventsResponse, OperationEvent, OperationEvents};
 use protocol::problem::ProblemCode;
 
-use super::durable::{Undeliverable, UndeliverableEvents};
+use self::attempts::Attempts;
+use self::recovery::Recovery;
+use super::durable::{FinishedOperation, Undeliverable, UndeliverableEvents};
 use super::events;
 use super::pacing::{BadRequest, RequestHistory};
 use super::shared::Shared;
@@ -28,24 +36,43 @@ pub(super) struct EventSender {
     /// The attempt history of the last batch. It outlives the batch, because the same events may be
     /// sent again.
     pub(super) history: RequestHistory,
-    history_span: Option<Box<Span>>,
-    /// Send one event per request, to isolate the one that the portal rejects.
-    one_by_one: bool,
+    attempts: Option<Box<Attempts>>,
+    /// Present while the portal offers an operation.
+    recovery: Option<Box<Recovery>>,
 }
 
-/// The events of one request.
+/// The events of one request; at least one.
 #[derive(Debug)]
 struct Batch {
-    span: Span,
-    body: Arc<OperationEvents>,
-}
-
-/// Identifies a batch. The content of a sequence number never changes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Span {
     operation: OperationId,
     first: u64,
     last: u64,
+    body: Arc<OperationEvents>,
+}
+
+impl Batch {
+    /// The first persisted events of the oldest operation.
+    fn next(shared: &Shared, count_max: usize) -> Option<Self> {
+        let latest = shared.journal.outbox.first()?;
+        let mut on_disk = shared.journal.on_disk().outbox.iter();
+        let on_disk = on_disk.find(|outbox| outbox.operation == latest.operation)?;
+        let stored = (latest.events.iter()).take_while(|event| on_disk.events.contains(event));
+        let events: Vec<OperationEvent> = fitting(stored.take(count_max)).cloned().collect();
+        let (first, last) = (events.first()?.sequence, events.last()?.sequence);
+        let body = OperationEvents::new(events)
+            .expect("events are numbered and size-limited when they are recorded");
+        Some(Self {
+            operation: latest.operation.clone(),
+            first,
+            last,
+            body: Arc::new(body),
+        })
+    }
+
+    fn hash(&self) -> Sha256Hex {
+        let request = serde_json::to_vec(&(&self.operation, &*self.body));
+        Sha256Hex::of(&request.expect("events always serialize to JSON"))
+    }
 }
 
 /// The space for events in a request body, leaving 1 KiB for the envelope.
@@ -63,85 +90,81 @@ impl EventSender {
         if self.batch.is_none() {
             self.batch = self.next_batch(shared).map(Box::new);
         }
-        let Batch { span, body } = self.batch.as_deref()?;
-        if self.history_span.as_deref() != Some(span) {
-            self.history_span = Some(Box::new(span.clone()));
-            self.history = RequestHistory::default();
-        }
+        let batch = self.batch.as_deref()?;
         Some(Request::Events {
-            operation: span.operation.clone(),
-            body: Arc::clone(body),
+            operation: batch.operation.clone(),
+            body: Arc::clone(&batch.body),
         })
     }
 
-    fn next_batch(&self, shared: &Shared) -> Option<Batch> {
-        let latest = shared.journal.outbox.first()?;
-        let on_disk = shared
-            .journal
-            .on_disk()
-            .outbox
-            .iter()
-            .find(|outbox| outbox.operation == latest.operation)?;
-        let durable_last = on_disk.events.last()?.sequence;
-        let count_max = if self.one_by_one {
-            1
-        } else {
-            EVENTS_PER_CALL_MAX
-        };
-        let events: Vec<OperationEvent> = fitting(
-            latest
-                .events
-                .iter()
-                .take_while(|event| event.sequence <= durable_last)
-                .take(count_max),
-        )
-        .cloned()
-        .collect();
-        let (first, last) = (events.first()?.sequence, events.last()?.sequence);
-        let body = OperationEvents::new(events)
-            .expect("events are numbered and size-limited when they are recorded");
-        Some(Batch {
-            span: Span {
-                operation: latest.operation.clone(),
-                first,
-                last,
-            },
-            body: Arc::new(body),
-        })
+    /// Chooses the next batch, and selects its history.
+    fn next_batch(&mut self, shared: &Shared) -> Option<Batch> {
+        let one_by_one = self.attempts.as_ref().is_some_and(|it| it.one_by_one);
+        let mut batch = Batch::next(shared, if one_by_one { 1 } else { EVENTS_PER_CALL_MAX })?;
+        let attempts = self.attempts.get_or_insert_default();
+        attempts.select(batch.hash(), &mut self.history);
+        if self.history.rejections() >= SAME_REQUEST_SENT_MAX {
+            batch = Batch::next(shared, 1)?;
+            attempts.select(batch.hash(), &mut self.history);
+        }
+        Some(batch)
+    }
+
+    /// Records which operation a sync response offers.
+    pub(super) fn handle_offer(&mut self, offered: Option<&OperationId>) {
+        match offered.and_then(|operation| self.recovery_of(operation)) {
+            Some(recovery) => recovery.handle_repeated_offer(),
+            None => self.recovery = offered.map(|id| Box::new(Recovery::new(id.clone()))),
+        }
+    }
+
+    /// Answers the offer of a finished operation with its final event (OPS-7).
+    pub(super) fn resend_outcome(&mut self, shared: &mut Shared, finished: &FinishedOperation) {
+        if let Some(recovery) = self.recovery_of(&finished.id) {
+            recovery.resend_outcome(shared, finished);
+        }
+    }
+
+    fn recovery_of(&mut self, operation: &OperationId) -> Option<&mut Recovery> {
+        (self.recovery.as_deref_mut()).filter(|recovery| recovery.operation == *operation)
     }
 
     /// Drops the events that the portal has acknowledged. Returns `false` if there was no progress,
-    /// in which case the batch is resent later.
+    /// in which case the events are resent later.
     pub(super) fn handle_ack(&mut self, shared: &mut Shared, response: EventsResponse) -> bool {
         let Some(batch) = self.batch.take() else {
             return true;
         };
-        let accepted = response.accepted_sequence.min(batch.span.last);
-        if accepted >= batch.span.first {
-            drop_events(shared, &batch.span.operation, |event| {
-                event.sequence <= accepted
-            });
+        let operation = &batch.operation;
+        let accepted = response.accepted_sequence.min(batch.last);
+        if accepted >= batch.first {
+            drop_events(shared, operation, |event| event.sequence <= accepted);
+            let last = batch.body.events().last();
+            if let Some(end) = last.filter(|it| it.is_final() && it.sequence == accepted) {
+                recovery::handle_delivery(shared, operation, end);
+                self.attempts.get_or_insert_default().one_by_one = false;
+            }
             if response.accepted_sequence > accepted {
-                events::requeue_lost_outcome(
-                    shared,
-                    &batch.span.operation,
-                    response.accepted_sequence,
-                );
+                events::requeue_lost_outcome(shared, operation, response.accepted_sequence);
             }
             return true;
         }
-        let follows_a_gap = batch.span.first > response.accepted_sequence.saturating_add(1);
-        if !follows_a_gap {
+        let is_superseded = (self.recovery.as_ref()).is_some_and(|it| it.operation != *operation);
+        if batch.first > accepted + 1 {
+            if let Some(recovery) = self.recovery_of(operation)
+                && let Some(next) = batch.body.events().first()
+                && recovery.close_gap(shared, accepted, next)
+            {
+                return false;
+            }
+        } else if !is_superseded {
             self.batch = Some(batch);
             return false;
         }
-        // The missing events are gone locally too, so the gap cannot be filled. The portal may have
-        // stored this batch anyway.
-        let count = drop_events(shared, &batch.span.operation, |event| {
-            event.sequence <= batch.span.last
-        });
+        // These events would hold up those of the next operation. The portal may have stored them.
+        let count = drop_events(shared, operation, |event| event.sequence <= batch.last);
         shared.log(LogEvent::EventsDropped {
-            operation: batch.span.operation,
+            operation: batch.operation,
             count,
         });
         true
@@ -156,11 +179,14 @@ impl EventSender {
         let Some(batch) = self.batch.take() else {
             return;
         };
-        self.one_by_one = batch.span.first != batch.span.last;
-        if self.one_by_one {
+        self.attempts.get_or_insert_default().one_by_one = batch.first != batch.last;
+        let [event] = batch.body.events() else {
             return;
+        };
+        let (operation, sequence) = (batch.operation.clone(), event.sequence);
+        if let Some(recovery) = self.recovery_of(&operation) {
+            recovery.handle_rejection(event);
         }
-        let (operation, sequence) = (batch.span.operation, batch.span.first);
         drop_events(shared, &operation, |event| event.sequence == sequence);
         record_undeliverable(
             shared,
@@ -193,16 +219,19 @@ impl EventSender {
         let Some(batch) = self.batch.take() else {
             return;
         };
-        let count = drop_events(shared, &batch.span.operation, |_| true);
+        if let Some(recovery) = self.recovery_of(&batch.operation) {
+            recovery.handle_drop();
+        }
+        let count = drop_events(shared, &batch.operation, |_| true);
         record_undeliverable(
             shared,
-            &batch.span.operation,
-            batch.span.first,
+            &batch.operation,
+            batch.first,
             count,
             Undeliverable::UnknownOperation,
         );
         shared.log(LogEvent::EventsDropped {
-            operation: batch.span.operation,
+            operation: batch.operation,
             count,
         });
     }
@@ -257,12 +286,14 @@ fn record_undeliverable(
     cause: Undeliverable,
 ) {
     let entries = &mut shared.journal.change().undeliverable;
-    entries.push(UndeliverableEvents {
+    let entry = UndeliverableEvents {
         operation: operation.clone(),
         first_sequence,
         count,
         cause,
-    });
+    };
+    entries.retain(|known| *known != entry);
+    entries.push(entry);
     let surplus = entries.len().saturating_sub(UNDELIVERABLE_ENTRIES_MAX);
     entries.drain(..surplus);
 }

@@ -89,7 +89,7 @@ pub struct Durable {
     /// Events that the portal has not acknowledged, oldest operation first (OPS-8).
     #[serde(default)]
     pub outbox: Vec<Outbox>,
-    /// Events that the portal will never accept; shown in `status` (ANS-2, OPS-8).
+    /// Dropped events, shown in `status` until the portal has the operation's result (ANS-2, OPS-8).
     #[serde(default)]
     pub undeliverable: Vec<UndeliverableEvents>,
     /// The days on which this agent has run.
@@ -543,7 +543,7 @@ pub struct Outbox {
     pub events: Vec<OperationEvent>,
 }
 
-/// A range of events that the portal will never accept.
+/// A range of events that the portal did not accept.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct UndeliverableEvents {
     pub operation: OperationId,

@@ -18,7 +18,7 @@ use protocol::pbx::operation::{
 use protocol::text::escape_controls;
 use protocol::time::Timestamp;
 
-use super::durable::{Durable, FinishedOperation, Outbox, Undeliverable, state_of};
+use super::durable::{Durable, FinishedOperation, Outbox, state_of};
 use super::shared::Shared;
 use crate::limits::{FINISHED_DAYS_MAX, FINISHED_MAX, FINISHED_RESULT_BYTES_MAX};
 use crate::log_event::LogEvent;
@@ -99,7 +99,7 @@ pub(super) fn step_failed(
     );
 }
 
-fn event(at: Timestamp, step: Option<Step>, state: EventState) -> OperationEvent {
+pub(super) fn event(at: Timestamp, step: Option<Step>, state: EventState) -> OperationEvent {
     OperationEvent {
         sequence: 0,
         at,
@@ -112,7 +112,8 @@ fn event(at: Timestamp, step: Option<Step>, state: EventState) -> OperationEvent
     }
 }
 
-/// Records an event of the running operation under its next sequence number.
+/// Records an event of the running operation under its next sequence number. Dropped events are
+/// rebuilt from their numbers, so each step must record exactly its start and its end.
 fn record_event(durable: &mut Durable, mut event: OperationEvent) {
     if let Some(running) = durable.operation.as_deref_mut() {
         event.sequence = running.next_sequence;
@@ -122,7 +123,7 @@ fn record_event(durable: &mut Durable, mut event: OperationEvent) {
     }
 }
 
-fn enqueue(durable: &mut Durable, operation: &OperationId, event: OperationEvent) {
+pub(super) fn enqueue(durable: &mut Durable, operation: &OperationId, event: OperationEvent) {
     if mutant!("keeps-results-to-itself") && event.is_final() {
         return;
     }
@@ -257,28 +258,6 @@ fn forget_large_results(finished: &mut [FinishedOperation]) {
                     "the result was reported; its {bytes} bytes are not kept"
                 ));
             }
-        }
-    }
-}
-
-/// Resends the final event of a finished operation that is offered again, unless the event is
-/// already queued or the portal has permanently rejected it (OPS-7, ANS-2).
-pub(super) fn resend_outcome(shared: &mut Shared, finished: FinishedOperation) {
-    let sequence = finished.end.sequence;
-    let is_queued = |outbox: &Outbox| outbox.operation == finished.id;
-    let is_undeliverable = shared.journal.undeliverable.iter().any(|entry| {
-        entry.operation == finished.id
-            && matches!(entry.cause, Undeliverable::Refused { .. })
-            && (entry.first_sequence..entry.first_sequence + entry.count).contains(&sequence)
-    });
-    if !shared.journal.outbox.iter().any(is_queued) && !is_undeliverable {
-        shared.log(LogEvent::OperationAnsweredAgain {
-            operation: finished.id.clone(),
-        });
-        // If the portal acknowledged the result but offers the operation again, the result collided
-        // with the only event from before the state was lost.
-        if !requeue_lost_outcome(shared, &finished.id, sequence) {
-            enqueue(shared.journal.change(), &finished.id, finished.end);
         }
     }
 }

@@ -16,7 +16,7 @@ use protocol::time::Timestamp;
 use protocol::verified::SignedManifest;
 
 use super::boot::Image;
-use super::durable::{RunningOperation, StepData};
+use super::durable::{FinishedOperation, RunningOperation, StepData};
 use super::events::{self, OperationOutcome};
 use super::manifest;
 use super::pacing::{BadRequest, RequestHistory};
@@ -91,25 +91,26 @@ fn admit(offer: &OperationOffer, shared: &Shared) -> Result<(Step, StepData), Op
 }
 
 impl OperationRunner {
-    /// Handles the operation in a sync response, if there is one.
+    /// Handles the operation in a sync response, if there is one. Returns its outcome if it has
+    /// already ended (OPS-7).
     pub(super) fn handle_offer(
         &mut self,
         shared: &mut Shared,
         maybe_offer: Option<&OperationOffer>,
-    ) {
+    ) -> Option<FinishedOperation> {
         let is_after_loss = shared.journal.is_after_loss;
         if is_after_loss {
             shared.journal.change().is_after_loss = false;
         }
         let Some(offer) = maybe_offer else {
             self.changed = None;
-            return;
+            return None;
         };
         if offer.target != shared.facts.config.node_name {
             // rule OPS-10
             let (operation, target) = (offer.id.clone(), offer.target.clone());
             shared.log(LogEvent::OperationForAnother { operation, target });
-            return;
+            return None;
         }
         let blocks_offer = |running: &&RunningOperation| {
             running.offer.id == offer.id || !mutant!("begins-a-second-operation")
@@ -120,7 +121,7 @@ impl OperationRunner {
                 let is_same = running.offer == *offer;
                 self.handle_repeated_offer(shared, offer, is_same);
             }
-            return;
+            return None;
         }
         let mut finished = shared.journal.finished.iter();
         let finished = finished.find(|finished| finished.id == offer.id).cloned();
@@ -131,8 +132,7 @@ impl OperationRunner {
                 offer,
                 finished.content == events::offer_hash(offer),
             );
-            events::resend_outcome(shared, finished);
-            return;
+            return Some(finished);
         }
         self.changed = None;
         if is_after_loss {
@@ -143,12 +143,13 @@ impl OperationRunner {
                 offer,
                 OperationOutcome::failed(message, Some(Reason::StateLost)),
             );
-            return;
+            return None;
         }
         match admit(offer, shared) {
             Ok((first, data)) => self.begin(shared, offer, first, data),
             Err(outcome) => events::end_unstarted(shared, offer, outcome),
         }
+        None
     }
 
     /// Handles a repeated offer of a known operation. Different content is only reported (OPS-9).

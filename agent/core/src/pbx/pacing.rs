@@ -64,6 +64,11 @@ pub(super) struct RequestHistory {
 }
 
 impl RequestHistory {
+    /// How often the request was rejected with 400.
+    pub(super) fn rejections(&self) -> u32 {
+        self.rejections
+    }
+
     /// A request is signed again only once, and is never sent more than three times (ANS-3).
     fn may_be_signed_again(&self) -> bool {
         !self.signed_again && self.rejections + 1 < SAME_REQUEST_SENT_MAX

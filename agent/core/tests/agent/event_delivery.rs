@@ -138,9 +138,9 @@ fn ops_8_response_without_progress_backs_off() {
     assert_eq!(next_sequences(&mut world), [1, 2, 3, 4, 5, 6, 7]);
 }
 
-// rule OPS-8: events after a gap that cannot be filled are sent once and then dropped.
+// rule OPS-8: events after a gap are dropped if the portal does not offer their operation.
 #[test]
-fn ops_8_drops_events_after_unfillable_gap() {
+fn ops_8_drops_events_after_gap_without_offer() {
     let mut world = with_events();
     accept(&mut world, 3);
     world.call();
@@ -195,20 +195,21 @@ fn ans_2_splits_rejected_batch_to_isolate_event() {
     assert_eq!(next_sequences(&mut world), [5, 6, 7], "batching resumes");
 }
 
-// rules ANS-2, OPS-7: a final event that the portal always rejects is not resent when the operation
-// is offered again.
+// rule OPS-8: events that the portal no longer takes do not hold up those of the next operation.
 #[test]
-fn ans_2_final_event_rejected_three_times_is_not_resent() {
+fn ops_8_drops_unacknowledged_events_when_another_operation_is_offered() {
     let mut world = with_events();
-    accept(&mut world, 6);
-    for _ in 0..3 {
-        assert_eq!(next_sequences(&mut world), [7]);
-        world.reject(ProblemCode::InvalidRequest);
+    for _ in 0..10 {
+        accept(&mut world, 0);
+        if world.call().endpoint() == Endpoint::Sync {
+            world.respond_to_sync(None, Some(save("op_2")));
+            world.call_of(Endpoint::Events);
+        }
+        if world.disk.outbox[0].operation.as_str() == "op_2" {
+            return;
+        }
     }
-    for _ in 0..3 {
-        world.offer(&save("op_1"));
-        assert_eq!(world.call().endpoint(), Endpoint::Sync);
-    }
+    panic!("{:?}", world.disk.outbox);
 }
 
 // rule OPS-8: a 404 `not_found` is recorded and drops the events. A proxy's 404 does not.

@@ -13,6 +13,7 @@ mod document;
 mod durable;
 mod enroll;
 mod event_delivery;
+mod event_recovery;
 mod leadership;
 mod operation_kinds;
 mod operations;

@@ -307,6 +307,11 @@ fn run_seed(seed: u64) {
         checker.failed_at = checker.failed_at.map(|_| world.now.monotonic);
         world.reply(response);
     }
+    // rule ANS-2: after its third 400, a manifest is requested again only after a restart.
+    let manifest_path = Request::Manifest(desired(9).release).path(&Dialect::default());
+    if (checker.rejections.iter()).any(|((path, _), times)| *path == manifest_path && *times >= 3) {
+        world.crash();
+    }
     assert_converges(&mut world);
 }
 

@@ -464,12 +464,11 @@ fn key_of(request: &Request) -> RequestKey {
     let id = match request {
         Request::Sync(report) => [report.sequence, 0],
         Request::Enroll(_) => [0, 0],
-        Request::Events { operation, body } => {
-            let ends = body.events().first().zip(body.events().last());
-            let (first, last) =
-                ends.map_or((0, 0), |(first, last)| (first.sequence, last.sequence));
-            [hash(operation.as_str()), (first << 32) | last]
-        }
+        // A rebuilt or resent event has an earlier one's number, but other content (OPS-8).
+        Request::Events { operation, body } => [
+            hash(operation.as_str()),
+            FixedState::default().hash_one(body),
+        ],
         Request::Manifest(release) => [hash(release.as_str()), 0],
         Request::RotateKey(request) => [u64::from_le_bytes(first_eight(&request.signing_key.0)), 0],
     };

@@ -175,10 +175,7 @@ pub(crate) fn check(lab: &Lab) -> EndStates {
     for (cluster, operation) in &lab.operations {
         let view = lab.operation(operation);
         let final_events = view.events.iter().filter(|event| event.is_final()).count();
-        let is_exempt = lab.agents_of(cluster).any(|agent| {
-            lab.is_idle(agent)
-                || (simulation.fault_counts(agent).keys()).any(|fault| may_drop_events(*fault))
-        });
+        let is_exempt = lab.agents_of(cluster).any(|agent| lab.is_idle(agent));
         assert!(
             view.ended_at.is_some() || is_exempt,
             "{operation} has not ended: {:#?}",
@@ -226,14 +223,8 @@ fn assert_converged(lab: &Lab, agent: usize, durable: &Durable) {
         "{agent} still runs an operation: {operation:?}"
     );
     assert_addons_converged(lab, agent);
-    // If the portal rejected an operation's first events, the agent keeps resending the result
-    // without success.
-    let mut faults = lab.simulation.fault_counts(agent).keys();
     let outbox = &durable.outbox;
-    assert!(
-        outbox.is_empty() || faults.any(|fault| may_drop_events(*fault)),
-        "{agent} still has events: {outbox:?}"
-    );
+    assert!(outbox.is_empty(), "{agent} still has events: {outbox:?}");
 }
 
 /// Asserts that the agent's report and the cluster match the add-ons of the last document.
@@ -267,15 +258,6 @@ fn assert_addons_converged(lab: &Lab, agent: usize) {
 fn may_abort_enrollment(fault: RandomFault) -> bool {
     match fault {
         RandomFault::Refused(code) => matches!(code.status(), 400 | 401 | 409),
-        _ => false,
-    }
-}
-
-/// Whether this fault can make an agent drop events: the portal rejects them (ANS-2) or does not
-/// know their operation (OPS-8). Later events then follow a gap.
-fn may_drop_events(fault: RandomFault) -> bool {
-    match fault {
-        RandomFault::Refused(code) => matches!(code.status(), 400 | 404),
         _ => false,
     }
 }

@@ -88,11 +88,15 @@ impl Agent {
                 self.update.handle_sync_success(shared);
                 let running_task = self.slots.host.as_deref();
                 let restarts_k3s = running_task.is_some_and(RunningTask::restarts_k3s);
+                let operation = response.operation.as_ref();
+                self.deliver.handle_offer(operation.map(|it| &it.id));
                 // An operation must not overlap a self-update or a k3s restart. The portal offers
                 // it again with the next sync.
-                if !update::is_past_arming(shared) && !restarts_k3s {
-                    self.operate
-                        .handle_offer(shared, response.operation.as_ref());
+                if !update::is_past_arming(shared)
+                    && !restarts_k3s
+                    && let Some(finished) = self.operate.handle_offer(shared, operation)
+                {
+                    self.deliver.resend_outcome(shared, &finished);
                 }
                 self.count_running_days(response.portal_time);
             }

@@ -229,11 +229,11 @@ impl Builder {
         self.add(from, json!({"inject": rule}));
     }
 
-    /// Adds a rule for a random period of up to ten minutes.
-    fn inject_burst(&mut self, rule: Value) {
+    /// A random period of up to ten minutes.
+    fn burst(&mut self) -> (u64, u64) {
         let length = self.rng.pick([30, 120, 300, 600]);
         let from = self.rng.below((FAULT_SECONDS - length) / 30) * 30;
-        self.inject(from, from + length, rule);
+        (from, from + length)
     }
 
     fn add_fault(&mut self, fault: RandomFault, probability: f64) {
@@ -263,12 +263,23 @@ impl Builder {
             RandomFault::Crash(..) | RandomFault::TaskFails => false,
             _ => self.rng.percent(50),
         };
-        if is_burst {
-            self.inject_burst(rule);
+        let (from, until) = if is_burst {
+            self.burst()
         } else {
             rule["when"]["probability"] = probability.into();
-            self.inject(0, FAULT_SECONDS, rule);
+            (0, FAULT_SECONDS)
+        };
+        // Operations must also end after their events were dropped (OPS-8).
+        if let RandomFault::Refused(code @ (ProblemCode::InvalidRequest | ProblemCode::NotFound)) =
+            fault
+            && !self.may_stop_agents
+        {
+            let mut rule = rule.clone();
+            rule["name"] = format!("{}-events", code.as_str().replace('_', "-")).into();
+            rule["when"]["endpoint"] = "events".into();
+            self.inject(from, until, rule);
         }
+        self.inject(from, until, rule);
     }
 
     /// The rule that has the effect of a fault, if there is one.
@@ -322,7 +333,7 @@ impl Builder {
         }
         let name = problem["code"].as_str()?.replace('_', "-");
         let mut rule = json!({"name": name, "fault": {"problem": problem}});
-        // At other endpoints, these end an enrollment or an operation's events (ANS-2).
+        // At other endpoints, these can end an enrollment, a key rotation or a release (ANS-2).
         let is_final = !matches!(code.status(), 429 | 503);
         if is_final && !self.may_stop_agents || code == ProblemCode::ProtocolTooOld {
             rule["when"]["endpoint"] = "sync".into();
