@@ -1,5 +1,6 @@
 //! The S3 client for the snapshot bucket. The agent makes the requests itself, so that the keys
-//! appear in no command line or environment (OP-3).
+//! appear in no command line or environment (OP-3). Each request is repeated after a transient
+//! failure (WIRE-7).
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use reqwest::{Method, Response, StatusCode};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 
-use super::download::{DownloadError, Downloads, require_ok};
+use super::download::retry::{Failure, with_retries};
+use super::download::{DownloadError, Downloads, check_status};
 
 /// How long a signed request is valid.
 const SIGNATURE_LIFETIME_SECONDS: u64 = 900;
@@ -85,13 +87,13 @@ impl<'a> Bucket<'a> {
         method: Method,
         action: &impl S3Action<'b>,
         label: &str,
-    ) -> Result<Response, DownloadError> {
+    ) -> Result<Response, Failure> {
         let signed =
             |time| action.sign_with_time(Duration::from_secs(SIGNATURE_LIFETIME_SECONDS), &time);
         let local = super::now();
         let response = self
             .downloads
-            .send(method.clone(), signed(local), label)
+            .attempt(method.clone(), signed(local), label)
             .await?;
         let date = response
             .headers()
@@ -102,7 +104,7 @@ impl<'a> Bucket<'a> {
             date.and_then(|date| Timestamp::try_from(date).ok()),
         ) {
             (400 | 401 | 403, Some(remote)) if remote.as_second() != local.as_second() => {
-                self.downloads.send(method, signed(remote), label).await
+                self.downloads.attempt(method, signed(remote), label).await
             }
             _ => Ok(response),
         }
@@ -125,21 +127,27 @@ impl<'a> Bucket<'a> {
     pub(super) async fn size_of(&self, name: &SnapshotName) -> Result<Option<u64>, BucketError> {
         let (key, label) = (self.key(name), self.location(name));
         let head = self.inner.head_object(Some(&self.credentials), &key);
-        let response = self.send(Method::HEAD, &head, &label).await?;
-        if response.status() == StatusCode::NOT_FOUND {
-            return Ok(None);
-        }
-        let response = require_ok(response, &label).await?;
-        let size = response.headers().get(CONTENT_LENGTH);
-        Ok(size.and_then(|it| it.to_str().ok()?.parse().ok()))
+        let size = with_retries(|| async {
+            let response = self.send(Method::HEAD, &head, &label).await?;
+            if response.status() == StatusCode::NOT_FOUND {
+                return Ok(None);
+            }
+            let response = check_status(response, &label).await?;
+            let size = response.headers().get(CONTENT_LENGTH);
+            Ok(size.and_then(|it| it.to_str().ok()?.parse().ok()))
+        });
+        Ok(size.await?)
     }
 
     /// Downloads a snapshot to a file.
     pub(super) async fn fetch(&self, name: &SnapshotName, file: &Path) -> Result<(), BucketError> {
         let (key, label) = (self.key(name), self.location(name));
         let get = self.inner.get_object(Some(&self.credentials), &key);
-        let response = self.send(Method::GET, &get, &label).await?;
-        Downloads::save(response, &label, SNAPSHOT_BYTES_MAX, file).await?;
+        with_retries(|| async {
+            let response = self.send(Method::GET, &get, &label).await?;
+            Downloads::save(response, &label, SNAPSHOT_BYTES_MAX, file).await
+        })
+        .await?;
         Ok(())
     }
 
@@ -155,15 +163,18 @@ impl<'a> Bucket<'a> {
             if let Some(token) = token {
                 list.with_continuation_token(token);
             }
-            let response = self.send(Method::GET, &list, &label).await?;
-            let text = require_ok(response, &label).await?.text().await;
-            let invalid_listing = |reason: String| BucketError::InvalidListing {
-                label: label.clone(),
-                reason,
-            };
-            let text = text.map_err(|error| invalid_listing(error.without_url().to_string()))?;
-            let page = ListObjectsV2::parse_response(&text)
-                .map_err(|reason| invalid_listing(reason.to_string()))?;
+            let text = with_retries(|| async {
+                let response = self.send(Method::GET, &list, &label).await?;
+                let text = check_status(response, &label).await?.text().await;
+                text.map_err(|error| Failure::of_transport(&label, error))
+            })
+            .await?;
+            let page = ListObjectsV2::parse_response(&text).map_err(|reason| {
+                BucketError::InvalidListing {
+                    label: label.clone(),
+                    reason: reason.to_string(),
+                }
+            })?;
             count += page.contents.len() as u64;
             token = page.next_continuation_token;
             if token.is_none() {

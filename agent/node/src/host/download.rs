@@ -2,7 +2,12 @@
 //! the provider's metadata.
 //!
 //! A release URL comes from a verified manifest, and the download must match the manifest's size
-//! and hash. A download may be slow, but must not stall (WIRE-7).
+//! and hash. A download may be slow, but must not stall, and is repeated after a transient failure
+//! (WIRE-7).
+
+pub(super) mod retry;
+#[cfg(test)]
+mod tests;
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -21,6 +26,7 @@ use reqwest::header::LOCATION;
 use reqwest::{Client, Method, Response, StatusCode};
 use sha2::{Digest as _, Sha256};
 
+use self::retry::{Failure, with_retries};
 pub use crate::deprecated::in_host_download::*;
 
 /// The HTTP clients for downloads.
@@ -122,7 +128,7 @@ impl Downloads {
         sha256: Sha256Hex,
     ) -> Result<Vec<u8>, DownloadError> {
         let size = usize::try_from(size).unwrap_or(usize::MAX);
-        let bytes = get(&self.artifacts, url, size).await?;
+        let bytes = with_retries(|| get_once(&self.artifacts, url, size)).await?;
         let actual = FileDigest {
             size: bytes.len() as u64,
             sha256: Sha256Hex::of(&bytes),
@@ -150,6 +156,16 @@ impl Downloads {
         url: reqwest::Url,
         label: &str,
     ) -> Result<Response, DownloadError> {
+        Ok(self.attempt(method, url, label).await?)
+    }
+
+    /// Like [`Self::send`], for a caller that retries.
+    pub(super) async fn attempt(
+        &self,
+        method: Method,
+        url: reqwest::Url,
+        label: &str,
+    ) -> Result<Response, Failure> {
         send(&self.external, method, url, label).await
     }
 
@@ -161,47 +177,50 @@ impl Downloads {
         size_max: u64,
         file: &Path,
     ) -> Result<FileDigest, DownloadError> {
-        Self::save(
-            send(&self.artifacts, Method::GET, url, label).await?,
-            label,
-            size_max,
-            file,
-        )
+        with_retries(|| async {
+            let response = send(&self.artifacts, Method::GET, url.clone(), label).await?;
+            Self::save(response, label, size_max, file).await
+        })
         .await
     }
 
-    /// Writes the body of a successful response to a file.
+    /// Writes the body of a successful response to a file. A failure leaves no file behind.
     pub(super) async fn save(
         response: Response,
         label: &str,
         size_max: u64,
         file: &Path,
-    ) -> Result<FileDigest, DownloadError> {
-        let mut response = require_ok(response, label).await?;
+    ) -> Result<FileDigest, Failure> {
+        let mut response = check_status(response, label).await?;
         let partial = file.with_added_extension("partial");
         let io_error = |error: io::Error| failed(label, format!("{}: {error}", partial.display()));
         let _ = fs::remove_file(&partial);
-        let mut options = OpenOptions::new();
-        options.write(true).create_new(true).mode(0o600);
-        let mut writer = options.open(&partial).map_err(io_error)?;
-        let (mut hash, mut size) = (Sha256::new(), 0);
-        while let Some(chunk) = next_chunk(&mut response, label).await? {
-            size += chunk.len() as u64;
-            if size > size_max {
-                let _ = fs::remove_file(&partial);
-                return Err(failed(
-                    label,
-                    format!("the download exceeds {size_max} bytes"),
-                ));
+        let write = async {
+            let mut options = OpenOptions::new();
+            options.write(true).create_new(true).mode(0o600);
+            let mut writer = options.open(&partial).map_err(io_error)?;
+            let (mut hash, mut size) = (Sha256::new(), 0);
+            while let Some(chunk) = next_chunk(&mut response, label).await? {
+                size += chunk.len() as u64;
+                if size > size_max {
+                    return Err(too_large(label, size_max));
+                }
+                hash.update(&*chunk);
+                writer.write_all(&chunk).map_err(io_error)?;
             }
-            hash.update(&*chunk);
-            writer.write_all(&chunk).map_err(io_error)?;
-        }
-        writer.sync_all().map_err(io_error)?;
-        files::rename(&partial, file, Durability::PowerLoss).map_err(io_error)?;
-        let sha256 = Sha256Hex::from_bytes(hash.finalize().into());
-        Ok(FileDigest { size, sha256 })
+            writer.sync_all().map_err(io_error)?;
+            files::rename(&partial, file, Durability::PowerLoss).map_err(io_error)?;
+            let sha256 = Sha256Hex::from_bytes(hash.finalize().into());
+            Ok(FileDigest { size, sha256 })
+        };
+        write.await.inspect_err(|_| {
+            let _ = fs::remove_file(&partial);
+        })
     }
+}
+
+fn too_large(label: &str, bytes_max: u64) -> Failure {
+    failed(label, format!("the download exceeds {bytes_max} bytes")).into()
 }
 
 fn failed(label: &str, reason: impl Into<String>) -> DownloadError {
@@ -211,22 +230,24 @@ fn failed(label: &str, reason: impl Into<String>) -> DownloadError {
     }
 }
 
+/// Reads a small resource with a single request.
 pub(super) async fn get(
     client: &Client,
     url: &str,
     bytes_max: usize,
 ) -> Result<Vec<u8>, DownloadError> {
+    Ok(get_once(client, url, bytes_max).await?)
+}
+
+async fn get_once(client: &Client, url: &str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
     let parsed = url
         .parse()
         .map_err(|reason| failed(url, format!("{reason}")))?;
-    let mut response = require_ok(send(client, Method::GET, parsed, url).await?, url).await?;
+    let mut response = check_status(send(client, Method::GET, parsed, url).await?, url).await?;
     let mut bytes = Vec::new();
     while let Some(chunk) = next_chunk(&mut response, url).await? {
         if bytes.len() + chunk.len() > bytes_max {
-            return Err(failed(
-                url,
-                format!("the download exceeds {bytes_max} bytes"),
-            ));
+            return Err(too_large(url, bytes_max as u64));
         }
         bytes.extend_from_slice(&chunk);
     }
@@ -238,25 +259,27 @@ async fn send(
     method: Method,
     url: reqwest::Url,
     label: &str,
-) -> Result<Response, DownloadError> {
+) -> Result<Response, Failure> {
     let response = client.request(method, url).send().await;
-    response.map_err(|error| failed(label, error_chain(&error.without_url())))
+    response.map_err(|error| Failure::of_transport(label, error))
 }
 
 async fn next_chunk(
     response: &mut Response,
     label: &str,
-) -> Result<Option<impl Deref<Target = [u8]> + use<>>, DownloadError> {
+) -> Result<Option<impl Deref<Target = [u8]> + use<>>, Failure> {
     let chunk = response.chunk().await;
-    chunk.map_err(|error| failed(label, error_chain(&error.without_url())))
+    chunk.map_err(|error| Failure::of_transport(label, error))
+}
+
+/// Like [`check_status`], for a caller that does not retry.
+pub(super) async fn require_ok(response: Response, label: &str) -> Result<Response, DownloadError> {
+    Ok(check_status(response, label).await?)
 }
 
 /// Returns a 200 response unchanged, and turns any other into an error. The error includes the code
 /// from an S3 XML body.
-pub(super) async fn require_ok(
-    mut response: Response,
-    label: &str,
-) -> Result<Response, DownloadError> {
+pub(super) async fn check_status(mut response: Response, label: &str) -> Result<Response, Failure> {
     let status = response.status();
     if status == StatusCode::OK {
         return Ok(response);
@@ -265,10 +288,7 @@ pub(super) async fn require_ok(
         && let Some(redirect) =
             describe_redirect(status.as_u16(), &[("location", location.as_bytes())])
     {
-        return Err(failed(
-            label,
-            format!("HTTP {status}, expected 200; {redirect}"),
-        ));
+        return Err(failed(label, format!("HTTP {status}, expected 200; {redirect}")).into());
     }
     let mut text = Vec::new();
     while let Ok(Some(chunk)) = response.chunk().await
@@ -280,12 +300,14 @@ pub(super) async fn require_ok(
     let code = text
         .split_once("<Code>")
         .and_then(|it| it.1.split_once("</Code>"));
-    Err(failed(
-        label,
-        match code {
-            Some((code, _)) => format!("HTTP {status}: {code:.80}"),
-            None => format!("HTTP {status}, expected 200"),
-        },
+    let reason = match code {
+        Some((code, _)) => format!("HTTP {status}: {code:.80}"),
+        None => format!("HTTP {status}, expected 200"),
+    };
+    Err(Failure::of_status(
+        failed(label, reason),
+        status,
+        response.headers(),
     ))
 }
 

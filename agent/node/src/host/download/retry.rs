@@ -1,0 +1,112 @@
+//! Repeats a download or a bucket request after a transient failure. All of them only read.
+
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use reqwest::StatusCode;
+use reqwest::header::{HeaderMap, RETRY_AFTER};
+
+use super::{DownloadError, error_chain, failed};
+use crate::host::wait;
+
+/// The waits between attempts. They fit into the 5 s that the monitor gives the bucket.
+const WAITS: [Duration; 4] = [
+    Duration::from_millis(250),
+    Duration::from_millis(500),
+    Duration::from_secs(1),
+    Duration::from_secs(2),
+];
+/// With these two limits, a request gives up within the two minutes of a short task.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
+const TIMEOUTS_MAX: u32 = 2;
+
+/// A failed attempt.
+#[derive(Debug)]
+pub(in crate::host) struct Failure {
+    error: DownloadError,
+    kind: Kind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Permanent,
+    Transient { retry_after: Duration },
+    Timeout,
+}
+
+impl Failure {
+    /// A request that got no complete response. Only TLS errors and redirect loops are permanent.
+    pub(in crate::host) fn of_transport(label: &str, error: reqwest::Error) -> Self {
+        let kind = if error.is_builder() || error.is_redirect() || is_tls_error(&error) {
+            Kind::Permanent
+        } else if error.is_timeout() {
+            Kind::Timeout
+        } else {
+            Kind::Transient {
+                retry_after: Duration::ZERO,
+            }
+        };
+        let error = failed(label, error_chain(&error.without_url()));
+        Self { error, kind }
+    }
+
+    pub(super) fn of_status(error: DownloadError, status: StatusCode, headers: &HeaderMap) -> Self {
+        let seconds = headers
+            .get(RETRY_AFTER)
+            .and_then(|value| value.to_str().ok()?.parse().ok());
+        let kind = match status.as_u16() {
+            501 | 505 => Kind::Permanent,
+            408 | 429 | 500..=599 => Kind::Transient {
+                retry_after: Duration::from_secs(seconds.unwrap_or(0)),
+            },
+            _ => Kind::Permanent,
+        };
+        Self { error, kind }
+    }
+}
+
+impl From<DownloadError> for Failure {
+    fn from(error: DownloadError) -> Self {
+        let kind = Kind::Permanent;
+        Self { error, kind }
+    }
+}
+
+impl From<Failure> for DownloadError {
+    fn from(failure: Failure) -> Self {
+        failure.error
+    }
+}
+
+fn is_tls_error(error: &(dyn Error + 'static)) -> bool {
+    // `io::Error::source` skips the error that it wraps.
+    let cause = match error.downcast_ref::<io::Error>() {
+        Some(error) => error.get_ref().map(|inner| inner as &(dyn Error + 'static)),
+        None => error.source(),
+    };
+    error.is::<rustls::Error>() || cause.is_some_and(is_tls_error)
+}
+
+/// Runs `attempt` until it succeeds, fails permanently or reaches a limit. Returns the last error.
+pub(in crate::host) async fn with_retries<T, F: Future<Output = Result<T, Failure>>>(
+    attempt: impl Fn() -> F,
+) -> Result<T, DownloadError> {
+    let (mut waits, mut timeouts) = (WAITS.into_iter(), 0);
+    loop {
+        let Failure { error, kind } = match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(failure) => failure,
+        };
+        timeouts += u32::from(kind == Kind::Timeout);
+        let delay = match (kind, waits.next()) {
+            (Kind::Transient { retry_after }, Some(delay)) => {
+                delay.max(retry_after.min(RETRY_AFTER_MAX))
+            }
+            (Kind::Timeout, Some(delay)) if timeouts < TIMEOUTS_MAX => delay,
+            _ => return Err(error),
+        };
+        tracing::warn!("{error}; retrying in {delay:?}");
+        wait(delay).await;
+    }
+}
