@@ -82,6 +82,23 @@ def test_drain_evicts_each_pod_once(server):
     until(lambda: running(server, "web"))
 
 
+def test_grace_period_applies_to_a_terminating_pod(server):
+    """The API server takes a shorter period. The kubelet keeps the first one once it has begun to stop the container."""
+
+    def drain_fails(grace):
+        message = server.fails("node.drain", node="n-1", grace_period_seconds=grace, timeout_seconds=3)
+        return message, pods(server)["stuck"]["metadata"]["deletionGracePeriodSeconds"], evictions(server, "stuck")
+
+    server.kube.create(PODS, "stuck", spec=pod_spec(STUBBORN, terminationGracePeriodSeconds=300))
+    until(lambda: running(server, "stuck"))
+    server.kubectl("delete pod stuck --wait=false")
+    message, grace, count = drain_fails(900)
+    assert "evicted, but still terminating" in message and (grace, count) == (300, 0)
+    message, grace, count = drain_fails(200)
+    assert "the kubelet may keep the first one" in message and (grace, count) == (200, 1)
+    assert server.succeeds("node.drain", node="n-1", grace_period_seconds=0) == {"evicted": ["default/stuck"], "left": []}
+
+
 def test_protected_pod_stops_the_drain_before_any_eviction(server):
     deploy(server, "deployments", "app")
     deploy(server, "deployments", "cache", volumes=[{"name": "v", "emptyDir": {}}])

@@ -4,7 +4,7 @@
 //! Their replacements are left alone, whether they tolerate the cordon and return to the node or
 //! have the same name elsewhere.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use agent_drive::crash_point;
@@ -25,6 +25,9 @@ const TIMEOUT_SECONDS: u64 = 300;
 /// Shorter than the task's deadline, so that the remaining pods are still reported.
 const TIMEOUT_SECONDS_MAX: u64 = 1_500;
 const TERMINATING: &str = "evicted, but still terminating";
+/// The kubelet does not interrupt a container stop that is in progress.
+const SHORTENED: &str = "already terminating; its grace period was shortened, but the kubelet may keep the first one; \
+                         set grace_period_seconds to 0 to remove the pod while its containers still run";
 
 /// The UIDs of pods, by `namespace/name`.
 pub(in crate::host) type Pods = BTreeMap<String, String>;
@@ -129,27 +132,35 @@ impl Cluster {
             .keys()
             .map(|pod| (pod.clone(), String::new()))
             .collect();
+        let mut shortened = BTreeSet::new();
         loop {
             let is_last_round = Instant::now() >= deadline;
             match self.still_on(node, pods).await {
                 Ok(present) => {
                     remaining.clear();
                     for pod in &present {
+                        let name = qualified_name(pod);
                         let reason = match self.evict(pod, params.clone()).await {
                             Ok(is_new) => {
-                                if is_new {
-                                    log(&format!("evicted {}", qualified_name(pod)));
+                                if is_new && pod.metadata.deletion_timestamp.is_some() {
+                                    log(&format!("shortened the grace period of {name}"));
+                                    shortened.insert(name.clone());
+                                } else if is_new {
+                                    log(&format!("evicted {name}"));
                                 }
-                                TERMINATING.to_owned()
+                                match shortened.contains(&name) {
+                                    true => SHORTENED.to_owned(),
+                                    false => TERMINATING.to_owned(),
+                                }
                             }
                             Err(error) => rejection(&error),
                         };
-                        remaining.insert(qualified_name(pod), reason);
+                        remaining.insert(name, reason);
                     }
                 }
                 Err(error) => remaining
                     .values_mut()
-                    .filter(|reason| *reason != TERMINATING)
+                    .filter(|reason| ![TERMINATING, SHORTENED].contains(&reason.as_str()))
                     .for_each(|reason| *reason = rejection(&error)),
             }
             if is_last_round || remaining.is_empty() {
@@ -159,9 +170,13 @@ impl Cluster {
         }
     }
 
-    /// Requests the eviction of exactly this pod. Returns false if it was already gone or terminating.
+    /// Requests the eviction of exactly this pod. Returns false if it was already gone or terminating. A terminating pod is
+    /// evicted again only to shorten its grace period.
     async fn evict(&self, pod: &Pod, params: DeleteParams) -> Result<bool> {
-        if pod.metadata.deletion_timestamp.is_some() {
+        let is_shorter = (params.grace_period_seconds)
+            .zip(pod.metadata.deletion_grace_period_seconds)
+            .is_some_and(|(wanted, current)| i64::from(wanted) < current);
+        if pod.metadata.deletion_timestamp.is_some() && !is_shorter {
             return Ok(false);
         }
         let params = EvictParams {
