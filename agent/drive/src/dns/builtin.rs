@@ -1,19 +1,21 @@
 //! Resolves names from the hosts file and the configured name servers, without libc.
 
+mod files;
+
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::time::Duration;
 
-use hickory_resolver::config::{
-    LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
-};
+use futures_util::future::{Either, select};
+use hickory_resolver::TokioResolver;
+use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
+use hickory_resolver::lookup::Lookup;
 use hickory_resolver::net::NetError;
-use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::{Name, RecordType};
-use hickory_resolver::system_conf::read_system_conf;
-use hickory_resolver::{Hosts, TokioResolver};
 use tokio::time::timeout;
 
+use self::files::ResolvConf;
 use super::Resolved;
 use crate::race::first_success;
 
@@ -23,79 +25,138 @@ const SERVER_DELAY: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of one server for the whole search list. Three silent servers fail within the 10 s of a connection.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(7);
+/// How long the AAAA response may trail a conclusive A response. Some firewalls drop every AAAA query.
+const AAAA_DELAY_MAX: Duration = Duration::from_millis(500);
+/// How long the A response may trail IPv6 addresses. It is longer, because many hosts cannot use those.
+const A_DELAY_MAX: Duration = Duration::from_secs(2);
+/// How long addresses are cached if the query for the other IP version failed.
+const PARTIAL_TTL_MAX: Duration = Duration::from_secs(10);
 
 /// Reads the configuration for each lookup, since DHCP may change it while the agent runs.
 pub(super) async fn resolve(name: &str) -> io::Result<Resolved> {
-    // An entry of either IP version ends the search. The resolver alone would query DNS for the other version.
-    let hosts = Hosts::from_system().unwrap_or_default();
-    let parsed: Name = name.parse().map_err(io::Error::other)?;
-    let mut addresses = Vec::new();
-    for kind in [RecordType::A, RecordType::AAAA] {
-        if let Some(lookup) = hosts.lookup_static_host(&Query::query(parsed.clone(), kind)) {
-            addresses.extend(lookup.answers().iter().filter_map(|it| it.data.ip_addr()));
-        }
-    }
+    // An entry of either IP version ends the search.
+    let addresses = files::host_addresses(&files::read("/etc/hosts")?, name);
     if !addresses.is_empty() {
         return Ok(Resolved {
             addresses,
             ttl: None,
         });
     }
-    let (config, options) = read_system_conf().unwrap_or_else(|_| {
-        // As glibc does without a name server in resolv.conf.
-        let local = NameServerConfig::udp_and_tcp(Ipv4Addr::LOCALHOST.into());
-        (
-            ResolverConfig::from_name_servers(vec![local]),
-            ResolverOpts::default(),
-        )
-    });
-    query_servers(name, config, options).await
+    let hostname = files::read("/proc/sys/kernel/hostname")?;
+    let conf = ResolvConf::parse(&files::read("/etc/resolv.conf")?, &hostname);
+    query_servers(name, &conf).await
 }
 
 /// Gives each server its own resolver. Hickory's pool has one deadline for all servers, and stops at a REFUSED response.
 ///
 /// "No such name" also moves on to the next server, because it may be the response for a search domain only.
-async fn query_servers(
-    name: &str,
-    config: ResolverConfig,
-    mut options: ResolverOpts,
-) -> io::Result<Resolved> {
-    options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-    options.use_hosts_file = ResolveHosts::Never;
-    options.timeout = QUERY_TIMEOUT;
-    options.attempts = 0;
-    let (domain, search, servers) = config.into_parts();
-    let attempts: Vec<_> = servers
-        .into_iter()
-        .map(|server| {
-            let ip = server.ip;
-            let config = ResolverConfig::from_parts(domain.clone(), search.clone(), vec![server]);
-            let query = query_server(name, config, options.clone());
-            async move {
-                let result = timeout(SERVER_TIMEOUT, query).await;
-                result
-                    .unwrap_or(Err(NetError::Timeout))
-                    .map_err(|error| (ip, error))
-            }
-        })
-        .collect();
+async fn query_servers(name: &str, conf: &ResolvConf) -> io::Result<Resolved> {
+    let candidates = &conf.candidates(name.parse().map_err(io::Error::other)?);
+    let mut attempts = Vec::new();
+    for &server in &conf.servers {
+        attempts.push(async move {
+            let result = timeout(SERVER_TIMEOUT, query_server(server, candidates, conf)).await;
+            result
+                .unwrap_or(Err(NetError::Timeout))
+                .map_err(|error| (server.ip(), error))
+        });
+    }
     first_success(attempts, SERVER_DELAY)
         .await
         .map_err(|errors| describe(name, &errors))
 }
 
+/// Returns the addresses of the first candidate that has any, or the last error.
 async fn query_server(
-    name: &str,
-    config: ResolverConfig,
-    options: ResolverOpts,
+    server: SocketAddr,
+    candidates: &[Name],
+    conf: &ResolvConf,
 ) -> Result<Resolved, NetError> {
+    let mut entry = match conf.use_tcp {
+        true => NameServerConfig::tcp(server.ip()),
+        false => NameServerConfig::udp_and_tcp(server.ip()),
+    };
+    for connection in &mut entry.connections {
+        connection.port = server.port();
+    }
+    let mut options = ResolverOpts::default();
+    options.use_hosts_file = ResolveHosts::Never;
+    options.timeout = QUERY_TIMEOUT;
+    options.attempts = 0;
+    options.edns0 = conf.edns0;
+    let config = ResolverConfig::from_name_servers(vec![entry]);
     let resolver = TokioResolver::builder_with_config(config, Default::default())
         .with_options(options)
         .build()?;
-    let lookup = resolver.lookup_ip(name).await?;
-    let mut addresses: Vec<IpAddr> = lookup.iter().collect();
-    addresses.sort_by_key(IpAddr::is_ipv6);
-    let ttl = lookup.as_lookup().answers().iter().map(|it| it.ttl).min();
+    let mut result = Err("no name to query".into());
+    for name in candidates {
+        result = query_name(&resolver, name, conf.no_aaaa).await;
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+/// Queries both IP versions at once. When one response is conclusive, the other gets only a short time.
+async fn query_name(
+    resolver: &TokioResolver,
+    name: &Name,
+    no_aaaa: bool,
+) -> Result<Resolved, NetError> {
+    let query = |kind| async move { addresses(&resolver.lookup(name.clone(), kind).await?) };
+    if no_aaaa {
+        return query(RecordType::A).await;
+    }
+    let (a, aaaa) = (pin!(query(RecordType::A)), pin!(query(RecordType::AAAA)));
+    let (a, aaaa) = match select(a, aaaa).await {
+        Either::Left((a, aaaa)) => {
+            let is_conclusive = a.as_ref().err().is_none_or(NetError::is_nx_domain);
+            let limit = if is_conclusive {
+                AAAA_DELAY_MAX
+            } else {
+                QUERY_TIMEOUT
+            };
+            (
+                a,
+                timeout(limit, aaaa).await.unwrap_or(Err(NetError::Timeout)),
+            )
+        }
+        Either::Right((aaaa, a)) => {
+            let limit = if aaaa.is_ok() {
+                A_DELAY_MAX
+            } else {
+                QUERY_TIMEOUT
+            };
+            (
+                timeout(limit, a).await.unwrap_or(Err(NetError::Timeout)),
+                aaaa,
+            )
+        }
+    };
+    match (a, aaaa) {
+        (Ok(mut a), Ok(aaaa)) => {
+            a.addresses.extend(aaaa.addresses);
+            a.ttl = a.ttl.min(aaaa.ttl);
+            Ok(a)
+        }
+        (Ok(mut resolved), Err(error)) | (Err(error), Ok(mut resolved)) => {
+            if !error.is_no_records_found() {
+                resolved.ttl = resolved.ttl.min(Some(PARTIAL_TTL_MAX));
+            }
+            Ok(resolved)
+        }
+        (Err(error), Err(_)) => Err(error),
+    }
+}
+
+fn addresses(lookup: &Lookup) -> Result<Resolved, NetError> {
+    let records = lookup.answers();
+    let addresses: Vec<IpAddr> = records.iter().filter_map(|it| it.data.ip_addr()).collect();
+    if addresses.is_empty() {
+        return Err("the response has no address".into());
+    }
+    let ttl = records.iter().map(|it| it.ttl).min();
     Ok(Resolved {
         addresses,
         ttl: ttl.map(|seconds| Duration::from_secs(seconds.into())),
@@ -117,7 +178,10 @@ fn describe(name: &str, errors: &[(IpAddr, NetError)]) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::UdpSocket;
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, UdpSocket};
 
     use super::*;
 
@@ -130,6 +194,11 @@ mod tests {
         LocalZoneOnly,
         /// Has an A record for 127.0.0.N with a TTL of 42 s.
         Address(u8),
+        /// Has 127.0.0.1 and ::1.
+        DualStack,
+        Ipv6Only,
+        /// Has 127.0.0.1 in the search domain only, and drops AAAA queries.
+        DropsAaaa,
     }
 
     const SERVFAIL: u8 = 2;
@@ -141,31 +210,44 @@ mod tests {
             let name_end = 12 + query[12..].iter().position(|byte| *byte == 0).unwrap();
             let mut response = query[..name_end + 5].to_vec();
             response[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 0, 0, 0, 0, 0]);
+            let is_a = query[name_end + 2] == 1;
             match self {
                 Self::Silent => return None,
+                Self::DropsAaaa if !is_a => return None,
+                Self::DropsAaaa if !query[..name_end].ends_with(b"corp") => response[3] |= NXDOMAIN,
+                Self::DropsAaaa | Self::DualStack if is_a => {
+                    return Self::Address(1).respond(query);
+                }
+                Self::DualStack | Self::Ipv6Only if !is_a => {
+                    response[7] = 1;
+                    response.extend([0xc0, 12, 0, 28, 0, 1, 0, 0, 0, 42, 0, 16]);
+                    response.extend(Ipv6Addr::LOCALHOST.octets());
+                }
                 Self::Error(code) => response[3] |= code,
                 Self::LocalZoneOnly if query[..name_end].ends_with(b"corp") => {
                     response[3] |= NXDOMAIN;
                 }
                 Self::LocalZoneOnly => response[3] |= REFUSED,
-                Self::Address(last) if query[name_end + 2] == 1 => {
+                Self::Address(last) if is_a => {
                     response[7] = 1;
                     response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 42, 0, 4, 127, 0, 0, last]);
                 }
-                Self::Address(_) => {}
+                Self::Address(_) | Self::DualStack | Self::Ipv6Only | Self::DropsAaaa => {}
             }
             Some(response)
         }
     }
 
     async fn query(servers: &[Server]) -> io::Result<Resolved> {
-        let mut config =
-            ResolverConfig::from_parts(None, vec!["corp.".parse().unwrap()], Vec::new());
+        query_with("", servers).await
+    }
+
+    async fn query_with(options: &str, servers: &[Server]) -> io::Result<Resolved> {
+        let mut conf = ResolvConf::parse(&format!("search corp\noptions {options}"), "");
+        conf.servers.clear();
         for &server in servers {
             let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-            let mut entry = NameServerConfig::udp(Ipv4Addr::LOCALHOST.into());
-            entry.connections[0].port = socket.local_addr().unwrap().port();
-            config.add_name_server(entry);
+            conf.servers.push(socket.local_addr().unwrap());
             tokio::spawn(async move {
                 let mut buffer = [0; 1500];
                 while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
@@ -175,7 +257,52 @@ mod tests {
                 }
             });
         }
-        query_servers("portal.test", config, ResolverOpts::default()).await
+        query_servers("portal.test", &conf).await
+    }
+
+    #[tokio::test]
+    async fn both_ip_versions_are_queried_unless_no_aaaa_is_set() {
+        let (v4, v6) = (Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into());
+        let cases: [(_, _, &[IpAddr]); 3] = [
+            ("", Server::DualStack, &[v4, v6]),
+            ("", Server::Ipv6Only, &[v6]),
+            ("no-aaaa", Server::DualStack, &[v4]),
+        ];
+        for (options, server, expected) in cases {
+            let resolved = query_with(options, &[server]).await.unwrap();
+            assert_eq!(resolved.addresses, expected, "{server:?} {options}");
+        }
+    }
+
+    /// Waiting for both AAAA queries of the search list would exceed the server's timeout.
+    #[tokio::test]
+    async fn dropped_aaaa_queries_are_not_awaited() {
+        let resolved = query(&[Server::DropsAaaa]).await.unwrap();
+        assert_eq!(resolved.addresses, [Ipv4Addr::LOCALHOST]);
+        assert_eq!(resolved.ttl, Some(PARTIAL_TTL_MAX));
+    }
+
+    #[tokio::test]
+    async fn use_vc_sends_queries_over_tcp() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut conf = ResolvConf::parse("options use-vc", "");
+        conf.servers = vec![listener.local_addr().unwrap()];
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                tokio::spawn(async move {
+                    while let Ok(length) = stream.read_u16().await {
+                        let mut query = vec![0; length.into()];
+                        stream.read_exact(&mut query).await.unwrap();
+                        let response = Server::Address(3).respond(&query).unwrap();
+                        let length = u16::try_from(response.len()).unwrap();
+                        stream.write_u16(length).await.unwrap();
+                        stream.write_all(&response).await.unwrap();
+                    }
+                });
+            }
+        });
+        let resolved = query_servers("portal.test", &conf).await.unwrap();
+        assert_eq!(resolved.addresses, [IpAddr::from([127, 0, 0, 3])]);
     }
 
     #[tokio::test]
