@@ -9,6 +9,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use agent_core::pbx::task::Program;
 use agent_drive::crash_point;
@@ -18,6 +19,7 @@ use protocol::id::AgentVersion;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::process::Command;
+use tokio::time::timeout;
 
 use super::download::{DownloadError, Downloads};
 use super::hash_file;
@@ -32,7 +34,7 @@ pub const ROLLBACK_TIMER: &str = "pbx-agent-rollback.timer";
 /// The service that the rollback timer starts.
 pub const ROLLBACK_UNIT: &str = "pbx-agent-rollback.service";
 /// The deadline in later boots. It is enabled, disabled and stopped together with the timer, also by an older agent.
-const BOOT_TIMER: &str = "pbx-agent-rollback.boot.timer";
+pub(super) const BOOT_TIMER: &str = "pbx-agent-rollback.boot.timer";
 const ROLLBACK_UNITS: [&str; 2] = [ROLLBACK_TIMER, ROLLBACK_UNIT];
 
 pub(crate) const DIRECTORY: &str = "/var/lib/pbx-agent/bin";
@@ -43,6 +45,8 @@ const NEW: &str = "pbx-agent.new";
 const TRIAL: &str = "trial.json";
 
 const PROGRAM_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// A binary that hangs must not hold up its rollback.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The agent binaries on a node.
 #[derive(Debug)]
@@ -142,17 +146,7 @@ impl AgentBinaries {
             said: outcome,
             expected: version.clone(),
         };
-        let result = child::output(
-            Command::new(&path).arg("version").env_clear(),
-            child::LINES_MAX,
-        )
-        .await;
-        let output = result.map_err(|error| version_error(format!("does not run: {error}")))?;
-        if !output.status.success() {
-            return Err(version_error(format!("ended with {}", output.status)));
-        }
-        let text = String::from_utf8_lossy(&output.stdout);
-        let printed = text.split_whitespace().nth(1).unwrap_or("nothing");
+        let printed = printed_version(&path).await.map_err(version_error)?;
         match printed == version.as_str() {
             true => Ok(()),
             false => Err(version_error(format!(
@@ -234,45 +228,112 @@ impl AgentBinaries {
         Ok(())
     }
 
-    /// Handles the rollback timer: restores the previous binary unless the new one was committed
-    /// (UPD-2). Returns whether it rolled back.
+    /// The version of a working binary that was installed by other means during a trial.
+    async fn installed_during(&self, trial: &Trial) -> Option<AgentVersion> {
+        let running = self.path(RUNNING);
+        let printed = timeout(VERSION_TIMEOUT, printed_version(&running)).await;
+        let version: AgentVersion = printed.ok()?.ok()?.parse().ok()?;
+        let previous = hash_file(&self.path(PREVIOUS)).ok();
+        let is_other = |path: &Path| hash_file(path).is_ok_and(|hash| Some(hash) != previous);
+        // The swap consumes the download. An interrupted rollback leaves the previous binary there.
+        let is_on_trial = version == trial.version && !is_other(&self.path(NEW));
+        (!is_on_trial && is_other(&running)).then_some(version)
+    }
+
+    /// Ends a pending trial whose binary was replaced by an installation, and returns whether it did.
+    async fn end_if_abandoned(&self, state: &StateDir) -> Result<bool, BinaryError> {
+        let pending = read_trial(state)?.filter(|trial| trial.state == TrialState::Pending);
+        let Some(trial) = pending else {
+            return Ok(false);
+        };
+        let Some(version) = self.installed_during(&trial).await else {
+            return Ok(false);
+        };
+        tracing::info!(
+            "{version} was installed during the trial of {}; ending the trial",
+            trial.version
+        );
+        let installed = Trial {
+            version,
+            state: TrialState::Committed,
+        };
+        write_trial(state, &installed)?;
+        Ok(true)
+    }
+
+    /// Removes the timer of an abandoned trial. The timer makes the same check, unless the previous
+    /// binary, which it runs, is too old for that.
+    pub(super) async fn disarm_if_abandoned(
+        &self,
+        state: &StateDir,
+        units: &Units,
+    ) -> Result<(), BinaryError> {
+        match self.end_if_abandoned(state).await? {
+            true => self.disarm(units).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Handles the rollback timer: restores the previous binary unless the trial has ended (UPD-2).
+    /// Returns whether it rolled back.
     ///
-    /// The agent is stopped first, so that it cannot commit concurrently, and is started again even
-    /// if the rollback fails. After a crash in between, the timer is still enabled and fires again
-    /// after the next boot.
+    /// The agent is stopped first, so that it cannot commit concurrently, and is started again
+    /// whatever fails. After a crash in between, the timer is still enabled and fires again after
+    /// the next boot.
     ///
     /// # Errors
-    /// Fails if a file or unit operation fails. The timer then stays enabled.
+    /// Fails if a file or unit operation fails. The timer may then stay enabled.
     pub async fn roll_back(&self, root: &Root, units: &Units) -> Result<bool, BinaryError> {
-        units.stop(AGENT_UNIT).await?;
-        let result = async {
-            let state = StateDir::open(root)?;
-            let trial = read_trial(&state)?;
-            let is_committed = |trial: &Trial| trial.state == TrialState::Committed;
-            if trial.as_ref().is_some_and(is_committed) {
-                return Ok(false);
-            }
-            let (running, previous) = (self.path(RUNNING), self.path(PREVIOUS));
-            files::link(&previous, &running, Durability::PowerLoss)
-                .map_err(io_error(&running, "restoring it"))?;
-            crash_point!("rollback.put_back");
-            if let Some(trial) = trial {
-                let rolled_back = Trial {
-                    state: TrialState::RolledBack,
-                    ..trial
-                };
-                write_trial(&state, &rolled_back)?;
-            }
-            crash_point!("rollback.noted");
-            Ok(true)
-        };
-        let result: Result<bool, BinaryError> = result.await;
-        if result.is_ok() {
+        let result: Result<bool, BinaryError> = async {
+            units.stop(AGENT_UNIT).await?;
+            let is_restored = self.restore_previous(&StateDir::open(root)?).await?;
             self.disarm(units).await?;
+            Ok(is_restored)
         }
+        .await;
         units.start(AGENT_UNIT).await?;
         result
     }
+
+    async fn restore_previous(&self, state: &StateDir) -> Result<bool, BinaryError> {
+        self.end_if_abandoned(state).await?;
+        let trial = read_trial(state)?;
+        if trial
+            .as_ref()
+            .is_some_and(|it| it.state != TrialState::Pending)
+        {
+            return Ok(false);
+        }
+        let (running, previous) = (self.path(RUNNING), self.path(PREVIOUS));
+        files::link(&previous, &running, Durability::PowerLoss)
+            .map_err(io_error(&running, "restoring it"))?;
+        crash_point!("rollback.put_back");
+        if let Some(trial) = trial {
+            let rolled_back = Trial {
+                state: TrialState::RolledBack,
+                ..trial
+            };
+            write_trial(state, &rolled_back)?;
+        }
+        crash_point!("rollback.noted");
+        Ok(true)
+    }
+}
+
+/// The version that a binary prints, or a description of its failure.
+async fn printed_version(binary: &Path) -> Result<String, String> {
+    let mut command = Command::new(binary);
+    let result = child::output(command.arg("version").env_clear(), child::LINES_MAX).await;
+    let output = result.map_err(|error| format!("does not run: {error}"))?;
+    if !output.status.success() {
+        return Err(format!("ended with {}", output.status));
+    }
+    let text = String::from_utf8_lossy(&output.stdout);
+    Ok(text
+        .split_whitespace()
+        .nth(1)
+        .unwrap_or("nothing")
+        .to_owned())
 }
 
 /// The version that the timer rolled back, if any (UPD-3).
@@ -307,11 +368,13 @@ fn io_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> Bina
     }
 }
 
+/// `OnFailure` starts the agent if the rollback is killed after it stopped the agent.
 fn rollback_unit(previous: &Path) -> String {
     format!(
         "\
 [Unit]
 Description=Roll back an uncommitted pbx-agent update
+OnFailure={AGENT_UNIT}
 
 [Service]
 Type=oneshot
@@ -367,5 +430,128 @@ pub(crate) fn describe_trial(root: &Root) -> Option<String> {
         TrialState::Pending => Some(format!("{version} is on trial")),
         TrialState::Committed => None,
         TrialState::RolledBack => Some(format!("{version} was put back")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::pbx::sync::UnitState;
+
+    use super::*;
+
+    struct Node {
+        _directory: tempfile::TempDir,
+        root: Root,
+        binaries: AgentBinaries,
+        units: Units,
+    }
+
+    impl Node {
+        /// A node with 1.4.0 that has armed the timer for 1.5.0.
+        async fn armed() -> Self {
+            let directory = tempfile::tempdir().unwrap();
+            let root = Root::new(directory.path());
+            let state = StateDir::open(&root).unwrap();
+            fs::create_dir_all(root.path(DIRECTORY)).unwrap();
+            let node = Self {
+                binaries: AgentBinaries::of(&root),
+                units: Units::of(&root).await.unwrap(),
+                root,
+                _directory: directory,
+            };
+            node.install(RUNNING, "echo pbx-agent 1.4.0");
+            node.install(NEW, "echo pbx-agent 1.5.0");
+            node.binaries.save_previous().unwrap();
+            let version = "1.5.0".parse().unwrap();
+            (node.binaries.arm(&version, 1, &state, &node.units))
+                .await
+                .unwrap();
+            node
+        }
+
+        /// A child writes the file. If this process did, another test's child could inherit the
+        /// open file and make it impossible to execute.
+        fn install(&self, name: &str, command: &str) {
+            let script = r#"rm -f "$0"; printf '#!/bin/sh\n%s' "$1" > "$0"; chmod +x "$0""#;
+            let mut shell = std::process::Command::new("sh");
+            shell
+                .args(["-c", script])
+                .arg(self.binaries.path(name))
+                .arg(command);
+            assert!(shell.status().unwrap().success());
+        }
+
+        fn swap(&self) {
+            self.binaries
+                .swap(hash_file(&self.binaries.path(NEW)).unwrap())
+                .unwrap();
+        }
+
+        async fn is_active(&self, unit: &str) -> bool {
+            self.units.state(unit).await.unwrap() == UnitState::Active
+        }
+
+        async fn assert_timer_leaves(&self, version: &str) {
+            self.binaries
+                .roll_back(&self.root, &self.units)
+                .await
+                .unwrap();
+            let printed = printed_version(&self.binaries.path(RUNNING)).await;
+            assert_eq!(printed.unwrap(), version);
+            assert!(self.is_active(AGENT_UNIT).await && !self.is_active(ROLLBACK_TIMER).await);
+        }
+    }
+
+    // rule UPD-2
+    #[tokio::test]
+    async fn installed_binary_ends_the_trial() {
+        for (is_swapped, installed, expected) in [
+            (true, None, "1.4.0"),
+            (false, None, "1.4.0"),
+            (true, Some("exit 1"), "1.4.0"),
+            (true, Some("echo pbx-agent 1.6.0"), "1.6.0"),
+            (false, Some("echo pbx-agent 1.5.0"), "1.5.0"),
+        ] {
+            for agent_starts in [false, true] {
+                let node = Node::armed().await;
+                if is_swapped {
+                    node.swap();
+                }
+                if let Some(command) = installed {
+                    node.install(RUNNING, command);
+                }
+                let stays_on_trial = expected == "1.4.0";
+                if agent_starts {
+                    let state = StateDir::open(&node.root).unwrap();
+                    (node.binaries.disarm_if_abandoned(&state, &node.units))
+                        .await
+                        .unwrap();
+                    assert_eq!(node.is_active(ROLLBACK_TIMER).await, stays_on_trial);
+                }
+                node.assert_timer_leaves(expected).await;
+                assert_eq!(describe_trial(&node.root).is_some(), stays_on_trial);
+            }
+        }
+    }
+
+    // rule UPD-2
+    #[tokio::test]
+    async fn failed_cleanup_starts_the_agent_and_does_not_repeat_the_rollback() {
+        let node = Node::armed().await;
+        node.swap();
+        // A directory in the place of this file cannot be removed.
+        let unit = node.root.path(UNITS).join(ROLLBACK_UNIT);
+        fs::remove_file(&unit)
+            .and_then(|()| fs::create_dir(&unit))
+            .unwrap();
+        node.binaries
+            .roll_back(&node.root, &node.units)
+            .await
+            .unwrap_err();
+        assert!(node.is_active(AGENT_UNIT).await);
+
+        fs::remove_dir(&unit).unwrap();
+        node.install(RUNNING, "echo pbx-agent 1.6.0");
+        node.assert_timer_leaves("1.6.0").await;
     }
 }

@@ -95,6 +95,7 @@ trait Manager {
     fn stop_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
     fn restart_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
     fn reload_or_restart_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
+    fn reset_failed_unit(&self, name: &str) -> zbus::Result<()>;
     fn kill_unit(&self, name: &str, whom: &str, signal: i32) -> zbus::Result<()>;
     fn get_unit_processes(&self, name: &str) -> zbus::Result<Vec<(String, u32, String)>>;
     fn load_unit(&self, name: &str) -> zbus::Result<OwnedObjectPath>;
@@ -229,15 +230,39 @@ impl Units {
 
     /// Disables a unit at boot. A missing unit is not an error.
     pub async fn disable(&self, unit: &str) -> Result<(), UnitError> {
+        self.remove_links(unit).await?;
+        self.reload().await
+    }
+
+    async fn remove_links(&self, unit: &str) -> Result<(), UnitError> {
         if let Self::Systemd(bus) = self {
             let manager = ManagerProxy::new(bus).await?;
-            match manager.disable_unit_files(&[unit], false).await {
-                Err(error) if !is_missing(&error) => return Err(error.into()),
-                _ => {}
-            }
-            manager.reload().await?;
+            unless_missing(manager.disable_unit_files(&[unit], false).await)?;
         }
         Ok(())
+    }
+
+    /// Clears a unit's failed state. systemd lists a failed unit even after its file is removed.
+    async fn reset_failed(&self, unit: &str) -> Result<(), UnitError> {
+        if let Self::Systemd(bus) = self {
+            unless_missing(ManagerProxy::new(bus).await?.reset_failed_unit(unit).await)?;
+        }
+        Ok(())
+    }
+
+    /// Stops and disables a unit and clears its failed state, so that its file can be removed.
+    pub(crate) async fn deactivate(&self, unit: &str) -> Result<(), UnitError> {
+        self.stop(unit).await?;
+        self.remove_links(unit).await?;
+        self.reset_failed(unit).await
+    }
+
+    /// Makes systemd forget removed units. It rejects the reload while `/run` is nearly full, but a
+    /// deactivated unit does no harm until the next one.
+    pub(crate) async fn forget_removed(&self) {
+        if let Err(error) = self.reload().await {
+            tracing::warn!("cannot reload systemd after removing units: {error}");
+        }
     }
 
     /// Reloads all unit files, like `systemctl daemon-reload`.
@@ -261,10 +286,11 @@ impl Units {
         self.reload().await
     }
 
-    /// Stops and disables the first unit, which triggers the second, and removes the files of both.
+    /// Stops and disables the first unit, which triggers the second, and removes the files and
+    /// failed states of both. For a single unit, pass its name twice.
     pub async fn uninstall(&self, directory: &Path, units: [&str; 2]) -> Result<(), UnitError> {
-        self.stop(units[0]).await?;
-        self.disable(units[0]).await?;
+        self.deactivate(units[0]).await?;
+        self.reset_failed(units[1]).await?;
         crash_point!("unit.disabled");
         for unit in units {
             let path = directory.join(unit);
@@ -275,7 +301,8 @@ impl Units {
                 _ => {}
             }
         }
-        self.reload().await
+        self.forget_removed().await;
+        Ok(())
     }
 
     /// A unit's state. An unknown unit is inactive.
@@ -346,7 +373,7 @@ impl Units {
     }
 }
 
-/// Queues a reboot. `systemctl` uses systemd's private socket, which also works in emergency mode and after D-Bus has stopped.
+/// Queues a reboot without logind. `systemctl` uses systemd's private socket, which also works in emergency mode and after D-Bus has stopped.
 pub(super) async fn reboot(root: &Root) -> Result<(), UnitError> {
     if !root.is_system_root() {
         return Units::Noted(root.path(SIMULATED_UNITS)).start(REBOOT).await;
@@ -381,6 +408,13 @@ fn is_missing(error: &zbus::Error) -> bool {
         "org.freedesktop.DBus.Error.FileNotFound",
     ];
     matches!(error, zbus::Error::MethodError(name, ..) if NAMES.contains(&name.as_str()))
+}
+
+fn unless_missing<T>(result: zbus::Result<T>) -> zbus::Result<()> {
+    match result {
+        Err(error) if !is_missing(&error) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 async fn job(bus: &zbus::Connection, verb: JobKind, unit: &str) -> Result<(), UnitError> {
