@@ -27,6 +27,8 @@ use crate::pbx::events::OperationOutcome;
 use crate::pbx::facts::BootFacts;
 use crate::pbx::task::{Task, TaskOutput};
 
+const UNIDENTIFIED: &str = "cannot identify the booted image; see the node's problems";
+
 /// Rejects the upgrade if there are no release keys, since nothing could be verified (rule UPD-4).
 pub(super) fn begin(facts: &BootFacts) -> Result<StepData, OperationOutcome> {
     if facts.release_keys.is_empty() {
@@ -144,6 +146,7 @@ pub(super) fn handle_output(
                     _ => Ok(Progress::ContinueAfter(limits.health_look_ms)),
                 };
             }
+            upgrade.looks = 0;
             let deployments = facts.deployments.into_iter().map(|it| it.name);
             upgrade.from = Some(PreUpgradeState {
                 booted: facts.booted,
@@ -164,6 +167,14 @@ pub(super) fn handle_output(
             snapshot::confirmation(name, output).map(|_| Progress::Complete)
         }
         (Step::FetchImage | Step::StageSlot, TaskOutput::Plain) => Ok(Progress::Complete),
+        // The ESP may not be mounted yet. The health gate waits for it.
+        (Step::Reboot, TaskOutput::Booted(booted)) if is_unknown(&booted) => Ok(Progress::Complete),
+        (Step::HealthGate, TaskOutput::Health(health)) if is_unknown(&health.booted) => {
+            wait_for_entry(&health.booted, upgrade, limits)
+        }
+        (Step::Commit, TaskOutput::Booted(booted)) if is_unknown(&booted) => {
+            wait_for_entry(&booted, upgrade, limits)
+        }
         (Step::Reboot | Step::Commit, TaskOutput::Booted(booted)) => {
             check_new_entry(&booted, upgrade).map(|()| Progress::Complete)
         }
@@ -177,6 +188,28 @@ pub(super) fn handle_output(
         }
         (_, output) => Err(unexpected_output(&output)),
     }
+}
+
+fn is_unknown(booted: &Booted) -> bool {
+    booted.entry.as_str() == UNKNOWN_ENTRY
+}
+
+/// Waits for the host to identify the image, for as long as a trial and the boot after it can last.
+fn wait_for_entry(
+    booted: &Booted,
+    upgrade: &mut Upgrade,
+    limits: &Limits,
+) -> Result<Progress, StepFailure> {
+    upgrade.passes = 0;
+    upgrade.looks += 1;
+    // After a rollback, the failure must still name the cause from the new image.
+    upgrade
+        .unwell
+        .get_or_insert_with(|| UNIDENTIFIED.to_owned());
+    if u64::from(upgrade.looks) * limits.health_look_ms > limits.return_after_ms * 2 {
+        check_new_entry(booted, upgrade)?;
+    }
+    Ok(Progress::ContinueAfter(limits.health_look_ms))
 }
 
 /// Fails unless the new entry is running. Only the entry from before the upgrade counts as a
@@ -223,9 +256,9 @@ fn check_preconditions(facts: &NodeFacts, image: &Image) -> Result<(), StepFailu
     let needed = image.size.saturating_add(image.size / 10);
     let message = if !facts.knows_one_shot {
         "the boot loader does not support one-shot entries".to_owned()
-    } else if facts.booted.entry.as_str() == UNKNOWN_ENTRY {
-        "cannot identify the booted image, so there is none to return to; see the node's problems"
-            .to_owned()
+    } else if is_unknown(&facts.booted) {
+        // The remaining checks need the ESP, which the upgrade waits for.
+        return Ok(());
     } else if [&facts.booted.entry, &facts.default_entry] == [&image.entry; 2] {
         format!("{} is already running", image.entry)
     } else if facts.boot_bytes_free < needed {
@@ -243,10 +276,12 @@ fn check_preconditions(facts: &NodeFacts, image: &Image) -> Result<(), StepFailu
 fn temporary_blocker(facts: &NodeFacts) -> Option<String> {
     let missing = facts.deployments.iter().filter(|it| !it.available);
     let missing: Vec<&str> = missing.map(|it| it.name.as_str()).collect();
-    if facts.default_entry != facts.booted.entry {
+    if is_unknown(&facts.booted) {
+        Some(UNIDENTIFIED.to_owned())
+    } else if facts.default_entry != facts.booted.entry {
         // The running entry would become the fallback, although it never passed a health check.
         Some(format!(
-            "{} runs for this boot only, because an earlier upgrade was not committed; the default is {}",
+            "{} runs for this boot only, and the default entry is {}; reboot, or keep the running image with `bootctl set-default @current`",
             facts.booted.entry, facts.default_entry
         ))
     } else if let Some(job) = facts.helm_jobs.first() {
@@ -401,12 +436,8 @@ mod tests {
     #[test]
     fn op_5_upgrade_requires_a_node_that_can_roll_back() {
         type Row = (fn(&mut NodeFacts), Option<&'static str>);
-        let rows: [Row; 10] = [
+        let rows: [Row; 9] = [
             (|_| (), None),
-            (
-                |it| it.booted.entry = entry(UNKNOWN_ENTRY),
-                Some("cannot identify"),
-            ),
             (|it| it.k3s_version = "v1.35.9+k3s1".into(), None),
             (|it| it.variables_persist = false, Some("does not persist")),
             (|it| it.knows_one_shot = false, Some("one-shot entries")),
@@ -451,7 +482,11 @@ mod tests {
     #[test]
     fn op_5_starting_node_gets_five_minutes() {
         type Row = (fn(&mut NodeFacts), &'static str);
-        let rows: [Row; 5] = [
+        let rows: [Row; 6] = [
+            (
+                |it| (it.booted.entry, it.boot_bytes_free) = (entry(UNKNOWN_ENTRY), 0),
+                "cannot identify",
+            ),
             (
                 |it| it.default_entry = entry("pbx-2026.10.9-amd64.efi"),
                 "for this boot only",
@@ -560,16 +595,44 @@ mod tests {
 
     // rule OP-6
     #[test]
-    fn unknown_entry_is_not_a_rollback() {
-        for name in [UNKNOWN_ENTRY, "debian.efi"] {
-            let booted = TaskOutput::Booted(Booted {
-                entry: entry(name),
-                ..health().booted
-            });
-            let failure =
-                handle_output(Step::Reboot, &mut upgrade(), booted, &Limits::REAL).unwrap_err();
-            assert_eq!(failure.reason, Some(Reason::Unclear), "{name}");
+    fn foreign_entry_is_not_a_rollback() {
+        let booted = TaskOutput::Booted(Booted {
+            entry: entry("debian.efi"),
+            ..health().booted
+        });
+        let failure = handle_output(Step::Reboot, &mut upgrade(), booted, &Limits::REAL);
+        assert_eq!(failure.unwrap_err().reason, Some(Reason::Unclear));
+    }
+
+    // rule OP-6: the ESP may be mounted after the agent starts.
+    #[test]
+    fn unidentified_image_is_waited_for_but_never_passes() {
+        let mut unknown = health();
+        unknown.booted.entry = entry(UNKNOWN_ENTRY);
+        let booted = TaskOutput::Booted(unknown.booted.clone());
+        let unknown = TaskOutput::Health(Box::new(unknown));
+        let known = TaskOutput::Health(Box::new(health()));
+        let retry = || Progress::ContinueAfter(10_000);
+        let mut late = upgrade();
+        for (step, output, expected) in [
+            (Step::Reboot, &booted, Progress::Complete),
+            (Step::HealthGate, &unknown, retry()),
+            (Step::HealthGate, &known, retry()),
+            (Step::HealthGate, &known, retry()),
+            (Step::HealthGate, &known, Progress::Complete),
+            (Step::Commit, &booted, retry()),
+        ] {
+            let progress = handle_output(step, &mut late, output.clone(), &Limits::REAL);
+            assert_eq!(progress, Ok(expected), "{step}");
         }
+
+        let mut never = upgrade();
+        let mut check =
+            || handle_output(Step::HealthGate, &mut never, unknown.clone(), &Limits::REAL);
+        for _ in 0..240 {
+            assert_eq!(check(), Ok(retry()));
+        }
+        assert_eq!(check().unwrap_err().reason, Some(Reason::Unclear));
     }
 
     // rule OP-6: finding the old entry at any step means that the node rolled back.
