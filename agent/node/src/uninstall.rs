@@ -1,4 +1,4 @@
-//! Removes the agent from a node (RM-1 to RM-3): its units and its two directories. k3s and all its
+//! Removes the agent from a node (RM-1 to RM-3): its units, its hooks and its two directories. k3s and all its
 //! data are left in place.
 //!
 //! The preview and the removal use the same list, so only listed items are removed.
@@ -12,6 +12,7 @@ use agent_drive::crash_point;
 use agent_drive::files::Root;
 
 use crate::host::binaries::{self, AGENT_UNIT};
+use crate::host::slots::ETC_BACKUP_FILES;
 use crate::host::systemd::{UNITS, UnitError, Units};
 use crate::records;
 use crate::server_id::Binding;
@@ -82,7 +83,11 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
     // A later agent on this node must not see this one's report.
     let report = [REPORT, FAILURE].map(|path| root.path(path));
     let report = report.into_iter().filter(|path| path.exists());
-    (units.into_iter())
+    // The hooks go first, because they would restore the other items.
+    let hooks = ETC_BACKUP_FILES.into_iter().map(|path| root.path(path));
+    let hooks = hooks.filter(|path| path.symlink_metadata().is_ok());
+    (hooks.map(Leftover::File))
+        .chain(units)
         .chain(report.map(Leftover::File))
         .chain(directories.map(Leftover::Folder))
         .collect()
@@ -142,7 +147,7 @@ pub async fn uninstall(root: &Root, units: &Units) -> Result<Vec<Leftover>, Unin
         crash_point!("uninstall.removed");
     }
     result?;
-    units.reload().await?;
+    units.forget_removed().await;
     Ok(leftovers)
 }
 
@@ -154,8 +159,7 @@ async fn remove(
     let (path, removed) = match leftover {
         Leftover::Unit(path) => {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            units.stop(&name).await?;
-            units.disable(&name).await?;
+            units.deactivate(&name).await?;
             // systemd does not disable a masked unit.
             let link = path.with_file_name("multi-user.target.wants").join(&*name);
             let _ = fs::remove_file(link);
@@ -230,14 +234,20 @@ mod tests {
         create_files(&root, &ours);
         let foreign_unit = "/etc/systemd/system/pbx-restore-db.service";
         fs::write(root.path(foreign_unit), "[Service]").unwrap();
+        let (hook, foreign_hook) = (
+            root.path(ETC_BACKUP_FILES[0]),
+            "/var/lib/gardenlinux/etc-setup-hooks/ssh",
+        );
+        create_files(&root, &[foreign_hook]);
+        std::os::unix::fs::symlink("missing", &hook).unwrap();
         let listed = leftovers(&root);
-        assert_eq!(listed.len(), 6, "{listed:?}");
+        assert_eq!(listed.len(), 7, "{listed:?}");
         assert!(ours.iter().all(|file| exists(&root, file)));
 
         let units = Units::of(&root).await.unwrap();
         assert_eq!(uninstall(&root, &units).await.unwrap(), listed);
         assert!(k3s.iter().all(|file| exists(&root, file)));
-        assert!(exists(&root, foreign_unit));
+        assert!(exists(&root, foreign_unit) && exists(&root, foreign_hook) && !hook.is_symlink());
         assert!(!ours.iter().any(|file| exists(&root, file)));
         assert_eq!(uninstall(&root, &units).await.unwrap(), []);
     }

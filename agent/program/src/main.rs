@@ -129,7 +129,7 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
                         "the new pbx-agent did not sync in time; restored the previous version"
                     );
                 }
-                false => tracing::info!("the update was already committed"),
+                false => tracing::info!("no update is on trial; keeping the installed binary"),
             }
             Ok(())
         }
@@ -144,11 +144,8 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
                 let is_rebooting = slots::handle_trial_deadline(root, &units).await;
                 is_rebooting.map_err(anyhow::Error::from)
             })?;
-            match is_rebooting {
-                true => tracing::warn!(
-                    "new image was not committed in time; rebooting into the previous image"
-                ),
-                false => tracing::info!("no upgrade is pending; keeping the running image"),
+            if !is_rebooting {
+                tracing::info!("no upgrade is pending; keeping the running image");
             }
             Ok(())
         }

@@ -46,24 +46,17 @@ pub(super) fn is_entry(name: &str, entry: &EntryName) -> bool {
     without_counter(name).eq_ignore_ascii_case(entry.as_str())
 }
 
-/// The boot report, and a problem if the image cannot be identified.
-pub(super) fn report(root: &Root) -> (BootReport, Option<String>) {
-    match identify(root) {
-        Ok(report) => (report, None),
-        Err(reason) => {
-            let unknown = BootReport {
-                image_sha256: Sha256Hex::of(b""),
-                entry: UNKNOWN_ENTRY
-                    .parse()
-                    .expect("`unknown` is a valid entry name"),
-            };
-            let problem = format!("cannot identify the booted image: {reason}");
-            (unknown, Some(problem))
-        }
+/// The report for an image that is not identified.
+pub(super) fn unknown() -> BootReport {
+    BootReport {
+        image_sha256: Sha256Hex::of(b""),
+        entry: UNKNOWN_ENTRY
+            .parse()
+            .expect("`unknown` is a valid entry name"),
     }
 }
 
-fn identify(root: &Root) -> Result<BootReport, String> {
+pub(super) fn identify(root: &Root) -> Result<BootReport, String> {
     let selected = Variables::of(root).text(Variable::Selected);
     let selected =
         selected.map_err(|error| format!("cannot read LoaderEntrySelected ({error})"))?;
@@ -126,8 +119,7 @@ mod tests {
             ("pbx-1-amd64.efi", "pbx-1-amd64+3.efi"),
         ] {
             let (_temp_dir, root) = node(selected, image);
-            let (report, problem) = report(&root);
-            assert_eq!(problem, None);
+            let report = identify(&root).unwrap();
             assert_eq!(report.entry.as_str(), "pbx-1-amd64.efi");
             assert_eq!(report.image_sha256, Sha256Hex::of(b"an image"));
         }
@@ -142,7 +134,7 @@ mod tests {
             fs::create_dir_all(&images).unwrap();
             fs::write(images.join("pbx-2-amd64.efi"), "an image").unwrap();
             assert_eq!(esp(&root), root.path(mount_point));
-            assert_eq!(report(&root).0.entry.as_str(), "pbx-2-amd64.efi");
+            assert_eq!(identify(&root).unwrap().entry.as_str(), "pbx-2-amd64.efi");
         }
     }
 
@@ -157,9 +149,7 @@ mod tests {
                 "the boot loader did not set LoaderEntrySelected",
             ),
         ] {
-            let (report, problem) = report(&root);
-            assert_eq!(report.image_sha256, Sha256Hex::of(b""));
-            let problem = problem.unwrap();
+            let problem = identify(&root).unwrap_err();
             assert!(problem.contains(expected), "{problem}");
         }
     }

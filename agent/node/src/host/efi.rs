@@ -22,6 +22,8 @@ pub(super) enum Variable {
     Default,
     /// The entry for the next boot only.
     OneShot,
+    /// The entries that the boot loader found.
+    Entries,
     /// A bit mask of the boot loader's features.
     Features,
     /// Written and deleted again, to check that the firmware stores variables.
@@ -34,6 +36,7 @@ impl Variable {
             Self::Selected => "LoaderEntrySelected",
             Self::Default => "LoaderEntryDefault",
             Self::OneShot => "LoaderEntryOneShot",
+            Self::Entries => "LoaderEntries",
             Self::Features => "LoaderFeatures",
             Self::Probe => "PbxAgentProbe",
         }
@@ -66,7 +69,14 @@ impl Variables {
 
     /// The value decoded as UTF-16.
     pub(super) fn text(&self, variable: Variable) -> io::Result<Option<String>> {
-        Ok(self.read(variable)?.map(|value| decode_utf16(&value)))
+        let text = self.read(variable)?.map(|value| decode_utf16(&value));
+        Ok(text.map(|text| text.split('\0').take(1).collect()))
+    }
+
+    /// The value as a list of NUL-terminated strings, which is empty if the variable is not set.
+    pub(super) fn list(&self, variable: Variable) -> io::Result<Vec<String>> {
+        let text = decode_utf16(&self.read(variable)?.unwrap_or_default());
+        Ok(text.split_terminator('\0').map(str::to_owned).collect())
     }
 
     /// Sets a variable and reads it back, because some firmware reports success without storing it.
@@ -122,13 +132,13 @@ fn make_mutable(path: &PathBuf) -> io::Result<()> {
     }
 }
 
-/// Decodes NUL-terminated UTF-16LE.
+/// Decodes UTF-16LE.
 fn decode_utf16(bytes: &[u8]) -> String {
     let units = bytes
         .chunks_exact(2)
         .map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
-    let text = char::decode_utf16(units.take_while(|unit| *unit != 0));
-    text.map(|char| char.unwrap_or(char::REPLACEMENT_CHARACTER))
+    char::decode_utf16(units)
+        .map(|char| char.unwrap_or(char::REPLACEMENT_CHARACTER))
         .collect()
 }
 

@@ -4,12 +4,19 @@
 //! back, and the timer that ends a trial only has to reboot. The current boot ID is stored before
 //! the one-shot entry is set, so a different boot ID proves that the reboot happened.
 
+#[cfg(test)]
+#[path = "../../../../e2e/boot_image.rs"]
+mod boot_image;
+mod etc_backup;
 mod fallback;
+mod reboot;
+mod uki;
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use agent_core::machine::Evidence;
@@ -18,10 +25,13 @@ use agent_core::pbx::task::TaskOutput;
 use agent_drive::crash_point;
 use agent_drive::files::{self, Durability, Root};
 use protocol::id::{EntryName, OperationId};
+use protocol::pbx::sync::BootReport;
 use rustix::fs::{Advice, fadvise, statvfs, syncfs};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+pub(crate) use self::etc_backup::FILES as ETC_BACKUP_FILES;
+pub(super) use self::etc_backup::save_etc;
 use self::fallback::Uncommitted;
 pub(super) use self::fallback::remove_failed_image;
 pub use self::fallback::{handle_trial_deadline, reboot_if_uncommitted};
@@ -30,7 +40,7 @@ use super::boot::{self, IMAGES, is_entry, without_counter};
 use super::download::{DownloadError, Downloads, FileDigest};
 use super::efi::{Variable, Variables};
 use super::hash_file;
-use super::systemd::{self, UNITS, UnitError, Units};
+use super::systemd::{UNITS, UnitError, Units};
 use crate::state::{self, StateDir, StateError};
 
 pub use crate::deprecated::in_host_slots::*;
@@ -55,7 +65,8 @@ const FEATURE_ONE_SHOT: u64 = 1 << 3;
 pub struct Slots {
     root: Root,
     variables: Variables,
-    running: EntryName,
+    /// The booted image, once it is identified.
+    running: Arc<OnceLock<BootReport>>,
 }
 
 /// The content of `boot.json`.
@@ -78,7 +89,9 @@ pub enum SlotError {
         error: io::Error,
     },
     /// The default entry is a pattern or is not a valid name.
-    #[error("the default entry is {0}, which names no image")]
+    #[error(
+        "the default boot entry is {0}, which does not name one image; select the running one with `bootctl set-default @current`"
+    )]
     NoDefault(String),
     /// The copy on the ESP differs from the download.
     #[error("{}: its content differs from the image that was written", .0.display())]
@@ -96,12 +109,31 @@ pub enum SlotError {
 }
 
 impl Slots {
-    pub(super) fn of(root: &Root, running: EntryName) -> Self {
-        Self {
+    pub(super) fn of(root: &Root) -> Self {
+        let slots = Self {
             root: root.clone(),
             variables: Variables::of(root),
-            running,
+            running: Arc::default(),
+        };
+        // Observations repeat this, and report a failure.
+        let _ = slots.identify();
+        slots
+    }
+
+    /// Identifies the booted image unless it is known. The ESP may be mounted after the agent
+    /// starts.
+    pub(super) fn identify(&self) -> Result<(), String> {
+        if self.running.get().is_none() {
+            let report = boot::identify(&self.root)
+                .map_err(|cause| format!("cannot identify the booted image: {cause}"))?;
+            self.running.get_or_init(|| report);
         }
+        Ok(())
+    }
+
+    /// The booted image, as far as it is known.
+    pub(super) fn report(&self) -> BootReport {
+        self.running.get().cloned().unwrap_or_else(boot::unknown)
     }
 
     /// The current boot ID and entry.
@@ -110,19 +142,37 @@ impl Slots {
         let id = fs::read_to_string(&path).map_err(io_error(&path, "reading it"))?;
         Ok(Booted {
             boot_id: BootId(id.trim().to_owned()),
-            entry: self.running.clone(),
+            entry: self.report().entry,
         })
     }
 
-    /// The default entry, or the running one if no default is set.
+    /// The default entry, or the running one if the boot loader has no usable default.
     pub(super) fn default_entry(&self) -> Result<EntryName, SlotError> {
         let path = self.variables.path(Variable::Default);
         let text = self.variables.text(Variable::Default);
+        let running = self.report().entry;
         match text.map_err(io_error(&path, "reading it"))? {
-            None => Ok(self.running.clone()),
-            Some(text) if is_entry(&text, &self.running) => Ok(self.running.clone()),
-            Some(text) => (without_counter(&text).parse()).map_err(|_| SlotError::NoDefault(text)),
+            Some(text) if !is_entry(&text, &running) && !self.is_stale(&text)? => {
+                (without_counter(&text).parse()).map_err(|_| SlotError::NoDefault(text))
+            }
+            _ => Ok(running),
         }
+    }
+
+    /// Whether a default names an entry that does not exist. The boot loader ignores such a default.
+    fn is_stale(&self, default: &str) -> Result<bool, SlotError> {
+        // Patterns, profiles and `@saved` are not names.
+        if default.contains(['*', '?', '[', '@']) {
+            return Ok(false);
+        }
+        // The boot loader's list is from the time of the boot, and the image may be deleted since.
+        if default.to_ascii_lowercase().ends_with(".efi") {
+            return Ok(boot::find_image(&self.images(), default).is_none());
+        }
+        let path = self.variables.path(Variable::Entries);
+        let entries = self.variables.list(Variable::Entries);
+        let entries = entries.map_err(io_error(&path, "reading it"))?;
+        Ok(!entries.iter().any(|it| it.eq_ignore_ascii_case(default)))
     }
 
     /// Whether a variable can be written and read back.
@@ -152,11 +202,11 @@ impl Slots {
     fn inactive_images(&self) -> Result<Vec<InactiveImage>, SlotError> {
         let directory = self.images();
         let files = fs::read_dir(&directory).map_err(io_error(&directory, "reading it"))?;
-        let mut inactive_images = Vec::new();
+        let (running, mut inactive_images) = (self.report().entry, Vec::new());
         for file in files.flatten() {
             let name = file.file_name().to_string_lossy().to_ascii_lowercase();
             let is_image = name.starts_with("pbx-") && name.ends_with(".efi");
-            if is_image && !is_named(&file.file_name(), &self.running) {
+            if is_image && !is_named(&file.file_name(), &running) {
                 let metadata = file
                     .metadata()
                     .map_err(io_error(&file.path(), "reading its metadata"))?;
@@ -183,7 +233,7 @@ impl Slots {
         self.root.path(FETCHED).join(image.sha256.to_string())
     }
 
-    /// Downloads an image, unless it is already present.
+    /// Downloads an image, unless it is already present, and checks that it can boot.
     pub(super) async fn fetch(
         &self,
         image: &Image,
@@ -191,11 +241,9 @@ impl Slots {
     ) -> Result<(), SlotError> {
         let file = self.download_path(image);
         let candidates = [file.clone(), self.image_path(&image.entry)];
-        if candidates
-            .iter()
-            .any(|path| hash_file(path).ok() == Some(image.sha256))
-        {
-            return Ok(());
+        let is_image = |path: &&PathBuf| hash_file(path).ok() == Some(image.sha256);
+        if let Some(present) = candidates.iter().find(is_image) {
+            return self.check_bootable(present);
         }
         let directory = self.root.path(FETCHED);
         let _ = fs::remove_dir_all(&directory);
@@ -212,12 +260,26 @@ impl Slots {
         actual.verify(&expected, &image.url).inspect_err(|_| {
             let _ = fs::remove_file(&file);
         })?;
-        Ok(())
+        self.check_bootable(&file)
+    }
+
+    /// Discards the download if the check fails.
+    fn check_bootable(&self, file: &Path) -> Result<(), SlotError> {
+        uki::check(file).map_err(|error| {
+            let _ = fs::remove_dir_all(self.root.path(FETCHED));
+            io_error(file, "checking the image")(error)
+        })
     }
 
     /// Installs a downloaded image next to `keep`, which becomes the default. Removes all other
     /// images.
     pub(super) fn stage(&self, image: &Image, keep: &EntryName) -> Result<(), SlotError> {
+        let (path, download) = (self.image_path(&image.entry), self.download_path(image));
+        let is_staged = hash_file(&path).ok() == Some(image.sha256);
+        if !is_staged && !download.exists() {
+            return Err(SlotError::NotFetched(image.entry.clone()));
+        }
+        self.check_bootable(if is_staged { &path } else { &download })?;
         let variable = self.variables.path(Variable::Default);
         // Set the default first. Without one, the boot loader picks the newest image as soon as it
         // exists.
@@ -225,8 +287,7 @@ impl Slots {
             .map_err(io_error(&variable, "setting it"))?;
         Uncommitted::new(&image.entry, Some(keep)).write(&self.root)?;
         crash_point!("upgrade.default");
-        let path = self.image_path(&image.entry);
-        if hash_file(&path).ok() != Some(image.sha256) {
+        if !is_staged {
             for surplus in self.inactive_images()?.into_iter().skip(1) {
                 fs::remove_file(&surplus.path).map_err(io_error(&surplus.path, "removing it"))?;
             }
@@ -254,11 +315,7 @@ impl Slots {
         let staging = boot::esp(&self.root).join(STAGING);
         fs::create_dir_all(&staging).map_err(io_error(&staging, "creating it"))?;
         let partial = staging.join(image.entry.as_str());
-        let download_path = self.download_path(image);
-        if !download_path.exists() {
-            return Err(SlotError::NotFetched(image.entry.clone()));
-        }
-        fs::copy(&download_path, &partial).map_err(io_error(&partial, "writing it"))?;
+        fs::copy(self.download_path(image), &partial).map_err(io_error(&partial, "writing it"))?;
         let hash_from_disk = || {
             let file = File::open(&partial)?;
             file.sync_all()?;
@@ -291,6 +348,7 @@ impl Slots {
     ) -> Result<std::convert::Infallible, SlotError> {
         self.arm(entry, return_after_ms.div_ceil(1_000), units)
             .await?;
+        save_etc(&self.root)?;
         crash_point!("upgrade.armed");
         let trial = Trial {
             operation: operation.clone(),
@@ -303,7 +361,7 @@ impl Slots {
         (self.variables.set(Variable::OneShot, entry.as_str()))
             .map_err(io_error(&variable, "setting it"))?;
         crash_point!("upgrade.set");
-        systemd::reboot(&self.root).await?;
+        reboot::reboot(&self.root).await?;
         std::future::pending().await
     }
 
@@ -409,5 +467,93 @@ fn io_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> Slot
         path,
         what: action,
         error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::hash::Sha256Hex;
+
+    use super::boot_image::boot_image;
+    use super::*;
+
+    const RUNNING: &str = "pbx-2-amd64.efi";
+    const PREVIOUS: &str = "pbx-1-amd64.efi";
+
+    /// A booted node whose ESP is not mounted yet.
+    fn node() -> (tempfile::TempDir, Slots) {
+        let directory = tempfile::tempdir().unwrap();
+        let root = Root::new(directory.path());
+        let variables = Variables::of(&root);
+        fs::create_dir_all(variables.path(Variable::Selected).parent().unwrap()).unwrap();
+        variables.set(Variable::Selected, RUNNING).unwrap();
+        (directory, Slots::of(&root))
+    }
+
+    fn mount_esp(slots: &Slots) {
+        fs::create_dir_all(slots.images()).unwrap();
+        for entry in [RUNNING, PREVIOUS] {
+            fs::write(slots.images().join(entry), entry).unwrap();
+        }
+        slots.identify().unwrap();
+    }
+
+    // rule ENR-3
+    #[test]
+    fn identifies_image_once_the_esp_is_mounted() {
+        let (_directory, slots) = node();
+        slots.identify().unwrap_err();
+        assert_eq!(slots.report(), boot::unknown());
+        mount_esp(&slots.clone());
+        assert_eq!(
+            slots.report().image_sha256,
+            Sha256Hex::of(RUNNING.as_bytes())
+        );
+    }
+
+    // rule OP-5
+    #[test]
+    fn ignores_default_that_names_no_entry() {
+        let (_directory, slots) = node();
+        mount_esp(&slots);
+        // The list is stored, although `set` reads back only its first item.
+        let _ = slots
+            .variables
+            .set(Variable::Entries, "deleted.efi\0debian.conf");
+        for (default, expected) in [
+            ("deleted.efi", Some(RUNNING)),
+            ("deleted~1.conf", Some(RUNNING)),
+            (PREVIOUS, Some(PREVIOUS)),
+            ("debian.conf", Some("debian.conf")),
+            ("pbx-*", None),
+        ] {
+            slots.variables.set(Variable::Default, default).unwrap();
+            let entry = slots.default_entry().ok();
+            assert_eq!(entry.as_ref().map(EntryName::as_str), expected, "{default}");
+        }
+    }
+
+    // rule OP-5
+    #[test]
+    fn truncated_image_changes_nothing() {
+        let (_directory, slots) = node();
+        mount_esp(&slots);
+        let mut content = boot_image("a kernel");
+        content.pop();
+        let image = Image {
+            entry: "pbx-3-amd64.efi".parse().unwrap(),
+            url: String::new(),
+            sha256: Sha256Hex::of(&content),
+            size: content.len() as u64,
+            image_sha256: Sha256Hex::of(&content),
+            k3s_version: String::new(),
+        };
+        fs::create_dir_all(slots.root.path(FETCHED)).unwrap();
+        fs::write(slots.download_path(&image), content).unwrap();
+        let error = slots.stage(&image, &RUNNING.parse().unwrap()).unwrap_err();
+        assert!(error.to_string().contains("truncated"), "{error}");
+        assert!(slots.images().join(PREVIOUS).exists() && !slots.image_path(&image.entry).exists());
+        assert_eq!(slots.variables.text(Variable::Default).unwrap(), None);
+        assert!(!slots.download_path(&image).exists());
     }
 }

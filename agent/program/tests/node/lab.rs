@@ -48,7 +48,7 @@ pub(crate) struct Lab {
 /// An HTTP server for downloadable files, by path.
 #[cfg(feature = "lab")]
 struct FileServer {
-    files: Arc<Mutex<BTreeMap<String, String>>>,
+    files: Arc<Mutex<BTreeMap<String, Vec<u8>>>>,
     address: SocketAddr,
 }
 
@@ -207,9 +207,9 @@ impl Lab {
 
     /// Serves a file and returns its URL.
     #[cfg(feature = "lab")]
-    pub(crate) fn serve_file(&self, name: &str, content: String) -> String {
+    pub(crate) fn serve_file(&self, name: &str, content: impl Into<Vec<u8>>) -> String {
         let mut files = self.file_server.files.lock().unwrap();
-        files.insert(format!("/{name}"), content);
+        files.insert(format!("/{name}"), content.into());
         format!("http://{}/{name}", self.file_server.address)
     }
 
@@ -349,7 +349,7 @@ pub(crate) async fn poll_delay() {
 #[cfg(feature = "lab")]
 impl FileServer {
     fn new(runtime: &Runtime, address: IpAddr) -> Self {
-        let files: Arc<Mutex<BTreeMap<String, String>>> = Arc::default();
+        let files: Arc<Mutex<BTreeMap<String, Vec<u8>>>> = Arc::default();
         let shared_files = Arc::clone(&files);
         let handler = move |uri: Uri| {
             let file = shared_files.lock().unwrap().get(uri.path()).cloned();

@@ -210,8 +210,8 @@ impl Lab {
 }
 
 /// A manifest's entry for an image.
-pub(crate) fn image(release: &str, url: &str, content: &str, arch: &str) -> serde_json::Value {
-    let hash = Sha256Hex::of(content.as_bytes());
+pub(crate) fn image(release: &str, url: &str, content: &[u8], arch: &str) -> serde_json::Value {
+    let hash = Sha256Hex::of(content);
     serde_json::json!({
         "arch": arch, "url": url, "sha256": hash, "size": content.len(),
         "entry": format!("pbx-{release}-{arch}.efi"), "image_sha256": hash,

@@ -4,6 +4,9 @@
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 #[cfg(feature = "lab")]
+#[path = "../../../../e2e/boot_image.rs"]
+mod boot_image;
+#[cfg(feature = "lab")]
 #[path = "../../../../e2e/container/mod.rs"]
 mod container;
 #[cfg(feature = "lab")]

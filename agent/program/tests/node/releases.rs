@@ -4,6 +4,7 @@
 use protocol::hash::Sha256Hex;
 use serde_json::{Value, json};
 
+use crate::boot_image::boot_image;
 use crate::kubernetes::VERSION;
 use crate::lab::Lab;
 use crate::machine::image;
@@ -70,7 +71,7 @@ impl Lab {
 
     /// Publishes a release with an image that has this k3s version, and returns its boot entry.
     pub(crate) fn release_image(&self, release: &str, k3s: &str) -> String {
-        let content = format!("the image of {release}");
+        let content = boot_image(release);
         let url = self.serve_file(&format!("{release}.efi"), content.clone());
         let image = image(release, &url, &content, ARCH);
         let entry = image["entry"].as_str().unwrap().to_owned();

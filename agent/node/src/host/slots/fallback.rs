@@ -12,7 +12,7 @@ use agent_drive::files::{Durability, Root, replace};
 use protocol::id::EntryName;
 use serde::{Deserialize, Serialize};
 
-use super::{FETCHED, RETURN_UNITS, STAGING, SlotError, io_error, read_trial, remove};
+use super::{FETCHED, RETURN_UNITS, STAGING, SlotError, io_error, read_trial, reboot, remove};
 use crate::host::boot::{self, IMAGES, is_entry};
 use crate::host::efi::{Variable, Variables};
 use crate::host::systemd::{self, UNITS, Units};
@@ -160,7 +160,8 @@ pub async fn reboot_if_uncommitted(root: &Root) -> Result<bool, SlotError> {
         }
         ImageState::Unknown | ImageState::Committed | ImageState::NotRunning => return Ok(false),
     }
-    systemd::reboot(root).await?;
+    tracing::warn!("new image was not committed in time; rebooting into the previous image");
+    reboot::reboot(root).await?;
     Ok(true)
 }
 
