@@ -70,7 +70,7 @@ use protocol::hash::Sha256Hex;
 use protocol::id::{AgentVersion, ClusterId, NodeName, ServerId};
 use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse};
 use protocol::pbx::operation::DrainOptions;
-use protocol::pbx::sync::{ApiState, BootReport, K3sReport, UnitState};
+use protocol::pbx::sync::{ApiState, K3sReport, UnitState};
 use protocol::seal::{Sealed, seal};
 use protocol::sign::{Signature, rotation_proof_bytes};
 use rand::rngs::{StdRng, SysError, SysRng};
@@ -113,7 +113,6 @@ struct NodeInner<'a> {
     cluster_id: ClusterId,
     name: NodeName,
     metadata_url: String,
-    boot: BootReport,
     agent_version: AgentVersion,
     /// Problems found at startup.
     problems: Vec<String>,
@@ -171,7 +170,9 @@ impl<'a> Node<'a> {
         agent_version: AgentVersion,
         downloads: Downloads,
     ) -> Result<Self, NodeOpenError> {
-        let (boot, boot_problem) = boot::report(root);
+        let (units, binaries) = (Units::of(root).await?, AgentBinaries::of(root));
+        let abandoned = binaries.disarm_if_abandoned(state_dir, &units).await.err();
+        let abandoned = abandoned.map(|error| format!("cannot end an abandoned update: {error}"));
         Ok(Self(Arc::new(NodeInner {
             root: root.clone(),
             state_dir,
@@ -179,14 +180,13 @@ impl<'a> Node<'a> {
             cluster_id: config.agent.cluster_id.clone(),
             name: config.agent.node_name.clone(),
             metadata_url: (config.metadata_url.clone()).unwrap_or_else(|| METADATA.to_owned()),
-            slots: Slots::of(root, boot.entry.clone()),
-            boot,
+            slots: Slots::of(root),
             agent_version,
-            problems: problems.into_iter().chain(boot_problem).collect(),
+            problems: problems.into_iter().chain(abandoned).collect(),
             current_problems: Mutex::default(),
-            units: Units::of(root).await?,
+            units,
             downloads,
-            binaries: AgentBinaries::of(root),
+            binaries,
             k3s: K3sFiles::of(root),
             datastore: Datastore::of(root),
             cluster: Cluster::of(root),
@@ -608,6 +608,9 @@ impl port::Host<Agent> for Node<'_> {
         if let Err(error) = slots::remove_failed_image(&self.0.root) {
             problems.push(format!("cannot clean up after an upgrade: {error}"));
         }
+        if let Err(error) = slots::save_etc(&self.0.root) {
+            problems.push(format!("cannot save /etc for the next image: {error}"));
+        }
         let unit = units.state(k3s::UNIT).await;
         let invocation = self.k3s_invocation().await.unwrap_or_default();
         let unit = unit.unwrap_or_else(|error| {
@@ -644,8 +647,10 @@ impl port::Host<Agent> for Node<'_> {
                 "{path}: no space to save the state; free some disk space"
             ));
         }
+        // Only observations identify the image, so that the health gate has its hash to compare.
+        problems.extend(self.0.slots.identify().err());
         Observation {
-            boot: self.0.boot.clone(),
+            boot: self.0.slots.report(),
             k3s: K3sReport {
                 unit,
                 api: match version {

@@ -431,7 +431,8 @@ pub enum StepData {
 pub struct Upgrade {
     /// In `preflight`, once the release's manifest was verified.
     pub image: Option<Image>,
-    /// In `preflight`: the number of checks at which the node was not ready.
+    /// In `preflight`: the number of checks at which the node was not ready. Later: those at which
+    /// the booted image was not identified.
     #[serde(default)]
     pub looks: u32,
     /// After `preflight`: the node's state before the upgrade.

@@ -58,6 +58,7 @@ fn document_redactor(node: &NodeInner<'_>) -> Result<Redactor, TaskError> {
 }
 
 async fn versions(node: &NodeInner<'_>) -> String {
+    let boot = node.slots.report();
     let kernel = rustix::system::uname();
     let k3s = node.cluster.version().await;
     let k3s = k3s.unwrap_or_else(|error| error.to_string());
@@ -66,8 +67,8 @@ async fn versions(node: &NodeInner<'_>) -> String {
         node.agent_version,
         kernel.sysname().to_string_lossy(),
         kernel.release().to_string_lossy(),
-        node.boot.entry,
-        node.boot.image_sha256,
+        boot.entry,
+        boot.image_sha256,
     )
 }
 
