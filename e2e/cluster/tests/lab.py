@@ -15,6 +15,7 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 import requests
 
 import k3s
+from boot_image import boot_image
 from controllers import BOOT_ID
 from kube import make_pki
 from processes import daemon, free_port, run, until, write
@@ -72,8 +73,9 @@ class Lab(ExitStack):
     def publish(self, addons=(), k3s_version="v1.34.0", **image):
         self.releases += 1
         version = f"2026.12.{self.releases}"
-        digest = hashlib.sha256(write(self.directory / "www" / version, version).read_bytes()).hexdigest()
-        artifact = {"arch": "amd64", "url": f"{self.files}/download/{version}", "sha256": digest, "size": len(version)}
+        content = write(self.directory / "www" / version, boot_image(version.encode())).read_bytes()
+        digest = hashlib.sha256(content).hexdigest()
+        artifact = {"arch": "amd64", "url": f"{self.files}/download/{version}", "sha256": digest, "size": len(content)}
         image = artifact | {"entry": f"pbx-{version}-amd64.efi", "image_sha256": digest} | image
         manifest = {
             "version": version,

@@ -607,14 +607,14 @@ fn restore<H: Host>(scenario: &mut Scenario<'_, H>, secrets: &BootstrapSecrets) 
 }
 
 fn upgrade_image<H: Host>(scenario: &mut Scenario<'_, H>, lab: &Lab) {
-    let content = "another image";
+    let content = crate::boot_image::boot_image("another image");
     let entry: EntryName = "pbx-2026.12.1-amd64.efi".parse().unwrap();
     let image = Box::new(Image {
         entry: entry.clone(),
-        url: lab.serve_file("image", content.to_owned()),
-        sha256: Sha256Hex::of(content.as_bytes()),
+        url: lab.serve_file("image", content.clone()),
+        sha256: Sha256Hex::of(&content),
         size: content.len() as u64,
-        image_sha256: Sha256Hex::of(content.as_bytes()),
+        image_sha256: Sha256Hex::of(&content),
         k3s_version: VERSION.to_owned(),
     });
     let stage = Task::StageSlot {
