@@ -49,6 +49,7 @@ class Machine:
         self._supervisor: threading.Thread | None = None
         shutil.copytree(base / "initrd", directory / "initrd")
         shutil.copy(HERE / "init", directory / "initrd")
+        shutil.copytree(HERE / "units", directory / "initrd/units")
         shell("cd initrd; find . | cpio --quiet --create --format=newc > ../initrd.cpio", directory)
         self.reset_variables()
 

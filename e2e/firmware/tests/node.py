@@ -22,14 +22,6 @@ ESP_AT_EFI = "esp=/efi systemd.gpt_auto=0"
 # The deadline of an upgrade is then six minutes, which leaves room for a slow boot.
 TEMPO = 0.3
 
-# It also responds in emergency mode and during shutdown.
-SHELL_UNIT = """\
-[Unit]
-DefaultDependencies=no
-IgnoreOnIsolate=yes
-[Service]
-ExecStart=/usr/bin/busybox nc -ll -p 23 -e /bin/sh
-"""
 K3S_UNIT = """\
 [Unit]
 ConditionKernelCommandLine=!fault=no-k3s
@@ -92,7 +84,7 @@ class Node(ExitStack):
         """The guest's /var, with the upper layer of /etc, /usr/local, and the unpacked tarball of the agent."""
         var, url = self.directory / "var", self.standins.url
         package = var / PACKAGE.removeprefix("/var/")
-        for name in (package, "etc.work", "log/journal", "tmp", "etc/systemd/system/sysinit.target.wants"):
+        for name in (package, "etc.work", "lib/cloud/scripts/per-boot", "log/journal", "tmp"):
             (var / name).mkdir(parents=True)
         for name in ("install", "pbx-agent.service"):
             shutil.copy(PACKAGING / name, package)
@@ -101,7 +93,7 @@ class Node(ExitStack):
         identity = {"cluster_id": "c-1", "node_name": NODE}
         config = identity | {
             "portal": self.portal["agents_url"],
-            "ca_file": "/etc/pbx-agent/ca.pem",
+            "ca_file": "/etc/ssl/portal.pem",
             "metadata_url": f"{url}/server-id",
             "enrollment_token": self.control("POST", "/tokens", identity | {"server_id": 1})["tokens"][0]["token"],
         }
@@ -112,17 +104,19 @@ class Node(ExitStack):
             "users": [{"name": "it", "user": {}}],
         }
         key = self.portal["release_keys"][0]["public"]
-        environment = f"PBX_AGENT_VERSION=1.4.0 PBX_AGENT_TEMPO={TEMPO} PBX_RELEASE_KEYS={key}"
+        environment = (
+            f"PBX_AGENT_VERSION=1.4.0 PBX_AGENT_TEMPO={TEMPO} PBX_RELEASE_KEYS={key} PBX_AGENT_DIALECT=/etc/dialect.toml"
+        )
         for name, content in {
             "pbx-agent/config.yaml": json.dumps(config),
-            "pbx-agent/ca.pem": Path(self.portal["ca_pem_file"]).read_text(),
+            "ssl/portal.pem": Path(self.portal["ca_pem_file"]).read_text(),
             "rancher/k3s/k3s.yaml": json.dumps(kubeconfig),
             "systemd/system/pbx-agent.service.d/override.conf": f"[Service]\nEnvironment={environment}\n",
             "systemd/system/k3s.service": K3S_UNIT.format(url=url),
-            "systemd/system/shell.service": SHELL_UNIT,
+            "dialect.toml": "",
+            "rancher/node/password": "the node's password",
         }.items():
-            write(var / "etc" / name, content)
-        (var / "etc/systemd/system/sysinit.target.wants/shell.service").symlink_to("../shell.service")
+            write(var / "etc.overlay" / name, content)
         write(var / "local/bin/k3s", K3S).chmod(0o755)
         return var
 
@@ -136,12 +130,12 @@ class Node(ExitStack):
         digest = hashlib.sha256(content).hexdigest()
         return {"arch": "amd64", "url": f"{self.standins.url}/{name}", "sha256": digest, "size": len(content)}
 
-    def publish(self, command_line=ESP_AT_EFI, agent_version="1.4.0", agent=b"unused"):
+    def publish(self, command_line=ESP_AT_EFI, agent_version="1.4.0", agent=b"unused", image_bytes=None):
         """Publishes the next release, and returns its version and its boot entry."""
         self.releases += 1
         version = f"2026.12.{self.releases}"
         entry = f"pbx-{version}-amd64.efi"
-        image = self.serve(entry, self.machine.build_image(version, command_line))
+        image = self.serve(entry, self.machine.build_image(version, command_line)[:image_bytes])
         manifest = {
             "version": version,
             "created_at": "2026-12-01T00:00:00Z",
@@ -177,13 +171,16 @@ class Node(ExitStack):
         agent = self.control("GET", "/agents")["agents"][0]
         return self.control("GET", f"/agents/{agent['id']}")["last_report"] or {}
 
+    def post_upgrade(self, release):
+        consent = {"by": "test", "at": "2026-12-01T00:00:00Z", "text": "yes"}
+        request = {"kind": "cluster.upgrade", "target": NODE, "params": {"release": release}, "consent": consent}
+        return self.control("POST", "/clusters/c-1/operations", request)["id"]
+
     def start_upgrade(self, command_line=ESP_AT_EFI):
         """Returns the operation and the new boot entry, once the machine has rebooted."""
         release, entry = self.publish(command_line)
-        consent = {"by": "test", "at": "2026-12-01T00:00:00Z", "text": "yes"}
-        request = {"kind": "cluster.upgrade", "target": NODE, "params": {"release": release}, "consent": consent}
         boots = self.machine.boots
-        operation = self.control("POST", "/clusters/c-1/operations", request)["id"]
+        operation = self.post_upgrade(release)
         until(lambda: self.machine.boots > boots or self.operation(operation)["ended_at"])
         assert self.machine.boots > boots, self.operation(operation)["events"][-2:]
         return operation, entry
@@ -200,6 +197,22 @@ class Node(ExitStack):
 
     def variable(self, name):
         return self.run(f"cat /sys/firmware/efi/efivars/LoaderEntry{name}-* | tr -cd '[:graph:]'")
+
+    def set_variable(self, name, text):
+        """The variable must not exist."""
+        value = "".join(f"\\{byte:03o}" for byte in b"\7\0\0\0" + f"{text}\0".encode("utf-16-le"))
+        path = f"/sys/firmware/efi/efivars/LoaderEntry{name}-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f"
+        self.run(f"printf '{value}' > /tmp/value; cat /tmp/value > {path}")
+
+    def inhibit_shutdown(self, mode):
+        self.run("systemctl unmask systemd-logind; systemctl start systemd-logind")
+        self.run(f"systemd-run systemd-inhibit --what=shutdown --mode={mode} sleep infinity")
+        until(lambda: mode in self.run("systemd-inhibit --list"))
+
+    def configuration(self):
+        """The agent's and k3s's files in /etc, with their modes and hashes."""
+        paths = "pbx-agent rancher ssl/portal.pem dialect.toml systemd/system/k3s.service systemd/system/pbx-agent.service*"
+        return self.run(f"cd /etc; find {paths} -printf '%p %m\\n' -type f -exec sha256sum {{}} + | sort").splitlines()
 
     def images(self):
         return [Path(it).name for it in self.run("ls -d /efi/EFI/Linux/* /boot/EFI/Linux/* 2>/dev/null || true").split()]

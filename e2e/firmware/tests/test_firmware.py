@@ -21,14 +21,48 @@ def assert_returned(node, operation):
     until(lambda: node.images() == [node.committed])
 
 
+def assert_etc_was_emptied_and_restored(node, configuration):
+    node.run("test -e /etc/was-emptied")
+    assert node.configuration() == configuration
+    assert node.run("systemctl is-enabled k3s pbx-agent").split() == ["enabled", "enabled"]
+    until(lambda: node.show("pbx-agent", "ActiveState") == "active")
+
+
+def test_stale_default_passes_preflight_and_a_truncated_image_is_not_staged(node):
+    node.set_variable("Default", "deleted.efi")
+    operation = node.post_upgrade(node.publish(image_bytes=4_000_000)[0])
+    assert node.outcome(operation) == ("failed", None)
+    assert "truncated" in str(node.operation(operation)["events"][-1])
+    assert (node.variable("Default"), node.images()) == ("deleted.efi", [node.committed])
+
+
+def test_panic_after_emptying_etc_returns_to_an_image_without_hooks(node):
+    configuration = node.configuration()
+    node.run("touch /etc/unsaved")
+    operation, _ = node.start_upgrade("fault=panic release=0")
+    assert_returned(node, operation)
+    assert "Kernel panic" in (node.directory / "console.log").read_text(errors="replace")
+    node.run("test ! -e /etc/unsaved; test ! -e /etc/was-emptied")
+    assert node.configuration() == configuration
+
+
 def test_good_upgrade(node):
+    """With a delay lock, to an image that empties /etc and whose ESP is mounted late."""
     assert "Read-only file system" in node.run("touch /usr/probe || true")
     assert "dbus.service" in node.show("pbx-agent", "After").split()
-    assert_committed(node, *node.start_upgrade())
+    node.inhibit_shutdown("delay")
+    configuration = node.configuration()
+    operation, entry = node.start_upgrade("systemd.gpt_auto=0 release=1 systemd.mask=per-boot.service")
+    until(lambda: node.report()["boot"]["entry"] == "unknown" and "health_gate" in str(node.operation(operation)["events"]))
+    # This image never mounts the ESP itself. The next test replaces it before any test returns to it.
+    node.run("mount -t vfat /dev/vda1 /efi")
+    assert_committed(node, operation, entry)
     assert node.report()["boot"]["entry"] == node.committed
+    assert "Delay lock is active" in node.run("journalctl --boot=-1 --unit=systemd-logind")
+    assert_etc_was_emptied_and_restored(node, configuration)
 
 
-def test_upgrade_with_the_old_unit_a_start_during_shutdown_and_the_esp_at_boot(node):
+def test_upgrade_with_the_old_unit_a_block_lock_a_start_during_shutdown_and_the_esp_at_boot(node):
     # The agent outlives D-Bus, and another unit tries to start a service while the machine shuts down.
     node.run(f"""
         sed -i '/^After=/s/ dbus.service//' {UNITS}/pbx-agent.service
@@ -44,15 +78,12 @@ END
         systemctl start late.service
     """)
     assert "dbus.service" not in node.show("pbx-agent", "After").split()
-    assert_committed(node, *node.start_upgrade(command_line=""))
+    node.inhibit_shutdown("block")
+    assert_committed(node, *node.start_upgrade("release=2"))
+    # Emptying /etc masked it again, so the other tests reboot without logind.
+    assert node.show("systemd-logind", "LoadState") == "masked"
     assert "destructive" in node.run("cat /var/late.log")
     assert node.run("ls /efi") == ""
-
-
-def test_panic_returns_and_removes_the_image(node):
-    operation, _ = node.start_upgrade("fault=panic")
-    assert_returned(node, operation)
-    assert "Kernel panic" in (node.directory / "console.log").read_text(errors="replace")
 
 
 def test_emergency_mode_without_var_returns(node):
@@ -80,14 +111,18 @@ def test_unhealthy_image_returns_without_dbus_even_after_the_variables_are_lost(
     assert "rebooting into the previous image" in node.run("journalctl --boot=-1 --unit=pbx-upgrade-return")
 
 
-def test_power_cut_during_the_trial_returns(node):
-    operation, entry = node.start_upgrade(f"{ESP_AT_EFI} fault=no-k3s")
+def test_power_cut_during_the_trial_returns_and_both_images_empty_etc(node):
+    configuration = node.configuration()
+    operation, entry = node.start_upgrade(f"{ESP_AT_EFI} fault=no-k3s release=3")
     until(lambda: node.report()["boot"]["entry"] == entry)
+    assert_etc_was_emptied_and_restored(node, configuration)
+    assert node.show(RETURN_TIMER, "SubState") == "waiting"
     node.power_cycle()
     assert_returned(node, operation)
+    assert_etc_was_emptied_and_restored(node, configuration)
 
 
-def test_self_update_commits_and_a_broken_one_rolls_back_after_a_power_cut(node):
+def test_self_update_commits_and_a_broken_one_rolls_back_after_a_power_cut_with_run_nearly_full(node):
     def update(version, prelude=""):
         script = f'#!/bin/sh\n{prelude}\nPBX_AGENT_VERSION={version} PBX_AGENT_TEMPO=0.2 exec {PACKAGE}/pbx-agent "$@"\n'
         node.desire(node.publish(agent_version=version, agent=script.encode())[0], version)
@@ -102,10 +137,14 @@ def test_self_update_commits_and_a_broken_one_rolls_back_after_a_power_cut(node)
     # No failed image is left that could boot now.
     node.power_cycle(lose_variables=True)
     assert until(lambda: node.variable("Selected")) == node.committed
+    until(lambda: node.show(BOOT_TIMER, "SubState") == "waiting")
+    node.run("fallocate --length $(($(df --output=avail /run | tail -n 1) - 4096))KiB /run/filler")
+    assert "/run" in node.run("! systemctl daemon-reload")
     until(lambda: (node.report()["update"] or {})["rolled_back_from"] == "1.6.0")
     assert node.report()["agent_version"] == "1.5.0"
     assert "Started" in node.run(f"journalctl --boot --unit={BOOT_TIMER}")
     until(lambda: "rollback" not in node.run(f"ls -R {UNITS}"))
+    node.run("rm /run/filler")
 
 
 def test_install_replaces_the_released_unit_but_not_an_edited_or_masked_one(node):
@@ -120,8 +159,14 @@ def test_install_replaces_the_released_unit_but_not_an_edited_or_masked_one(node
 
 def test_uninstall_with_a_drop_in(node):
     images = node.images()
+    node.run(f"""
+        printf '# Of pbx-agent.\\n[Service]\\nType=oneshot\\nExecStart=/bin/false\\n' > {UNITS}/pbx-restore-op_1.service
+        ! systemctl start pbx-restore-op_1
+    """)
+    assert node.show("pbx-restore-op_1", "ActiveState") == "failed"
     assert f"{UNITS}/pbx-agent.service.d/" in node.run(f"{AGENT} uninstall").split()
     node.run(f"{AGENT} uninstall --yes")
-    assert node.run("find /etc /var/lib -name 'pbx-agent*' -o -name 'pbx-upgrade*'") == ""
+    assert node.run("find /etc /var/lib -name '*pbx-agent*' -o -name 'pbx-upgrade*'") == ""
+    assert node.run("systemctl list-units --failed --no-legend 'pbx-*'") == ""
     assert node.show("k3s", "ActiveState") == "active"
     assert node.images() == images
