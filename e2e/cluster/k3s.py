@@ -5,7 +5,6 @@ the datastore has been replaced (pkg/cli/server/server.go, pkg/etcd and pkg/clus
 """
 
 import fcntl
-import hashlib
 import json
 import ssl
 import sys
@@ -20,6 +19,7 @@ import urllib3
 import yaml
 from minio import Minio, S3Error
 
+import bootstrap
 from kube import Kube
 from processes import daemon, run, until, write
 
@@ -30,7 +30,8 @@ class K3s:
     def __init__(self, root: Path) -> None:
         self.root = root
         self.layout = json.loads((root / "standin.json").read_text())
-        self.db = root / "var/lib/rancher/k3s/server/db"
+        self.server = root / "var/lib/rancher/k3s/server"
+        self.db = self.server / "db"
         self.client, self.peer = (f"http://127.0.0.1:{self.layout[key]}" for key in ("etcd", "peer"))
         self.kube = Kube(f"https://127.0.0.1:{self.layout['api']}", Path(self.layout["pki"]))
 
@@ -44,7 +45,29 @@ class K3s:
         return merged
 
     def bootstrap_key(self) -> str:
-        return "/bootstrap/" + hashlib.sha256(self.config()["token"].split(":")[-1].encode()).hexdigest()[:12]
+        return bootstrap.etcd_key(self.config()["token"])
+
+    def shared_files(self) -> bootstrap.Files:
+        return bootstrap.Files(self.server, self.config().get("secrets-encryption", False))
+
+    def stored_bootstrap(self, token: str) -> bytes | None:
+        """None in a new cluster."""
+        match self.etcdctl("get", "--prefix", "/bootstrap/").split():
+            case []:
+                return None
+            case [key, value] if key == bootstrap.etcd_key(token):
+                return bootstrap.decrypt(token, value)
+        raise PermissionError("bootstrap data already found and encrypted with different token")
+
+    def store_bootstrap(self, token: str) -> None:
+        """k3s does this when it creates a cluster and when it rotates a key or the token, but not at later starts."""
+        self.etcdctl("put", bootstrap.etcd_key(token), bootstrap.encrypt(token, self.shared_files().read()))
+
+    def rotate_token(self, token: str) -> None:
+        """The old key stays in etcd's history, and the old token in the configuration."""
+        self.store_bootstrap(token)
+        self.etcdctl("del", self.bootstrap_key())
+        write(self.server / "token", f"K10::server:{token}\n")
 
     def etcdctl(self, *arguments: object) -> str:
         return run("etcdctl", f"--endpoints={self.client}", *arguments)
@@ -137,16 +160,21 @@ class K3s:
             name = write(self.db / "name", self.new_member_name()).read_text()
             self.etcdctl("snapshot", "restore", snapshot, *self.member_flags(name))
             with self.etcd():
-                if self.bootstrap_key() not in until(lambda: self.etcdctl("get", "--prefix", "/bootstrap/")):
-                    sys.exit("bootstrap data already found and encrypted with different token")
+                until(self.members)
+                self.shared_files().write(self.stored_bootstrap(config["token"]) or b"{}")
         print("Managed etcd cluster membership has been reset, restart without --cluster-reset flag now", file=sys.stderr)
 
 
 if __name__ == "__main__":
+    k3s = K3s(Path(sys.argv[1]))
     match sys.argv[2:]:
         case ["etcd-snapshot", "save", "--name", base]:
-            K3s(Path(sys.argv[1])).save(base)
+            if bootstrap.etcd_key((k3s.server / "token").read_text()) != k3s.bootstrap_key():
+                sys.exit('level=fatal msg="Error: see server log for details: not authorized"')
+            k3s.save(base)
+        case ["token", "rotate", flag]:
+            k3s.rotate_token(flag.removeprefix("--new-token="))
         case ["server", "--cluster-reset", *flags]:
-            K3s(Path(sys.argv[1])).reset(flags)
+            k3s.reset(flags)
         case other:
             sys.exit(f"the stand-in does not implement {other}")

@@ -4,23 +4,23 @@ With `--root`, the agent records unit starts and stops in a directory instead of
 """
 
 import base64
+import hashlib
 import json
 import re
 import ssl
 import threading
 import time
-import uuid
 from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import controllers
+import members
+from bootstrap import KEY_FILE, SHARED, password
 from k3s import K3s
 from processes import daemon, write
 
 UNIT = "run/pbx-agent/units/k3s.service"
-# Files under `server` that all servers of a cluster share.
-SHARED = ("tls/service.key", "cred/ipsec.psk")
 
 
 class Service:
@@ -30,6 +30,8 @@ class Service:
         self.k3s, self.peers = k3s, peers
         # The configuration that each start has read.
         self.starts: list[dict[str, Any]] = []
+        # The first-start manifests that each start has applied.
+        self.manifests: list[list[str]] = []
         self.ready = False
         self.api = ExitStack()
         self.closed = threading.Event()
@@ -66,17 +68,19 @@ class Service:
         """Names a new etcd member, and adds it to the cluster of `server` if one is set."""
         name = write(self.k3s.db / "name", self.k3s.new_member_name()).read_text()
         if not config.get("server"):
-            for file in SHARED:
-                write(self.k3s.db.parent / file, uuid.uuid4().hex)
             return []
         peer, critical = self.peers[config["server"]], self.k3s.critical_settings
-        if (config["token"], critical(config)) != (peer.starts[-1]["token"], critical(peer.starts[-1])):
+        ca_hash = hashlib.sha256((peer.k3s.kube.pki / "ca.crt").read_bytes()).hexdigest()
+        if config["token"].startswith("K10") and not config["token"].startswith(f"K10{ca_hash}::"):
+            raise OSError("token CA hash does not match the Cluster CA certificate hash")
+        if critical(config) != critical(peer.starts[-1]):
             raise OSError("critical configuration value mismatch between servers")
-        for file in SHARED:
-            own, shared = self.k3s.db.parent / file, peer.k3s.db.parent / file
+        data = peer.k3s.stored_bootstrap(config["token"])
+        for file in SHARED.values():
+            own, shared = self.k3s.server / file, peer.k3s.server / file
             if own.exists() and own.read_text() != shared.read_text() and own.stat().st_mtime - shared.stat().st_mtime >= 3:
                 raise OSError(f"{own} newer than datastore and could cause a cluster outage")
-            write(own, shared.read_text())
+        self.k3s.shared_files().write(data or b"{}")
         if name[:-8] in (member[:-8] for member in peer.k3s.members()):
             raise OSError("duplicate node name found, please use a unique name for this node")
         added = peer.k3s.etcdctl("member", "add", name, f"--peer-urls={self.k3s.peer}")
@@ -86,7 +90,12 @@ class Service:
         k3s, config = self.k3s, self.k3s.config()
         root = k3s.root
         processes.enter_context(k3s.etcd(*([] if (k3s.db / "etcd").exists() else self.join(config))))
+        k3s.shared_files().generate_missing()
+        write(k3s.server / "token", f"K10::server:{password(config['token'])}\n")
         self.starts.append(config)
+        self.manifests.append(
+            [it.name for it in k3s.server.glob("manifests/*.yaml") if not it.with_suffix(".yaml.skip").exists()]
+        )
         k3s.kube.write_kubeconfig(root / "etc/rancher/k3s/k3s.yaml", "agent")
         audit = {
             "apiVersion": "audit.k8s.io/v1",
@@ -99,6 +108,8 @@ class Service:
             "audit-policy-file": write(root / "audit.json", json.dumps(audit)),
             "audit-log-path": root / "audit.log",
         }
+        if config.get("secrets-encryption"):
+            flags["encryption-provider-config"] = k3s.server / KEY_FILE
         stopped = threading.Event()
         thread = threading.Thread(target=self.reconcile, args=(config.get("node-name", "hostname"), stopped))
         thread.start()
@@ -134,7 +145,7 @@ class Service:
 
     def reconcile_node(self, node: str) -> None:
         controllers.kubelet(self.k3s.kube, node)
-        controllers.remove_members(self.k3s, node)
+        members.reconcile(self.k3s, node)
         controllers.helm(self.k3s.kube)
 
     def reconcile(self, node: str, stopped: threading.Event) -> None:
@@ -146,7 +157,8 @@ class Service:
                         if not kube.request("GET", "/readyz").ok:
                             continue
                         controllers.define_helm(kube)
-                        k3s.etcdctl("put", k3s.bootstrap_key(), "certificates")
+                        if not k3s.stored_bootstrap(self.starts[-1]["token"]):
+                            k3s.store_bootstrap(self.starts[-1]["token"])
                         self.start_node(node, processes)
                         self.ready = True
                     self.reconcile_node(node)
@@ -161,11 +173,23 @@ class Service:
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
                 config, status, body = service.starts[-1], 401, b""
-                login = base64.b64encode(f"node:{config['agent-token'].split(':')[-1]}".encode()).decode()
+                k3s, token = service.k3s, config["token"]
+                logins = {
+                    f"Basic {base64.b64encode(f'{user}:{password(secret)}'.encode()).decode()}": user
+                    for user, secret in [("node", config["agent-token"]), ("server", token)]
+                }
+                route = (self.path, logins.get(self.headers["Authorization"]))
                 if self.path == "/cacerts":
                     status, body = 200, (kube.pki / "ca.crt").read_bytes()
-                elif self.path == "/v1-k3s/config" and self.headers["Authorization"] == f"Basic {login}":
-                    status, body = 200, json.dumps(service.k3s.critical_settings(config)).encode()
+                elif route == ("/v1-k3s/config", "node"):
+                    settings = k3s.critical_settings(config) | {"ServerNodeName": config["node-name"]}
+                    status, body = 200, json.dumps(settings).encode()
+                elif route == ("/v1-k3s/server-bootstrap", "server"):
+                    status, body = 200, k3s.shared_files().read()
+                    with suppress(OSError):
+                        body = k3s.stored_bootstrap(token) or body
+                elif route == ("/db/info", "server"):
+                    status, body = 200, json.dumps({"members": [{"name": it} for it in k3s.members()]}).encode()
                 elif self.request.getpeercert():
                     sent = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "null")
                     response = kube.request(self.command, self.path, sent, "merge-patch+json")

@@ -7,12 +7,14 @@
 //! - [`systemd`]: controls units over D-Bus.
 //! - [`binaries`]: the agent's binaries and the rollback timer.
 //! - `k3s`: the files that k3s reads.
-//! - `service`: configuring and restarting k3s; `join`: settings that a joining server must share.
+//! - `service`: configuring, starting and restarting k3s; `k3s_log`: its output.
+//! - `restore`, `join`: restores and joins; `stop`: undoes those that fail early.
+//! - `supervisor`: k3s's own endpoints; `encryption`: its keys; `snapshot`: a snapshot's content.
 //! - `backups`: the Secret that configures k3s's uploads; `monitor`: snapshots, disk space and
 //!   certificates.
 //! - `drain`: the tasks of `node.drain`.
 //! - `retention`: pruning of old snapshots and datastores.
-//! - `operations`: snapshots, restores, rejoins and upgrades, built on the next three modules and
+//! - `operations`: snapshots and upgrades, built on the next three modules and
 //!   the Kubernetes API.
 //! - `datastore`: the node's etcd data, its snapshots and restores.
 //! - `bucket`: the S3 bucket that stores snapshots.
@@ -33,14 +35,20 @@ mod diagnose;
 pub mod download;
 mod drain;
 mod efi;
+mod encryption;
 mod join;
 mod k3s;
+mod k3s_log;
 mod log;
 mod monitor;
 mod operations;
+mod restore;
 mod retention;
 mod service;
 pub mod slots;
+mod snapshot;
+mod stop;
+mod supervisor;
 pub mod systemd;
 
 use std::collections::BTreeMap;
@@ -56,12 +64,11 @@ use agent_core::machine::{
     Evidence, FieldPath, KeyHandle, LeaseFailure, LogLine, StoreFailure, TaskFailure, Unopenable,
 };
 use agent_core::pbx::Agent;
-use agent_core::pbx::diagnostics::without_secret;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::Observation;
 use agent_core::pbx::k3s::{Value, secrets};
 use agent_core::pbx::lease::{LeaseCall, LeaseReply};
-use agent_core::pbx::task::{KeySlot, Secrets, Task, TaskOutput};
+use agent_core::pbx::task::{KeySlot, Secrets, StopReason, Task, TaskOutput};
 use agent_core::port::{self, Clock as _};
 use agent_drive::files::{Durability, Root, replace};
 use agent_drive::http_portal::Signer;
@@ -84,6 +91,7 @@ use self::datastore::{Datastore, LogSink};
 use self::download::{DownloadError, Downloads, error_chain};
 use self::k3s::K3sFiles;
 use self::log::OperationLog;
+use self::operations::operation;
 use self::slots::Slots;
 use self::systemd::{UnitError, Units};
 use crate::config::{self, Config};
@@ -316,15 +324,7 @@ impl<'a> Node<'a> {
                 crash_point!("enroll.token.dropped");
             }
             Task::WriteK3sConfig => self.configure_k3s().await?,
-            Task::StartK3s => {
-                if !k3s.is_configured() {
-                    return Err(task_error("k3s is not configured yet"));
-                }
-                units.enable(k3s::UNIT).await?;
-                crash_point!("k3s.enabled");
-                units.start(k3s::UNIT).await?;
-                crash_point!("k3s.started");
-            }
+            Task::StartK3s => self.start_k3s().await?,
             Task::RestartK3s => return self.restart_k3s().await,
             Task::WaitApi => {
                 self.wait_for_api(log_line).await;
@@ -442,22 +442,41 @@ impl<'a> Node<'a> {
                 let uid = cluster
                     .confirm_silent(node, Duration::from_millis(*silent_ms))
                     .await?;
+                if uid.is_none() {
+                    self.confirm_no_etcd_member(node).await?;
+                }
                 return Ok(TaskOutput::Gone { uid });
             }
-            Task::DeleteNode { node, uid } => cluster.delete_node(node, uid).await?,
+            Task::DeleteNode { node, uid } => {
+                cluster.delete_node(node, uid).await?;
+                cluster.wait_for_deletion(node, uid).await?;
+                self.confirm_no_etcd_member(node).await?;
+            }
             Task::ForgetStaleNodes { grace_ms } => {
                 let grace = Duration::from_millis(*grace_ms);
                 let deleted = cluster.delete_silent_nodes(&self.0.name, grace).await?;
                 return Ok(TaskOutput::NodesForgotten(deleted));
             }
-            Task::StopK3s(purpose) => self.stop_k3s(purpose, log_line).await?,
+            Task::StopK3s(StopReason::Restore {
+                snapshot,
+                source,
+                token_hash,
+            }) => {
+                self.stop_for_restore(operation(task)?, snapshot, source, token_hash.as_deref())
+                    .await?;
+            }
+            Task::StopK3s(StopReason::Rejoin(params)) => {
+                self.stop_for_rejoin(operation(task)?, params, log_line)
+                    .await?;
+            }
             Task::SaveSnapshot { name } => return self.save_snapshot(name, log_line).await,
             Task::ConfirmSnapshot { name, s3 } => return self.confirm_snapshot(name, s3).await,
             Task::ResetRestore { snapshot, source } => {
-                self.reset(task, snapshot, source, log_line).await?;
+                self.reset(operation(task)?, snapshot, source, log_line)
+                    .await?;
             }
             Task::ListBucket(access) => return self.list_bucket(access).await,
-            Task::ClearDatastore(params) => self.clear_datastore(task, params, log_line).await?,
+            Task::ClearDatastore(params) => self.clear_datastore(operation(task)?, params).await?,
             Task::InspectNode => return self.inspect().await,
             Task::FetchImage(image) => slots.fetch(image, &self.0.downloads).await?,
             Task::StageSlot { image, keep } => self.stage(image, keep).await?,
@@ -608,6 +627,11 @@ impl port::Host<Agent> for Node<'_> {
         if let Err(error) = slots::remove_failed_image(&self.0.root) {
             problems.push(format!("cannot clean up after an upgrade: {error}"));
         }
+        if let Err(TaskError(cause)) = self.clean_up_after_operations().await {
+            problems.push(format!(
+                "cannot clean up after a restore or rejoin: {cause}"
+            ));
+        }
         if let Err(error) = slots::save_etc(&self.0.root) {
             problems.push(format!("cannot save /etc for the next image: {error}"));
         }
@@ -625,6 +649,10 @@ impl port::Host<Agent> for Node<'_> {
             // may have been taken.
             (UnitState::Active, Ok(_)) if !k3s.needs_restart(invocation.as_deref()) => {
                 cluster.end_restart_turn(&self.0.name).await;
+            }
+            (UnitState::Activating | UnitState::Failed, _) => {
+                let reason = self.recent_k3s_exit_reason().await;
+                problems.extend(reason.map(|reason| format!("k3s fails to start: {reason}")));
             }
             _ => {}
         }
@@ -682,14 +710,29 @@ impl port::Host<Agent> for Node<'_> {
     ) -> Result<TaskOutput, TaskFailure> {
         let mut log = OperationLog::of(self.0.state_dir.path(), task.record(), lines);
         log.write("begins");
-        // k3s's output may contain a token.
-        let mut log_line = |line: &str| log.write(&without_secret(LogLine::new(line)));
+        // Built on demand, because most tasks log nothing.
+        let mut redactor = None;
+        let mut log_line = |line: &str| {
+            let redactor = redactor.get_or_insert_with(|| self.k3s_redactor());
+            log.write(&k3s_log::printable(line, redactor));
+        };
         let result = self.run_task(task, &mut log_line).await;
         // D-Bus, k3s and the network may stop before the agent does. The task then resumes after the reboot.
         if result.is_err() && systemd::is_shutting_down(&self.0.root).await {
             log.write("interrupted by a shutdown");
             return std::future::pending().await;
         }
+        let result = match (result, operation(task)) {
+            (Err(error), Ok(operation)) => {
+                let TaskError(message) = self.recover(operation, error).await;
+                // Only the messages of tasks that logged can quote k3s.
+                Err(TaskError(match &redactor {
+                    Some(redactor) => redactor.redact(&message),
+                    None => message,
+                }))
+            }
+            (result, _) => result,
+        };
         log.write(match &result {
             Ok(_) => "done",
             Err(TaskError(reason)) => reason,
@@ -701,7 +744,10 @@ impl port::Host<Agent> for Node<'_> {
     }
 
     async fn probe(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
-        self.evidence_of(task).await
+        match self.evidence_of(task).await {
+            Evidence::Unclear(findings) => Evidence::Unclear(self.k3s_redactor().redact(&findings)),
+            evidence => evidence,
+        }
     }
 
     async fn lease(&self, call: LeaseCall) -> Result<LeaseReply, LeaseFailure> {

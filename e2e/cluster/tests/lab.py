@@ -99,7 +99,6 @@ class Server:
         write(root / "standin.json", json.dumps(layout))
         command = shlex.join(["env", f"PATH={os.environ['PATH']}", sys.executable, k3s.__file__, str(root)])
         write(root / "usr/local/bin/k3s", f'#!/bin/sh\nexec {command} "$@"\n').chmod(0o755)
-        write(root / "etc/rancher/k3s/config.yaml.d/10-image.yaml", json.dumps(image_config))
         write(root / "proc/stat", "btime 1764547200\n")
         write(root / BOOT_ID, "first")
         write(root / "efi/EFI/Linux" / FIRST_ENTRY, "first image")
@@ -121,6 +120,9 @@ class Server:
         self.kube = self.k3s.kube
         self.service = service(self.k3s, lab.peers)
         lab.callback(self.service.close)
+        # k3s serves its own endpoints on the API's port by default.
+        image_config = image_config | {"supervisor-port": self.service.supervisor.server_port}
+        write(root / "etc/rancher/k3s/config.yaml.d/10-image.yaml", json.dumps(image_config))
         self.running = lab.enter_context(ExitStack())
         self.restart_agent()
         until(lambda: self.service.ready and self.report()["document"]["result"] == "applied")
@@ -142,6 +144,10 @@ class Server:
     def stop_k3s(self):
         (self.root / UNIT).unlink()
         until(lambda: not self.service.ready)
+
+    def start_k3s(self):
+        write(self.root / UNIT, "1")
+        until(lambda: self.service.ready)
 
     def reboot(self):
         self.running.close()

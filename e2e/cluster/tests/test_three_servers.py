@@ -5,9 +5,10 @@ import time
 import pytest
 from lab import Server
 
+from bootstrap import SHARED
 from kube import NODES
+from members import MEMBER, REMOVED
 from processes import until, write
-from service import SHARED
 
 TEMPO = "0.1"
 
@@ -26,6 +27,7 @@ def rejoin(server, target):
 
 def test_servers_join_an_unencrypted_cluster_and_one_leads(servers):
     assert [it.k3s.config()["secrets-encryption"] for it in servers] == [False] * 3
+    assert [it.service.manifests[0] for it in servers] == [["pbx-hcloud-ccm.yaml"], [], []]
     [leader] = until(lambda: [it for it in servers if it.report()["leader"]])
     leader.running.close()
     until(lambda: sum(it.report()["leader"] for it in servers if it is not leader) == 1)
@@ -56,10 +58,24 @@ def test_bucket_keeps_the_promised_snapshots_of_every_server(servers, seaweedfs)
     assert kept == {f"c-1/{name}" for name in taken[3:]}
 
 
+def test_rejoin_that_cannot_succeed_changes_nothing(servers):
+    first, _, third = servers
+    config, members, invocation = third.k3s.config(), first.k3s.members(), third.service.invocation()
+    for target, token, cause in [
+        (first, "mistyped", "rejects the token"),
+        (first, config["agent-token"], "rejects the token"),
+        (first, f"K10{'0' * 64}::server:{config['token']}", "does not match the hash in the token"),
+        (third, config["token"], "is this server itself"),
+    ]:
+        assert cause in third.fails("server.rejoin", server_url=target.service.url, token=token)
+        assert (third.k3s.config(), first.k3s.members(), third.service.invocation()) == (config, members, invocation)
+    assert not list(third.k3s.server.glob("*-before-*"))
+
+
 def test_rejoin_with_the_credentials_and_settings_of_another_cluster(servers):
     first, _, third = servers
     directory = third.k3s.db.parent
-    for file in SHARED:
+    for file in SHARED.values():
         write(directory / file, "of another cluster")
     own = write(third.root / "etc/rancher/k3s/config.yaml.d/70-own.yaml", "disable: [traefik]")
     starts = len(third.service.starts)
@@ -93,3 +109,23 @@ def test_restore_on_a_joined_server_and_rejoin_of_the_others(servers):
         rejoin(other, second)
     assert all(it.kube.get(f"{config_maps}/precious") for it in servers)
     assert len(second.k3s.members()) == len(second.kube.get(NODES)["items"]) == 3
+    assert [it.service.manifests[-1] for it in servers] == [[]] * 3
+
+
+def test_forget_frees_the_name_of_a_server_that_once_rejoined(servers):
+    _, second, third = servers
+    rejoin(third, second)
+    assert {MEMBER, REMOVED} <= second.kube.get(f"{NODES}/n-3")["metadata"]["annotations"].keys()
+    third.stop_k3s()
+    assert second.succeeds("node.forget", node="n-3") == {"deleted": True}
+    assert sorted(name[:3] for name in second.k3s.members()) == ["n-1", "n-2"]
+
+
+def test_forget_names_a_member_that_outlived_its_node(servers):
+    first, second, _ = servers
+    until(lambda: second.report()["k3s"]["api"] == "up")
+    second.kube.patch(f"{NODES}/n-1", metadata={"annotations": {REMOVED: "n-1-earlier"}})
+    second.kube.delete(f"{NODES}/n-1")
+    until(lambda: not second.kube.get(f"{NODES}/n-1"))
+    assert "etcd still has its member n-1-" in second.fails("node.forget", node="n-1")
+    assert "send node.forget" in first.fails("server.rejoin", server_url=second.service.url, token=first.k3s.config()["token"])

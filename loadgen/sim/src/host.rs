@@ -128,6 +128,8 @@ pub struct SimHost {
     k3s: K3s,
     /// Whether systemd starts k3s at boot.
     k3s_enabled: bool,
+    /// Whether an operation has stopped a running k3s, and has changed nothing else yet.
+    stop_is_reversible: bool,
     /// Whether k3s has a datastore here.
     has_datastore: bool,
     /// The server that k3s joins if it has no datastore. Without one, k3s creates a new cluster.
@@ -153,6 +155,8 @@ struct Bootstrap {
     agent_token: Sealed,
     secrets: Arc<BootstrapSecrets>,
     drop_ins: Option<Box<DropIns>>,
+    /// Whether the server joins an existing cluster.
+    joins: bool,
     /// The first-start manifests that belong to add-ons.
     manifests: Box<[(AddonName, Fingerprint)]>,
 }
@@ -165,6 +169,7 @@ impl From<&EnrollResponse> for Bootstrap {
             agent_token: response.k3s.agent_token.clone(),
             secrets: Arc::new(response.secrets.clone()),
             drop_ins: response.host.as_ref().map(|host| Box::new(host.into())),
+            joins: (response.k3s.config.get("server")).is_some_and(|server| server != ""),
             manifests: manifests
                 .filter_map(|it| Some((addon_of(it)?, addons::fingerprint_of(&it.content))))
                 .collect(),
@@ -243,6 +248,7 @@ impl SimHost {
             manifests_pending: false,
             k3s: K3s::Stopped,
             k3s_enabled: false,
+            stop_is_reversible: false,
             has_datastore: false,
             join_url: None,
             set_aside: BTreeSet::new(),
@@ -519,6 +525,9 @@ impl SimHost {
             Err(TaskError::Crashed) => unreachable!("no task has this many effects"),
             Err(TaskError::Rebooted) => return TaskOutcome::WentDown,
             Err(TaskError::Failed(message)) => {
+                if operation(record).is_some() {
+                    self.undo_stop(now);
+                }
                 self.log_step(record, &message);
                 let log_tail = match operation(record) {
                     Some(operation) => self.logs.tail(operation),

@@ -7,7 +7,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
@@ -19,18 +19,20 @@ use agent_drive::files::{self, Durability, Root, replace};
 use protocol::hash::Sha256Hex;
 use protocol::id::{OperationId, SnapshotName};
 use protocol::pbx::sync::UnitState;
-use protocol::seal::Secret;
-use serde_json::Value;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::process::Command;
 use zeroize::Zeroizing;
 
 use super::bucket::{Bucket, BucketError};
 use super::download::FileDigest;
-use super::k3s::{ENCRYPTION, K3sFiles};
+use super::encryption::KEY_FILE;
+use super::k3s_log::exit_reason;
 use super::systemd::{UNITS, UnitError, Units};
 use super::{file_contains, hash_file};
 use crate::child;
+use crate::uninstall::{Leftover, leftovers};
 
 /// The possible locations of the k3s binary.
 const K3S_BINARIES: [&str; 2] = ["/usr/local/bin/k3s", "/usr/bin/k3s"];
@@ -43,8 +45,9 @@ pub(super) const SNAPSHOTS: &str = "/var/lib/rancher/k3s/server/db/snapshots";
 const RESTORES: &str = "/var/lib/pbx-agent/restore";
 /// Holds a downloaded or unpacked snapshot until it is restored.
 const FETCHED: &str = "/var/lib/pbx-agent/restore/snapshot";
-/// The drop-in that names the server to join.
-const JOIN: &str = "/etc/rancher/k3s/config.yaml.d/60-pbx-join.yaml";
+/// The directories beside the datastore that belong to its cluster.
+const CREDENTIALS: [&str; 2] = ["tls", "cred"];
+const RESET_UNIT_PREFIX: &str = "pbx-restore-";
 /// k3s prints this only after a completed reset. Its exit code alone is not reliable.
 const RESET_COMPLETE_MESSAGE: &str = "restart without --cluster-reset flag";
 /// A snapshot ends with the SHA-256 of its content.
@@ -58,6 +61,13 @@ pub(super) type LogSink<'a> = &'a mut (dyn FnMut(&str) + Send);
 /// The cluster's state on this node.
 #[derive(Debug)]
 pub(super) struct Datastore(Root);
+
+/// Identifies a datastore by the inodes of its directories. k3s and the agent replace one only by renaming it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct DataId {
+    db: Option<u64>,
+    etcd: Option<u64>,
+}
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DatastoreError {
@@ -126,6 +136,18 @@ impl Datastore {
         ["etcd", "state.db"]
             .iter()
             .any(|name| self.0.path(DATA).join(name).exists())
+    }
+
+    pub(super) fn has_etcd(&self) -> bool {
+        self.id().etcd.is_some()
+    }
+
+    pub(super) fn id(&self) -> DataId {
+        let db = self.0.path(DATA);
+        DataId {
+            etcd: inode(&db.join("etcd")),
+            db: inode(&db),
+        }
     }
 
     /// Deletes the snapshot that was downloaded or unpacked for a restore.
@@ -233,7 +255,7 @@ impl Datastore {
     fn reset_files(&self, operation: &OperationId) -> Reset {
         let directory = self.0.path(RESTORES);
         Reset {
-            unit: format!("pbx-restore-{operation}.service"),
+            unit: format!("{RESET_UNIT_PREFIX}{operation}.service"),
             log: directory.join(format!("{operation}.log")),
             done_marker: directory.join(format!("{operation}.ended")),
         }
@@ -249,7 +271,6 @@ impl Datastore {
     ) -> Result<(), DatastoreError> {
         let binary = self.binary()?;
         let reset = self.reset_files(operation);
-        self.configure_as_first_server()?;
         let restore = format!("--cluster-reset-restore-path={}", snapshot.display());
         // S3 is disabled, because during a reset k3s rejects credentials in a Secret, and a command
         // line would expose them.
@@ -264,6 +285,7 @@ impl Datastore {
             "\
 [Unit]
 Description=Resets the cluster to a snapshot, for operation {operation} of pbx-agent
+CollectMode=inactive-or-failed
 
 [Service]
 Type=oneshot
@@ -322,6 +344,12 @@ StandardOutput=append:{}
                 Durability::PowerLoss,
             );
         }
+        // systemd knows only that the unit failed.
+        if matches!(result, Err(DatastoreError::Unit(UnitError::Job { .. })))
+            && !log.trim().is_empty()
+        {
+            return Err(DatastoreError::ResetFailed(reset.last_line()));
+        }
         result?;
         crash_point!("restore.ended");
         if !reset.is_complete() {
@@ -355,35 +383,93 @@ StandardOutput=append:{}
         }
     }
 
-    /// Configures k3s to join another server at its next start, and then sets its data,
-    /// certificates and credentials aside.
-    ///
-    /// The order matters: if a reboot starts k3s in between, it must not create a cluster of its
-    /// own.
-    pub(super) fn join(
+    /// The installed units of resets.
+    pub(super) fn reset_units(&self) -> Vec<String> {
+        let units = leftovers(&self.0).into_iter().filter_map(|it| match it {
+            Leftover::Unit(path) => Some(path.file_name()?.to_str()?.to_owned()),
+            _ => None,
+        });
+        units
+            .filter(|name| name.starts_with(RESET_UNIT_PREFIX))
+            .collect()
+    }
+
+    pub(super) async fn is_resetting(&self, units: &Units) -> Result<bool, DatastoreError> {
+        for unit in self.reset_units() {
+            if is_busy(units.state(&unit).await?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Removes those of these units that have ended. Anyone who started one would reset the cluster again.
+    pub(super) async fn remove_reset_units(
+        &self,
+        names: &[String],
+        units: &Units,
+    ) -> Result<(), DatastoreError> {
+        for unit in names {
+            if !is_busy(units.state(unit).await?) {
+                units.uninstall(&self.0.path(UNITS), [unit, unit]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies the encryption keys, which a reset overwrites. Earlier snapshots may depend on them.
+    pub(super) fn back_up_key_file(&self, operation: &OperationId) -> Result<(), DatastoreError> {
+        let file = self.0.path(KEY_FILE);
+        let copy = (self.0.path(DATA))
+            .with_file_name(format!("encryption-config-before-{operation}.json"));
+        match fs::read(&file).map(Zeroizing::new) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            keys => keys
+                .and_then(|keys| replace(&copy, 0o600, &keys, Durability::PowerLoss))
+                .map_err(io_error(&file, "copying it")),
+        }
+    }
+
+    /// Returns to the etcd data that a failed reset has set aside, if it got that far. k3s must be stopped.
+    pub(super) fn put_back(&self, previous: DataId) -> io::Result<()> {
+        let db = self.0.path(DATA);
+        let current = db.join("etcd");
+        if previous.etcd.is_none() || previous.etcd == inode(&current) {
+            return Ok(());
+        }
+        let mut entries = fs::read_dir(&db)?.flatten().map(|entry| entry.path());
+        let aside = entries.find(|path| inode(path) == previous.etcd);
+        let aside = aside.ok_or(io::ErrorKind::NotFound)?;
+        // An exchange leaves no moment without data, in which k3s would create a new cluster.
+        fs::create_dir_all(&current)?;
+        renameat_with(CWD, &aside, CWD, &current, RenameFlags::EXCHANGE)?;
+        let _ = fs::remove_file(db.join("reset-flag"));
+        File::open(&db)?.sync_all()?;
+        // This is now the partial copy of the snapshot.
+        fs::remove_dir_all(aside)
+    }
+
+    /// Undoes a [`Datastore::set_aside`] that failed before it reached the datastore.
+    pub(super) fn put_back_credentials(
         &self,
         operation: &OperationId,
-        server_url: &str,
-        token: &Secret,
-        encrypts: Option<bool>,
     ) -> Result<(), DatastoreError> {
-        let token =
-            Zeroizing::new(Value::from(token.expose_text().unwrap_or_default()).to_string());
-        let mut text = Zeroizing::new(format!(
-            "server: {}\ncluster-init: false\n",
-            Value::from(server_url)
-        ));
-        if let Some(encrypts) = encrypts {
-            text.push_str(&format!("{ENCRYPTION}: {encrypts}\n"));
+        for name in CREDENTIALS {
+            let directory = self.0.path(DATA).with_file_name(name);
+            let aside = directory.with_file_name(format!("{name}-before-{operation}"));
+            if aside.exists() && !directory.exists() {
+                files::rename(&aside, &directory, Durability::PowerLoss)
+                    .map_err(io_error(&aside, "putting it back"))?;
+            }
         }
-        text.push_str("token: ");
-        text.push_str(&token);
-        text.push('\n');
-        self.write_join(&text)?;
-        crash_point!("rejoin.configured");
+        Ok(())
+    }
+
+    /// Sets the data, the certificates and the credentials aside, so that k3s can join another cluster.
+    pub(super) fn set_aside(&self, operation: &OperationId) -> Result<(), DatastoreError> {
         // k3s exits if these are newer than the cluster's, and fetches them if they are missing. The datastore goes last,
         // because its new name is the evidence.
-        for name in ["tls", "cred"] {
+        for name in CREDENTIALS {
             let directory = self.0.path(DATA).with_file_name(name);
             // A k3s that started since an interrupted attempt has made the directory again.
             let mut aside = directory.with_file_name(format!("{name}-before-{operation}"));
@@ -421,30 +507,15 @@ StandardOutput=append:{}
             )
         }
     }
+}
 
-    /// Reconfigures a server that had joined another one to initialize the cluster itself. The
-    /// shared token is preserved.
-    fn configure_as_first_server(&self) -> Result<(), DatastoreError> {
-        if !K3sFiles::of(&self.0).settings().contains_key("server") {
-            return Ok(());
-        }
-        let text = Zeroizing::new(fs::read_to_string(self.0.path(JOIN)).unwrap_or_default());
-        // An empty value overrides a `server` in config.yaml.
-        let mut updated = Zeroizing::new("server: \"\"\ncluster-init: true\n".to_owned());
-        updated.extend(
-            text.split_inclusive('\n')
-                .filter(|line| !line.starts_with("server:") && !line.starts_with("cluster-init:")),
-        );
-        self.write_join(&updated)
-    }
+/// Whether the process of a reset unit in this state may still run.
+fn is_busy(state: UnitState) -> bool {
+    matches!(state, UnitState::Activating | UnitState::Deactivating)
+}
 
-    fn write_join(&self, text: &str) -> Result<(), DatastoreError> {
-        let path = self.0.path(JOIN);
-        let created = path.parent().map_or(Ok(()), fs::create_dir_all);
-        let written =
-            created.and_then(|()| replace(&path, 0o600, text.as_bytes(), Durability::PowerLoss));
-        written.map_err(io_error(&path, "writing it"))
-    }
+fn inode(path: &Path) -> Option<u64> {
+    fs::metadata(path).ok().map(|it| it.ino())
 }
 
 fn io_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> DatastoreError {
@@ -456,8 +527,10 @@ fn io_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> Data
     }
 }
 
+/// The reason with which k3s ended, or else its last line.
 fn last_line(text: &str) -> String {
-    let line = text.lines().rev().find(|line| !line.trim().is_empty());
+    let lines = || text.lines().rev().filter(|line| !line.trim().is_empty());
+    let line = lines().find_map(exit_reason).or_else(|| lines().next());
     line.unwrap_or("nothing").to_owned()
 }
 
@@ -619,13 +692,10 @@ mod tests {
             ("op_1".parse().unwrap(), "op_2".parse().unwrap());
         fs::write(datastore.0.path(DATA).join("etcd"), "members").unwrap();
         assert_eq!(datastore.join_evidence(&first), Evidence::NotStarted);
-        let token = Secret::from(b"a\"b".to_vec());
         let tls = datastore.0.path(DATA).with_file_name("tls");
         for _ in 0..2 {
             fs::create_dir_all(tls.join("etcd")).unwrap();
-            datastore
-                .join(&first, "https://n-2:6443", &token, None)
-                .unwrap();
+            datastore.set_aside(&first).unwrap();
             assert_eq!(
                 datastore.join_evidence(&first),
                 Evidence::Completed(TaskOutput::Plain)
@@ -641,16 +711,5 @@ mod tests {
             datastore.join_evidence(&second),
             Evidence::Unclear(_)
         ));
-        let written = fs::read_to_string(datastore.0.path(JOIN)).unwrap();
-        assert_eq!(
-            written,
-            "server: \"https://n-2:6443\"\ncluster-init: false\ntoken: \"a\\\"b\"\n"
-        );
-        datastore.configure_as_first_server().unwrap();
-        let written = fs::read_to_string(datastore.0.path(JOIN)).unwrap();
-        assert_eq!(
-            written,
-            "server: \"\"\ncluster-init: true\ntoken: \"a\\\"b\"\n"
-        );
     }
 }

@@ -18,7 +18,7 @@ use super::{NodeInner, TaskError, k3s};
 use crate::redact::Redactor;
 use crate::{child, records};
 
-const JOURNALCTL: &str = "/usr/bin/journalctl";
+pub(super) const JOURNALCTL: &str = "/usr/bin/journalctl";
 
 pub(super) async fn collect(node: &NodeInner<'_>) -> DiagCollectResult {
     let lines = |text: String| text.lines().map(LogLine::from).collect::<Vec<_>>();

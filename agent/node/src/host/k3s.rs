@@ -10,11 +10,13 @@ use std::path::{Path, PathBuf};
 use agent_core::pbx::task::DropIns;
 use agent_drive::crash_point;
 use agent_drive::files::{Durability, Root, replace};
-use protocol::id::AddonName;
+use protocol::id::{AddonName, ManifestName};
 use protocol::pbx::enroll::EnrollResponse;
 use protocol::seal::{Sealed, Secret};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
+
+use super::supervisor::Token;
 
 pub(super) const UNIT: &str = "k3s.service";
 pub(super) const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
@@ -23,8 +25,16 @@ pub(super) const ENCRYPTION: &str = "secrets-encryption";
 
 const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 pub(super) const DROP_INS: &str = "/etc/rancher/k3s/config.yaml.d";
+/// The settings of the cluster that the server has joined or restored since its enrollment.
+const MEMBERSHIP: &str = "/etc/rancher/k3s/config.yaml.d/60-pbx-join.yaml";
 /// Overrides `disable` for the start at which a server joins.
 const JOINING: &str = "/etc/rancher/k3s/config.yaml.d/99-pbx-joining.yaml";
+/// The extension of a drop-in's backup, which k3s does not read.
+const BACKUP: &str = "previous";
+/// k3s writes its token here at each start, and when the token is rotated.
+const TOKEN_FILE: &str = "/var/lib/rancher/k3s/server/token";
+pub(super) const OUTDATED_TOKEN: &str = "k3s would not start with the `token` in its configuration, which was rotated; \
+                                         set it to the one in /var/lib/rancher/k3s/server/token and restart k3s";
 const MANIFESTS: &str = "/var/lib/rancher/k3s/server/manifests";
 /// Holds the ID of the k3s invocation that predates the current drop-ins. Like that invocation, it
 /// does not survive a reboot.
@@ -37,6 +47,8 @@ pub(super) enum K3sFileError {
     /// A token is sealed to a key that this node does not have.
     #[error("k3s.{0} in bootstrap.json cannot be decrypted")]
     Undecryptable(&'static str),
+    #[error("{} sets `{key}`, which the operation must change; remove it there", .path.display())]
+    Overridden { path: PathBuf, key: &'static str },
 }
 
 /// k3s's files on a node.
@@ -55,6 +67,13 @@ impl K3sFiles {
 
     /// The keys and values of all files, in k3s's order.
     fn entries(&self) -> Vec<(String, Value)> {
+        self.files()
+            .iter()
+            .flat_map(|it| read_settings(it))
+            .collect()
+    }
+
+    fn files(&self) -> Vec<PathBuf> {
         let drop_ins = fs::read_dir(self.0.path(DROP_INS))
             .into_iter()
             .flatten()
@@ -68,12 +87,87 @@ impl K3sFiles {
             .collect();
         files.sort();
         files.insert(0, self.0.path(CONFIG));
-        let read =
-            |path| match serde_saphyr::from_str(&Zeroizing::new(fs::read_to_string(path).ok()?)) {
-                Ok(Value::Object(settings)) => Some(settings),
-                _ => None,
-            };
-        files.iter().filter_map(read).flatten().collect()
+        files
+    }
+
+    /// The file whose value of a key is the effective one.
+    fn source_of(&self, key: &str) -> Option<PathBuf> {
+        let mut files = self.files().into_iter();
+        files.rfind(|file| read_settings(file).contains_key(key))
+    }
+
+    /// Fails if [`K3sFiles::set_membership`] would have no effect, because a later drop-in has another value.
+    pub(super) fn check_membership(
+        &self,
+        settings: &[(&'static str, Value)],
+    ) -> Result<(), K3sFileError> {
+        let (own, current) = (self.0.path(MEMBERSHIP), self.settings());
+        for (key, value) in settings {
+            if let Some(path) = self.source_of(key)
+                && path.parent() == own.parent()
+                && path > own
+                && current.get(*key) != Some(value)
+            {
+                return Err(K3sFileError::Overridden { path, key });
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores settings of the server's cluster, and keeps the earlier ones.
+    pub(super) fn set_membership(
+        &self,
+        settings: &[(&'static str, Value)],
+    ) -> Result<(), K3sFileError> {
+        let path = self.0.path(MEMBERSHIP);
+        let mut merged = read_settings(&path);
+        merged.extend(
+            settings
+                .iter()
+                .map(|(key, value)| ((*key).to_owned(), value.clone())),
+        );
+        let lines = merged
+            .iter()
+            .map(|(key, value)| format!("{key}: {value}\n"));
+        write_if_changed(&path, Zeroizing::new(lines.collect::<String>()).as_bytes())
+    }
+
+    /// The drop-ins that restores and rejoins change, each with its backup.
+    fn backups(&self) -> [(PathBuf, PathBuf); 2] {
+        [MEMBERSHIP, JOINING].map(|it| {
+            (
+                self.0.path(it),
+                self.0.path(it).with_added_extension(BACKUP),
+            )
+        })
+    }
+
+    pub(super) fn back_up_drop_ins(&self) -> Result<(), K3sFileError> {
+        self.backups()
+            .iter()
+            .try_for_each(|(file, backup)| mirror(file, backup).map(drop))
+    }
+
+    /// Returns whether any differed from its backup.
+    pub(super) fn restore_drop_ins(&self) -> Result<bool, K3sFileError> {
+        let mut backups = self.backups().into_iter();
+        backups.try_fold(false, |any, (file, backup)| {
+            Ok(mirror(&backup, &file)? | any)
+        })
+    }
+
+    pub(super) fn remove_drop_in_backups(&self) -> Result<(), K3sFileError> {
+        self.backups()
+            .iter()
+            .try_for_each(|(_, backup)| remove(backup).map(drop))
+    }
+
+    pub(super) fn supervisor_port(&self) -> Option<u16> {
+        match self.settings().remove("supervisor-port")? {
+            Value::String(port) => port.parse().ok(),
+            port => port.as_u64()?.try_into().ok(),
+        }
+        .filter(|port| *port != 0)
     }
 
     /// The components that k3s is configured to disable. `disable+` appends, and a value may be a list or contain commas.
@@ -135,9 +229,47 @@ impl K3sFiles {
     pub(super) fn token(&self) -> Option<Zeroizing<String>> {
         match self.settings().remove("token") {
             Some(Value::String(token)) if !token.is_empty() => Some(token),
-            _ => fs::read_to_string(self.0.path("/var/lib/rancher/k3s/server/token")).ok(),
+            _ => fs::read_to_string(self.0.path(TOKEN_FILE)).ok(),
         }
         .map(Zeroizing::new)
+    }
+
+    /// Whether `k3s token rotate` has replaced the configured token. If the configuration is the newer of the two, it has the
+    /// token of a rotation on another server.
+    pub(super) fn has_outdated_token(&self) -> bool {
+        let is_outdated = || {
+            let file = self.0.path(TOKEN_FILE);
+            let (configured, stored) = (
+                self.token()?,
+                Zeroizing::new(fs::read_to_string(&file).ok()?),
+            );
+            let modified = |path| fs::metadata(path).and_then(|it| it.modified()).ok();
+            Some(
+                Token::parse(configured.trim()).password != Token::parse(stored.trim()).password
+                    && modified(file)? > modified(self.source_of("token")?)?,
+            )
+        };
+        is_outdated() == Some(true)
+    }
+
+    /// The credentials in k3s's files, including overridden ones.
+    pub(super) fn secrets(&self) -> Zeroizing<Vec<String>> {
+        const SUFFIXES: [&str; 5] = [
+            "token",
+            "access-key",
+            "secret-key",
+            "datastore-endpoint",
+            "vpn-auth",
+        ];
+        let entries = self.entries().into_iter();
+        let configured = entries
+            .filter(|(key, _)| SUFFIXES.iter().any(|suffix| key.ends_with(suffix)))
+            .filter_map(|(_, value)| value.as_str().map(str::to_owned));
+        Zeroizing::new(
+            configured
+                .chain(fs::read_to_string(self.0.path(TOKEN_FILE)))
+                .collect(),
+        )
     }
 
     /// Whether k3s was configured.
@@ -202,17 +334,79 @@ impl K3sFiles {
     /// Writes a `.skip` file next to each add-on's first-start manifest. Returns whether any was
     /// new (FILE-11).
     pub(super) fn skip_manifests(&self, addons: &[AddonName]) -> Result<bool, K3sFileError> {
-        let directory = self.0.path(MANIFESTS);
+        let names = addons.iter().map(|addon| format!("pbx-{addon}.yaml"));
+        self.skip(names.filter(|name| self.0.path(MANIFESTS).join(name).exists()))
+    }
+
+    /// Keeps this server's first-start manifests from overwriting the objects of a cluster that it restores or rejoins.
+    pub(super) fn skip_all_manifests(&self) -> Result<(), K3sFileError> {
+        let path = self.0.path(MANIFESTS);
+        let names = fs::read_dir(&path).and_then(|entries| {
+            let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+            names.collect::<io::Result<Vec<_>>>()
+        });
+        let names = match names {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            names => names.map_err(|error| K3sFileError::Io { path, error })?,
+        };
+        self.skip(
+            names
+                .iter()
+                .filter(|name| ManifestName::new(name.as_str()).is_ok()),
+        )
+        .map(drop)
+    }
+
+    /// Writes the `.skip` files of these manifests, and returns whether any was new.
+    pub(super) fn skip(
+        &self,
+        manifests: impl Iterator<Item = impl AsRef<str>>,
+    ) -> Result<bool, K3sFileError> {
         let mut created_any = false;
-        for addon in addons {
-            let manifest = directory.join(format!("pbx-{addon}.yaml"));
-            let skip = directory.join(format!("pbx-{addon}.yaml.skip"));
-            if manifest.exists() && !skip.exists() {
+        for manifest in manifests {
+            let skip = self
+                .0
+                .path(MANIFESTS)
+                .join(format!("{}.skip", manifest.as_ref()));
+            if !skip.exists() {
                 write(&skip, b"", Durability::PowerLoss)?;
                 created_any = true;
             }
         }
         Ok(created_any)
+    }
+}
+
+fn read_settings(file: &Path) -> Map<String, Value> {
+    let text = Zeroizing::new(fs::read_to_string(file).unwrap_or_default());
+    match serde_saphyr::from_str(&text) {
+        Ok(Value::Object(settings)) => settings,
+        _ => Map::new(),
+    }
+}
+
+/// Makes `target` a copy of `source`, or removes it if there is no `source`. Returns whether it changed.
+fn mirror(source: &Path, target: &Path) -> Result<bool, K3sFileError> {
+    match fs::read(source).map(Zeroizing::new) {
+        Ok(content) if has_content(target, &content) => Ok(false),
+        Ok(content) => write(target, &content, Durability::PowerLoss).map(|()| true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => remove(target),
+        Err(error) => Err(K3sFileError::Io {
+            path: source.to_owned(),
+            error,
+        }),
+    }
+}
+
+/// Returns whether the file existed.
+fn remove(file: &Path) -> Result<bool, K3sFileError> {
+    match fs::remove_file(file) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(K3sFileError::Io {
+            path: file.to_owned(),
+            error,
+        }),
     }
 }
 
@@ -257,4 +451,65 @@ fn write(file: &Path, content: &[u8], outlives: Durability) -> Result<(), K3sFil
         path: file.to_owned(),
         error,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node() -> (tempfile::TempDir, K3sFiles) {
+        let directory = tempfile::tempdir().unwrap();
+        let k3s = K3sFiles::of(&Root::new(directory.path()));
+        (directory, k3s)
+    }
+
+    fn put(k3s: &K3sFiles, path: &str, text: &str) {
+        write(&k3s.0.path(path), text.as_bytes(), Durability::ProgramEnd).unwrap();
+    }
+
+    // rule OP-12
+    #[test]
+    fn membership_keeps_earlier_settings_and_can_be_undone() {
+        let (_directory, k3s) = node();
+        let text = || fs::read_to_string(k3s.0.path(MEMBERSHIP)).ok();
+        let joined = "server: \"https://n-2:6443\"\ntoken: \"a\\\"b\"\n";
+        k3s.back_up_drop_ins().unwrap();
+        k3s.set_membership(&[
+            ("server", "https://n-2:6443".into()),
+            ("token", "a\"b".into()),
+        ])
+        .unwrap();
+        assert_eq!(text().unwrap(), joined);
+        assert!(k3s.restore_drop_ins().unwrap());
+        assert_eq!(text(), None);
+
+        put(&k3s, MEMBERSHIP, joined);
+        k3s.back_up_drop_ins().unwrap();
+        assert!(!k3s.restore_drop_ins().unwrap());
+        k3s.set_membership(&[("server", "".into())]).unwrap();
+        assert_eq!(text().unwrap(), "server: \"\"\ntoken: \"a\\\"b\"\n");
+        assert!(k3s.restore_drop_ins().unwrap());
+        assert_eq!(text().unwrap(), joined);
+    }
+
+    #[test]
+    fn later_drop_in_with_another_value_is_named() {
+        let (_directory, k3s) = node();
+        let check = |value: bool| k3s.check_membership(&[(ENCRYPTION, value.into())]);
+        for earlier in [CONFIG, &format!("{DROP_INS}/10-image.yaml")] {
+            put(&k3s, earlier, "secrets-encryption: true");
+            check(false).unwrap();
+        }
+        put(
+            &k3s,
+            &format!("{DROP_INS}/70-own.yaml"),
+            "secrets-encryption: true",
+        );
+        check(true).unwrap();
+        let error = check(false).unwrap_err().to_string();
+        assert!(
+            error.contains("70-own.yaml sets `secrets-encryption`"),
+            "{error}"
+        );
+    }
 }

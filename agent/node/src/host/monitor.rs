@@ -1,4 +1,4 @@
-//! Reports failures that k3s only logs: missing snapshots, a disk that fills up and certificates that expire.
+//! Reports failures that k3s only logs: missing or unusable snapshots, a disk that fills up and credentials that expire.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,9 @@ use rustls::{CertificateError, RootCertStore};
 use serde_json::{Map, Value};
 
 use super::datastore::{DATA, SNAPSHOTS};
-use super::k3s::DROP_INS;
+use super::encryption::{KEY_FILE, Keys};
+use super::k3s::{DROP_INS, ENCRYPTION, OUTDATED_TOKEN};
+use super::supervisor::Supervisor;
 use super::{Node, TaskError, now, task_error};
 use crate::records;
 
@@ -28,8 +30,8 @@ use crate::records;
 const CYCLES: u32 = 4;
 /// The time allowed for taking and uploading a snapshot. k3s gives up an upload after five minutes.
 const UPLOAD_SECONDS: i64 = 600;
-/// Short, because the request to the bucket delays a sync.
-const BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
+/// Short, because the requests delay a sync.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CERTIFICATE_WARNING_SECONDS: u64 = 30 * 24 * 3600;
 const K3S: &str = "/var/lib/rancher/k3s";
 /// Certificates in use. Others can be leftovers of an earlier release, which k3s never renews.
@@ -52,6 +54,8 @@ pub(super) struct Monitor {
     cycles: AtomicU32,
     /// The latest snapshot that was found in the bucket. It is not requested again.
     uploaded: Mutex<Option<SnapshotName>>,
+    /// The invocation of k3s whose encryption keys were found in the datastore. k3s logs each request for them.
+    keys_stored_by: Mutex<Option<String>>,
 }
 
 /// A scheduled snapshot on this node.
@@ -80,6 +84,21 @@ impl Node<'_> {
             "a k3s certificate needs renewal",
             expiring_certificate(root),
         );
+        self.set_problem(
+            "the k3s token is outdated",
+            (self.0.k3s.has_outdated_token()).then(|| OUTDATED_TOKEN.to_owned()),
+        );
+        // While k3s does not respond, the last finding stands.
+        match self.has_unstored_key(&settings).await {
+            Ok(is_unstored) => self.set_problem(
+                "snapshots cannot be restored on another machine",
+                is_unstored.then(|| format!(
+                    "Secrets are encrypted with a key that is only in {KEY_FILE}; keep a copy of it, run \
+                     `k3s secrets-encrypt rotate-keys` and take a new snapshot"
+                )),
+            ),
+            Err(TaskError(cause)) => tracing::debug!("cannot check the encryption keys: {cause}"),
+        }
         let snapshots = scheduled_snapshots(root, &settings);
         let overdue = overdue(root, &settings, snapshots.last()).filter(|_| !restart_pending);
         self.set_problem("k3s takes no scheduled snapshots", overdue);
@@ -103,6 +122,25 @@ impl Node<'_> {
         );
     }
 
+    /// Whether k3s encrypts Secrets with a key that is not in its datastore.
+    async fn has_unstored_key(&self, settings: &Map<String, Value>) -> Result<bool, TaskError> {
+        let is_on = |value: &Value| *value == true || *value == "true";
+        if !settings.get(ENCRYPTION).is_some_and(is_on) {
+            return Ok(false);
+        }
+        let checked = &self.0.monitor.keys_stored_by;
+        let checked = || checked.lock().unwrap_or_else(PoisonError::into_inner);
+        let (own, invocation) = (Keys::of_node(&self.0.root)?, self.k3s_invocation().await?);
+        if own.is_empty() || (invocation.is_some() && *checked() == invocation) {
+            return Ok(false);
+        }
+        let k3s = Supervisor::local(&self.0.root)?;
+        let stored = tokio::time::timeout(REQUEST_TIMEOUT, k3s.stored_keys()).await??;
+        let is_stored = stored.is_some_and(|stored| stored.contains_all(&own));
+        *checked() = invocation.filter(|_| is_stored);
+        Ok(!is_stored)
+    }
+
     async fn check_upload(&self, snapshot: &Snapshot) -> Result<(), TaskError> {
         let uploaded = || {
             self.0
@@ -121,7 +159,7 @@ impl Node<'_> {
                 None => BucketOf::Bootstrap,
             },
         )?;
-        let size = tokio::time::timeout(BUCKET_TIMEOUT, bucket.size_of(&snapshot.name)).await;
+        let size = tokio::time::timeout(REQUEST_TIMEOUT, bucket.size_of(&snapshot.name)).await;
         if size.map_err(|_| task_error("the bucket does not respond"))?? != Some(snapshot.size) {
             let location = bucket.location(&snapshot.name);
             return Err(TaskError(format!(

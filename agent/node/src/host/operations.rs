@@ -1,32 +1,24 @@
-//! The tasks of operations that change the whole cluster or a node's image: snapshots, restores,
-//! rejoins and upgrades. They combine the bucket, the datastore, the boot slots and the Kubernetes
-//! API.
+//! The tasks of snapshots and upgrades, and the probes of all destructive tasks. They combine the bucket, the datastore, the
+//! boot slots and the Kubernetes API.
 
 use std::fs;
 
 use agent_core::journal::{Recorded, Work};
 use agent_core::machine::Evidence;
 use agent_core::pbx::boot::{Health, Image, NodeFacts};
-use agent_core::pbx::k3s::token_hash;
-use agent_core::pbx::task::{Bucket as BucketOf, RestoreSource, StopReason, Task, TaskOutput};
+use agent_core::pbx::task::{Bucket as BucketOf, Task, TaskOutput};
 use agent_drive::crash_point;
-use agent_drive::transport::check_reachable;
 use jiff::Timestamp;
 use protocol::id::{EntryName, OperationId, SnapshotName};
-use protocol::pbx::enroll::{K3sBootstrap, S3Access};
-use protocol::pbx::operation::ServerRejoinParams;
+use protocol::pbx::enroll::S3Access;
 use protocol::seal::{Sealed, Secret};
 
 use super::bucket::Bucket;
-use super::cluster::Cluster;
 use super::datastore::LogSink;
-use super::{Node, TaskError, file_contains, file_error, k3s, retention, task_error};
+use super::{Node, TaskError, file_error, retention};
 
 /// Contains the boot time.
 const PROC_STAT: &str = "/proc/stat";
-
-const FOREIGN_SNAPSHOT: &str =
-    "the snapshot was taken with another token than this node's; choose a snapshot of this cluster";
 
 impl Node<'_> {
     fn decrypt(&self, sealed: &Sealed) -> Option<Secret> {
@@ -89,170 +81,6 @@ impl Node<'_> {
                 })
             }
         }
-    }
-
-    /// Stops k3s, but only after all preflight checks have passed (R37).
-    pub(super) async fn stop_k3s(
-        &self,
-        purpose: &StopReason,
-        log: LogSink<'_>,
-    ) -> Result<(), TaskError> {
-        match purpose {
-            StopReason::Restore {
-                snapshot,
-                source,
-                token_hash,
-            } => {
-                let own_hash = self.own_token_hash()?;
-                if token_hash.as_ref().is_some_and(|hash| *hash != own_hash) {
-                    return Err(task_error(FOREIGN_SNAPSHOT));
-                }
-                // The check is skipped if the API is down, because that is when a restore is
-                // needed.
-                let others = self.0.cluster.other_servers(&self.0.name).await;
-                if let Some(other) = others.unwrap_or_default().first() {
-                    return Err(TaskError(format!(
-                        "k3s still runs on {other}: stop it there first"
-                    )));
-                }
-                // k3s stores its bootstrap data under the token's hash, but looks for it only after replacing the datastore.
-                let file = self.prepare_snapshot(snapshot, source).await?;
-                let key = format!("/bootstrap/{own_hash}");
-                if !tokio::task::spawn_blocking(move || file_contains(&file, &key)).await?? {
-                    self.0.datastore.discard_fetched();
-                    return Err(task_error(FOREIGN_SNAPSHOT));
-                }
-            }
-            StopReason::Rejoin(params) => {
-                self.check_joinable(params).await?;
-                self.leave_etcd(params, log).await?;
-            }
-        }
-        self.0.units.stop(k3s::UNIT).await?;
-        crash_point!("k3s.stopped");
-        Ok(())
-    }
-
-    async fn prepare_snapshot(
-        &self,
-        name: &SnapshotName,
-        source: &RestoreSource,
-    ) -> Result<std::path::PathBuf, TaskError> {
-        let bucket = match source {
-            RestoreSource::Local => None,
-            RestoreSource::S3(source) => Some(self.bucket_of(source)?),
-        };
-        Ok(self
-            .0
-            .datastore
-            .prepare_snapshot(name, bucket.as_ref())
-            .await?)
-    }
-
-    fn own_token_hash(&self) -> Result<String, TaskError> {
-        let token = self.0.k3s.token().ok_or_else(|| {
-            task_error("cannot find the server token; set `token` in k3s's config.yaml")
-        })?;
-        Ok(token_hash(token.trim()))
-    }
-
-    /// Removes this server's etcd member, which would make k3s reject the rejoin as a duplicate. It happens before k3s stops,
-    /// because a cluster of two needs this server for its quorum.
-    async fn leave_etcd(
-        &self,
-        params: &ServerRejoinParams,
-        log: LogSink<'_>,
-    ) -> Result<(), TaskError> {
-        let peer = Cluster::peer(&self.0.root, params.server_url.parse()?);
-        match peer.etcd_member(&self.0.name).await {
-            Ok(Some(member)) => {
-                log(&format!("removing etcd member {member}"));
-                peer.remove_etcd_member(&self.0.name, member).await?;
-            }
-            Ok(None) => {}
-            // If the target does not know our credentials, this server was not a member of its
-            // cluster.
-            Err(error) if error.is_untrusted() => {
-                log(&format!("cannot check for an old etcd member: {error}"));
-            }
-            Err(error) => return Err(error.into()),
-        }
-        Ok(())
-    }
-
-    /// Decrypts the join token and checks that the target server is reachable.
-    async fn check_joinable(&self, params: &ServerRejoinParams) -> Result<Secret, TaskError> {
-        let token = self.decrypt(&params.token);
-        let token = token.ok_or_else(|| task_error("the token cannot be decrypted"))?;
-        let server = protocol::text::mask_url(&params.server_url);
-        let unreachable = |reason: String| TaskError(format!("cannot reach {server}: {reason}"));
-        let url: reqwest::Url = params
-            .server_url
-            .parse()
-            .map_err(|reason| unreachable(format!("{reason}")))?;
-        let (Some(host), Some(port)) = (url.host_str(), url.port_or_known_default()) else {
-            return Err(unreachable("it names no server".to_owned()));
-        };
-        // Only reachability is checked here. k3s authenticates the server with the token.
-        let host = host.trim_matches(['[', ']']);
-        check_reachable(host, port)
-            .await
-            .map_err(|reason| unreachable(reason.to_string()))?;
-        Ok(token)
-    }
-
-    pub(super) async fn reset(
-        &self,
-        task: &Recorded<Task>,
-        snapshot: &SnapshotName,
-        source: &RestoreSource,
-        log_line: LogSink<'_>,
-    ) -> Result<(), TaskError> {
-        let operation = operation(task)?;
-        let snapshot = self.prepare_snapshot(snapshot, source).await?;
-        // A reboot may have started k3s again.
-        self.0.units.stop(k3s::UNIT).await?;
-        let reset = self
-            .0
-            .datastore
-            .reset(operation, &snapshot, &self.0.units, log_line);
-        reset.await?;
-        retention::prune_datastores(&self.0.root);
-        Ok(())
-    }
-
-    pub(super) async fn clear_datastore(
-        &self,
-        task: &Recorded<Task>,
-        params: &ServerRejoinParams,
-        log: LogSink<'_>,
-    ) -> Result<(), TaskError> {
-        let operation = operation(task)?;
-        let token = self.check_joinable(params).await?;
-        let tokens = K3sBootstrap {
-            token: params.token.clone(),
-            ..self.bootstrap()?.k3s
-        };
-        let encrypts = match self.cluster_settings(&params.server_url, &tokens).await {
-            Ok(cluster) => {
-                self.0.k3s.adopt_servicelb(cluster.disables_servicelb)?;
-                Some(cluster.encrypts_secrets)
-            }
-            Err(TaskError(cause)) => {
-                log(&format!("{cause}; keeping this server's settings"));
-                self.0
-                    .k3s
-                    .settings()
-                    .get(k3s::ENCRYPTION)
-                    .and_then(|it| it.as_bool())
-            }
-        };
-        // A reboot may have started k3s again.
-        self.0.units.stop(k3s::UNIT).await?;
-        Ok(self
-            .0
-            .datastore
-            .join(operation, &params.server_url, &token, encrypts)?)
     }
 
     pub(super) async fn inspect(&self) -> Result<TaskOutput, TaskError> {

@@ -1,20 +1,29 @@
-//! Configures, restarts and monitors the k3s service (ENR-6, SYNC-5).
+//! Configures, starts, restarts and monitors the k3s service (ENR-6, SYNC-5).
 
 use std::time::Duration;
 
 use agent_core::pbx::task::{DropIns, TaskOutput};
 use agent_drive::crash_point;
+use jiff::SignedDuration;
+use protocol::id::NodeName;
 use protocol::pbx::enroll::K3sBootstrap;
 use protocol::pbx::sync::UnitState;
 use serde_json::Value;
 
 use super::datastore::LogSink;
-use super::{Node, TaskError, join, k3s, task_error, wait};
+use super::join::{JoinError, JoinPlan};
+use super::supervisor::{Supervisor, SupervisorError};
+use super::systemd::UnitError;
+use super::{Node, TaskError, k3s, now, task_error, wait};
 
 const API_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After this long the agent stops waiting and lets systemd finish the restart, so that a hung k3s
 /// cannot block a restore.
 const RESTART_WAIT: Duration = Duration::from_secs(15);
+/// How long journald may take to store the last lines of a unit that has failed.
+const JOURNAL_DELAY: Duration = Duration::from_secs(1);
+/// A k3s that keeps failing exits at least this often.
+const RECENT: SignedDuration = SignedDuration::from_mins(2);
 
 impl Node<'_> {
     /// Writes the configuration from the enrollment, with the agent's defaults.
@@ -26,7 +35,7 @@ impl Node<'_> {
                 response.k3s.config.entry(key).or_insert(value.clone());
             }
         }
-        let mut cluster = None;
+        let (mut cluster, mut is_joining) = (None, false);
         // Neither setting can change on a server that already has data.
         if !self.0.datastore.exists() {
             response
@@ -36,15 +45,10 @@ impl Node<'_> {
                 .or_insert(self.0.name.as_str().into());
             let server = response.k3s.config.get("server").or(existing.get("server"));
             if let Some(server) = server.and_then(Value::as_str).filter(|it| !it.is_empty()) {
-                match self.cluster_settings(server, &response.k3s).await {
-                    Ok(settings) => cluster = Some(settings),
-                    Err(TaskError(cause)) if response.k3s.config.contains_key(k3s::ENCRYPTION) => {
-                        tracing::warn!("{cause}; keeping this server's settings");
-                    }
-                    Err(error) => return Err(error),
-                }
+                is_joining = true;
+                cluster = self.plan_first_join(server, &response.k3s).await?;
             }
-            let encrypts = cluster.as_ref().is_none_or(|it| it.encrypts_secrets);
+            let encrypts = cluster.is_none_or(|it| it.encrypts_secrets);
             response
                 .k3s
                 .config
@@ -57,37 +61,102 @@ impl Node<'_> {
                 self.k3s_invocation().await?.as_deref(),
             )?;
         }
+        if is_joining {
+            // The cluster has applied these, and may have newer versions.
+            let names = response.manifests.iter().map(|it| it.name.as_str());
+            self.0.k3s.skip(names)?;
+        }
         self.0
             .k3s
             .write(&response, |sealed| self.records().open_sealed(sealed))?;
-        if let Some(cluster) = cluster {
-            self.0.k3s.adopt_servicelb(cluster.disables_servicelb)?;
+        if let Some(is_disabled) = cluster.and_then(|it| it.disables_servicelb) {
+            self.0.k3s.adopt_servicelb(is_disabled)?;
         }
         Ok(())
     }
 
-    pub(super) async fn cluster_settings(
+    /// `None` if the server does not respond yet, and the configuration has the setting that it would decide.
+    async fn plan_first_join(
         &self,
         server: &str,
         k3s: &K3sBootstrap,
-    ) -> Result<join::CriticalSettings, TaskError> {
+    ) -> Result<Option<JoinPlan>, TaskError> {
         let open = |sealed| {
             self.records()
                 .open_sealed(sealed)
                 .ok_or_else(|| task_error("cannot decrypt the k3s tokens"))
         };
         let (token, agent_token) = (open(&k3s.token)?, open(&k3s.agent_token)?);
-        let settings = join::critical_settings(
-            server,
-            token.expose_text().unwrap_or_default(),
-            agent_token.expose_text().unwrap_or_default(),
-        )
-        .await;
-        settings.map_err(|TaskError(cause)| {
-            TaskError(format!(
-                "cannot read the cluster's secrets-encryption and servicelb settings: {cause}"
-            ))
-        })
+        let [token, agent_token] =
+            [&token, &agent_token].map(|it| it.expose_text().unwrap_or_default());
+        match self.plan_join(server, token, agent_token).await {
+            Ok((_, plan)) => Ok(Some(plan)),
+            Err(JoinError::Supervisor(error @ SupervisorError::Unavailable(_)))
+                if k3s.config.contains_key(k3s::ENCRYPTION) =>
+            {
+                tracing::warn!("{error}; keeping this server's settings");
+                Ok(None)
+            }
+            Err(error) => Err(TaskError(format!("cannot join the cluster: {error}"))),
+        }
+    }
+
+    pub(super) async fn start_k3s(&self) -> Result<(), TaskError> {
+        if !self.0.k3s.is_configured() {
+            return Err(task_error("k3s is not configured yet"));
+        }
+        self.forget_stop()?;
+        self.0.units.enable(k3s::UNIT).await?;
+        crash_point!("k3s.enabled");
+        self.with_exit_reason(self.0.units.start(k3s::UNIT)).await?;
+        crash_point!("k3s.started");
+        Ok(())
+    }
+
+    /// Runs a job that starts k3s, and leaves it to systemd after [`RESTART_WAIT`].
+    pub(super) async fn briefly(
+        &self,
+        job: impl Future<Output = Result<(), UnitError>>,
+    ) -> Result<(), TaskError> {
+        let job = async {
+            tokio::time::timeout(RESTART_WAIT, job)
+                .await
+                .unwrap_or(Ok(()))
+        };
+        self.with_exit_reason(job).await
+    }
+
+    /// Runs a job that starts k3s. If it fails, systemd knows only that, so the reason is taken from k3s's log.
+    async fn with_exit_reason(
+        &self,
+        job: impl Future<Output = Result<(), UnitError>>,
+    ) -> Result<(), TaskError> {
+        let since = now();
+        let Err(error) = job.await else { return Ok(()) };
+        if matches!(error, UnitError::Job { .. }) {
+            wait(JOURNAL_DELAY).await;
+            if let Some(reason) = self.k3s_exit_reason(since).await {
+                return Err(TaskError(format!("k3s failed to start: {reason}")));
+            }
+        }
+        Err(error.into())
+    }
+
+    pub(super) async fn recent_k3s_exit_reason(&self) -> Option<String> {
+        self.k3s_exit_reason(now().checked_sub(RECENT).ok()?).await
+    }
+
+    /// Fails if etcd has a member of a node that is gone. A new server of that name could not join.
+    pub(super) async fn confirm_no_etcd_member(&self, node: &NodeName) -> Result<(), TaskError> {
+        if !self.0.datastore.has_etcd() {
+            return Ok(());
+        }
+        match Supervisor::local(&self.0.root)?.etcd_member(node).await? {
+            None => Ok(()),
+            Some(member) => Err(TaskError(format!(
+                "the Node is gone, but etcd still has its member {member}; remove that with `etcdctl member remove`"
+            ))),
+        }
     }
 
     /// Restarts k3s when it is this server's turn. A k3s that is not running needs no turn.
@@ -96,16 +165,21 @@ impl Node<'_> {
             return Err(task_error("k3s is not configured yet"));
         }
         if self.0.units.state(k3s::UNIT).await? == UnitState::Active
-            && let Err(reason) = self.0.cluster.take_restart_turn(&self.0.name).await
+            && let Err(reason) = self.take_restart_turn().await
         {
             self.set_problem(super::RESTART_DEFERRED, Some(reason));
             return Ok(TaskOutput::RestartDeferred);
         }
-        tokio::time::timeout(RESTART_WAIT, self.0.units.restart(k3s::UNIT))
-            .await
-            .unwrap_or(Ok(()))?;
+        self.briefly(self.0.units.restart(k3s::UNIT)).await?;
         crash_point!("k3s.restarted");
         Ok(TaskOutput::Plain)
+    }
+
+    async fn take_restart_turn(&self) -> Result<(), String> {
+        match self.0.k3s.has_outdated_token() {
+            true => Err(k3s::OUTDATED_TOKEN.to_owned()),
+            false => self.0.cluster.take_restart_turn(&self.0.name).await,
+        }
     }
 
     /// Waits until the API is ready or the engine's deadline ends the task. Logs each new cause of the wait.

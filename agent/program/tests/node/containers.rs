@@ -215,6 +215,52 @@ fn assert_restore_survives_agent_kill(node: &Node) {
     assert_eq!(view["state"], "succeeded", "{view}");
     let log = node.exec(&["cat", &format!("/var/lib/pbx-agent/restore/{id}.log")]);
     assert_eq!(log.matches("has been reset").count(), 1, "{log}");
+    node.wait_until("the removal of the reset's unit", |node| {
+        node.status_of(&["systemctl", "cat", &unit]) != Some(0)
+    });
+}
+
+// rule OP-3
+#[test]
+fn failed_reset_and_failed_start_show_the_reason_of_k3s() {
+    let node = Node::new();
+    node.wait_until("the first sync", |node| !node.report().is_null());
+    node.lab
+        .prepare_snapshot(&node.exec(&["cat", "/etc/rancher/k3s/config.yaml"]));
+    let restore = || {
+        let params = serde_json::json!({"snapshot": "snapshot", "source": "s3"});
+        let id = node.lab.post("cluster.restore", &params);
+        let view = || node.lab.portal.control().operation(&id).unwrap();
+        node.wait_until("the end of the restore", |_| view().ended_at.is_some());
+        serde_json::json!(view()).to_string()
+    };
+    let failing = r#"#!/bin/sh
+echo "level=fatal msg=\"wrong token $(sed -n 's/^token: "\(.*\)"/\1/p' /etc/rancher/k3s/config.yaml)\"" >&2
+exit 1
+"#;
+    node.lab.write_executable("failing", failing);
+    node.copy(&node.lab.path("failing").display().to_string(), "/failing");
+
+    node.exec(&["cp", "/usr/local/bin/k3s", "/working"]);
+    node.exec(&["cp", "/failing", "/usr/local/bin/k3s"]);
+    let view = restore();
+    let expected = "wrong token [redacted]; k3s keeps its previous data and is started";
+    assert!(view.contains(expected), "{view}");
+    assert_eq!(node.exec(&["systemctl", "is-active", "k3s"]), "active");
+    node.wait_until("the removal of the failed unit", |node| {
+        !(node.exec(&["systemctl", "list-units", "--all"])).contains("pbx-restore-")
+    });
+
+    node.exec(&["cp", "/working", "/usr/local/bin/k3s"]);
+    let change = r"s|Type=exec|Type=notify\nRestart=always\nRestartSec=5|; s|/bin/sleep|/failing|";
+    node.exec(&["sed", "-i", change, "/etc/systemd/system/k3s.service"]);
+    let view = restore();
+    let expected = "k3s failed to start: wrong token [redacted]";
+    assert!(view.contains(expected), "{view}");
+    node.wait_until("the problem", |node| {
+        let problems = node.report()["problems"].to_string();
+        problems.contains("k3s fails to start: wrong token [redacted]")
+    });
 }
 
 #[test]

@@ -46,6 +46,7 @@ use serde_json::{Value, json};
 use crate::kubernetes::VERSION;
 use crate::lab::{Lab, NODE, poll_delay};
 use crate::machine::{FIRST_ENTRY, KEY_ID};
+use crate::supervisor::JOIN_TOKEN;
 
 const AGENT_PATH: &str = "var/lib/pbx-agent/bin/pbx-agent";
 const REAL_BINARY: &str = env!("CARGO_BIN_EXE_pbx-agent");
@@ -668,8 +669,8 @@ fn update_agent<H: Host>(scenario: &mut Scenario<'_, H>, lab: &Lab) {
 fn rejoin<H: Host>(scenario: &mut Scenario<'_, H>, lab: &Lab, keys: &KeyHandle) {
     scenario.host.add_other_server(true);
     let params = Box::new(ServerRejoinParams {
-        server_url: lab.portal.agents_url.to_string(),
-        token: seal_to(keys, "a shared one"),
+        server_url: lab.serve_other_server(),
+        token: seal_to(keys, JOIN_TOKEN),
     });
     scenario.expect_ok(Task::StopK3s(StopReason::Rejoin(params.clone())));
     let clear = Task::ClearDatastore(params);

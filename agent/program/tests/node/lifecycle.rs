@@ -593,10 +593,10 @@ fn operate_on_the_cluster(node: &mut Node) {
         "the new image is the default"
     );
 
-    let server = node.lab.portal.agents_url.to_string();
+    let server = node.lab.serve_other_server();
     node.operate(
         "server.rejoin",
-        &json!({"server_url": server, "token": "a shared one"}),
+        &json!({"server_url": server, "token": crate::supervisor::JOIN_TOKEN}),
     );
     let data = node.lab.path("var/lib/rancher/k3s/server/db");
     assert!(!data.exists(), "k3s would continue with its old cluster");

@@ -1,6 +1,9 @@
 //! Fakes for the rest of a node: a k3s shell script, an S3 bucket backed by a directory, and a boot
 //! loader.
 
+#[path = "../../../../e2e/etcd_snapshot.rs"]
+mod etcd_snapshot;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -8,7 +11,6 @@ use axum::Router;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use protocol::hash::Sha256Hex;
-use sha2::{Digest as _, Sha256};
 
 use crate::lab::{Lab, NODE};
 
@@ -104,13 +106,8 @@ impl Lab {
             .lines()
             .find_map(|line| line.strip_prefix("token: "))
             .unwrap();
-        let hash = agent_core::pbx::k3s::token_hash(token.trim_matches('"'));
-        // The key straddles the boundary of two reads.
-        let mut snapshot = vec![7; 65_530];
-        snapshot.extend(format!("/bootstrap/{hash}").bytes());
-        snapshot.resize(17 * 4096, 7);
-        let hash = Sha256::digest(&snapshot);
-        snapshot.extend_from_slice(&hash);
+        let bootstrap = etcd_snapshot::bootstrap(token.trim_matches('"'), &serde_json::json!({}));
+        let snapshot = etcd_snapshot::snapshot(&[bootstrap]);
         fs::write(self.path("snapshot"), &snapshot).unwrap();
         fs::create_dir_all(self.path("bucket/f")).unwrap();
         fs::write(self.path("bucket/f/snapshot"), snapshot).unwrap();

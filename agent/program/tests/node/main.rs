@@ -28,6 +28,8 @@ mod machine;
 mod power;
 #[cfg(feature = "lab")]
 mod releases;
+#[cfg(feature = "lab")]
+mod supervisor;
 
 use lab::{CANARY, Lab, NODE};
 

@@ -13,6 +13,8 @@ use super::effects::{EffectCounter, TaskError};
 use super::{NO_BOOTSTRAP, Reset, SimHost, operation};
 use crate::cluster::Data;
 
+const UNDECRYPTABLE_TOKEN: &str = "the token cannot be decrypted";
+
 impl SimHost {
     pub(super) fn stop_for(
         &mut self,
@@ -31,7 +33,7 @@ impl SimHost {
             StopReason::Rejoin(params) => self.check_joinable(params)?,
         }
         effects.next()?;
-        self.stop_k3s();
+        self.stop_reversibly();
         Ok(TaskOutput::Plain)
     }
 
@@ -79,16 +81,18 @@ impl SimHost {
         let data = self.load_snapshot(snapshot, source)?;
         let operation = operation(record).ok_or("only an operation resets a cluster")?;
         // A reboot may have restarted k3s since the stop step.
-        self.stop_k3s();
+        self.stop_reversibly();
         if self.cluster().is_served_by_other(&self.server.node) {
             return Err("k3s still runs on another server".into());
         }
         effects.next()?;
+        self.skip_all_manifests();
         self.resets.insert(operation.clone(), Reset::Begun);
         effects.next()?;
         self.cluster()
             .reset_to(data)
             .map_err(|node| format!("k3s still runs on {node}"))?;
+        self.stop_is_reversible = false;
         self.resets.insert(operation.clone(), Reset::Complete);
         Ok(TaskOutput::Plain)
     }
@@ -110,12 +114,15 @@ impl SimHost {
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
         let operation = operation(record).ok_or("only an operation clears a datastore")?;
-        self.check_joinable(params)?;
+        // The other server is not checked again, because the etcd member may be gone by now.
+        self.open_one(&params.token).ok_or(UNDECRYPTABLE_TOKEN)?;
         // A reboot may have restarted k3s since the stop step.
-        self.stop_k3s();
+        self.stop_reversibly();
         effects.next()?;
+        self.skip_all_manifests();
         self.join_url = Some(params.server_url.clone());
         effects.next()?;
+        self.stop_is_reversible = false;
         self.has_datastore = false;
         self.set_aside.insert(operation.clone());
         Ok(TaskOutput::Plain)
@@ -136,9 +143,7 @@ impl SimHost {
 
     /// Checks that the token decrypts and that another server is up to join.
     pub(super) fn check_joinable(&self, params: &ServerRejoinParams) -> Result<(), String> {
-        if self.open_one(&params.token).is_none() {
-            return Err("the token cannot be decrypted".to_owned());
-        }
+        self.open_one(&params.token).ok_or(UNDECRYPTABLE_TOKEN)?;
         match self.cluster().is_served_by_other(&self.server.node) {
             true => Ok(()),
             false => Err(format!("cannot reach {}", params.server_url)),

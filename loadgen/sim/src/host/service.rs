@@ -29,6 +29,9 @@ impl SimHost {
         for DropIn { name, content } in bootstrap.drop_ins.iter().flat_map(|it| it.files()) {
             self.drop_ins.insert(name, content);
         }
+        if bootstrap.joins {
+            self.skip_all_manifests();
+        }
         self.k3s_configured = true;
         Ok(TaskOutput::Plain)
     }
@@ -42,6 +45,7 @@ impl SimHost {
             return Err(NO_CONFIG.into());
         }
         effects.next()?;
+        self.stop_is_reversible = false;
         self.k3s_enabled = true;
         if self.k3s == K3s::Stopped {
             self.start_k3s(now);
@@ -94,6 +98,24 @@ impl SimHost {
         } else {
             self.has_datastore = true;
             self.k3s = self.starting_state(now);
+        }
+    }
+
+    /// The first-start manifests must not overwrite the objects of a cluster that the server joins or restores.
+    pub(super) fn skip_all_manifests(&mut self) {
+        let manifests = self.bootstrap.iter().flat_map(|it| &it.manifests);
+        (self.skipped_manifests).extend(manifests.map(|(addon, _)| addon.clone()));
+    }
+
+    pub(super) fn stop_reversibly(&mut self) {
+        self.stop_is_reversible |= self.k3s != K3s::Stopped;
+        self.stop_k3s();
+    }
+
+    /// Starts k3s again after an operation has failed between its stop and its destructive step.
+    pub(super) fn undo_stop(&mut self, now: Monotonic) {
+        if std::mem::take(&mut self.stop_is_reversible) && self.k3s == K3s::Stopped {
+            self.start_k3s(now);
         }
     }
 

@@ -414,6 +414,23 @@ fn crash_while_clearing_datastore_leaves_evidence_and_no_new_cluster() {
     assert!(matches!(evidence, Evidence::Unclear(_)), "{evidence:?}");
 }
 
+// rule OP-12
+#[test]
+fn failure_after_the_stop_starts_k3s_only_if_it_was_running() {
+    for (was_running, expected) in [(true, UnitState::Active), (false, UnitState::Inactive)] {
+        let (mut fixture, _other, mut params) = two_servers();
+        if !was_running {
+            fixture.host.stop_k3s();
+        }
+        let stop = Task::StopK3s(StopReason::Rejoin(params.clone()));
+        fixture.run(stop).unwrap();
+        params.token = Sealed::from_bytes(vec![0; 64]);
+        fixture.run(Task::ClearDatastore(params)).unwrap_err();
+        let later = fixture.now.plus_ms(600_000);
+        assert_eq!(fixture.host.observe(later).k3s.unit, expected);
+    }
+}
+
 #[test]
 fn rejoin_requires_and_waits_for_another_server() {
     let (mut fixture, mut other, params) = two_servers();

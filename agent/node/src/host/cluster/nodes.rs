@@ -155,12 +155,39 @@ impl Cluster {
         Ok(lease.and_then(|lease| lease.spec?.renew_time))
     }
 
-    /// Deletes a Node, unless it has been replaced.
+    /// Deletes a Node, unless it has been replaced. k3s then removes its etcd member.
     pub(in crate::host) async fn delete_node(&self, node: &NodeName, uid: &Uid) -> Result<()> {
+        // The mark of an earlier member's removal stays after a rejoin, and would make k3s keep the current member.
+        if let Some(current) = self.node(node).await?.filter(|it| super::uid(it) == *uid)
+            && [MEMBER, REMOVED]
+                .iter()
+                .all(|key| current.annotations().contains_key(*key))
+        {
+            let patch = json!({"metadata": {"uid": uid.0, "annotations": {REMOVED: null}}});
+            self.patch_node(node, patch).await?;
+        }
         self.delete::<Node>(&self.all().await?, node.as_str(), uid)
             .await?;
         crash_point!("node.deleted");
         Ok(())
+    }
+
+    /// Waits for the finalizers of a deleted Node, one of which removes its etcd member.
+    pub(in crate::host) async fn wait_for_deletion(
+        &self,
+        node: &NodeName,
+        uid: &Uid,
+    ) -> Result<()> {
+        for _ in 0..REMOVAL_SECONDS_MAX {
+            // Requests can fail while etcd elects a leader.
+            if (self.node(node).await).is_ok_and(|it| it.is_none_or(|it| super::uid(&it) != *uid)) {
+                return Ok(());
+            }
+            wait(Duration::from_secs(1)).await;
+        }
+        Err(ApiError::Unexpected(format!(
+            "the deleted Node {node} is still listed; check its finalizers, and that etcd has a quorum"
+        )))
     }
 }
 

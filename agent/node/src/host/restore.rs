@@ -1,0 +1,115 @@
+//! The tasks of `cluster.restore` that check the snapshot and reset the cluster to it (OP-3).
+
+use std::path::PathBuf;
+
+use agent_core::machine::Evidence;
+use agent_core::pbx::k3s::token_hash;
+use agent_core::pbx::task::RestoreSource;
+use protocol::id::{OperationId, SnapshotName};
+use serde_json::Value;
+use zeroize::Zeroizing;
+
+use super::datastore::LogSink;
+use super::encryption::Keys;
+use super::k3s::ENCRYPTION;
+use super::snapshot::{SnapshotError, required_encryption};
+use super::{Node, TaskError, retention, task_error};
+
+/// A snapshot that this node can restore.
+struct RestorePlan {
+    file: PathBuf,
+    /// The changes to k3s's configuration.
+    settings: Vec<(&'static str, Value)>,
+}
+
+impl Node<'_> {
+    /// Stops k3s, but only after all checks have passed (R37).
+    pub(super) async fn stop_for_restore(
+        &self,
+        operation: &OperationId,
+        snapshot: &SnapshotName,
+        source: &RestoreSource,
+        expected_token_hash: Option<&str>,
+    ) -> Result<(), TaskError> {
+        let own_hash = token_hash(self.own_token()?.trim());
+        if expected_token_hash.is_some_and(|hash| hash != own_hash) {
+            return Err(SnapshotError::ForeignToken.into());
+        }
+        // The check is skipped if the API is down, because that is when a restore is needed.
+        let others = self.0.cluster.other_servers(&self.0.name).await;
+        if let Some(other) = others.unwrap_or_default().first() {
+            return Err(TaskError(format!(
+                "k3s still runs on {other}: stop it there first"
+            )));
+        }
+        self.plan_restore(snapshot, source).await?;
+        self.prepare_stop(operation).await?;
+        self.stop_k3s().await
+    }
+
+    pub(super) async fn reset(
+        &self,
+        operation: &OperationId,
+        snapshot: &SnapshotName,
+        source: &RestoreSource,
+        log: LogSink<'_>,
+    ) -> Result<(), TaskError> {
+        let (datastore, units) = (&self.0.datastore, &self.0.units);
+        let stop = self.prepare_stop(operation).await?;
+        let plan = self.plan_restore(snapshot, source).await?;
+        // A reboot may have started k3s again.
+        self.stop_k3s().await?;
+        datastore.back_up_key_file(operation)?;
+        self.0.k3s.skip_all_manifests()?;
+        self.0.k3s.set_membership(&plan.settings)?;
+        if let Err(error) = datastore.reset(operation, &plan.file, units, log).await {
+            // A shutdown also ends the wait. The reset may then be complete, or still running.
+            if matches!(datastore.is_resetting(units).await, Ok(false))
+                && matches!(
+                    datastore.reset_evidence(operation, units).await,
+                    Evidence::Unclear(_)
+                )
+                && let Err(error) = datastore.put_back(stop.data)
+            {
+                log(&format!("cannot put the previous datastore back: {error}"));
+            }
+            return Err(error.into());
+        }
+        retention::prune_datastores(&self.0.root);
+        Ok(())
+    }
+
+    async fn plan_restore(
+        &self,
+        name: &SnapshotName,
+        source: &RestoreSource,
+    ) -> Result<RestorePlan, TaskError> {
+        let (datastore, k3s) = (&self.0.datastore, &self.0.k3s);
+        let bucket = match source {
+            RestoreSource::Local => None,
+            RestoreSource::S3(source) => Some(self.bucket_of(source)?),
+        };
+        let file = datastore.prepare_snapshot(name, bucket.as_ref()).await?;
+        // An unreadable key file counts as none. A restore is the way to replace it, and it is copied first.
+        let own_keys = Keys::of_node(&self.0.root).unwrap_or_default();
+        let (path, token) = (file.clone(), self.own_token()?);
+        let check = move || required_encryption(&path, token.trim(), &own_keys);
+        let encrypts = tokio::task::spawn_blocking(check).await?;
+        let encrypts = encrypts.inspect_err(|_| datastore.discard_fetched())?;
+
+        let mut settings = vec![(ENCRYPTION, encrypts.into())];
+        if k3s.settings().contains_key("server") {
+            // An empty value overrides a `server` in config.yaml.
+            settings.extend([("server", "".into()), ("cluster-init", true.into())]);
+        }
+        k3s.check_membership(&settings)?;
+        Ok(RestorePlan { file, settings })
+    }
+
+    fn own_token(&self) -> Result<Zeroizing<String>, TaskError> {
+        let token = self.0.k3s.token();
+        token.ok_or_else(|| {
+            task_error("cannot find the server token; set `token` in k3s's config.yaml")
+        })
+    }
+}

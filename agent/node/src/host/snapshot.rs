@@ -1,0 +1,128 @@
+//! Finds out from a snapshot's content whether this node can run the cluster in it (OP-3).
+//!
+//! k3s notices a wrong token only after it has replaced the datastore, and never notices a missing encryption key.
+
+mod bolt;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::num::NonZeroU32;
+use std::path::Path;
+
+use agent_core::pbx::k3s::token_hash;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use prost::Message as _;
+use ring::{aead, pbkdf2};
+use zeroize::Zeroizing;
+
+use self::bolt::Database;
+use super::encryption::{KEY_FILE, Keys};
+use super::supervisor::Token;
+
+const PBKDF2_ROUNDS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not zero");
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SnapshotError {
+    #[error("the snapshot is damaged: {0}")]
+    Unreadable(#[from] io::Error),
+    #[error(
+        "the snapshot was taken with another token than this node's; choose a snapshot of this cluster, or, after \
+         `k3s token rotate`, set `token` in k3s's configuration to the one that was valid when the snapshot was taken"
+    )]
+    ForeignToken,
+    #[error("the snapshot is damaged: its certificates and keys cannot be decrypted")]
+    Undecryptable,
+    #[error(
+        "the key of {count} Secret(s) in the snapshot, such as {example}, is not in the snapshot, and k3s would not start; {remedy}"
+    )]
+    MissingKey {
+        count: usize,
+        example: String,
+        remedy: String,
+    },
+}
+
+/// The fields of etcd's `mvccpb.KeyValue` that are needed here.
+#[derive(prost::Message)]
+struct Revision {
+    #[prost(bytes, tag = 1)]
+    key: Vec<u8>,
+    #[prost(bytes, tag = 5)]
+    value: Vec<u8>,
+}
+
+/// Checks a snapshot against the node's token and encryption keys. Returns the `secrets-encryption` setting that it needs.
+pub(super) fn required_encryption(
+    file: &Path,
+    token: &str,
+    own_keys: &Keys,
+) -> Result<bool, SnapshotError> {
+    let database = Database::open(file)?;
+    let key = format!("/bootstrap/{}", token_hash(token));
+    let bootstrap = current_values(&database, &key, <[u8]>::to_vec)?.remove(&b""[..]);
+    let bootstrap = bootstrap.ok_or(SnapshotError::ForeignToken)?;
+    let stored_keys = decrypt(Token::parse(token).password, &bootstrap)
+        .and_then(|data| Keys::of_bootstrap(&data).ok())
+        .ok_or(SnapshotError::Undecryptable)?;
+
+    // A reset installs the snapshot's keys. If it has none, the node keeps its own.
+    let keys = stored_keys.as_ref().unwrap_or(own_keys);
+    let secrets = current_values(&database, "/registry/secrets/", |it| keys.can_decrypt(it))?;
+    let mut lost = secrets.iter().filter(|(_, it)| **it == Some(false));
+    if let Some((name, _)) = lost.next() {
+        return Err(SnapshotError::MissingKey {
+            count: lost.count() + 1,
+            example: String::from_utf8_lossy(name).into_owned(),
+            remedy: match stored_keys {
+                Some(_) => "choose another snapshot".to_owned(),
+                None => format!("copy {KEY_FILE} from the server that took the snapshot"),
+            },
+        });
+    }
+    Ok(stored_keys.is_some() || secrets.values().any(Option::is_some))
+}
+
+/// Summarizes the value of each key that starts with `prefix`, by the rest of the key. A snapshot also holds earlier values
+/// and deleted keys, which are left out.
+fn current_values<T>(
+    database: &Database,
+    prefix: &str,
+    summarize: impl Fn(&[u8]) -> T,
+) -> io::Result<BTreeMap<Vec<u8>, T>> {
+    let mut values = BTreeMap::new();
+    // The bucket's keys are revision numbers. That of a deletion has a `t` after its 17 bytes.
+    database.for_each(b"key", &mut |number, encoded| {
+        let revision = Revision::decode(encoded)?;
+        if let Some(name) = revision.key.strip_prefix(prefix.as_bytes()) {
+            match number.get(17) {
+                Some(b't') => values.remove(name),
+                _ => values.insert(name.to_vec(), summarize(&revision.value)),
+            };
+        }
+        Ok(())
+    })?;
+    Ok(values)
+}
+
+/// Decrypts k3s's bootstrap data: `SALT:BASE64(nonce, ciphertext)`, in AES-GCM with a key derived from the password.
+fn decrypt(password: &str, stored: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+    let (salt, sealed) = str::from_utf8(stored).ok()?.split_once(':')?;
+    let mut key = Zeroizing::new([0; 32]);
+    pbkdf2::derive(
+        pbkdf2::PBKDF2_HMAC_SHA1,
+        PBKDF2_ROUNDS,
+        salt.as_bytes(),
+        password.as_bytes(),
+        &mut *key,
+    );
+    let key = aead::LessSafeKey::new(aead::UnboundKey::new(&aead::AES_256_GCM, &*key).ok()?);
+    let mut sealed = Zeroizing::new(BASE64.decode(sealed).ok()?);
+    let (nonce, ciphertext) = sealed.split_first_chunk_mut()?;
+    let nonce = aead::Nonce::assume_unique_for_key(*nonce);
+    let data = key.open_in_place(nonce, aead::Aad::empty(), ciphertext);
+    Some(Zeroizing::new(data.ok()?.to_vec()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,129 @@
+//! Reads one bucket of a bbolt database, which is the format of etcd's snapshots.
+//!
+//! The maintained readers map the whole file into memory. This one holds a page at a time, and treats the file as untrusted.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+const MAGIC_AND_VERSION: (u32, u32) = (0xED0C_DAED, 2);
+/// The size of a page's header, of each of its elements, and of a bucket's header.
+const HEADER_BYTES: usize = 16;
+const BRANCH: u16 = 1;
+const LEAF: u16 = 2;
+/// A page grows to fit a few values, and etcd limits each to 1.5 MiB by default.
+const PAGE_BYTES_MAX: u64 = 256 << 20;
+
+type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> io::Result<()>;
+
+pub(super) struct Database {
+    file: File,
+    page_bytes: u64,
+    root: u64,
+}
+
+impl Database {
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        let file = File::open(path)?;
+        // The first two pages describe the last two transactions.
+        let meta = |offset| {
+            let mut page = [0; 80];
+            file.read_exact_at(&mut page, offset)?;
+            match (u32_at(&page, 16)?, u32_at(&page, 20)?) == MAGIC_AND_VERSION {
+                true => Ok((u64_at(&page, 64)?, u64_at(&page, 32)?, u32_at(&page, 24)?)),
+                false => Err(invalid("it is not an etcd database")),
+            }
+        };
+        let first = meta(0)?;
+        let (_transaction, root, page_bytes) = first.max(meta(first.2.into())?);
+        if page_bytes < 512 {
+            return Err(invalid("its page size is invalid"));
+        }
+        Ok(Self {
+            file,
+            page_bytes: page_bytes.into(),
+            root,
+        })
+    }
+
+    /// Visits the keys and values of a top-level bucket, in the order of the keys.
+    pub(super) fn for_each(&self, bucket: &[u8], visit: Visitor<'_>) -> io::Result<()> {
+        let mut header = None;
+        self.walk(self.root, &mut |key, value| {
+            if key == bucket {
+                header = Some(value.to_vec());
+            }
+            Ok(())
+        })?;
+        let header = header.ok_or_else(|| invalid("it has no keys"))?;
+        match u64_at(&header, 0)? {
+            // A small bucket's only page follows its header.
+            0 => visit_page(header.get(HEADER_BYTES..).unwrap_or_default(), visit).map(drop),
+            root => self.walk(root, visit),
+        }
+    }
+
+    fn walk(&self, root: u64, visit: Visitor<'_>) -> io::Result<()> {
+        // A tree visits no page twice, so this budget ends a cycle.
+        let mut unread = self.file.metadata()?.len();
+        let mut pending = vec![root];
+        while let Some(id) = pending.pop() {
+            let offset = id.saturating_mul(self.page_bytes);
+            let mut header = [0; HEADER_BYTES];
+            self.file.read_exact_at(&mut header, offset)?;
+            let size = (u64::from(u32_at(&header, 12)?) + 1) * self.page_bytes;
+            if size > unread.min(PAGE_BYTES_MAX) {
+                return Err(invalid("its pages do not form a tree"));
+            }
+            unread -= size;
+            let mut page = vec![0; size as usize];
+            self.file.read_exact_at(&mut page, offset)?;
+            pending.extend(visit_page(&page, visit)?.into_iter().rev());
+        }
+        Ok(())
+    }
+}
+
+/// Visits the entries of a leaf, or returns the children of a branch.
+fn visit_page(page: &[u8], visit: Visitor<'_>) -> io::Result<Vec<u64>> {
+    let [kind, count] = [8, 10].map(|at| array_at(page, at).map(u16::from_le_bytes));
+    let elements = (1..=usize::from(count?)).map(|index| index * HEADER_BYTES);
+    match kind? {
+        BRANCH => elements.map(|at| u64_at(page, at + 8)).collect(),
+        LEAF => {
+            for at in elements {
+                let field = |offset| u32_at(page, at + offset).map(|it| it as usize);
+                let (start, key_bytes) = (at + field(4)?, field(8)?);
+                let entry = slice_at(page, start, key_bytes + field(12)?)?;
+                let (key, value) = entry.split_at(key_bytes);
+                visit(key, value)?;
+            }
+            Ok(Vec::new())
+        }
+        _ => Err(invalid("a page is of an unknown kind")),
+    }
+}
+
+fn slice_at(bytes: &[u8], at: usize, length: usize) -> io::Result<&[u8]> {
+    let slice = bytes.get(at..at + length);
+    slice.ok_or_else(|| invalid("an entry lies outside its page"))
+}
+
+fn array_at<const N: usize>(bytes: &[u8], at: usize) -> io::Result<[u8; N]> {
+    let mut array = [0; N];
+    array.copy_from_slice(slice_at(bytes, at, N)?);
+    Ok(array)
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> io::Result<u32> {
+    array_at(bytes, at).map(u32::from_le_bytes)
+}
+
+fn u64_at(bytes: &[u8], at: usize) -> io::Result<u64> {
+    array_at(bytes, at).map(u64::from_le_bytes)
+}
+
+fn invalid(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
+}

@@ -1,0 +1,65 @@
+"""The files that k3s's servers share, and their encrypted copy in etcd (pkg/bootstrap and pkg/cluster/encrypt.go in k3s)."""
+
+import base64
+import hashlib
+import json
+import os
+import uuid
+from pathlib import Path
+
+from Crypto.Cipher import AES
+
+from processes import write
+
+# Paths under `server`, by their names in the bootstrap data.
+SHARED = {"ServiceKey": "tls/service.key", "IPSECKey": "cred/ipsec.psk"}
+KEY_FILE = "cred/encryption-config.json"
+
+
+def password(token: str) -> str:
+    return token.strip().split(":")[-1]
+
+
+def etcd_key(token: str) -> str:
+    return "/bootstrap/" + hashlib.sha256(password(token).encode()).hexdigest()[:12]
+
+
+class Files:
+    """k3s reads and writes the encryption key only while `secrets-encryption` is on."""
+
+    def __init__(self, server: Path, encrypts: bool) -> None:
+        paths = SHARED | ({"EncryptionConfig": KEY_FILE} if encrypts else {})
+        self.paths = {name: server / path for name, path in paths.items()}
+
+    def generate_missing(self) -> None:
+        key = {"name": "aescbckey", "secret": base64.b64encode(os.urandom(32)).decode()}
+        resources = [{"resources": ["secrets"], "providers": [{"aescbc": {"keys": [key]}}, {"identity": {}}]}]
+        config = {"kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1", "resources": resources}
+        for name, path in self.paths.items():
+            if not path.exists():
+                write(path, json.dumps(config) if name == "EncryptionConfig" else uuid.uuid4().hex)
+
+    def read(self) -> bytes:
+        files = {name: {"Content": base64.b64encode(path.read_bytes()).decode()} for name, path in self.paths.items()}
+        return json.dumps(files).encode()
+
+    def write(self, data: bytes) -> None:
+        for name, file in json.loads(data).items():
+            if name in self.paths:
+                write(self.paths[name], base64.b64decode(file["Content"]))
+
+
+def derive_key(token: str, salt: str) -> bytes:
+    return hashlib.pbkdf2_hmac("sha1", password(token).encode(), salt.encode(), 4096, 32)
+
+
+def encrypt(token: str, data: bytes) -> str:
+    salt, nonce = os.urandom(8).hex(), os.urandom(12)
+    ciphertext, tag = AES.new(derive_key(token, salt), AES.MODE_GCM, nonce=nonce).encrypt_and_digest(data)
+    return f"{salt}:{base64.b64encode(nonce + ciphertext + tag).decode()}"
+
+
+def decrypt(token: str, stored: str) -> bytes:
+    salt, encoded = stored.split(":")
+    sealed = base64.b64decode(encoded)
+    return AES.new(derive_key(token, salt), AES.MODE_GCM, nonce=sealed[:12]).decrypt_and_verify(sealed[12:-16], sealed[-16:])

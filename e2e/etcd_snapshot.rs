@@ -1,0 +1,70 @@
+//! Writes small etcd snapshots with k3s's bootstrap data, for tests without etcd. The `cluster` tier uses real ones.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use ring::{aead, pbkdf2};
+use sha2::{Digest as _, Sha256};
+
+pub(crate) const PAGE_BYTES: usize = 4096;
+
+/// The key and the value under which k3s stores `files`.
+pub(crate) fn bootstrap(password: &str, files: &serde_json::Value) -> (String, Option<Vec<u8>>) {
+    let (mut key, rounds) = ([0; 32], 4096.try_into().unwrap());
+    let kind = pbkdf2::PBKDF2_HMAC_SHA1;
+    pbkdf2::derive(kind, rounds, b"salt", password.as_bytes(), &mut key);
+    let key = aead::LessSafeKey::new(aead::UnboundKey::new(&aead::AES_256_GCM, &key).unwrap());
+    let (mut data, nonce) = (files.to_string().into_bytes(), [1; 12]);
+    let unique = aead::Nonce::assume_unique_for_key(nonce);
+    key.seal_in_place_append_tag(unique, aead::Aad::empty(), &mut data)
+        .unwrap();
+    let value = format!("salt:{}", BASE64.encode([&nonce[..], &data].concat()));
+    let hash = agent_core::pbx::k3s::token_hash(password);
+    (format!("/bootstrap/{hash}"), Some(value.into_bytes()))
+}
+
+/// A snapshot with these writes, where `None` deletes a key. Page 3 is a branch with one leaf for each write.
+pub(crate) fn snapshot(history: &[(String, Option<Vec<u8>>)]) -> Vec<u8> {
+    let meta = [0xED0C_DAED, 2, PAGE_BYTES as u32, 0, 2, 0].map(u32::to_le_bytes);
+    let meta = page(4, 0, meta.as_flattened());
+    let children = (4..)
+        .take(history.len())
+        .map(|id| [0, id].map(u64::to_le_bytes));
+    let children: Vec<u8> = children.flatten().flatten().collect();
+    let bucket = leaf(b"key", [3, 0].map(u64::to_le_bytes).as_flattened());
+    let mut file = [
+        meta.clone(),
+        meta,
+        bucket,
+        page(1, history.len(), &children),
+    ]
+    .concat();
+    for (number, (key, value)) in (1_u64..).zip(history) {
+        let mut revision = [&number.to_be_bytes()[..], b"_", &[0; 8]].concat();
+        revision.extend(value.is_none().then_some(b't'));
+        let value = value.as_deref().unwrap_or_default();
+        let encoded = [field(1, key.as_bytes()), field(5, value)].concat();
+        file.extend(leaf(&revision, &encoded));
+    }
+    let hash = Sha256::digest(&file);
+    file.extend_from_slice(&hash);
+    file
+}
+
+/// A protobuf field of less than 16 KiB.
+fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
+    let length = [bytes.len() as u8 | 0x80, (bytes.len() >> 7) as u8];
+    [&[number << 3 | 2][..], &length, bytes].concat()
+}
+
+fn leaf(key: &[u8], value: &[u8]) -> Vec<u8> {
+    let element = [0, 16, key.len() as u32, value.len() as u32].map(u32::to_le_bytes);
+    page(2, 1, &[element.as_flattened(), key, value].concat())
+}
+
+fn page(kind: u16, count: usize, body: &[u8]) -> Vec<u8> {
+    let header = [0, 0, 0, 0, kind, count as u16, 0, 0].map(u16::to_le_bytes);
+    let mut page = [header.as_flattened(), body].concat();
+    assert!(page.len() <= PAGE_BYTES);
+    page.resize(PAGE_BYTES, 0);
+    page
+}
