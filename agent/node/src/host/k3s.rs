@@ -96,6 +96,14 @@ impl K3sFiles {
         files.rfind(|file| read_settings(file).contains_key(key))
     }
 
+    /// The value with which a drop-in overrides the main file.
+    pub(super) fn drop_in_text(&self, key: &str) -> Option<String> {
+        let file = self
+            .source_of(key)
+            .filter(|it| *it != self.0.path(CONFIG))?;
+        Some(read_settings(&file).get(key)?.as_str()?.to_owned())
+    }
+
     /// Fails if [`K3sFiles::set_membership`] would have no effect, because a later drop-in has another value.
     pub(super) fn check_membership(
         &self,

@@ -9,6 +9,7 @@ use protocol::id::NodeName;
 use protocol::pbx::enroll::K3sBootstrap;
 use protocol::pbx::sync::UnitState;
 use serde_json::Value;
+use zeroize::Zeroizing;
 
 use super::datastore::LogSink;
 use super::join::{JoinError, JoinPlan};
@@ -81,15 +82,26 @@ impl Node<'_> {
         server: &str,
         k3s: &K3sBootstrap,
     ) -> Result<Option<JoinPlan>, TaskError> {
-        let open = |sealed| {
-            self.records()
-                .open_sealed(sealed)
-                .ok_or_else(|| task_error("cannot decrypt the k3s tokens"))
+        let effective = |key, sealed| {
+            let own = || {
+                Some(
+                    self.records()
+                        .open_sealed(sealed)?
+                        .expose_text()?
+                        .to_owned(),
+                )
+            };
+            let token = self
+                .0
+                .k3s
+                .drop_in_text(key)
+                .or_else(own)
+                .map(Zeroizing::new);
+            token.ok_or_else(|| task_error("cannot decrypt the k3s tokens"))
         };
-        let (token, agent_token) = (open(&k3s.token)?, open(&k3s.agent_token)?);
-        let [token, agent_token] =
-            [&token, &agent_token].map(|it| it.expose_text().unwrap_or_default());
-        match self.plan_join(server, token, agent_token).await {
+        let token = effective("token", &k3s.token)?;
+        let agent_token = effective("agent-token", &k3s.agent_token)?;
+        match self.plan_join(server, &token, &agent_token).await {
             Ok((_, plan)) => Ok(Some(plan)),
             Err(JoinError::Supervisor(error @ SupervisorError::Unavailable(_)))
                 if k3s.config.contains_key(k3s::ENCRYPTION) =>

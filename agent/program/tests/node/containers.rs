@@ -227,8 +227,11 @@ fn failed_reset_and_failed_start_show_the_reason_of_k3s() {
     node.wait_until("the first sync", |node| !node.report().is_null());
     node.lab
         .prepare_snapshot(&node.exec(&["cat", "/etc/rancher/k3s/config.yaml"]));
+    let snapshots = "/var/lib/rancher/k3s/server/db/snapshots";
+    node.exec(&["mkdir", "-p", snapshots]);
+    node.copy(&node.lab.path("snapshot").display().to_string(), snapshots);
     let restore = || {
-        let params = serde_json::json!({"snapshot": "snapshot", "source": "s3"});
+        let params = serde_json::json!({"snapshot": "snapshot", "source": "local"});
         let id = node.lab.post("cluster.restore", &params);
         let view = || node.lab.portal.control().operation(&id).unwrap();
         node.wait_until("the end of the restore", |_| view().ended_at.is_some());
