@@ -1,6 +1,6 @@
 //! Reads one bucket of a bbolt database, which is the format of etcd's snapshots.
 //!
-//! The maintained readers map the whole file into memory. This one holds a page at a time, and treats the file as untrusted.
+//! It holds one page in memory at a time, and treats the file as untrusted.
 
 use std::fs::File;
 use std::io;
