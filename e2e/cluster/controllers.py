@@ -1,4 +1,4 @@
-"""Stand-ins for the kubelet and for k3s's etcd member and Helm controllers. Each call is one reconciliation."""
+"""Stand-ins for the kubelet and for k3s's Helm controller. Each call is one reconciliation."""
 
 import base64
 import gzip
@@ -12,8 +12,8 @@ from typing import Any
 from k3s import K3s
 from klipper import delete_pods, revisions, run_pod
 from kube import CHARTS, JOBS, LEASES, NODES, SECRETS, Kube
+from members import MEMBER
 
-ETCD = "etcd.k3s.cattle.io"
 BOOT_ID = "proc/sys/kernel/random/boot_id"
 CONFIG_HASH = "helmcharts.helm.cattle.io/configHash"
 MANAGED_BY = "helmcharts.cattle.io/managed-by"
@@ -30,9 +30,7 @@ def register_node(k3s: K3s, name: str) -> None:
         if not kube.get(f"{collection}/{name}"):
             kube.create(collection, name, {"labels": {"kubernetes.io/hostname": name}})
     labels = {"node-role.kubernetes.io/control-plane": "true"}
-    kube.patch(
-        f"{NODES}/{name}", metadata={"labels": labels, "annotations": {f"{ETCD}/node-name": (k3s.db / "name").read_text()}}
-    )
+    kube.patch(f"{NODES}/{name}", metadata={"labels": labels, "annotations": {MEMBER: (k3s.db / "name").read_text()}})
     status = {
         "conditions": [{"type": "Ready", "status": "True"}],
         "addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
@@ -46,17 +44,6 @@ def kubelet(kube: Kube, name: str) -> None:
     for pod in kube.get("/api/v1/pods")["items"]:
         if "deletionTimestamp" in pod["metadata"]:
             kube.delete("/api/v1/namespaces/{namespace}/pods/{name}".format(**pod["metadata"]))
-
-
-def remove_members(k3s: K3s, own: str) -> None:
-    for node in k3s.kube.get(NODES)["items"]:
-        name, annotations = node["metadata"]["name"], node["metadata"].get("annotations", {})
-        if name != own and annotations.get(f"{ETCD}/remove") == "true" and f"{ETCD}/removed-node-name" not in annotations:
-            member = annotations[f"{ETCD}/node-name"]
-            if member_id := k3s.members().get(member):
-                k3s.etcdctl("member", "remove", member_id)
-            done = {f"{ETCD}/remove": None, f"{ETCD}/node-name": None, f"{ETCD}/removed-node-name": member}
-            k3s.kube.patch(f"{NODES}/{name}", metadata={"annotations": done})
 
 
 def define_helm(kube: Kube, is_old: bool = False) -> None:

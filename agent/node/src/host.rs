@@ -417,7 +417,9 @@ impl<'a> Node<'a> {
                 }
             }
             Task::CollectDiagnostics => {
-                return Ok(TaskOutput::Collected(diagnose::collect(&self.0).await));
+                return Ok(TaskOutput::Collected(
+                    diagnose::collect(&self.0, &self.redactor()).await,
+                ));
             }
             Task::Cordon(node) => return self.cordon(task, node).await,
             Task::Evict(node) => {
@@ -713,7 +715,7 @@ impl port::Host<Agent> for Node<'_> {
         // Built on demand, because most tasks log nothing.
         let mut redactor = None;
         let mut log_line = |line: &str| {
-            let redactor = redactor.get_or_insert_with(|| self.k3s_redactor());
+            let redactor = redactor.get_or_insert_with(|| self.redactor());
             log.write(&k3s_log::printable(line, redactor));
         };
         let result = self.run_task(task, &mut log_line).await;
@@ -745,7 +747,7 @@ impl port::Host<Agent> for Node<'_> {
 
     async fn probe(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
         match self.evidence_of(task).await {
-            Evidence::Unclear(findings) => Evidence::Unclear(self.k3s_redactor().redact(&findings)),
+            Evidence::Unclear(findings) => Evidence::Unclear(self.redactor().redact(&findings)),
             evidence => evidence,
         }
     }

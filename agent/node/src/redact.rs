@@ -23,6 +23,7 @@ const YAML_EXCERPT_BYTES: usize = 7;
 pub(crate) struct Redactor {
     /// In lower case, and never empty.
     forms: Zeroizing<Vec<Vec<u8>>>,
+    hides_everything: bool,
 }
 
 impl Redactor {
@@ -41,7 +42,18 @@ impl Redactor {
         forms.retain(|form| !form.is_empty());
         forms.sort_unstable();
         forms.dedup();
-        Self { forms }
+        Self {
+            forms,
+            hides_everything: false,
+        }
+    }
+
+    /// For a caller that cannot read the secrets.
+    pub(crate) fn everything() -> Self {
+        Self {
+            forms: Zeroizing::default(),
+            hides_everything: true,
+        }
     }
 
     /// Returns `text` with `[redacted]` in place of each match.
@@ -63,7 +75,7 @@ impl Redactor {
 
     /// For each byte of `text`, whether it is part of a match.
     fn matches(&self, text: &[u8]) -> Vec<bool> {
-        let mut is_secret = vec![false; text.len()];
+        let mut is_secret = vec![self.hides_everything; text.len()];
         let mut harmless: HashSet<&[u8]> = text.windows(FRAGMENT_BYTES).collect();
         for form in self.forms.iter() {
             for fragment in form.windows(FRAGMENT_BYTES) {

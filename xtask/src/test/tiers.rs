@@ -155,7 +155,7 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "firmware",
         description: "that machine returns from broken images and agents, and survives power cuts (needs root)",
-        min_count: 9,
+        min_count: 10,
         run: pytest::firmware,
     },
     Tier {

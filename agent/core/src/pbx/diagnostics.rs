@@ -63,10 +63,23 @@ const SECRET_KEYWORDS: [&str; 9] = [
 
 /// Builds a bundle from the lines that the host collected.
 pub fn bundle(collected: impl IntoIterator<Item = (Section, Vec<LogLine>)>) -> DiagCollectResult {
-    let mut sections: Vec<(Section, Vec<String>)> = collected
-        .into_iter()
-        .map(|(section, lines)| (section, lines.into_iter().map(without_secret).collect()))
-        .collect();
+    let redact = |lines: Vec<LogLine>| lines.into_iter().map(without_secret).collect();
+    let sections = collected.into_iter().map(|(it, lines)| (it, redact(lines)));
+    pack(sections.collect())
+}
+
+/// Shared between this project's crates, and not offered to other programs.
+#[doc(hidden)]
+pub mod internal {
+    use super::{DiagCollectResult, Section};
+
+    /// Like [`bundle`](super::bundle), for lines that the host has redacted with its knowledge of the secrets.
+    pub fn bundle_redacted(sections: Vec<(Section, Vec<String>)>) -> DiagCollectResult {
+        super::pack(sections)
+    }
+}
+
+fn pack(mut sections: Vec<(Section, Vec<String>)>) -> DiagCollectResult {
     let mut truncated = false;
     for (_, lines) in &mut sections {
         let surplus = lines.len().saturating_sub(SECTION_LINES_MAX);

@@ -1,60 +1,28 @@
 //! Collects a node's diagnostics (OP-11). The content is limited to the variants of [`Section`]. No
-//! file, environment variable or Secret is included, and the document's secrets are removed from the
-//! logs.
+//! file, environment variable or Secret is included, and the node's secrets are removed from the logs.
 
-use std::sync::PoisonError;
-
-use agent_core::machine::LogLine;
-use agent_core::pbx::diagnostics::{self, SECTION_LINES_MAX, Section};
+use agent_core::pbx::diagnostics::internal::bundle_redacted;
+use agent_core::pbx::diagnostics::{SECTION_LINES_MAX, Section};
 use agent_drive::files::Root;
 use protocol::pbx::operation::DiagCollectResult;
-use protocol::pbx::sync::DesiredState;
-use protocol::seal::Secret;
 use tokio::process::Command;
 
 use super::binaries::AGENT_UNIT;
+use super::k3s_log::{JOURNALCTL, printable};
 use super::systemd::Units;
-use super::{NodeInner, TaskError, k3s};
+use super::{NodeInner, k3s};
+use crate::child;
 use crate::redact::Redactor;
-use crate::{child, records};
 
-pub(super) const JOURNALCTL: &str = "/usr/bin/journalctl";
-
-pub(super) async fn collect(node: &NodeInner<'_>) -> DiagCollectResult {
-    let lines = |text: String| text.lines().map(LogLine::from).collect::<Vec<_>>();
-    let redactor = document_redactor(node);
-    let log = |text: String| match &redactor {
-        Ok(redactor) => text
-            .lines()
-            .map(|line| LogLine::new(redactor.redact(line)))
-            .collect(),
-        Err(TaskError(cause)) => lines(format!(
-            "the log was left out, because it cannot be redacted: {cause}"
-        )),
-    };
-    diagnostics::bundle([
-        (Section::Versions, lines(versions(node).await)),
-        (Section::Units, lines(units(&node.units).await)),
-        (Section::K3sLog, log(journal(&node.root, k3s::UNIT).await)),
-        (
-            Section::AgentLog,
-            log(journal(&node.root, AGENT_UNIT).await),
-        ),
-    ])
-}
-
-/// The API server logs the values of objects that it rejects, and an earlier agent may have logged Helm's errors. The
-/// values come from the stored document, because diagnostics must also work while the API is down.
-fn document_redactor(node: &NodeInner<'_>) -> Result<Redactor, TaskError> {
-    let document = records::peek(&node.root)?.durable.document;
-    let desired = document
-        .map(|it| serde_json::from_str::<DesiredState>(it.raw.get()))
-        .transpose()?;
-    let records = node.records.lock().unwrap_or_else(PoisonError::into_inner);
-    let secrets: Vec<Secret> = (desired.iter().flat_map(DesiredState::sealed_values))
-        .filter_map(|(_, sealed)| records.open_sealed(sealed))
-        .collect();
-    Ok(Redactor::new(secrets.iter().map(Secret::expose)))
+pub(super) async fn collect(node: &NodeInner<'_>, redactor: &Redactor) -> DiagCollectResult {
+    let sections = [
+        (Section::Versions, versions(node).await),
+        (Section::Units, units(&node.units).await),
+        (Section::K3sLog, journal(&node.root, k3s::UNIT).await),
+        (Section::AgentLog, journal(&node.root, AGENT_UNIT).await),
+    ];
+    let redact = |text: String| text.lines().map(|it| printable(it, redactor)).collect();
+    bundle_redacted(sections.map(|(it, text)| (it, redact(text))).into())
 }
 
 async fn versions(node: &NodeInner<'_>) -> String {

@@ -18,6 +18,9 @@ use super::{TaskError, file_error};
 
 pub(super) const KEY_FILE: &str = "/var/lib/rancher/k3s/server/cred/encryption-config.json";
 
+/// Whether a key decrypts some data. `None` if either is too short.
+type Decrypts = fn(&[u8], &[u8]) -> Option<bool>;
+
 /// The keys of an `EncryptionConfiguration`. k3s reuses their names, so only the bytes identify them.
 #[derive(Default)]
 pub(super) struct Keys(Zeroizing<Vec<Vec<u8>>>);
@@ -70,7 +73,7 @@ impl Keys {
     /// Whether one of the keys decrypts a value in etcd. `None` if k3s did not encrypt it: an operator's own provider has
     /// other key names.
     pub(super) fn can_decrypt(&self, stored: &[u8]) -> Option<bool> {
-        let (name, decrypts): (_, fn(&[u8], &[u8]) -> Option<bool>) =
+        let (name, decrypts): (_, Decrypts) =
             match stored.strip_prefix(b"k8s:enc:aescbc:v1:aescbckey") {
                 Some(rest) => (rest, decrypts_aescbc),
                 None => (

@@ -6,63 +6,69 @@ use agent_drive::files::Root;
 use jiff::Timestamp;
 use protocol::pbx::enroll::EnrollResponse;
 use protocol::pbx::sync::DesiredState;
-use protocol::seal::Sealed;
 use tokio::process::Command;
 
-use super::diagnose::JOURNALCTL;
 use super::supervisor::Token;
-use super::{Node, k3s};
+use super::{Node, TaskError, k3s};
 use crate::redact::Redactor;
 use crate::{child, records};
 
+pub(super) const JOURNALCTL: &str = "/usr/bin/journalctl";
+
 impl Node<'_> {
-    /// Knows the secrets that k3s is given: its tokens, and the keys of the bucket and of the cloud provider.
-    pub(super) fn k3s_redactor(&self) -> Redactor {
+    /// Knows the secrets of the enrollment, the document and k3s's configuration. They come from files, because logs matter
+    /// most while the API is down.
+    pub(super) fn redactor(&self) -> Redactor {
+        self.try_redactor().unwrap_or_else(|TaskError(cause)| {
+            tracing::warn!("withholding output, because the secrets in it are unknown: {cause}");
+            Redactor::everything()
+        })
+    }
+
+    fn try_redactor(&self) -> Result<Redactor, TaskError> {
+        // k3s's configuration and the document repeat the secrets of the enrollment, if that file is lost.
         let bootstrap = self.bootstrap().ok();
-        let document = records::peek(&self.0.root).ok();
-        let document = document.and_then(|it| DesiredState::read(&it.durable.document?.raw).ok());
-        let sealed: Vec<&Sealed> = (bootstrap.iter().flat_map(EnrollResponse::sealed_values))
+        let document = records::peek(&self.0.root)?.durable.document;
+        let desired = document.map(|it| serde_json::from_str::<DesiredState>(it.raw.get()));
+        let desired = desired.transpose()?;
+        let opened: Vec<_> = (bootstrap.iter().flat_map(EnrollResponse::sealed_values))
             .map(|(_, sealed)| sealed)
-            .chain(
-                document
-                    .iter()
-                    .map(|it| &it.secrets)
-                    .flat_map(|it| [&it.hcloud_token, &it.s3.access_key, &it.s3.secret_key]),
-            )
-            .collect();
-        let opened: Vec<_> = (sealed.into_iter())
-            .filter_map(|it| self.records().open_sealed(it))
+            .chain((desired.iter().flat_map(DesiredState::sealed_values)).map(|(_, sealed)| sealed))
+            .filter_map(|sealed| self.records().open_sealed(sealed))
             .collect();
         let configured = self.0.k3s.secrets();
-        let texts = (opened.iter().filter_map(|it| it.expose_text()))
-            .chain(configured.iter().map(String::as_str));
-        Redactor::new(texts.map(|it| Token::parse(it.trim()).password))
+        // The rest of a full token is public, and would match ordinary words.
+        let values = (opened.iter().map(|it| it.expose()))
+            .chain(configured.iter().map(String::as_bytes))
+            .map(|it| str::from_utf8(it).map_or(it, |it| Token::parse(it).password.as_bytes()));
+        Ok(Redactor::new(values))
     }
 
     /// The reason that k3s logged for its latest exit, if it has exited with an error since `since`.
     pub(super) async fn k3s_exit_reason(&self, since: Timestamp) -> Option<String> {
         let log = journal_since(&self.0.root, since).await?;
         let reason = log.lines().rev().find_map(exit_reason)?;
-        Some(format!("{:.500}", self.k3s_redactor().redact(reason)))
+        Some(format!("{:.500}", self.redactor().redact(reason)))
     }
 }
 
 /// Removes the known secrets from a line. A line with a keyword such as `token` may hold an unknown one and is left out, unless
 /// it is the reason for an exit: most of those have such a word.
 pub(super) fn printable(line: &str, redactor: &Redactor) -> String {
-    let line = redactor.redact(line);
-    match exit_reason(&line) {
-        Some(_) => line,
-        None => without_secret(LogLine::new(line)),
+    let line = LogLine::new(redactor.redact(line));
+    match exit_reason(line.as_str()).is_some() {
+        true => line.into_string(),
+        false => without_secret(line),
     }
 }
 
-/// The message of a line with which k3s ends.
+/// The message of a line with which k3s ends, unless it has a full token, whose password this node may not know.
 pub(super) fn exit_reason(line: &str) -> Option<&str> {
     let fatal = line.split_once("level=fatal msg=");
     let (_, reason) =
         fatal.or_else(|| line.split_once("level=error msg=\"Shutdown request received: "))?;
-    Some(reason.trim_matches(['"', '\\', ' ']))
+    let has_token = reason.contains("K10") && reason.contains("::");
+    (!has_token).then(|| reason.trim_matches(['"', '\\', ' ']))
 }
 
 /// An alternative root has no journal.
@@ -93,7 +99,9 @@ mod tests {
             assert_eq!(exit_reason(&line), Some(reason));
             assert_eq!(printable(&line, &redactor), line);
         }
+        assert_eq!(printable(reason, &Redactor::everything()), "[redacted]");
         for line in [
+            r#"level=fatal msg="invalid token K10ab::server:tuna""#,
             r#"level=fatal msg="invalid token swordfish""#,
             r#"level=info msg="joining with swordfish""#,
             r#"level=info msg="the token is swordfish or tuna""#,

@@ -504,7 +504,7 @@ mod tests {
         let (_directory, slots) = node();
         slots.identify().unwrap_err();
         assert_eq!(slots.report(), boot::unknown());
-        mount_esp(&slots.clone());
+        mount_esp(&slots);
         assert_eq!(
             slots.report().image_sha256,
             Sha256Hex::of(RUNNING.as_bytes())

@@ -264,6 +264,17 @@ exit 1
         let problems = node.report()["problems"].to_string();
         problems.contains("k3s fails to start: wrong token [redacted]")
     });
+    let id = node.lab.post("diag.collect", &serde_json::json!({}));
+    let view = || serde_json::json!(node.lab.portal.control().operation(&id).unwrap());
+    node.wait_until("the diagnostics", |_| view()["state"] == "succeeded");
+    let unpack = r#"echo "$0" | base64 -d | tar -xzO k3s.log"#;
+    let log = node.exec(&[
+        "sh",
+        "-c",
+        unpack,
+        view()["result"]["bundle"].as_str().unwrap(),
+    ]);
+    assert!(log.contains("wrong token [redacted]"), "{log}");
 }
 
 #[test]
