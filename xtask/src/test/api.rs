@@ -16,7 +16,7 @@ use crate::project::{Project, parallel_map};
 use crate::tools;
 
 /// The commit of the latest release.
-const RELEASE: &str = "56cd946";
+const RELEASE: &str = "bf4ae28";
 
 pub(super) fn check(project: &Project) -> Result<Outcome> {
     let mut find = Command::new("git");
