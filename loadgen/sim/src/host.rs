@@ -525,7 +525,7 @@ impl SimHost {
             Err(TaskError::Crashed) => unreachable!("no task has this many effects"),
             Err(TaskError::Rebooted) => return TaskOutcome::WentDown,
             Err(TaskError::Failed(message)) => {
-                if operation(record).is_some() {
+                if matches!(task, Task::ResetRestore { .. } | Task::ClearDatastore(_)) {
                     self.undo_stop(now);
                 }
                 self.log_step(record, &message);

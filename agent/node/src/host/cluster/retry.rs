@@ -143,11 +143,10 @@ mod tests {
                         json!({"status": "Failure", "code": status, "message": "storage is (re)initializing"})
                     }
                 };
-                write!(
-                    stream,
-                    "HTTP/1.1 {status} Status\r\nConnection: close\r\n\r\n{body}"
-                )
-                .unwrap();
+                // One write, because the client closes the connection after the headers of a response that it retries.
+                let response =
+                    format!("HTTP/1.1 {status} Status\r\nConnection: close\r\n\r\n{body}");
+                stream.write_all(response.as_bytes()).unwrap();
             }
         });
         let directory = tempfile::tempdir().unwrap();
