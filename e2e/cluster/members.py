@@ -18,7 +18,7 @@ def reconcile(k3s: K3s, own: str) -> None:
         if metadata["name"] == own:
             if "finalizers" not in metadata:
                 k3s.kube.patch(path, metadata={"finalizers": [FINALIZER]})
-        elif "deletionTimestamp" in metadata:
+        elif "deletionTimestamp" in metadata and FINALIZER in metadata.get("finalizers", []):
             # The mark of a removal stays after a rejoin, and then spares the new member.
             if MEMBER in annotations and REMOVED not in annotations:
                 remove(annotations[MEMBER])

@@ -30,6 +30,15 @@ def test_restore_from_s3_brings_objects_back(server):
     assert [it.exists() for it in old] == [False, True, True]
 
 
+def test_deleted_server_that_is_still_listed_does_not_block_a_restore(server):
+    metadata = {"labels": {"node-role.kubernetes.io/control-plane": "true"}, "finalizers": ["pbx.io/test"]}
+    server.kube.create(NODES, "leaving", metadata, status={"conditions": [{"type": "Ready", "status": "True"}]})
+    assert "still runs on leaving" in server.fails("cluster.restore", snapshot="none", source="local")
+    server.kube.delete(f"{NODES}/leaving")
+    assert "no snapshot none" in server.fails("cluster.restore", snapshot="none", source="local")
+    server.kube.patch(f"{NODES}/leaving", metadata={"finalizers": None})
+
+
 def test_snapshot_of_another_cluster_is_refused_while_k3s_runs(server):
     own = server.k3s.db / "snapshots" / server.succeeds("snapshot.save", name="own")["name"]
     pages = own.read_bytes()[:-32].replace(server.k3s.bootstrap_key().encode(), b"/bootstrap/0123456789ab")

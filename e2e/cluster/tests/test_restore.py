@@ -86,7 +86,8 @@ def test_failed_reset_returns_to_the_previous_data(old, new):
     k3s, config = old.root / "usr/local/bin/k3s", old.k3s.config()
     script = k3s.read_text()
     reason = f'level=fatal msg="no space for the token {config["token"]}"'
-    write(k3s, f"#!/bin/sh\ncd {old.k3s.db}; sleep 1; mv etcd etcd-old-1; mkdir etcd; echo '{reason}' >&2; exit 1")
+    damage = f"mv etcd etcd-old-1; mkdir etcd; cp {new.k3s.server / KEY_FILE} ../cred"
+    write(k3s, f"#!/bin/sh\ncd {old.k3s.db}; {damage}; echo '{reason}' >&2; exit 1")
     operation = old.post("cluster.restore", snapshot=snapshot, source="s3")
     message = old.outcome(operation, "failed")
     write(k3s, script)

@@ -420,18 +420,16 @@ StandardOutput=append:{}
     /// Copies the encryption keys, which a reset overwrites. Earlier snapshots may depend on them.
     pub(super) fn back_up_key_file(&self, operation: &OperationId) -> Result<(), DatastoreError> {
         let file = self.0.path(KEY_FILE);
-        let copy = (self.0.path(DATA))
-            .with_file_name(format!("encryption-config-before-{operation}.json"));
-        match fs::read(&file).map(Zeroizing::new) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            keys => keys
-                .and_then(|keys| replace(&copy, 0o600, &keys, Durability::PowerLoss))
-                .map_err(io_error(&file, "copying it")),
-        }
+        copy_if_present(&file, &self.key_backup(operation)).map_err(io_error(&file, "copying it"))
     }
 
-    /// Returns to the etcd data that a failed reset has set aside, if it got that far. k3s must be stopped.
-    pub(super) fn put_back(&self, previous: DataId) -> io::Result<()> {
+    fn key_backup(&self, operation: &OperationId) -> PathBuf {
+        let name = format!("encryption-config-before-{operation}.json");
+        self.0.path(DATA).with_file_name(name)
+    }
+
+    /// Returns to the etcd data that a failed reset has set aside, and to its keys. k3s must be stopped.
+    pub(super) fn put_back(&self, operation: &OperationId, previous: DataId) -> io::Result<()> {
         let db = self.0.path(DATA);
         let current = db.join("etcd");
         if previous.etcd.is_none() || previous.etcd == inode(&current) {
@@ -440,6 +438,7 @@ StandardOutput=append:{}
         let mut entries = fs::read_dir(&db)?.flatten().map(|entry| entry.path());
         let aside = entries.find(|path| inode(path) == previous.etcd);
         let aside = aside.ok_or(io::ErrorKind::NotFound)?;
+        copy_if_present(&self.key_backup(operation), &self.0.path(KEY_FILE))?;
         // An exchange leaves no moment without data, in which k3s would create a new cluster.
         fs::create_dir_all(&current)?;
         renameat_with(CWD, &aside, CWD, &current, RenameFlags::EXCHANGE)?;
@@ -512,6 +511,13 @@ StandardOutput=append:{}
 /// Whether the process of a reset unit in this state may still run.
 fn is_busy(state: UnitState) -> bool {
     matches!(state, UnitState::Activating | UnitState::Deactivating)
+}
+
+fn copy_if_present(source: &Path, target: &Path) -> io::Result<()> {
+    match fs::read(source).map(Zeroizing::new) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        content => replace(target, 0o600, &content?, Durability::PowerLoss),
+    }
 }
 
 fn inode(path: &Path) -> Option<u64> {

@@ -103,16 +103,7 @@ impl Node<'_> {
         let overdue = overdue(root, &settings, snapshots.last()).filter(|_| !restart_pending);
         self.set_problem("k3s takes no scheduled snapshots", overdue);
 
-        // Only the newest can still be uploading.
-        let finished = match &snapshots[..] {
-            [earlier @ .., newest]
-                if now().as_second().saturating_sub(newest.taken_at) < UPLOAD_SECONDS =>
-            {
-                earlier.last()
-            }
-            all => all.last(),
-        };
-        let failure = match finished {
+        let failure = match last_finished(&snapshots, now().as_second()) {
             Some(snapshot) => self.check_upload(snapshot).await.err(),
             None => None,
         };
@@ -195,6 +186,14 @@ fn scheduled_snapshots(root: &Root, settings: &Map<String, Value>) -> Vec<Snapsh
         .collect();
     snapshots.sort_by_key(|it| it.taken_at);
     snapshots
+}
+
+/// The last snapshot that k3s has had time to upload. Only the newest can be in progress, and with compression it has two
+/// files for a moment.
+fn last_finished(snapshots: &[Snapshot], now: i64) -> Option<&Snapshot> {
+    let newest = snapshots.last()?.taken_at;
+    let is_in_progress = now.saturating_sub(newest) < UPLOAD_SECONDS;
+    (snapshots.iter()).rfind(|it| !is_in_progress || it.taken_at < newest)
 }
 
 /// Counts from the newest snapshot, or from the last change of the schedule if that is later.
@@ -283,6 +282,25 @@ fn near_expiry(file: &Path) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn snapshot_that_is_being_compressed_is_not_checked() {
+        let files = [
+            (1_000, "s-1000.zip"),
+            (5_000, "s-5000"),
+            (5_000, "s-5000.zip"),
+        ];
+        let snapshots = files.map(|(taken_at, name)| Snapshot {
+            taken_at,
+            name: name.parse().unwrap(),
+            size: 1,
+        });
+        let checked = |now| last_finished(&snapshots, now).unwrap().name.as_str();
+        assert_eq!(
+            [checked(5_001), checked(5_600)],
+            ["s-1000.zip", "s-5000.zip"]
+        );
+    }
 
     #[test]
     fn large_disk_with_ten_gibibytes_free_is_not_nearly_full() {

@@ -69,7 +69,7 @@ impl Node<'_> {
                     datastore.reset_evidence(operation, units).await,
                     Evidence::Unclear(_)
                 )
-                && let Err(error) = datastore.put_back(stop.data)
+                && let Err(error) = datastore.put_back(operation, stop.data)
             {
                 log(&format!("cannot put the previous datastore back: {error}"));
             }

@@ -83,20 +83,9 @@ impl Node<'_> {
         k3s: &K3sBootstrap,
     ) -> Result<Option<JoinPlan>, TaskError> {
         let effective = |key, sealed| {
-            let own = || {
-                Some(
-                    self.records()
-                        .open_sealed(sealed)?
-                        .expose_text()?
-                        .to_owned(),
-                )
-            };
-            let token = self
-                .0
-                .k3s
-                .drop_in_text(key)
-                .or_else(own)
-                .map(Zeroizing::new);
+            let opened = self.records().open_sealed(sealed);
+            let own = opened.and_then(|it| it.expose_text().map(str::to_owned));
+            let token = self.0.k3s.drop_in_text(key).or(own).map(Zeroizing::new);
             token.ok_or_else(|| task_error("cannot decrypt the k3s tokens"))
         };
         let token = effective("token", &k3s.token)?;

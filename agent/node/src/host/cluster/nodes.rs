@@ -47,7 +47,10 @@ impl Cluster {
         let mut servers: Vec<Node> = self
             .list(&self.all().await?, "node-role.kubernetes.io/control-plane")
             .await?;
-        servers.retain(|node| node.name_any() != own_name.as_str());
+        // Finalizers keep a deleted Node listed for a while, and after a restore it is Ready as in the snapshot.
+        servers.retain(|node| {
+            node.name_any() != own_name.as_str() && node.metadata.deletion_timestamp.is_none()
+        });
         self.has_peers.store(!servers.is_empty(), Relaxed);
         Ok(servers)
     }
