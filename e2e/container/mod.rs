@@ -6,14 +6,9 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use testcontainers::core::{CgroupnsMode, ExecCommand, Host, Mount};
-use testcontainers::runners::SyncRunner as _;
-use testcontainers::{ContainerRequest, GenericImage, ImageExt as _};
-
 /// A container that is removed on drop.
 pub(crate) struct Container {
     pub(crate) id: String,
-    running: testcontainers::Container<GenericImage>,
 }
 
 pub(crate) fn docker(args: &[&str]) -> Output {
@@ -55,24 +50,23 @@ pub(crate) fn require_static(binary: &'static str) -> &'static str {
 }
 
 impl Container {
-    /// Starts a container. systemd takes slightly longer to come up.
-    pub(crate) fn start(
-        image: &str,
-        configure: impl FnOnce(ContainerRequest<GenericImage>) -> ContainerRequest<GenericImage>,
-    ) -> Self {
-        let (name, tag) = image.split_once(':').unwrap();
-        let mut request = GenericImage::new(name, tag)
-            .with_host("lab.test", Host::HostGateway)
-            .with_cap_add("SYS_ADMIN")
-            .with_cgroupns_mode(CgroupnsMode::Private);
-        for directory in ["/run", "/run/lock", "/tmp"] {
-            request = request.with_mount(Mount::tmpfs_mount(directory));
-        }
-        let running = configure(request).start().unwrap();
-        Self {
-            id: running.id().to_owned(),
-            running,
-        }
+    /// Starts a container, with further `options` of `docker create`. systemd takes slightly longer to come up.
+    pub(crate) fn start(image: &str, options: &[&str]) -> Self {
+        let create = [
+            "create",
+            "--pull=never",
+            "--add-host=lab.test:host-gateway",
+            "--cap-add=SYS_ADMIN",
+            "--cgroupns=private",
+            "--mount=type=tmpfs,target=/run",
+            "--mount=type=tmpfs,target=/run/lock",
+            "--mount=type=tmpfs,target=/tmp",
+        ];
+        let container = Self {
+            id: docker_stdout(&[&create, options, &[image]].concat()),
+        };
+        docker_stdout(&["start", &container.id]);
+        container
     }
 
     /// Enables an NSS module that crashes a static glibc.
@@ -110,12 +104,17 @@ impl Container {
     /// Kills the container and starts it again.
     pub(crate) fn cut_power(&self) {
         docker_stdout(&["kill", &self.id]);
-        self.running.start().unwrap();
+        docker_stdout(&["start", &self.id]);
     }
 
     pub(crate) fn journal(&self) -> String {
-        let command = ExecCommand::new(["journalctl", "--no-pager", "--lines", "60"]);
-        let stdout = self.running.exec(command).unwrap().stdout_to_vec().unwrap();
-        String::from_utf8_lossy(&stdout).into_owned()
+        let output = docker(&["exec", &self.id, "journalctl", "--no-pager", "--lines=60"]);
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        docker(&["rm", "--force", "--volumes", &self.id]);
     }
 }

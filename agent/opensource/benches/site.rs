@@ -51,9 +51,7 @@ fn measure(binary: &str) {
         env!("CARGO_MANIFEST_DIR"),
         &["site-host", "trixie", packages],
     );
-    let host = container::Container::start(&image, |it| {
-        testcontainers::ImageExt::with_cap_add(it, "NET_ADMIN")
-    });
+    let host = container::Container::start(&image, &["--cap-add=NET_ADMIN"]);
     let gateway = host.gateway();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let mut config = Config::new(Settings::of_seed(1));

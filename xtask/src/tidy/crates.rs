@@ -24,6 +24,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("top", 4),
     ("loadgen", 5),
     ("xtask", 5),
+    ("test-features", 5),
     ("e2e", 6),
     ("fuzz", 6),
 ];

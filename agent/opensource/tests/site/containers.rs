@@ -13,8 +13,6 @@ use mock_portal::{Config, RunningServer, Server};
 use portal_core::Settings;
 use portal_core::manager::KeyInput;
 use serde_json::{Value, json};
-use testcontainers::ImageExt as _;
-use testcontainers::core::Mount;
 use tokio::runtime::Runtime;
 
 use crate::container::{Container, image, require_static};
@@ -53,10 +51,7 @@ impl Host {
     pub(crate) fn new(image_spec: &[&str], settings: &str) -> Self {
         let image = image(env!("CARGO_MANIFEST_DIR"), image_spec);
         // dnsmasq needs this capability for DHCP.
-        let container = Container::start(&image, |it| {
-            it.with_cap_add("NET_ADMIN")
-                .with_mount(Mount::volume_mount("", "/mnt/volumes"))
-        });
+        let container = Container::start(&image, &["--cap-add=NET_ADMIN", "--volume=/mnt/volumes"]);
         let address = container.gateway();
         let runtime = Runtime::new().unwrap();
         let mut config = Config::new(Settings::of_seed(1));

@@ -39,7 +39,7 @@ fn node_image() -> String {
 impl Node {
     /// Starts a node with the agent installed and its unit enabled.
     fn new() -> Self {
-        let container = Container::start(&node_image(), |it| it);
+        let container = Container::start(&node_image(), &[]);
         let lab = Lab::secured(container.gateway());
         let unit = include_str!("../../../packaging/pbx-agent.service");
         lab.write("etc/systemd/system/pbx-agent.service", unit);
@@ -279,7 +279,7 @@ exit 1
 
 #[test]
 fn cloud_init_installs_with_read_only_usr_and_resolves_without_nss() {
-    let container = Container::start(&node_image(), |it| it);
+    let container = Container::start(&node_image(), &[]);
     let lab = Lab::secured(container.gateway());
     for file in ["etc/pbx-agent/config.yaml", "etc/rancher/k3s/k3s.yaml"] {
         lab.write(
