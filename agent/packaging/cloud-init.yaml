@@ -1,5 +1,5 @@
 #cloud-config
-# A new server of a cluster. The image has k3s and its unit; the portal gives the address, the cluster and the token.
+# Sets up a new server. The image must contain k3s and its unit. Take the URL, cluster ID and token from the portal.
 write_files:
   - path: /etc/pbx-agent/config.yaml
     permissions: "0600"

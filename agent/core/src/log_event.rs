@@ -16,7 +16,7 @@ use protocol::pbx::sync::{AddonReport, AddonState, DocumentResult, OperationStat
 use protocol::problem::ProblemCode;
 use record::Metric;
 
-use crate::checkin;
+use crate::checkin::log_event::LogEvent as CheckInEvent;
 use crate::effect::FieldPath;
 use crate::journal::Work;
 use crate::reason::{BanReason, IdleReason, unauthorized};
@@ -183,7 +183,7 @@ pub enum LogEvent {
     /// A host task is past its deadline. The agent keeps waiting for it.
     TaskOverdue { work: Work },
     /// An event of the check-in agent.
-    CheckIn(checkin::log_event::LogEvent),
+    CheckIn(CheckInEvent),
 }
 
 /// Formats an optional detail as a suffix of a message.
@@ -521,7 +521,7 @@ mod tests {
                     operation: None,
                     idle: Some(IdleReason::TokenRefused { code: None }),
                 },
-                "starting idle: its token was refused three times",
+                "starting idle: the enrollment token was rejected three times",
             ),
             (
                 LogEvent::BackedOff {
@@ -555,7 +555,7 @@ mod tests {
                 LogEvent::EnrollmentGivenUp {
                     reason: IdleReason::TokenRefused { code: None },
                 },
-                "enrollment abandoned: its token was refused three times; idle",
+                "enrollment abandoned: the enrollment token was rejected three times; idle",
             ),
         ];
         for (event, text) in rows {

@@ -35,24 +35,30 @@ impl fmt::Display for IdleReason {
         match self {
             Self::Revoked { code: Some(code) } => match unauthorized(*code) {
                 Some(text) => formatter.write_str(text),
-                None => write!(formatter, "its identity is revoked ({code})"),
+                None => write!(formatter, "the agent's identity is revoked ({code})"),
             },
-            Self::Revoked { code: None } => formatter.write_str("its identity is revoked"),
+            Self::Revoked { code: None } => formatter.write_str("the agent's identity is revoked"),
             Self::TokenRefused { code: Some(code) } => {
-                write!(formatter, "its token was refused three times ({code})")
+                write!(
+                    formatter,
+                    "the enrollment token was rejected three times ({code})"
+                )
             }
             Self::TokenRefused { code: None } => {
-                formatter.write_str("its token was refused three times")
+                formatter.write_str("the enrollment token was rejected three times")
             }
             Self::EnrollmentRefused { code } => {
-                write!(formatter, "its request was refused three times ({code})")
+                write!(
+                    formatter,
+                    "the enrollment request was rejected three times ({code})"
+                )
             }
             Self::ImageMismatch => {
-                formatter.write_str("the node has booted another image than its release's")
+                formatter.write_str("the booted image does not match the node's release")
             }
-            Self::IdentityLost => formatter.write_str(
-                "who it was cannot be read any more: the agent identity (identity.json) is damaged",
-            ),
+            Self::IdentityLost => {
+                formatter.write_str("cannot read the agent identity (identity.json)")
+            }
         }
     }
 }

@@ -214,7 +214,7 @@ fn document(durable: &Durable, reported: Option<&DocumentReport>) -> Option<Docu
 }
 
 /// The idle reason of an agent that is not enrolled and cannot enroll.
-const NO_TOKEN: &str = "it has neither an identity nor a token";
+const NO_TOKEN: &str = "the agent has no identity and no enrollment token";
 
 const NOT_RUNNING: &str = "the agent is not running; see `systemctl status pbx-agent`";
 

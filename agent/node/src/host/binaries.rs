@@ -429,7 +429,7 @@ pub(crate) fn describe_trial(root: &Root) -> Option<String> {
     match trial.state {
         TrialState::Pending => Some(format!("{version} is on trial")),
         TrialState::Committed => None,
-        TrialState::RolledBack => Some(format!("{version} was put back")),
+        TrialState::RolledBack => Some(format!("{version} was rolled back")),
     }
 }
 

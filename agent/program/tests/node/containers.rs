@@ -158,7 +158,7 @@ fn full_lifecycle_under_systemd() {
     let binary = "/var/lib/pbx-agent/bin/pbx-agent";
     let status = node.exec(&[binary, "status"]);
     assert!(
-        status.contains("1.7.0 was put back") && !status.contains(CANARY),
+        status.contains("1.7.0 was rolled back") && !status.contains(CANARY),
         "{status}"
     );
     assert!(!node.journal().contains(CANARY));

@@ -525,7 +525,7 @@ fn run_lifecycle(kind: FaultKind, seed: Option<u64>) -> (BTreeSet<String>, usize
     assert_eq!(Node::version_at_portal(&node.lab), version);
     let update_status = node.lab.status()["update"].to_string();
     assert!(
-        update_status.contains("1.6.0 was put back"),
+        update_status.contains("1.6.0 was rolled back"),
         "{update_status}"
     );
 
