@@ -6,10 +6,16 @@
 use std::fmt;
 use std::str::FromStr;
 
+use jiff::SignedDuration;
+use jiff::civil::{Date, DateTime, date};
+
 use crate::hash::ascii;
 use crate::string_enum::{schema, serde_as_string};
 
 pub use crate::deprecated::in_time::*;
+
+/// Civil time is used because `jiff::Timestamp` ends a day before [`Timestamp::MAX`].
+const EPOCH: Date = date(1970, 1, 1);
 
 /// The timestamp of a signature: whole seconds since 1970 (SIGN-3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -72,6 +78,12 @@ impl Timestamp {
     pub const fn unix_seconds(self) -> i64 {
         self.0.div_euclid(1000)
     }
+
+    /// The date and time in UTC.
+    #[doc(hidden)]
+    pub fn civil(self) -> DateTime {
+        DateTime::from(EPOCH).saturating_add(SignedDuration::from_millis(self.0))
+    }
 }
 
 impl FromStr for Timestamp {
@@ -88,9 +100,7 @@ impl fmt::Display for Timestamp {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Write the digits directly. Every report and response contains timestamps, and `write!` is
         // measurably slower.
-        let seconds = self.unix_seconds();
-        let (year, month, day) = date_from_days(seconds.div_euclid(86_400));
-        let second_of_day = seconds.rem_euclid(86_400);
+        let time = self.civil();
         let mut text = *b"0000-00-00T00:00:00.000Z";
         let mut put = |end: usize, mut number: i64| {
             for digit in text[..end]
@@ -102,12 +112,12 @@ impl fmt::Display for Timestamp {
                 number /= 10;
             }
         };
-        put(4, year);
-        put(7, month);
-        put(10, day);
-        put(13, second_of_day / 3600);
-        put(16, second_of_day / 60 % 60);
-        put(19, second_of_day % 60);
+        put(4, time.year().into());
+        put(7, time.month().into());
+        put(10, time.day().into());
+        put(13, time.hour().into());
+        put(16, time.minute().into());
+        put(19, time.second().into());
         let ms = self.0.rem_euclid(1000);
         put(23, ms);
         if ms == 0 {
@@ -132,7 +142,7 @@ schema!(
 );
 
 /// Parses `YYYY-MM-DDTHH:MM:SS[.fraction](Z|+00:00)` into Unix milliseconds. A leap second
-/// (`23:59:60`) maps to the next second.
+/// (`23:59:60`) maps to the next second. jiff's parser accepts more forms than WIRE-6 allows.
 fn read_rfc3339(text: &[u8]) -> Option<i64> {
     let number = |index: usize, length: usize| {
         let digits = text.get(index..index + length)?;
@@ -149,17 +159,20 @@ fn read_rfc3339(text: &[u8]) -> Option<i64> {
     {
         return None;
     }
-    let (year, month, day) = (number(0, 4)?, number(5, 2)?, number(8, 2)?);
+    let date = Date::new(
+        number(0, 4)? as i16,
+        number(5, 2)? as i8,
+        number(8, 2)? as i8,
+    )
+    .ok()?;
     let (hour, minute, second) = (number(11, 2)?, number(14, 2)?, number(17, 2)?);
     let (ms, rest) = read_fraction(text.get(19..)?)?;
     let leap_second = second == 60 && hour == 23 && minute == 59;
-    let in_range = (1..=12).contains(&month)
-        && (1..=days_in_month(year, month)).contains(&day)
-        && hour < 24
+    let in_range = hour < 24
         && minute < 60
         && (second < 60 || leap_second)
         && matches!(rest, b"Z" | b"+00:00");
-    let seconds = days_since_1970(year, month, day) * 86_400 + hour * 3600 + minute * 60 + second;
+    let seconds = date.duration_since(EPOCH).as_secs() + hour * 3600 + minute * 60 + second;
     in_range.then(|| (seconds * 1000 + ms).min(Timestamp::MAX.0))
 }
 
@@ -177,39 +190,6 @@ fn read_fraction(text: &[u8]) -> Option<(i64, &[u8])> {
         }
     };
     (length > 0).then(|| (digit(0) * 100 + digit(1) * 10 + digit(2), &text[length..]))
-}
-
-fn days_in_month(year: i64, month: i64) -> i64 {
-    let leap_year = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    match month {
-        2 if leap_year => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// Converts a proleptic Gregorian date to days since 1970. Years start in March, so that a leap day
-/// is the last day of a year (Howard Hinnant, "chrono-compatible low-level date algorithms").
-fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
-}
-
-/// The inverse of [`days_since_1970`].
-fn date_from_days(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year + year / 4 - year / 100);
-    let month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    (era * 400 + year + i64::from(month <= 2), month, day)
 }
 
 #[cfg(test)]
