@@ -4,9 +4,8 @@ use std::fs;
 
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::mail::MailSettings;
-use agent_core::checkin::services::MANAGED;
-use agent_core::checkin::task::HostState;
 use agent_core::checkin::volumes::resolve_directory;
+use agent_core::internal::checkin::{HostState, MANAGED};
 use agent_drive::files::Root;
 use agent_node::checkin;
 use agent_node::config::{Config, without_token};

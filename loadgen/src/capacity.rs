@@ -12,7 +12,7 @@ use fleet::worker::Program;
 use record::Exit;
 use scenario::read_duration;
 
-use crate::run::{COMMIT, VERSION};
+use crate::version::{COMMIT, VERSION};
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:

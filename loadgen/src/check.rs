@@ -2,15 +2,15 @@
 
 use console::Usage;
 use console::output::print_line;
-use console::read::scenario;
+use console::read::scenario_internal;
 use record::Exit;
-use record::evaluation::grouped;
 use scenario::PortalKind;
 
 use crate::cli::CheckOptions;
+use crate::text::pluralize;
 
 pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
-    match scenario(&options.scenario) {
+    match scenario_internal(&options.scenario) {
         Ok(scenario) => {
             if options.json {
                 print_line("[]");
@@ -34,9 +34,4 @@ pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
         }
         Err(error) => Err(error.into()),
     }
-}
-
-pub(crate) fn pluralize(count: u64, noun: &str) -> String {
-    let plural = if count == 1 { "" } else { "s" };
-    format!("{} {noun}{plural}", grouped(count))
 }

@@ -325,8 +325,8 @@ pub(crate) struct SimOptions {
     #[arg(long, value_name = "DIR", env = "LOADGEN_OUT")]
     pub out: Option<PathBuf>,
     /// Enable a deliberate defect in the agent or portal (protocol/src/mutant.rs).
-    #[cfg(mutants)]
-    #[arg(long, value_name = "NAME")]
+    #[cfg(any(debug_assertions, mutants))]
+    #[arg(long, hide = true, value_name = "NAME")]
     pub mutant: Option<String>,
     /// Print one JSON line per seed.
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]

@@ -10,7 +10,7 @@ use record::{Decision, Exit};
 use report::compare::Comparison;
 use serde_json::json;
 
-use crate::view::read;
+use crate::result_file::read;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
@@ -49,8 +49,10 @@ pub(crate) fn percent(text: &str) -> Result<f64, &'static str> {
 }
 
 pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
-    let comparison =
-        report::compare::compare(&read(&options.baseline)?, &read(&options.candidate)?);
+    let comparison = report::compare::compare(
+        &read(&options.baseline)?.released,
+        &read(&options.candidate)?.released,
+    );
     let decision = options
         .threshold
         .map(|percent| comparison.decide(percent, options.error_threshold));

@@ -205,7 +205,7 @@ fn repeat_command(case: &Case) -> String {
             (_, url) if url.starts_with("http") && url.contains(['@', '?']) => "…".to_owned(),
             _ => protocol::text::mask_urls(&argument),
         };
-        command.push(crate::sim::quoted(&argument));
+        command.push(crate::text::quoted(&argument));
     }
     format!("{} --case {}", command.join(" "), case.id)
 }

@@ -6,19 +6,20 @@
 
 use console::Usage;
 use console::output::print_line;
-use console::read::scenario;
+use console::read::scenario_internal;
 use fleet::forecast::Forecast;
 use fleet::preflight::{Requirements, ResourcePlan, Split, available_resources, fit};
 use record::evaluation::{Quantity, grouped};
 use record::{Exit, Micros};
-use scenario::{InvariantId, InvariantSet, PortalKind, Scenario};
+use scenario::internal::Scenario;
+use scenario::{InvariantId, InvariantSet, PortalKind};
 use serde_json::{Value, json};
 
-use crate::check::pluralize;
 use crate::cli::CheckOptions;
+use crate::text::pluralize;
 
 pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
-    let scenario = match scenario(&options.scenario) {
+    let scenario = match scenario_internal(&options.scenario) {
         Ok(scenario) => scenario,
         Err(error) if options.json => {
             print_line(&error.to_json(&options.scenario.scenario).to_string());
@@ -26,7 +27,7 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
         }
         Err(error) => return Err(error.into()),
     };
-    let forecast = Forecast::of(&scenario);
+    let forecast = Forecast::of_internal(&scenario);
     let need = Requirements {
         agents: forecast.agents,
         clusters: forecast.clusters,

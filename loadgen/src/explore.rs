@@ -12,7 +12,7 @@ use clap::Args;
 use console::Usage;
 use console::options::{ScenarioOptions, yes_or_no};
 use console::output::{self, one_line, print_diagnostic, print_line};
-use console::read::scenario_with_source;
+use console::read::scenario_with_source_internal;
 use console::run::{
     RESULTS, check_result_directory, create_listener, create_result_directory, decision_json,
     not_started, print_verdict,
@@ -21,13 +21,13 @@ use fleet::explore::Explorer;
 use record::{Exit, Findings, Micros, decide};
 use scenario::draft::Draft;
 use scenario::finding::Check;
+use scenario::internal::Scenario;
 use scenario::shrink::Case;
-use scenario::{Overrides, Scenario, read_duration};
+use scenario::{Overrides, read_duration};
 use serde_json::{Value, json};
 use tokio::time::{Instant, interval_at, sleep_until};
 
-use crate::check::pluralize;
-use crate::sim::quoted;
+use crate::text::{pluralize, quoted};
 
 pub(crate) const EXPLORE_EXAMPLES: &str = "\
 Examples:
@@ -93,8 +93,8 @@ struct CommonOptions {
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
     json: bool,
     /// Enable a deliberate defect in the agent or portal (protocol/src/mutant.rs).
-    #[cfg(mutants)]
-    #[arg(long, value_name = "NAME")]
+    #[cfg(any(debug_assertions, mutants))]
+    #[arg(long, hide = true, value_name = "NAME")]
     mutant: Option<String>,
 }
 
@@ -107,13 +107,13 @@ struct Found {
 }
 
 pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
-    let (mut scenario, source) = scenario_with_source(&ScenarioOptions {
+    let (mut scenario, source) = scenario_with_source_internal(&ScenarioOptions {
         scenario: options.scenario,
         agents: None,
         duration: None,
         seed: options.seed,
     })?;
-    let mut fleet = Draft::new(&scenario, &source).map_err(Usage)?;
+    let mut fleet = Draft::new_internal(&scenario, &source).map_err(|it| Usage(it.to_string()))?;
     // The scenario's own steps and expectations might not be valid for a smaller fleet.
     fleet.remove("/timeline");
     // The warm-up may be relative to a step.
@@ -127,12 +127,14 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
     let source = fleet.to_string();
     scenario = Scenario::parse_with(&scenario.name, &source, overrides)
         .map_err(|errors| Usage(errors.to_string()))?;
-    let fleet = Draft::new(&scenario, &source).map_err(Usage)?;
+    let fleet = Draft::new_internal(&scenario, &source).map_err(|it| Usage(it.to_string()))?;
     let last = scenario.seed.saturating_add(options.runs - 1);
     let seeds = scenario.seed..=last.min(i64::MAX as u64);
     let (name, agents) = (scenario.name.clone(), pluralize(scenario.agents(), "agent"));
     let search = move |explorer: &Explorer| {
-        let search = explorer.search(&scenario, &fleet, seeds, options.keep_going)?;
+        let search = explorer
+            .search_internal(&scenario, &fleet, seeds, options.keep_going)
+            .map_err(|it| it.to_string())?;
         Ok(Found {
             counts: (search.schedules, search.failed),
             cases: search.findings,
@@ -155,9 +157,9 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
 }
 
 pub(crate) fn shrink(options: &ShrinkOptions) -> Result<Exit, Usage> {
-    let (scenario, source) = scenario_with_source(&options.scenario)?;
+    let (scenario, source) = scenario_with_source_internal(&options.scenario)?;
     let (draft, seed) = (
-        Draft::new(&scenario, &source).map_err(Usage)?,
+        Draft::new_internal(&scenario, &source).map_err(|it| Usage(it.to_string()))?,
         scenario.seed,
     );
     let run = move |explorer: &Explorer| {
@@ -185,7 +187,7 @@ fn execute(
     find: impl FnOnce(&Explorer) -> Result<Found, String> + Send + 'static,
     without_failure: impl FnOnce(u64) -> (Exit, String),
 ) -> Result<Exit, Usage> {
-    #[cfg(mutants)]
+    #[cfg(any(debug_assertions, mutants))]
     if let Some(mutant) = options.mutant.clone() {
         protocol::mutant::choose(mutant);
     }
@@ -285,7 +287,7 @@ fn write_new(directory: &Path, stem: &str, text: &str) -> Result<PathBuf, String
 }
 
 #[cfg_attr(
-    not(mutants),
+    not(any(debug_assertions, mutants)),
     expect(unused_variables, reason = "only `--mutant` is repeated")
 )]
 fn report(
@@ -298,7 +300,7 @@ fn report(
     let size = |draft: &Draft| json!({"agents": draft.agents(), "steps": draft.steps(), "seconds": draft.duration().as_secs()});
     let file = file.map(Path::to_string_lossy);
     let command = (file.as_deref()).map(|file| format!("loadgen sim {}", quoted(file)));
-    #[cfg(mutants)]
+    #[cfg(any(debug_assertions, mutants))]
     let command = match &options.mutant {
         Some(mutant) => command.map(|command| format!("{command} --mutant {mutant}")),
         None => command,
@@ -326,7 +328,12 @@ fn print_finding(report: &Value, original: &Case, case: &Case) {
     ));
     let (from, to) = (size(&original.draft), size(&case.draft));
     print_line(&format!("  shrunk from {from} to {to}"));
-    for step in case.draft.parse().iter().flat_map(|it| &it.timeline) {
+    for step in case
+        .draft
+        .parse_internal()
+        .iter()
+        .flat_map(|it| &it.timeline)
+    {
         print_line(&format!(
             "    at {}: {}",
             Micros::from(step.at),

@@ -33,7 +33,7 @@ enum Format {
 }
 
 pub(crate) fn report(options: &Options) -> Result<Exit, Usage> {
-    let result = crate::view::read(&options.result)?;
+    let result = crate::result_file::read(&options.result)?;
     let text = match options.format {
         Format::Html => console::reports::html(&result),
         Format::Junit => report::junit::of_run(&result),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use fleet::outlook;
 use record::timeline::{Step, StepStatus};
 use record::{Micros, RunResult};
-use scenario::fault::Injection;
-use scenario::{Action, FaultPeriod, Scenario};
+use scenario::FaultPeriod;
+use scenario::internal::{Action, Injection, Scenario};
 
 /// The faults of a finished run. There are none if its scenario cannot be parsed.
 pub(crate) fn of_result(result: &RunResult) -> Vec<top::Fault> {
@@ -42,7 +42,7 @@ impl FaultTracker {
         if self.timeline.replace(Arc::clone(timeline)).as_ref() == Some(timeline) {
             return None;
         }
-        let periods = outlook::fault_periods(&self.scenario, timeline);
+        let periods = outlook::fault_periods_internal(&self.scenario, timeline);
         Some(self.describe(periods, timeline))
     }
 
@@ -63,7 +63,10 @@ impl FaultTracker {
             };
             steps.insert((name, at), (index, took_effect));
         }
-        let profile = scenario.portal.profile.rules(scenario.portal.chance);
+        let profile = scenario
+            .portal
+            .profile
+            .rules_internal(scenario.portal.chance);
         let describe = |period: FaultPeriod| {
             let name = period.name;
             let earlier = (name.clone(), Micros::ZERO)..=(name.clone(), period.window.from);
@@ -100,7 +103,7 @@ impl FaultTracker {
 
     fn selected_agents(&mut self, injection: &Injection) -> Option<u64> {
         let cached = self.agents.entry(injection.written["when"].to_string());
-        *cached.or_insert_with(|| outlook::selected_agents(&self.scenario, injection))
+        *cached.or_insert_with(|| outlook::selected_agents_internal(&self.scenario, injection))
     }
 }
 
@@ -138,7 +141,7 @@ mod tests {
         let scenario = Arc::new(Scenario::parse("s.toml", SCENARIO).unwrap());
         let timeline = |done: usize| -> Arc<[Step]> {
             let steps = scenario.timeline.iter().enumerate();
-            let step = |(index, entry): (usize, &scenario::TimelineEntry)| Step {
+            let step = |(index, entry): (usize, &scenario::internal::TimelineEntry)| Step {
                 due: entry.at.into(),
                 what: entry.text(),
                 became: match index < done {

@@ -1,6 +1,7 @@
 //! `loadgen kubernetes`: runs a scenario's shards as an Indexed Job, and merges their results.
 
 mod launch;
+mod log;
 mod options;
 mod verdict;
 
@@ -15,26 +16,23 @@ use console::run::{
 };
 use fleet::capacity::Plan;
 use fleet::credentials::TokenCommand;
-use fleet::distributed::{Goal, assign, run_id};
+use fleet::distributed::{Goal, assign_internal, run_id};
 use fleet::run::{Interrupt, NotStarted};
 use fleet::worker::Program;
-use fleet_kubernetes::{Cluster, Outcome, manifests, run_name, run_shard, yaml};
+use fleet_kubernetes::internal::{Outcome, manifests};
+use fleet_kubernetes::{Cluster, run_name, run_shard, yaml};
 use record::Exit;
 use tokio::sync::watch;
 
 use self::launch::launch;
+use self::log::log;
 use self::options::{CollectOptions, Command, RunOptions};
 pub(crate) use self::options::{EXAMPLES, Options, PodOptions};
 use self::verdict::Verdict;
-use crate::run::{COMMIT, VERSION};
+use crate::version::{COMMIT, VERSION};
 
 /// The size of Linux's default range of ephemeral ports.
 const SOURCE_PORTS: u64 = 28_000;
-
-/// Text from the cluster or a portal may contain anything.
-fn log(line: &str) {
-    print_diagnostic(&one_line(line));
-}
 
 pub(crate) fn command(options: Options, program: Program) -> Result<Exit, Usage> {
     match options.command {
@@ -54,10 +52,12 @@ pub(crate) fn command(options: Options, program: Program) -> Result<Exit, Usage>
 }
 
 fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Usage> {
-    let (mut scenario, source) = console::read::scenario_with_source(&options.run.scenario)?;
+    let (mut scenario, source) =
+        console::read::scenario_with_source_internal(&options.run.scenario)?;
     if let Goal::Capacity(settings) = goal {
         let lines;
-        (_, scenario, lines) = Plan::new(scenario, settings).map_err(Usage)?;
+        (_, scenario, lines) =
+            Plan::new_internal(scenario, settings).map_err(|it| Usage(it.to_string()))?;
         lines.iter().for_each(|line| print_diagnostic(line));
     }
     let limits = options.job.limits();
@@ -93,7 +93,7 @@ fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Us
     let is_external = fleet.portal.is_some();
     let assign_shards = {
         let scenario = scenario.clone();
-        move || assign(&scenario, &source, &fleet, &external, shards)
+        move || assign_internal(&scenario, &source, &fleet, &external, shards)
     };
     let Some((assigned, (mut signals, runtime))) = prepare(listener, &token_command, assign_shards)
     else {
@@ -154,7 +154,7 @@ fn collect(options: CollectOptions) -> Exit {
         runtime.block_on(async {
             let cluster = Cluster::connect(options.cluster.context, options.cluster.namespace).await?;
             tokio::select! {
-                outcome = cluster.follow(&options.name, watch::channel(Interrupt::No).1, log) => outcome,
+                outcome = cluster.follow_internal(&options.name, watch::channel(Interrupt::No).1, log) => outcome,
                 _ = signals.next() => {
                     is_interrupted = true;
                     Ok(Outcome::default())

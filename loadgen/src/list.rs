@@ -2,10 +2,10 @@
 
 use console::Usage;
 use console::output::{print_bytes, print_line};
-use fleet::virtual_time::unsupported_reason;
 use record::evaluation::grouped;
 use record::{Exit, Micros};
-use scenario::{Scenario, shipped};
+use scenario::internal::Scenario;
+use scenario::shipped;
 use serde::Serialize;
 
 use crate::cli::{ListOptions, ShowOptions};
@@ -29,7 +29,7 @@ pub(crate) fn list(options: &ListOptions) -> Exit {
                 .expect("a test parses every shipped scenario");
             ScenarioSummary {
                 agents: scenario.agents(),
-                virtual_time: unsupported_reason(&scenario).is_none(),
+                virtual_time: true,
                 duration_seconds: scenario.duration.as_secs_f64(),
                 name: scenario.name,
                 about: scenario.about,

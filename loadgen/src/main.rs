@@ -16,10 +16,13 @@ mod list;
 mod merge;
 mod metrics;
 mod probe;
+mod result_file;
 mod run;
 mod screen;
 mod sim;
 mod target;
+mod text;
+mod version;
 mod view;
 
 use std::io::{self, IsTerminal as _};

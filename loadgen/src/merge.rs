@@ -36,7 +36,7 @@ pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
         .as_ref()
         .and_then(|it| fs::canonicalize(it.join(console::run::RESULT)).ok());
     let read = |path: &PathBuf| {
-        let result = crate::view::read(path)?;
+        let result = crate::result_file::read(path)?;
         let is_out = [path.clone(), path.join(console::run::RESULT)]
             .iter()
             .any(|it| out.is_some() && fs::canonicalize(it).ok() == out);
@@ -48,12 +48,13 @@ pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
         Err(Usage(format!("{}: {problem}", path.display())))
     };
     let shards = options.results.iter().map(read).collect::<Result<_, _>>()?;
-    let (result, decision) = fleet::distributed::merge(shards).map_err(Usage)?;
+    let (result, decision) =
+        fleet::distributed::merge_internal(shards).map_err(|it| Usage(it.to_string()))?;
     Ok(
         match create_result_directory(options.out, &directory_name(&result.run.scenario)) {
             Ok(out) => conclude(
                 &result,
-                Some(SavedResult::write(&result, &out)),
+                Some(SavedResult::write_internal(&result, &out)),
                 decision,
                 options.json,
             ),

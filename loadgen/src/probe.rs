@@ -90,7 +90,7 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
         Some(Ok(())) => {
             decision.reason += &format!(
                 "; use --dialect {}",
-                crate::sim::quoted(&path.to_string_lossy())
+                crate::text::quoted(&path.to_string_lossy())
             );
         }
         Some(Err(error)) => {

@@ -92,7 +92,7 @@ pub(crate) fn spawn_live(
     let screen = Screen::new(config.style);
     let live = LiveSource {
         snapshots: run.snapshots(),
-        faults: FaultTracker::new(run.scenario()),
+        faults: FaultTracker::new(run.scenario_internal()),
         controls: run.dashboard_requests(),
         interrupt: run.interrupt(),
         out: out.to_owned(),

@@ -14,38 +14,38 @@ use std::time::Duration;
 
 use console::Usage;
 use console::output::{self, one_line, print_diagnostic, print_line};
-use console::read::scenario;
+use console::read::scenario_internal;
 use console::run::{
     Interrupts, RESULTS, SavedResult, check_result_directory, create_listener,
     create_result_directory, decision_json, not_started, print_notes, print_steps, print_verdict,
     report, report_write_failure, set_result_aside,
 };
+use fleet::internal::SimulationOutcome;
 use fleet::run::NotStarted;
 use fleet::usage::runtime_threads;
-use fleet::virtual_time::{
-    Options, Processors, Progress, SimulationOutcome, Trace, Wire, simulate,
-};
+use fleet::virtual_time::{Options, Processors, Progress, Trace, Wire, simulate_internal};
 use record::evaluation::grouped;
-use record::{Decision, Exit, Findings, Micros, RunResult, decide};
-use scenario::Scenario;
+use record::internal::RunResult;
+use record::{Decision, Exit, Findings, Micros, decide};
+use scenario::internal::Scenario;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, Interval, interval_at};
 
-use crate::check::pluralize;
 use crate::cli::{Seeds, SimOptions, WireChoice};
-use crate::run::{COMMIT, VERSION};
+use crate::text::{pluralize, quoted};
+use crate::version::{COMMIT, VERSION};
 
 /// The delay before the first progress line, and the interval between later ones.
 const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
-    #[cfg(mutants)]
+    #[cfg(any(debug_assertions, mutants))]
     if let Some(mutant) = options.mutant.clone() {
         protocol::mutant::choose(mutant);
     }
-    let scenario = scenario(&options.scenario)?;
+    let scenario = scenario_internal(&options.scenario)?;
     if let Some(trace) = &options.trace
         && is_same_file(trace, Path::new(&options.scenario.scenario))
     {
@@ -119,7 +119,7 @@ fn run_single(
     runtime: &Runtime,
 ) -> Result<Exit, Usage> {
     let history = options.history.as_deref().map(|agent| {
-        Trace::history(&scenario, agent, LineWriter::new(Stdout))
+        Trace::history_internal(&scenario, agent, LineWriter::new(Stdout))
             .map_err(|error| Usage(format!("--history: {error}")))
     });
     let history = history.transpose()?;
@@ -141,7 +141,7 @@ fn run_single(
     let progress = Progress::default();
     let run_progress = progress.clone();
     let mut running =
-        runtime.spawn_blocking(move || simulate(&scenario, &fleet_options, &run_progress));
+        runtime.spawn_blocking(move || simulate_internal(&scenario, &fleet_options, &run_progress));
     let joined = runtime.block_on(async {
         let mut ticks = progress_ticker();
         loop {
@@ -172,7 +172,7 @@ fn run_single(
         _ => decision,
     };
     print_steps(&result.timeline, &mut BTreeSet::new());
-    let stored = Some(SavedResult::write(&result, &out));
+    let stored = Some(SavedResult::write_internal(&result, &out));
     if !options.json {
         return Ok(report(&result, stored, decision));
     }
@@ -225,7 +225,7 @@ fn repeat_command(options: &SimOptions, seed: u64) -> String {
     if let Some(duration) = &options.scenario.duration {
         command.push_str(&format!(" --duration {}", quoted(duration)));
     }
-    #[cfg(mutants)]
+    #[cfg(any(debug_assertions, mutants))]
     if let Some(mutant) = &options.mutant {
         command.push_str(&format!(" --mutant {mutant}"));
     }
@@ -242,15 +242,6 @@ fn quoted_file(file: &str) -> String {
     match file.starts_with('-') {
         true => quoted(&format!("./{file}")),
         false => quoted(file),
-    }
-}
-
-/// Quotes an argument for the shell, if necessary.
-pub(crate) fn quoted(argument: &str) -> String {
-    let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-+:,@%".contains(char);
-    match !argument.is_empty() && argument.chars().all(is_plain) {
-        true => argument.to_owned(),
-        false => format!("'{}'", argument.replace('\'', r"'\''")),
     }
 }
 
@@ -324,7 +315,7 @@ fn run_worker(
         scenario.seed = seed;
         scenario.overrides.seed = Some(seed);
         // A panic is a finding for this seed and must not stop the sweep.
-        let run = AssertUnwindSafe(|| simulate(&scenario, options, &Progress::default()));
+        let run = AssertUnwindSafe(|| simulate_internal(&scenario, options, &Progress::default()));
         let outcome = match catch_unwind(run) {
             Ok(Ok(simulated)) => Ok(Box::new(simulated)),
             Ok(Err(NotStarted::Usage(reason) | NotStarted::Preflight(reason))) => {
@@ -438,7 +429,7 @@ impl Sweep<'_> {
     fn store_result(&mut self, seed: u64, result: &RunResult) -> Option<PathBuf> {
         self.has_result = true;
         let out = create_result_directory(self.options.out.clone(), &self.name);
-        match out.and_then(|out| SavedResult::write(result, &out).file()) {
+        match out.and_then(|out| SavedResult::write_internal(result, &out).file()) {
             Ok(file) => {
                 print_diagnostic(&format!("result of seed {seed}: {}", file.display()));
                 Some(file)

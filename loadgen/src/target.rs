@@ -47,7 +47,7 @@ impl TargetArgs {
             commit: None,
             shards: None,
         };
-        let (name, version) = crate::run::VERSION;
+        let (name, version) = crate::version::VERSION;
         (options, external.into_options(format!("{name}/{version}")))
     }
 }

@@ -3,30 +3,28 @@
 //! The result is displayed as stored and is not evaluated again. The exit code therefore says only
 //! whether the file could be read. The verdict is in the last line of the output.
 
-use std::io::{self, Read as _};
-use std::path::{Path, PathBuf};
+use std::io::{self};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use console::Usage;
 use console::output::{print_diagnostic, print_line};
-use console::read::{open, unreadable};
-use console::run::{Interrupts, RESULT, evaluation_lines};
+use console::run::{Interrupts, evaluation_lines};
 use fleet::usage::check_thread_capacity;
+use record::RunResult;
 use record::evaluation::grouped;
 use record::statistics::Distribution;
-use record::{Exit, RunResult, replay};
+use record::{Exit, replay};
 use tokio::runtime::{Builder, Runtime};
 use top::{Screen, Theme};
 
 use crate::cli::{TerminalOptions, ViewOptions};
+use crate::result_file::read;
 use crate::screen::{ScreenConfig, replay_result};
-
-const RESULT_BYTES_MAX: u64 = 256 << 20;
 
 pub(crate) fn view(options: ViewOptions, terminal: &TerminalOptions) -> Result<Exit, Usage> {
     let config = ScreenConfig::new(&options.screen, terminal);
-    let result = Arc::new(read(&options.result)?);
+    let result = Arc::new(read(&options.result)?.released);
     match show_dashboard(config, &result) {
         Ok(Some(exit)) => return Ok(exit),
         Ok(None) => {}
@@ -37,31 +35,6 @@ pub(crate) fn view(options: ViewOptions, terminal: &TerminalOptions) -> Result<E
     }
     print_line(&verdict(&result));
     Ok(Exit::Held)
-}
-
-/// Reads a result file, or the `result.json` in a directory.
-pub(crate) fn read(path: &Path) -> Result<RunResult, Usage> {
-    let file = match path.is_dir() {
-        true => path.join(RESULT),
-        false => PathBuf::from(path),
-    };
-    let file_error = |reason: String| Usage(format!("{}: {reason}", file.display()));
-    let mut text = Vec::new();
-    open(&file, "a result file")
-        .and_then(|opened| {
-            opened
-                .take(RESULT_BYTES_MAX + 1)
-                .read_to_end(&mut text)
-                .map_err(unreadable)
-        })
-        .map_err(file_error)?;
-    if text.len() as u64 > RESULT_BYTES_MAX {
-        return Err(file_error(
-            "it is larger than 256 MiB; expected a result file".to_owned(),
-        ));
-    }
-    RunResult::read(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text))
-        .map_err(|error| file_error(error.to_string()))
 }
 
 /// Shows the dashboard until the user quits. Returns `None` if the dashboard is disabled or

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use portal_core::Portal;
-use scenario::Fault;
+use scenario::internal::Fault;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -69,7 +69,7 @@ impl ConnectionGate {
     pub fn tls(&self, certificate: &Certificate) -> TlsFaults {
         let (portal, clock) = (Arc::clone(&self.portal), self.clock);
         TlsFaults::new(certificate, move |peer| {
-            match portal.select_connection_fault(peer, clock.now())? {
+            match portal.select_connection_fault_internal(peer, clock.now())? {
                 Fault::Tls(fault) => Some(fault),
                 _ => None,
             }

@@ -158,18 +158,6 @@ impl Report {
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a report's map keys are strings or integers")
     }
-
-    /// Like [`Self::to_json`], with `postsrsd` listed before `postfix` as in the original agent.
-    /// postsrsd is managed together with Postfix, so it is not a [`Service`].
-    pub fn to_json_with_postsrsd(&self, postsrsd: &ServiceReport) -> Vec<u8> {
-        // Quotes inside strings are escaped, so only the key can match.
-        const POSTFIX: &str = r#""postfix":{"#;
-        let report = serde_json::to_string(self).expect("map keys are strings or integers");
-        let postsrsd = serde_json::to_string(postsrsd).expect("a service's report has no maps");
-        report
-            .replacen(POSTFIX, &format!(r#""postsrsd":{postsrsd},{POSTFIX}"#), 1)
-            .into_bytes()
-    }
 }
 
 /// A Unix timestamp in seconds, serialized as a number.

@@ -3,6 +3,11 @@
 //! Enums, traits and tuple structs are plain re-exports, which rustc cannot mark as deprecated. A
 //! type alias would break imports of their variants and calls of their constructors.
 
+pub(crate) mod operation;
+
+use crate::checkin::{Service, ServiceReport};
+use crate::internal::{self, Daemon};
+
 pub(crate) mod in_checkin {
     #[deprecated(since = "0.2.0", note = "use `CheckInErrorResponse`")]
     pub type Refusal = crate::checkin::CheckInErrorResponse;
@@ -92,4 +97,13 @@ pub(crate) mod in_sign {
 
 pub(crate) mod in_time {
     pub use crate::time::InvalidTimestamp as TimeRefused;
+}
+
+impl crate::checkin::Report {
+    /// Like [`Self::to_json`], with `postsrsd` listed before `postfix` as in the original agent.
+    /// postsrsd is managed together with Postfix, so it is not a [`Service`].
+    pub fn to_json_with_postsrsd(&self, postsrsd: &ServiceReport) -> Vec<u8> {
+        let has_postfix = self.services.contains_key(&Service::Postfix);
+        internal::Report::new(self, has_postfix.then_some((Daemon::Postsrsd, postsrsd))).to_json()
+    }
 }

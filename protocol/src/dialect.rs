@@ -249,6 +249,7 @@ impl Dialect {
     ///
     /// # Errors
     /// As [`Self::to_canonical`], for the rest of the response.
+    #[doc(hidden)]
     pub fn sync_response_to_canonical<'a>(
         &self,
         wire: &'a [u8],

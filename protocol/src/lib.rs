@@ -27,6 +27,8 @@ pub mod dialect;
 pub mod endpoint;
 pub mod hash;
 pub mod id;
+#[doc(hidden)]
+pub mod internal;
 pub mod json;
 pub mod limits;
 pub mod mutant;

@@ -1,12 +1,12 @@
 //! Mutation testing: agents and portals with one deliberate defect, used to verify that the checks
 //! detect it.
 //!
-//! Each defect is guarded by [`mutant!`](crate::mutant!) with its name. In normal builds the macro
-//! is `false` and the defect is compiled out. With `--cfg mutants`, a process selects one mutant at
-//! startup. A table in `xtask` lists each defect and the check that must detect it.
+//! Each defect is guarded by [`mutant!`](crate::mutant!) with its name. In release builds the macro
+//! is `false` and the defect is compiled out. In a debug build, or with `--cfg mutants`, `loadgen`
+//! can select one at startup. A table in `xtask` lists each defect and the check that must detect it.
 
 /// Whether the named mutant is active.
-#[cfg(not(mutants))]
+#[cfg(not(any(debug_assertions, mutants)))]
 #[macro_export]
 macro_rules! mutant {
     ($name:literal) => {
@@ -15,7 +15,7 @@ macro_rules! mutant {
 }
 
 /// Whether the named mutant is active.
-#[cfg(mutants)]
+#[cfg(any(debug_assertions, mutants))]
 #[macro_export]
 macro_rules! mutant {
     ($name:literal) => {
@@ -23,17 +23,20 @@ macro_rules! mutant {
     };
 }
 
-#[cfg(mutants)]
+#[cfg(any(debug_assertions, mutants))]
 static CHOSEN: std::sync::OnceLock<String> = std::sync::OnceLock::new();
 
 /// Activates a mutant for the rest of the process. Only the first call has an effect.
-#[cfg(mutants)]
+#[cfg(any(debug_assertions, mutants))]
+#[doc(hidden)]
 pub fn choose(name: String) {
     CHOSEN.get_or_init(|| name);
 }
 
 /// Whether the named mutant is active.
-#[cfg(mutants)]
+#[cfg(any(debug_assertions, mutants))]
+#[doc(hidden)]
+#[inline]
 pub fn is(name: &str) -> bool {
     CHOSEN.get().is_some_and(|chosen| chosen == name)
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::internal;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -216,7 +217,7 @@ impl From<OperationState> for OperationEnd {
 pub struct Kind(u8);
 
 impl Kind {
-    const COUNT: usize = OperationKind::KNOWN.len() + 1;
+    const COUNT: usize = internal::Kind::ALL.len() + 1;
 
     const ALL: [Kind; Self::COUNT] = {
         let mut all = [Kind(0); Self::COUNT];
@@ -231,8 +232,8 @@ impl Kind {
 
 impl From<&OperationKind> for Kind {
     fn from(kind: &OperationKind) -> Self {
-        let known = OperationKind::KNOWN.iter().position(|k| k == kind);
-        Self::ALL[known.unwrap_or(OperationKind::KNOWN.len())]
+        let known = internal::Kind::of(kind).map(|kind| kind as usize);
+        Self::ALL[known.unwrap_or(internal::Kind::ALL.len())]
     }
 }
 
@@ -248,9 +249,9 @@ impl Label for Kind {
     }
 
     fn label(self) -> &'static str {
-        OperationKind::KNOWN
+        internal::Kind::ALL
             .get(self.index())
-            .map_or("unknown", OperationKind::as_str)
+            .map_or("unknown", internal::Kind::as_str)
     }
 }
 

@@ -15,6 +15,8 @@ pub mod exposition;
 pub mod fleet;
 pub mod histogram;
 pub mod history;
+#[doc(hidden)]
+pub mod internal;
 pub mod invariant;
 pub mod label;
 pub mod latencies;

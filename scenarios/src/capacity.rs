@@ -18,9 +18,9 @@ use record::{Histogram, Micros, RunResult, invariant};
 pub use self::search::Search;
 pub use self::settling::Settling;
 use crate::evaluation::{interrupted, never_responded};
-use crate::expect::{Evidence, Expectation, Expected, Headcount, Limit, Time};
+use crate::internal::expect::{Evidence, Expectation, Expected, Headcount, Limit, Time};
+use crate::internal::scenario::{NoScalableExpectation, Scenario};
 use crate::invariants::InvariantSet;
-use crate::scenario::Scenario;
 use crate::share::Share;
 use crate::slowdown;
 
@@ -56,7 +56,10 @@ impl Scenario {
     ///
     /// # Errors
     /// If no expectation can be evaluated at each fleet size.
-    pub fn for_capacity(mut self, has_outage: bool) -> Result<(Self, Vec<String>), String> {
+    pub fn for_capacity(
+        mut self,
+        has_outage: bool,
+    ) -> Result<(Self, Vec<String>), NoScalableExpectation> {
         let mut ignored = Vec::new();
         if !std::mem::take(&mut self.timeline).is_empty() {
             ignored.push("ignored in a capacity search: the timeline".to_owned());
@@ -74,11 +77,7 @@ impl Scenario {
             applies
         });
         if self.expect.is_empty() && !has_outage {
-            return Err(format!(
-                "{}: no expectation applies to every fleet size; add `latency`, `share`, `retries`, `sync_deficit` or \
-                 `staleness` for syncs, without `from` and `to`",
-                self.name
-            ));
+            return Err(NoScalableExpectation(self.name));
         }
         self.referees = InvariantSet::Named([].into());
         Ok((self, ignored))

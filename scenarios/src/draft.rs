@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use crate::form::leaf::{duration_text, read_duration};
-use crate::scenario::Scenario;
+use crate::internal::scenario::Scenario;
 use crate::validation::ValidationErrors;
 
 /// A scenario file without its comments and layout. `Display` renders it as TOML.
@@ -25,9 +25,10 @@ impl Draft {
     ///
     /// # Errors
     /// If `source` is not TOML.
-    pub fn new(scenario: &Scenario, source: &str) -> Result<Self, String> {
+    #[doc(hidden)]
+    pub fn new_internal(scenario: &Scenario, source: &str) -> Result<Self, toml::de::Error> {
         let source = source.trim_start_matches('\u{feff}');
-        let tree: Map<String, Value> = toml::from_str(source).map_err(|error| error.to_string())?;
+        let tree: Map<String, Value> = toml::from_str(source)?;
         let mut draft = Self(Value::Object(tree));
         draft.set("seed", scenario.seed.into());
         draft.set("duration", duration_value(scenario.duration));
@@ -41,7 +42,8 @@ impl Draft {
     ///
     /// # Errors
     /// If it is not a valid scenario.
-    pub fn parse(&self) -> Result<Scenario, ValidationErrors> {
+    #[doc(hidden)]
+    pub fn parse_internal(&self) -> Result<Scenario, ValidationErrors> {
         Scenario::parse("generated scenario", &self.to_string())
     }
 
@@ -201,11 +203,11 @@ mod tests {
                 duration: None,
             };
             let scenario = Scenario::parse_with(shipped.name, shipped.text, overrides).unwrap();
-            let draft = Draft::new(&scenario, shipped.text).unwrap();
+            let draft = Draft::new_internal(&scenario, shipped.text).unwrap();
             let mut rendered = Scenario {
                 text: scenario.text.clone(),
                 overrides: scenario.overrides.clone(),
-                ..draft.parse().unwrap()
+                ..draft.parse_internal().unwrap()
             };
             // An expectation records the fleet size in the file, which is now the overridden one.
             for (new, old) in rendered.expect.iter_mut().zip(&scenario.expect) {

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use record::counters::EndpointCounters;
 use record::evaluation::{ViolationDetails, grouped};
-use record::invariant::UNCHECKED;
 use record::label::Label;
 use record::micros::Micros;
 use record::outcome::{Class, Outcome};
@@ -13,17 +12,18 @@ use record::result::{InvariantReport, RunResult};
 use record::timeline::{StepStatus, Unavailable};
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 
-use crate::expect::{Evidence, Expectation};
-use crate::fault::{Audit, FaultRule};
+use crate::internal::expect::{Evidence, Expectation};
+use crate::internal::fault::{Audit, FaultRule};
+use crate::internal::scenario::Scenario;
+use crate::internal::timeline::Action;
 use crate::invariants::{InvariantId, InvariantSet, PortalKind};
-use crate::scenario::Scenario;
-use crate::timeline::Action;
 use crate::{failures, slowdown};
 
 impl Scenario {
     /// Evaluates a run of this scenario, writes each expectation's evaluation and the verdict into
     /// `result`, and returns the verdict. Any earlier evaluation is replaced.
-    pub fn evaluate(&self, result: &mut RunResult) -> Decision {
+    pub fn evaluate(&self, result: &mut record::internal::RunResult) -> Decision {
+        let (unchecked_content, result) = (result.unchecked_content, &mut result.released);
         let audit = self.audit_faults(Some(&*result));
         self.count_injections(result, &audit);
         let unavailable = self.unavailable_in(result);
@@ -96,7 +96,9 @@ impl Scenario {
         let slowdown = slowdown::in_run(result, &self.fault_periods(result))
             .filter(|_| findings.overloaded.is_empty());
         if decision.exit == Exit::Held {
-            decision.reason.push_str(&caveats(result, skipped));
+            decision
+                .reason
+                .push_str(&caveats(result, skipped, unchecked_content));
             for clause in failures::describe(result).iter().chain(&slowdown) {
                 decision.reason.push_str(&format!("; {clause}"));
             }
@@ -392,7 +394,7 @@ fn describe_violations(report: &InvariantReport) -> String {
 }
 
 /// Facts that qualify a PASS, each starting with a separator.
-fn caveats(result: &RunResult, skipped: usize) -> String {
+fn caveats(result: &RunResult, skipped: usize, unchecked_content: bool) -> String {
     let mut text = String::new();
     let steps = result
         .timeline
@@ -415,7 +417,7 @@ fn caveats(result: &RunResult, skipped: usize) -> String {
     if result.run.portal.is_some() && fleet.responses.agents_with_document == 0 {
         text.push_str("; no agent received a document");
     }
-    if result.run.portal.is_some() && result.notes.iter().any(|it| it.starts_with(UNCHECKED)) {
+    if result.run.portal.is_some() && unchecked_content {
         text.push_str("; not all content was checked (see the notes)");
     }
     text

@@ -10,10 +10,10 @@ use record::history::{
 };
 use record::{Evaluation, Fleet, Micros, RunResult, Verdict};
 
-use crate::expect::Expected;
-use crate::fault::FaultRule;
-use crate::scenario::Scenario;
-use crate::timeline::Action;
+use crate::internal::expect::Expected;
+use crate::internal::fault::FaultRule;
+use crate::internal::scenario::Scenario;
+use crate::internal::timeline::Action;
 
 /// The maximum number of timeline entries in one history.
 const STEPS_MAX: usize = 24;
@@ -117,7 +117,7 @@ impl Scenario {
         let applies =
             |rule: &FaultRule| result.run.portal.is_some() || self.may_select(rule, &history.agent);
         let (mut steps, mut faults) = (Vec::new(), BTreeSet::new());
-        for injection in self.portal.profile.rules(self.portal.chance) {
+        for injection in self.portal.profile.rules_internal(self.portal.chance) {
             steps.push((Micros::ZERO, injection.rule.text()));
             faults.insert(injection.rule.name);
         }
@@ -152,7 +152,7 @@ impl Scenario {
         let prefix = agent.node.rsplit_once('-').map(|(prefix, _)| prefix);
         let mut populations = self.populations.iter();
         let population = populations.find(|it| Some(it.name.as_str()) == prefix);
-        let when = &rule.when;
+        let when = rule.when_by_names();
         (when.node.as_ref()).is_none_or(|names| names.matches(&agent.node))
             && (when.cluster.as_ref()).is_none_or(|names| names.matches(&agent.cluster))
             && (when.label.as_ref().zip(population))

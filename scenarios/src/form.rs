@@ -57,8 +57,6 @@ pub(crate) struct Reader {
     pub(crate) spans: BTreeMap<String, Range<usize>>,
     /// The spans of secrets, which are redacted from the stored copy of the text.
     pub(crate) secrets: Vec<Range<usize>>,
-    /// See [`crate::Scenario::step_populations`].
-    pub(crate) step_populations: Vec<Option<usize>>,
 }
 
 /// A value with its key path and origin.

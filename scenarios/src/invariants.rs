@@ -11,13 +11,13 @@ use record::result::Protocol;
 use serde_json::{Value, json};
 use toml::de::DeValue;
 
-use crate::expect::{Expectation, Expected};
-use crate::fault::kind::Fault;
 use crate::form::leaf::Count;
 use crate::form::{FromToml, Node, Reader};
-use crate::scenario::Scenario;
-use crate::skip::Skips;
-use crate::timeline::Action;
+use crate::internal::expect::{Expectation, Expected};
+use crate::internal::fault::kind::Fault;
+use crate::internal::scenario::Scenario;
+use crate::internal::skip::Skips;
+use crate::internal::timeline::Action;
 
 /// The number of an invariant, from 1 to 13.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,7 +85,7 @@ impl Feature {
             ) => false,
             (Feature::Document, PortalKind::Embedded) => {
                 scenario.portal.document.is_some()
-                    || steps.any(|action| matches!(action, Action::SetDocument(_)))
+                    || steps.any(|action| matches!(action, Action::SetDocument { .. }))
             }
             (Feature::Operations, PortalKind::Embedded) => {
                 steps.any(|action| matches!(action, Action::Operation(_)))
@@ -211,7 +211,7 @@ impl Scenario {
 
     /// Warns of named invariants that the scenario does not exercise, apart from those that are
     /// skipped.
-    pub(crate) fn unexercised_invariants(&self, skips: Skips<'_>) -> Vec<String> {
+    pub(crate) fn unexercised_invariants(&self, skips: Skips<'_, '_>) -> Vec<String> {
         self.invariant_warnings(|invariant| {
             skips.invariant(invariant).is_none()
                 && self.exercises(invariant, PortalKind::Embedded) == Some(false)

@@ -14,6 +14,8 @@ mod failures;
 pub mod fault;
 pub mod finding;
 mod form;
+#[doc(hidden)]
+pub mod internal;
 pub mod invariants;
 pub mod node;
 mod periods;

@@ -161,7 +161,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::scenario::Scenario;
+    use crate::internal::scenario::Scenario;
 
     #[test]
     fn shipped_scenarios_are_valid_and_match_their_names() {

@@ -211,7 +211,7 @@ impl<R: Runner> Shrinker<'_, R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Scenario;
+    use crate::internal::Scenario;
 
     const SOURCE: &str = r#"
         name = "t"
@@ -232,7 +232,7 @@ mod tests {
 
     impl<F: Fn(&Draft, &str) -> bool + Sync> Runner for Model<F> {
         fn run(&self, draft: &Draft) -> Option<Vec<Failure>> {
-            draft.parse().ok()?;
+            draft.parse_internal().ok()?;
             let failure = Failure {
                 check: self.0.clone(),
                 message: String::new(),
@@ -243,7 +243,7 @@ mod tests {
     }
 
     fn case(check: Check) -> Case {
-        let draft = Draft::new(&Scenario::parse("t", SOURCE).unwrap(), SOURCE).unwrap();
+        let draft = Draft::new_internal(&Scenario::parse("t", SOURCE).unwrap(), SOURCE).unwrap();
         let message = String::new();
         Case::new(draft, Failure { check, message })
     }

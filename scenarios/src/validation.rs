@@ -77,6 +77,17 @@ pub(crate) struct PendingError {
 }
 
 impl ValidationErrors {
+    /// One error about a whole file.
+    pub(crate) fn of_file(file: &str, message: impl ToString) -> Self {
+        let error = PendingError {
+            origin: Origin::File(0..0),
+            key: String::new(),
+            message: message.to_string(),
+            suggestion: None,
+        };
+        Self::new(file, "", vec![error])
+    }
+
     pub(crate) fn new(file: &str, text: &str, mut pending: Vec<PendingError>) -> Self {
         pending.sort_by_key(|error| match &error.origin {
             Origin::File(span) => span.start,

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `pass` | One run: check in, apply everything, check in again, exit |
 //! | `apply` | Applying and rolling back one service's configuration |
-//! | [`services`] | The managed services and their test and reload commands |
+//! | `managed` | The managed services and their test and reload commands |
 //! | [`nginx`], [`dnsmasq`], [`mail`] | Rendering configuration files |
 //! | `render`, `certificate`, `mail_settings` | Templates, certificate paths and mail settings for the renderers |
 //! | [`probe`] | Checks of the host that the mail files depend on |
@@ -13,25 +13,27 @@
 //! | [`mailboxes`] | Garbage collection of mailboxes |
 //! | [`values`] | Validation of values from the Manager |
 //! | [`volumes`] | Validation of volume paths |
-//! | [`durable`], [`facts`], [`task`], [`log_event`] | Persisted state, settings and observations, host tasks, log events |
+//! | [`durable`], [`facts`], [`task`], `host_task`, [`log_event`] | Persisted state, settings and observations, host tasks, log events |
 //!
 //! The agent does not diff snapshots. Each run renders everything from the latest snapshot and
 //! corrects every difference on the host. A changed snapshot, a late certificate, a manually edited
 //! file and an interrupted apply are therefore handled alike.
 
 mod apply;
-mod certificate;
+pub(crate) mod certificate;
 pub mod dnsmasq;
 pub mod durable;
 pub mod facts;
 mod field;
+pub(crate) mod host_task;
 pub mod last_use;
 pub mod log_event;
 pub mod mail;
 mod mail_settings;
 pub mod mailboxes;
+pub(crate) mod managed;
 pub mod nginx;
-mod pass;
+pub(crate) mod pass;
 pub mod probe;
 mod render;
 pub mod services;
@@ -39,6 +41,7 @@ pub mod task;
 pub mod values;
 pub mod volumes;
 
-pub use pass::{Agent, UNKNOWN_SITE, rejection_reason, report};
+pub use pass::{UNKNOWN_SITE, rejection_reason, report};
 
+pub use crate::deprecated::checkin::Agent;
 pub use crate::deprecated::in_checkin::*;

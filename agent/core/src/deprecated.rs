@@ -3,6 +3,11 @@
 //! Enums, traits and tuple structs are plain re-exports, which rustc cannot mark as deprecated. A
 //! type alias would break imports of their variants and calls of their constructors.
 
+pub(crate) mod checkin;
+pub(crate) mod machine;
+pub(crate) mod pbx;
+pub(crate) mod services;
+
 use crate::checkin::durable::Retry;
 use crate::checkin::durable::VolumeStatus;
 use crate::checkin::services::ManagedService;

@@ -45,6 +45,18 @@ impl<T, W> Recorded<T, W> {
     pub fn record(&self) -> &StepRecord<W> {
         &self.record
     }
+
+    /// The same task in its released or internal type.
+    #[doc(hidden)]
+    pub fn converted<U>(&self, task: U) -> Recorded<U, W>
+    where
+        W: Clone,
+    {
+        Recorded {
+            task,
+            record: self.record.clone(),
+        }
+    }
 }
 
 impl<T, W> Deref for Recorded<T, W> {

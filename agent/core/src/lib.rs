@@ -11,6 +11,8 @@ pub mod backoff;
 pub mod checkin;
 mod deprecated;
 mod effect;
+#[doc(hidden)]
+pub mod internal;
 pub mod journal;
 pub mod limits;
 pub mod log_event;

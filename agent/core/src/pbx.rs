@@ -5,7 +5,7 @@
 //!
 //! | Module | Responsibility |
 //! |---|---|
-//! | [`facts`], [`boot`], [`task`], [`lease`], [`durable`] | Types for inputs, host tasks, Lease requests and persisted state |
+//! | [`facts`], [`boot`], [`task`], `host_task`, [`lease`], [`durable`] | Types for inputs, host tasks, Lease requests and persisted state |
 //! | `agent` | Scheduling of the sub-state machines |
 //! | `pacing` | When requests may be sent, and how each response status is handled |
 //! | `enroll` | Exchanging a token for an identity, and setting up the node |
@@ -24,7 +24,7 @@
 //! | `shared` | State shared by all sub-state machines |
 
 pub mod addon;
-mod agent;
+pub(crate) mod agent;
 pub mod boot;
 mod converge;
 mod cron;
@@ -35,6 +35,7 @@ pub mod durable;
 mod enroll;
 mod events;
 pub mod facts;
+pub(crate) mod host_task;
 pub mod k3s;
 mod leadership;
 pub mod lease;
@@ -51,4 +52,4 @@ mod uid;
 mod update;
 mod window;
 
-pub use agent::Agent;
+pub use crate::deprecated::pbx::Agent;

@@ -10,6 +10,7 @@ use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, Method};
 use protocol::checkin::{self, CheckIn, Reply, ServiceReport, read_reply};
 use protocol::endpoint::Endpoint;
+use protocol::internal::{Daemon, Report};
 use record::Outcome;
 
 use crate::intercept::{Intercepted, Interceptor};
@@ -25,7 +26,8 @@ pub struct HttpManager<M = ()> {
     interceptor: Option<Box<dyn Interceptor>>,
     /// The API key header. An agent on the Manager's own machine needs none (ENV-3).
     authorization: Option<HeaderValue>,
-    postsrsd: Option<Box<ServiceReport>>,
+    /// Reported in addition to the services of the engine.
+    other_daemons: Vec<(Daemon, ServiceReport)>,
     meter: M,
 }
 
@@ -47,7 +49,7 @@ impl<M: Meter> HttpManager<M> {
             connection: transport.connection(),
             interceptor: None,
             authorization: authorization.map_err(|_| InvalidApiKey)?,
-            postsrsd: None,
+            other_daemons: Vec::new(),
             meter,
         })
     }
@@ -63,7 +65,13 @@ impl<M: Meter> HttpManager<M> {
 
     /// Sets the status of postsrsd for the following check-ins.
     pub fn set_postsrsd(&mut self, status: Option<ServiceReport>) {
-        self.postsrsd = status.map(Box::new);
+        self.set_other_daemons(Vec::from_iter(status.map(|it| (Daemon::Postsrsd, it))));
+    }
+
+    /// Sets the daemons that the following check-ins list in addition to the services.
+    #[doc(hidden)]
+    pub fn set_other_daemons(&mut self, daemons: Vec<(Daemon, ServiceReport)>) {
+        self.other_daemons = daemons;
     }
 
     /// Reports that a service has been used, and returns the HTTP status (CHK-12).
@@ -119,10 +127,15 @@ where
             method: Method::POST,
             path: checkin::PATH,
             headers: self.headers(&request),
-            body: Bytes::from(match &self.postsrsd {
-                Some(status) => request.report.to_json_with_postsrsd(status),
-                None => request.report.to_json(),
-            }),
+            body: Bytes::from(
+                Report::new(
+                    &request.report,
+                    self.other_daemons
+                        .iter()
+                        .map(|(daemon, status)| (*daemon, status)),
+                )
+                .to_json(),
+            ),
             patience: TimeoutMode::Whole,
         };
         let mut in_flight = InFlightCall::start(&mut self.meter, Endpoint::CheckIn, intended);

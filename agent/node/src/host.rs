@@ -59,16 +59,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use agent_core::internal::pbx::{Agent, Task, TaskOutput};
+use agent_core::internal::{TaskRunner, probe_released};
 use agent_core::journal::Recorded;
 use agent_core::machine::{
     Evidence, FieldPath, KeyHandle, LeaseFailure, LogLine, StoreFailure, TaskFailure, Unopenable,
 };
-use agent_core::pbx::Agent;
+use agent_core::pbx;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::Observation;
 use agent_core::pbx::k3s::{Value, secrets};
 use agent_core::pbx::lease::{LeaseCall, LeaseReply};
-use agent_core::pbx::task::{KeySlot, Secrets, StopReason, Task, TaskOutput};
+use agent_core::pbx::task::{KeySlot, Secrets, StopReason};
 use agent_core::port::{self, Clock as _};
 use agent_drive::files::{Durability, Root, replace};
 use agent_drive::http_portal::Signer;
@@ -424,18 +426,25 @@ impl<'a> Node<'a> {
             Task::Cordon(node) => return self.cordon(task, node).await,
             Task::Evict(node) => {
                 let remaining = self
-                    .drain(task, node, DrainOptions::default(), log_line)
+                    .drain(task, node, DrainOptions::default(), None, log_line)
                     .await?;
                 return Ok(TaskOutput::Evicted {
                     left: remaining.into_keys().collect(),
                 });
             }
-            Task::Drain(node, options) if options.uncordon => {
+            Task::PreviewDrain(node, options) => {
                 return self.preview_drain(node, *options).await;
             }
-            Task::Drain(node, options) => {
-                let remaining =
-                    drain::with_reasons(&self.drain(task, node, *options, log_line).await?);
+            Task::Drain {
+                node,
+                options,
+                grace_period_seconds,
+            } => {
+                let remaining = drain::with_reasons(
+                    &self
+                        .drain(task, node, *options, *grace_period_seconds, log_line)
+                        .await?,
+                );
                 remaining.iter().for_each(|pod| log_line(pod));
                 return Ok(TaskOutput::Evicted { left: remaining });
             }
@@ -616,7 +625,57 @@ fn hash_file(file: &Path) -> io::Result<Sha256Hex> {
     }
 }
 
-impl port::Host<Agent> for Node<'_> {
+#[doc(hidden)]
+impl TaskRunner<Agent> for Node<'_> {
+    async fn perform_task(
+        &self,
+        task: &Recorded<Task>,
+        lines: impl FnMut(Vec<LogLine>) + Send,
+    ) -> Result<TaskOutput, TaskFailure> {
+        let mut log = OperationLog::of(self.0.state_dir.path(), task.record(), lines);
+        log.write("begins");
+        // Built on demand, because most tasks log nothing.
+        let mut redactor = None;
+        let mut log_line = |line: &str| {
+            let redactor = redactor.get_or_insert_with(|| self.redactor());
+            log.write(&k3s_log::printable(line, redactor));
+        };
+        let result = self.run_task(task, &mut log_line).await;
+        // D-Bus, k3s and the network may stop before the agent does. The task then resumes after the reboot.
+        if result.is_err() && systemd::is_shutting_down(&self.0.root).await {
+            log.write("interrupted by a shutdown");
+            return std::future::pending().await;
+        }
+        let result = match (result, operation(task)) {
+            (Err(error), Ok(operation)) => {
+                let TaskError(message) = self.recover(operation, error).await;
+                // Only the messages of tasks that logged can quote k3s.
+                Err(TaskError(match &redactor {
+                    Some(redactor) => redactor.redact(&message),
+                    None => message,
+                }))
+            }
+            (result, _) => result,
+        };
+        log.write(match &result {
+            Ok(_) => "done",
+            Err(TaskError(reason)) => reason,
+        });
+        result.map_err(|TaskError(message)| TaskFailure {
+            message,
+            log_tail: log.tail(),
+        })
+    }
+
+    async fn probe_task(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
+        match self.evidence_of(task).await {
+            Evidence::Unclear(findings) => Evidence::Unclear(self.redactor().redact(&findings)),
+            evidence => evidence,
+        }
+    }
+}
+
+impl port::Host<pbx::Agent> for Node<'_> {
     async fn observe(&self) -> Observation {
         let NodeInner {
             units,
@@ -707,49 +766,15 @@ impl port::Host<Agent> for Node<'_> {
 
     async fn perform(
         &self,
-        task: &Recorded<Task>,
+        task: &Recorded<pbx::task::Task>,
         lines: impl FnMut(Vec<LogLine>) + Send,
-    ) -> Result<TaskOutput, TaskFailure> {
-        let mut log = OperationLog::of(self.0.state_dir.path(), task.record(), lines);
-        log.write("begins");
-        // Built on demand, because most tasks log nothing.
-        let mut redactor = None;
-        let mut log_line = |line: &str| {
-            let redactor = redactor.get_or_insert_with(|| self.redactor());
-            log.write(&k3s_log::printable(line, redactor));
-        };
-        let result = self.run_task(task, &mut log_line).await;
-        // D-Bus, k3s and the network may stop before the agent does. The task then resumes after the reboot.
-        if result.is_err() && systemd::is_shutting_down(&self.0.root).await {
-            log.write("interrupted by a shutdown");
-            return std::future::pending().await;
-        }
-        let result = match (result, operation(task)) {
-            (Err(error), Ok(operation)) => {
-                let TaskError(message) = self.recover(operation, error).await;
-                // Only the messages of tasks that logged can quote k3s.
-                Err(TaskError(match &redactor {
-                    Some(redactor) => redactor.redact(&message),
-                    None => message,
-                }))
-            }
-            (result, _) => result,
-        };
-        log.write(match &result {
-            Ok(_) => "done",
-            Err(TaskError(reason)) => reason,
-        });
-        result.map_err(|TaskError(message)| TaskFailure {
-            message,
-            log_tail: log.tail(),
-        })
+    ) -> Result<pbx::task::TaskOutput, TaskFailure> {
+        let task = crate::deprecated::task::successor(task, &self.0.root)?;
+        Ok(self.perform_task(&task, lines).await?.try_into()?)
     }
 
-    async fn probe(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
-        match self.evidence_of(task).await {
-            Evidence::Unclear(findings) => Evidence::Unclear(self.redactor().redact(&findings)),
-            evidence => evidence,
-        }
+    async fn probe(&self, task: &Recorded<pbx::task::Task>) -> Evidence<pbx::task::TaskOutput> {
+        probe_released(self, task).await
     }
 
     async fn lease(&self, call: LeaseCall) -> Result<LeaseReply, LeaseFailure> {
@@ -760,7 +785,7 @@ impl port::Host<Agent> for Node<'_> {
     }
 }
 
-impl port::Store<Agent> for Node<'_> {
+impl port::Store<pbx::Agent> for Node<'_> {
     async fn store(&mut self, durable: Arc<Durable>) -> Result<(), StoreFailure> {
         crash_point!("store.begins");
         let stored = self.records().store(&durable);

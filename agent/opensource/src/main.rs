@@ -10,9 +10,10 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use agent_core::checkin::Agent;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::log_event::{LogEvent, RunOutcome};
+use agent_core::internal::Port;
+use agent_core::internal::checkin::Agent;
 use agent_core::machine::Action;
 use agent_core::port::{Clock as _, Watch};
 use agent_core::seed::Seed;
@@ -118,9 +119,9 @@ fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
     let outcome = runtime()?.block_on(async {
         let host = open_host(root, records, facts.clone(), &settings).await;
         let world = World {
-            portal: Manager::new(client(&settings)?, host.clone()),
-            host: host.clone(),
-            store: host.clone(),
+            portal: Port(Manager::new(client(&settings)?, host.clone())),
+            host: Port(host.clone()),
+            store: Port(host.clone()),
             clock: NodeClock::start(),
             watch: recorder.clone(),
         };

@@ -6,7 +6,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_core::pbx::Agent;
+use agent_core::internal::Port;
+use agent_core::internal::pbx::Agent;
 use agent_core::pbx::facts::BootFacts;
 use agent_core::seed::Seed;
 use agent_drive::client::read_dialect;
@@ -105,10 +106,10 @@ async fn drive<'a>(
     let transport = Transport::customized(config.portal, &tls, settings, headers, Vec::new())?;
     let world = World {
         portal: HttpPortal::new(&transport, dialect_headers, node.clone(), ()),
-        host: node.clone(),
-        store: node.clone(),
+        host: Port(node.clone()),
+        store: Port(node.clone()),
         clock: NodeClock::start(),
-        watch: StatusWriter::of(root),
+        watch: Port(StatusWriter::of(root)),
     };
     let seed = random_bytes().context("cannot read the system's random source")?;
     let seed = Seed(u64::from_ne_bytes(seed));

@@ -1,14 +1,14 @@
 //! The kinds of live run, and the differences in how they start and report their progress.
 
 use fleet::capacity::{Event, Plan, Settings};
-use fleet::distributed::{PreparedShard, Start, prepare_shard};
-use fleet::run::{ExternalOptions, NotStarted, Options, PreparedRun, Run, prepare_with};
+use fleet::distributed::{PreparedShard, Start, prepare_shard_internal};
+use fleet::run::{ExternalOptions, NotStarted, Options, PreparedRun, Run, prepare_with_internal};
 use protocol::time::Timestamp;
 use record::evaluation::grouped;
 use record::series::Gauge;
 use record::shard::ShardId;
 use record::{Micros, Snapshot, progress_line};
-use scenario::Scenario;
+use scenario::internal::Scenario;
 
 use crate::output::{one_line, print_diagnostic};
 
@@ -42,7 +42,7 @@ impl Mode {
     ) -> Result<Ready, NotStarted> {
         let (ready, extra_lines) = match self {
             Self::Whole { abort_on_failure } => {
-                let prepared = prepare_with(scenario, options, external)?;
+                let prepared = prepare_with_internal(scenario, options, external)?;
                 let prepared = if abort_on_failure {
                     prepared.abort_on_failure()
                 } else {
@@ -51,18 +51,19 @@ impl Mode {
                 (Ready::Whole(prepared), Vec::new())
             }
             Self::Shard(id, at) => {
-                let prepared = prepare_shard(scenario, options, external, id)?;
+                let prepared = prepare_shard_internal(scenario, options, external, id)?;
                 (
                     Ready::Shard(prepared, at),
                     vec![format!("shard {id} starts at {at}")],
                 )
             }
             Self::Capacity(settings) => {
-                let (plan, scenario, lines) =
-                    Plan::new(scenario, settings).map_err(|it| NotStarted::Usage(vec![it]))?;
+                let (plan, scenario, lines) = Plan::new_internal(scenario, settings)
+                    .map_err(|it| NotStarted::Usage(vec![it.to_string()]))?;
                 (
                     Ready::Whole(
-                        prepare_with(scenario, options, external)?.search(plan, print_event),
+                        prepare_with_internal(scenario, options, external)?
+                            .search(plan, print_event),
                     ),
                     lines,
                 )

@@ -6,14 +6,16 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
 use record::result::Protocol;
+use scenario::internal::Scenario;
 use scenario::scenario::BYTES_MAX;
-use scenario::{Overrides, Scenario, ValidationErrors, shipped};
+use scenario::{Overrides, ValidationErrors, shipped};
 use serde_json::{Value, json};
 
 use crate::Usage;
 use crate::options::ScenarioOptions;
 
 pub use crate::deprecated::in_read::*;
+pub use crate::deprecated::results_and_scenarios::{scenario, scenario_with_source};
 
 /// The names of the shipped scenarios whose agents all use the portal protocol, for a binary's help
 /// text.
@@ -60,12 +62,16 @@ pub enum LoadError {
 }
 
 /// Loads and validates the scenario, and applies the command-line overrides.
-pub fn scenario(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
-    scenario_with_source(options).map(|(scenario, _)| scenario)
+#[doc(hidden)]
+pub fn scenario_internal(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
+    scenario_with_source_internal(options).map(|(scenario, _)| scenario)
 }
 
 /// Like [`scenario()`], and also returns the source text including its secrets.
-pub fn scenario_with_source(options: &ScenarioOptions) -> Result<(Scenario, String), LoadError> {
+#[doc(hidden)]
+pub fn scenario_with_source_internal(
+    options: &ScenarioOptions,
+) -> Result<(Scenario, String), LoadError> {
     let overrides = Overrides {
         agents: options.agents,
         duration: options.duration.clone(),

@@ -7,7 +7,7 @@ use std::path::Path;
 use agent_drive::files::{Durability, replace};
 use record::RunResult;
 use report::FaultBand;
-use scenario::Scenario;
+use scenario::internal::Scenario;
 
 /// The HTML report's file name.
 pub const HTML: &str = "report.html";

@@ -22,7 +22,7 @@ use record::micros::Window;
 use record::statistics::Peak;
 use record::timeline::{Step, StepStatus};
 use record::{Decision, Exit, Findings, Micros, RunResult, decide, summary};
-use scenario::Scenario;
+use scenario::internal::Scenario;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 
@@ -32,7 +32,7 @@ use crate::mode::Mode;
 use crate::options::{RunOptions, fleet_options};
 use crate::output::{self, one_line, print_diagnostic, print_line};
 pub use crate::preparation::{prepare, unless_interrupted};
-use crate::read::scenario;
+use crate::read::scenario_internal;
 use crate::reports;
 
 pub use crate::deprecated::in_run::*;
@@ -87,7 +87,7 @@ pub fn run_as<S>(mode: Mode, mut options: RunOptions, frontend: Frontend<S>) -> 
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
-    let scenario = scenario(&options.scenario)?;
+    let scenario = scenario_internal(&options.scenario)?;
     let token_command = TokenCommand::default();
     let (json, out) = (options.json, options.out.take());
     let base = fleet_options(frontend.version, frontend.commit, frontend.program);
@@ -113,9 +113,11 @@ where
     };
     let screen = out.as_deref().and_then(|out| (frontend.show)(&run, out));
     runtime.block_on(observe(mode, &run, &mut interrupts));
-    let (result, decision) = run.wait();
+    let (result, decision) = run.wait_internal();
     // Save before joining the dashboard thread, which a stalled terminal may block forever.
-    let saved = out.as_deref().map(|out| SavedResult::write(&result, out));
+    let saved = out
+        .as_deref()
+        .map(|out| SavedResult::write_internal(&result, out));
     if let Some(screen) = screen {
         // A panic in the dashboard has already been printed, and does not affect the run.
         let _ = screen.join();
@@ -384,7 +386,8 @@ pub struct SavedResult {
 
 impl SavedResult {
     /// Writes the result file and its reports to `out`.
-    pub fn write(result: &RunResult, out: &Path) -> Self {
+    #[doc(hidden)]
+    pub fn write_internal(result: &record::internal::RunResult, out: &Path) -> Self {
         let file = out.join(RESULT);
         // A result that appeared since this run started belongs to a concurrent run.
         set_result_aside(out);

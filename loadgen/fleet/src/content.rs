@@ -21,7 +21,7 @@ use std::sync::Arc;
 use protocol::id::{ClusterId, Generation, NodeName};
 use protocol::pbx::call::{Request, ResponseBody};
 use scenario::fault::kind::Bit;
-use scenario::{Action, Fault, Scenario};
+use scenario::internal::{Action, Fault, Scenario};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::compare::difference;
@@ -84,7 +84,7 @@ impl Checker {
         let clusters = scenario.populations.iter().map(|it| it.clusters());
         Self {
             has_several_clusters: clusters.sum::<u64>() > 1,
-            expects_documents: actions.any(|action| matches!(action, Action::SetDocument(_))),
+            expects_documents: actions.any(|action| matches!(action, Action::SetDocument { .. })),
             ..Self::default()
         }
     }

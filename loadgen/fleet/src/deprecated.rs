@@ -3,6 +3,10 @@
 //! Enums, traits and tuple structs are plain re-exports, which rustc cannot mark as deprecated. A
 //! type alias would break imports of their variants and calls of their constructors.
 
+pub(crate) mod machines;
+pub(crate) mod scenario;
+pub(crate) mod shard_setup;
+
 use crate::collector::AgentRecorder;
 use crate::collector::MetricsCollector;
 use crate::credentials::CredentialError;
@@ -21,6 +25,7 @@ use crate::worker::Worker;
 use crate::worker::WorkerHandle;
 use crate::worker::WorkerLost;
 use crate::worker::WorkerRequest;
+use ::scenario::Population;
 use agent_core::limits::Limits;
 use fleet_sim::cluster::SimCluster;
 use protocol::id::AgentId;
@@ -32,7 +37,6 @@ use record::Micros;
 use record::agents::AgentName;
 use record::fleet::OperationEnd;
 use record::series::Gauge;
-use scenario::Population;
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;

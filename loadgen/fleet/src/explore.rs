@@ -14,14 +14,15 @@ use std::thread;
 use fleet_sim::simulation::schedule::Schedule;
 use record::Exit;
 use record::result::Protocol;
-use scenario::Scenario;
 use scenario::draft::Draft;
 use scenario::finding::{Check, Failure};
+use scenario::internal::Scenario;
 use scenario::shrink::{Case, Runner};
 
+use crate::internal::SearchError;
 use crate::plan::NotStarted;
 use crate::usage::runtime_threads;
-use crate::virtual_time::{Options, Processors, Progress, Wire, simulate};
+use crate::virtual_time::{Options, Processors, Progress, Wire, simulate_internal};
 
 /// Runs scenarios, and lets another thread follow or stop the work.
 #[derive(Debug, Default)]
@@ -84,27 +85,25 @@ impl Explorer {
     ///
     /// # Errors
     /// If the schedules cannot run on this fleet.
-    pub fn search(
+    #[doc(hidden)]
+    pub fn search_internal(
         &self,
         scenario: &Scenario,
         fleet: &Draft,
         seeds: RangeInclusive<u64>,
         keep_going: bool,
-    ) -> Result<Search, String> {
+    ) -> Result<Search, SearchError> {
         let mut populations = scenario.populations.iter();
         if let Some(population) = populations.find(|it| it.protocol != Protocol::Pbx) {
-            return Err(format!(
-                "population `{}` uses the check-in protocol, but schedules are only generated for `pbx` agents; remove it",
-                population.name
-            ));
+            return Err(SearchError::CheckInPopulation(population.name.clone()));
         }
         let (first, last) = seeds.into_inner();
         let count = usize::try_from(last - first).map_or(usize::MAX, |it| it.saturating_add(1));
-        let case_of = |seed| -> Result<Option<Option<Case>>, String> {
-            let schedule = Schedule::new(seed, scenario, fleet);
-            let failures = self.failures(schedule.draft()).map_err(|error| {
-                format!("the schedule of seed {seed} cannot run on this fleet: {error}")
-            })?;
+        let case_of = |seed| -> Result<Option<Option<Case>>, SearchError> {
+            let schedule = Schedule::new_internal(seed, scenario, fleet);
+            let failures = self
+                .failures(schedule.draft())
+                .map_err(|reason| SearchError::Schedule { seed, reason })?;
             Ok(failures.map(|failures| {
                 let failure = failures.into_iter().find(|it| match it.check {
                     Check::Invariant(number) => schedule.checks(number),
@@ -151,7 +150,9 @@ impl Explorer {
     /// Like [`Self::failures`], with the exit status that `loadgen sim` would have.
     fn evaluate(&self, draft: &Draft) -> Result<Option<(Exit, Vec<Failure>)>, String> {
         let progress = Progress::default();
-        let scenario = draft.parse().map_err(|errors| errors.to_string())?;
+        let scenario = draft
+            .parse_internal()
+            .map_err(|errors| errors.to_string())?;
         let number = {
             let mut state = self.state();
             if state.is_stopped {
@@ -169,7 +170,7 @@ impl Explorer {
             versions: BTreeMap::new(),
             commit: None,
         };
-        let run = AssertUnwindSafe(|| simulate(&scenario, &options, &progress));
+        let run = AssertUnwindSafe(|| simulate_internal(&scenario, &options, &progress));
         let outcome = catch_unwind(run);
         self.state().running.remove(&number);
         match outcome {

@@ -19,6 +19,8 @@
 mod content;
 mod deprecated;
 pub mod explore;
+#[doc(hidden)]
+pub mod internal;
 pub mod live;
 mod metrics;
 pub mod outlook;

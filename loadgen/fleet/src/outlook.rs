@@ -5,14 +5,17 @@ use protocol::time::Timestamp;
 use record::RunResult;
 use record::result::Protocol;
 use record::timeline::{Step, StepOutcome, StepStatus};
-use scenario::fault::Injection;
-use scenario::{FaultPeriod, Population, Scenario};
+use scenario::internal::{Injection, Scenario};
+use scenario::{FaultPeriod, Population};
 
 use crate::metrics::report::run_info;
-use crate::plan::names::{resolve_labels, scenario_names};
+use crate::plan::names::{resolve_names, scenario_names};
+
+pub use crate::deprecated::scenario::{fault_periods, selected_agents};
 
 /// The fault periods of the whole run, if each pending step without a condition is on time.
-pub fn fault_periods(scenario: &Scenario, timeline: &[Step]) -> Vec<FaultPeriod> {
+#[doc(hidden)]
+pub fn fault_periods_internal(scenario: &Scenario, timeline: &[Step]) -> Vec<FaultPeriod> {
     let unknown = Timestamp::MIN;
     let run = run_info(scenario, scenario.window(), unknown, unknown);
     let mut result = RunResult::new(run, Vec::new());
@@ -27,8 +30,9 @@ pub fn fault_periods(scenario: &Scenario, timeline: &[Step]) -> Vec<FaultPeriod>
 
 /// The number of agents that a fault rule selects, or `None` if it names an agent ID. For a rule
 /// with a `share`, it is the expected number.
-pub fn selected_agents(scenario: &Scenario, injection: &Injection) -> Option<u64> {
-    let rule = resolve_labels(injection, &scenario.populations).rule;
+#[doc(hidden)]
+pub fn selected_agents_internal(scenario: &Scenario, injection: &Injection) -> Option<u64> {
+    let rule = resolve_names(injection, &scenario.populations).rule;
     let when = &rule.when;
     if when.agent.is_some() {
         return None;

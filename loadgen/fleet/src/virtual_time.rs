@@ -29,18 +29,20 @@ use std::time::Duration;
 
 use agent_core::time::Monotonic;
 use protocol::time::Timestamp;
+use record::internal::RunResult;
 use record::label::ByLabel;
 use record::micros::Window;
 use record::result::{Generator, Protocol, RunInfo};
 use record::series::Gauge;
-use record::{Decision, Micros, RequestCounters, RunResult};
-use scenario::Scenario;
+use record::{Micros, RequestCounters};
+use scenario::internal::Scenario;
 
 use fleet_sim::simulation::STARTED_AT;
 pub use fleet_sim::simulation::{Digest, Wire};
 
 use self::partition::Partition;
 pub use self::trace::Trace;
+use crate::internal;
 use crate::metrics::report::{PartReport, ResultMerger, run_info};
 use crate::plan::NotStarted;
 use crate::target::embedded::ControlError;
@@ -48,6 +50,7 @@ use crate::timeline::agenda::{Agenda, DueStep};
 use crate::usage;
 
 pub use crate::deprecated::in_virtual_time::*;
+pub use crate::deprecated::scenario::{SimulationOutcome, simulate, unsupported_reason};
 
 /// The differences between virtual time and a live run. Everything else uses the same code,
 /// including fault injection.
@@ -71,16 +74,6 @@ pub struct Options {
     pub versions: BTreeMap<String, String>,
     /// The commit that the binary was built from, for the result.
     pub commit: Option<String>,
-}
-
-/// The outcome of a virtual run.
-#[derive(Debug)]
-pub struct SimulationOutcome {
-    /// The evaluated result.
-    pub result: RunResult,
-    pub decision: Decision,
-    /// A hash of the events of all state machines. Two runs with the same digest were identical.
-    pub digest: Digest,
 }
 
 /// A pool of idle CPUs that concurrent runs share. A run takes idle CPUs to simulate more
@@ -169,12 +162,6 @@ fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The reason why a scenario cannot run in virtual time with any seed. Every scenario can, so this
-/// is always `None`.
-pub fn unsupported_reason(_scenario: &Scenario) -> Option<String> {
-    None
-}
-
 /// Runs a scenario to its end.
 ///
 /// # Errors
@@ -182,11 +169,12 @@ pub fn unsupported_reason(_scenario: &Scenario) -> Option<String> {
 ///
 /// # Panics
 /// If an agent or a portal panics.
-pub fn simulate(
+#[doc(hidden)]
+pub fn simulate_internal(
     scenario: &Scenario,
     options: &Options,
     progress: &Progress,
-) -> Result<SimulationOutcome, NotStarted> {
+) -> Result<internal::SimulationOutcome, NotStarted> {
     let partitions = layout::partition_count(scenario);
     progress.lock().partitions = vec![Duration::ZERO; partitions];
     // Conditions apply to the whole fleet and a trace must be in time order, so both need all
@@ -436,7 +424,7 @@ impl<'a> RunTotals<'a> {
     }
 
     /// Evaluates the result of a run that has this number of partitions.
-    fn evaluate(self, partitions: usize) -> SimulationOutcome {
+    fn evaluate(self, partitions: usize) -> internal::SimulationOutcome {
         let digest = Digest::of_parts(self.digests.values().copied());
         let mut result = self.merger.finish();
         result.interrupted =
@@ -463,7 +451,7 @@ impl<'a> RunTotals<'a> {
         ));
         result.notes.insert(format!("digest: {digest}"));
         let decision = self.scenario.evaluate(&mut result);
-        SimulationOutcome {
+        internal::SimulationOutcome {
             result,
             decision,
             digest,
@@ -500,7 +488,7 @@ mod tests {
                 versions: BTreeMap::new(),
                 commit: None,
             };
-            let outcome = simulate(&scenario, &options, &Progress::default());
+            let outcome = simulate_internal(&scenario, &options, &Progress::default());
             outcome.map(|it| it.digest).expect("the run starts")
         };
         let (none, two) = (Processors::default(), Processors::default());

@@ -48,6 +48,14 @@ pub trait Worker: Sized + Send {
         setup: Self::Setup,
     ) -> impl Future<Output = Result<(Self, Self::Ready), String>> + Send;
 
+    /// Starts the worker in a subprocess.
+    #[doc(hidden)]
+    fn begin_from_json(
+        setup: &str,
+    ) -> impl Future<Output = serde_json::Result<Result<(Self, Self::Ready), String>>> {
+        async { Ok(Self::begin(serde_json::from_str(setup)?).await) }
+    }
+
     /// Executes a command, and returns its response as JSON.
     fn obey(
         &mut self,
@@ -194,7 +202,7 @@ impl<W: Worker> WorkerHandle<W> {
         shards: usize,
         program: &Program,
         number: usize,
-        setup: &W::Setup,
+        setup: &impl Serialize,
     ) -> Result<(Self, W::Ready), String> {
         let label = format!("{} of shard {number}", W::NAME);
         let failed = |reason: &dyn Display| format!("the {label}: {reason}");
@@ -432,7 +440,7 @@ fn serve_lines<W: Worker>(runtime: &Runtime) -> io::Result<()> {
     let Some(setup) = lines.next() else {
         return Ok(());
     };
-    let mut worker = match runtime.block_on(W::begin(serde_json::from_str(&setup?)?)) {
+    let mut worker = match runtime.block_on(W::begin_from_json(&setup?))? {
         Ok((worker, ready)) => {
             write_line(&serde_json::to_string(&Ok::<_, String>(ready))?)?;
             worker

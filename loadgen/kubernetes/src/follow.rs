@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleet::run::Interrupt;
 use kube::api::ListParams;
-use record::RunResult;
+use record::internal::RunResult;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -56,7 +56,8 @@ impl Cluster {
     ///
     /// # Errors
     /// If the run does not exist or the API server stays unreachable. The run may then still be going on.
-    pub async fn follow(
+    #[doc(hidden)]
+    pub async fn follow_internal(
         &self,
         run: &str,
         interrupt: watch::Receiver<Interrupt>,

@@ -9,6 +9,7 @@
 
 mod client;
 mod cluster;
+mod deprecated;
 mod error;
 mod follow;
 mod manifest;
@@ -22,7 +23,14 @@ mod silence;
 mod state;
 
 pub use cluster::Cluster;
-pub use follow::Outcome;
-pub use manifest::{JobOptions, Limits, manifests, run_name, yaml};
+pub use deprecated::{Outcome, manifests};
+pub use manifest::{JobOptions, Limits, run_name, yaml};
 pub use pod::run_shard;
 pub use quantity::thousandths;
+
+/// Items that only this workspace's crates share. Not offered to other programs.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::follow::Outcome;
+    pub use crate::manifest::manifests;
+}

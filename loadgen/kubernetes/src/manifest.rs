@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use fleet::distributed::{Assignment, Goal};
 use protocol::hash::Sha256Hex;
-use scenario::Scenario;
+use scenario::internal::Scenario;
 use serde_json::{Value, json};
 
 use crate::parts;

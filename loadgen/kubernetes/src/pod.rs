@@ -8,8 +8,9 @@ use agent_drive::SystemClock;
 use fleet::distributed::{Assignment, Peers, Start};
 use fleet::run::{NotStarted, Options, Run};
 use protocol::time::Timestamp;
-use record::{Micros, RunResult};
-use scenario::Scenario;
+use record::Micros;
+use record::internal::RunResult;
+use scenario::internal::Scenario;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -136,9 +137,14 @@ impl Shard<'_> {
     /// Returns the number of ConfigMaps with the result. Synchronous, because a prepared run must not be dropped in a task.
     fn work(&mut self, runtime: &Runtime, options: Options) -> Result<usize, String> {
         let assignment = runtime.block_on(self.assignment(&options))?;
-        let (scenario, goal) = (assignment.scenario()?, assignment.goal());
+        let (scenario, goal) = (
+            assignment
+                .scenario_internal()
+                .map_err(|it| it.to_string())?,
+            assignment.goal(),
+        );
         let prepared = runtime.block_on(async {
-            let preparing = spawn_blocking(move || assignment.prepare(options));
+            let preparing = spawn_blocking(move || assignment.prepare_internal(options));
             while !preparing.is_finished() {
                 self.tick(false).await;
                 self.check_stop()?;
@@ -246,14 +252,14 @@ impl Shard<'_> {
     ) -> Result<RunResult, String> {
         self.status.phase = Phase::Running;
         let snapshots = run.snapshots();
-        let running = spawn_blocking(move || run.wait());
+        let running = spawn_blocking(move || run.wait_internal());
         while !running.is_finished() {
             let before = self.status.progress.clone();
             let progress = &mut self.status.progress;
-            progress.update(scenario, &snapshots.borrow());
+            progress.update_internal(scenario, &snapshots.borrow());
             if self.index == 0 {
                 let others = self.state.shards[1..].iter().flatten();
-                progress.decide(scenario, &Vec::from_iter(others.map(|it| &it.progress)));
+                progress.decide_internal(scenario, &Vec::from_iter(others.map(|it| &it.progress)));
             }
             let mut is_urgent = !progress.waiting.is_empty()
                 || (self.index == 0 && progress.performed != before.performed);

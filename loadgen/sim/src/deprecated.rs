@@ -3,6 +3,10 @@
 //! Enums, traits and tuple structs are plain re-exports, which rustc cannot mark as deprecated. A
 //! type alias would break imports of their variants and calls of their constructors.
 
+pub(crate) mod check_in;
+pub(crate) mod scenarios;
+pub(crate) mod tasks;
+
 use crate::addons::AddonCosts;
 use crate::addons::AddonsApi;
 use crate::clock::NodeClock;

@@ -13,7 +13,8 @@ use protocol::endpoint::Endpoint;
 use protocol::id::{ClusterId, NodeName};
 use protocol::pbx::operation::Step;
 use scenario::fault::rules::{AgentIdentifiers, TooManyRules};
-use scenario::fault::{ActiveRule, FaultContext, FaultRules, FaultSite, Injection, TriggeredFault};
+use scenario::fault::{FaultContext, FaultSite};
+use scenario::internal::{ActiveRule, FaultRules, Injection, TriggeredFault};
 
 /// A shared handle to the nodes' fault rules.
 #[derive(Debug, Clone, Default)]
@@ -61,7 +62,12 @@ impl NodeFaults {
     ///
     /// # Errors
     /// If there are too many rules.
-    pub fn inject(&self, injection: Injection, now: Monotonic) -> Result<(), TooManyRules> {
+    #[doc(hidden)]
+    pub fn inject_internal(
+        &self,
+        injection: Injection,
+        now: Monotonic,
+    ) -> Result<(), TooManyRules> {
         self.rules().add(injection, now.as_ms())?;
         self.0.has_rules.store(true, Relaxed);
         Ok(())

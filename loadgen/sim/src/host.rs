@@ -16,6 +16,7 @@ mod injection;
 mod log;
 mod nodes;
 mod objects;
+pub(crate) mod outcome;
 mod service;
 mod slots;
 mod upgrade;
@@ -24,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::{StepRecord, Work};
 use agent_core::machine::{
     Evidence, FieldPath, KeyHandle, LeaseFailure, LogLine, TaskFailure, Unopenable,
@@ -32,7 +34,7 @@ use agent_core::pbx::addon::observed::Fingerprint;
 use agent_core::pbx::diagnostics::{self, Section};
 use agent_core::pbx::facts::Observation;
 use agent_core::pbx::lease::{LeaseCall, LeaseReply};
-use agent_core::pbx::task::{DropIns, KeySlot, Secrets, Task, TaskOutput};
+use agent_core::pbx::task::{DropIns, KeySlot, Secrets};
 use agent_core::time::Monotonic;
 use litemap::LiteMap;
 use protocol::id::{
@@ -62,6 +64,7 @@ use crate::faults::NodeFaults;
 use crate::signing::NodeKey;
 
 pub use crate::deprecated::in_host::*;
+pub use crate::deprecated::tasks::TaskOutcome;
 
 /// The fixed properties of a server.
 #[derive(Debug, Clone)]
@@ -94,15 +97,6 @@ pub struct Quirks {
     pub forgets_variables: bool,
     /// Defective agent binaries.
     pub programs: Defects,
-}
-
-/// The outcome of a task.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TaskOutcome {
-    /// The agent receives this result.
-    Told(Result<TaskOutput, TaskFailure>),
-    /// The node rebooted, so the agent receives no result.
-    WentDown,
 }
 
 /// A simulated server.
@@ -395,7 +389,8 @@ impl SimHost {
 
     /// Starts a task and returns its duration in milliseconds. Call [`Self::finish`] after that
     /// time.
-    pub fn begin(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> u64 {
+    #[doc(hidden)]
+    pub fn begin_internal(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> u64 {
         self.advance(now);
         self.fault = self.choose_task_fault(record, task, now);
         let costs = &self.server.costs;
@@ -451,7 +446,7 @@ impl SimHost {
             Task::ListBucket(_) => costs.bucket_ms,
             Task::CollectDiagnostics => costs.collect_ms,
             Task::ClearDatastore(_) => costs.k3s_stop_ms + costs.file_ms,
-            Task::Evict(_) | Task::Drain(..) => costs.evict_ms,
+            Task::Evict(_) | Task::Drain { .. } | Task::PreviewDrain(..) => costs.evict_ms,
             Task::InspectNode | Task::CheckHealth => 2 * costs.api_call_ms,
             Task::FetchImage(_) => costs.fetch_ms,
             Task::StageSlot { .. } => costs.stage_ms,
@@ -490,11 +485,17 @@ impl SimHost {
 
     /// Applies a task's effects and returns its outcome. A task that the node's state does not
     /// allow fails with a realistic message.
-    pub fn finish(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> TaskOutcome {
+    #[doc(hidden)]
+    pub fn finish_internal(
+        &mut self,
+        record: &StepRecord,
+        task: &Task,
+        now: Monotonic,
+    ) -> outcome::TaskOutcome {
         let fault = self.fault.take();
         if let Some(InjectedTaskFault::Crash(effects)) = fault {
             let scope = CrashScope::Power;
-            self.interrupt(
+            self.interrupt_internal(
                 record,
                 task,
                 Interruption {
@@ -503,7 +504,7 @@ impl SimHost {
                 },
                 now,
             );
-            return TaskOutcome::WentDown;
+            return outcome::TaskOutcome::WentDown;
         }
         let mut effects = EffectCounter::all();
         self.advance(now);
@@ -517,13 +518,13 @@ impl SimHost {
             }
         };
         self.last_effects = effects.applied;
-        TaskOutcome::Told(match result {
+        outcome::TaskOutcome::Told(match result {
             Ok(output) => {
                 self.log_step(record, "done");
                 Ok(output)
             }
             Err(TaskError::Crashed) => unreachable!("no task has this many effects"),
-            Err(TaskError::Rebooted) => return TaskOutcome::WentDown,
+            Err(TaskError::Rebooted) => return outcome::TaskOutcome::WentDown,
             Err(TaskError::Failed(message)) => {
                 if matches!(task, Task::ResetRestore { .. } | Task::ClearDatastore(_)) {
                     self.undo_stop(now);
@@ -558,7 +559,8 @@ impl SimHost {
     /// Simulates a crash during a task, and the recovery. Files keep the effects applied so far.
     /// After a power cut, k3s restarts if it is enabled. Returns the number of durable effects
     /// applied.
-    pub fn interrupt(
+    #[doc(hidden)]
+    pub fn interrupt_internal(
         &mut self,
         record: &StepRecord,
         task: &Task,
@@ -593,7 +595,8 @@ impl SimHost {
     }
 
     /// Reports the evidence left by an interrupted task, without changing anything (OPS-4).
-    pub fn probe(&self, record: &StepRecord, task: &Task) -> Evidence<TaskOutput> {
+    #[doc(hidden)]
+    pub fn probe_internal(&self, record: &StepRecord, task: &Task) -> Evidence<TaskOutput> {
         let no_evidence = Evidence::Unclear("this task leaves no evidence".to_owned());
         let Some(operation) = operation(record) else {
             return no_evidence;
@@ -706,8 +709,8 @@ impl SimHost {
             Task::ClearDatastore(params) => self.clear_datastore(params, record, effects),
             Task::Cordon(node) => self.cordon(node, effects),
             Task::Uncordon(node) => self.uncordon(node, effects),
-            Task::Drain(node, options) if options.uncordon => self.preview_drain(node),
-            Task::Evict(node) | Task::Drain(node, _) => self.drain(node, effects),
+            Task::PreviewDrain(node, _) => self.preview_drain(node),
+            Task::Evict(node) | Task::Drain { node, .. } => self.drain(node, effects),
             Task::ConfirmGone { node, silent_ms } => self.confirm_gone(node, *silent_ms, now),
             Task::InspectNode => self.inspect(now),
             Task::FetchImage(image) => self.fetch_image(image, effects),

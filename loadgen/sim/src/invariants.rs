@@ -23,9 +23,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use agent_core::internal::pbx::Agent;
 use agent_core::limits::Limits;
 use agent_core::machine::{Action, Input, Wake};
-use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::Now;
 use protocol::id::{NodeName, OperationId};
@@ -297,15 +297,27 @@ impl AgentMonitor {
     }
 
     /// Reports an input before the machine handles it.
-    pub fn input(&mut self, now: Now, input: &Input<Agent>, checkers: &mut InvariantCheckers) {
+    #[doc(hidden)]
+    pub fn input_internal(
+        &mut self,
+        now: Now,
+        input: &Input<Agent>,
+        checkers: &mut InvariantCheckers,
+    ) {
         self.tap
-            .input(input, |event| checkers.observe(self.agent, now, event));
+            .input_internal(input, |event| checkers.observe(self.agent, now, event));
     }
 
     /// Reports an action of the machine.
-    pub fn action(&mut self, now: Now, action: &Action<Agent>, checkers: &mut InvariantCheckers) {
+    #[doc(hidden)]
+    pub fn action_internal(
+        &mut self,
+        now: Now,
+        action: &Action<Agent>,
+        checkers: &mut InvariantCheckers,
+    ) {
         self.tap
-            .action(action, |event| checkers.observe(self.agent, now, event));
+            .action_internal(action, |event| checkers.observe(self.agent, now, event));
     }
 
     /// Reports the machine's next wake-up.

@@ -12,6 +12,8 @@ mod deprecated;
 pub mod disk;
 pub mod faults;
 pub mod host;
+#[doc(hidden)]
+pub mod internal;
 pub mod invariants;
 pub mod sealing;
 pub mod signing;

@@ -26,7 +26,7 @@
 //! - `observer` and `digest` record the run.
 
 mod calls;
-mod check_in;
+pub(crate) mod check_in;
 mod crash_plan;
 mod delivery;
 mod digest;
@@ -39,7 +39,7 @@ mod link;
 mod manager;
 mod node_spec;
 mod nodes;
-mod observer;
+pub(crate) mod observer;
 mod random_faults;
 mod restarts;
 mod rng;
@@ -53,8 +53,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use agent_core::internal::pbx::Agent;
 use agent_core::machine::Input;
-use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::Monotonic;
 use portal_core::manager::ManagerSettings;
@@ -65,7 +65,7 @@ use record::PortalCounters;
 use scenario::Profile;
 
 use self::check_in::CheckInHost;
-pub use self::check_in::{CheckInEvent, HostSpec, RunTimer};
+pub use self::check_in::{HostSpec, RunTimer};
 pub use self::crash_plan::{CrashOpportunity, PlannedCrash};
 pub use self::delivery::Delivery;
 pub use self::digest::Digest;
@@ -87,6 +87,7 @@ use crate::clock::VirtualClock;
 use crate::cluster::SimCluster;
 use crate::host::SimHost;
 
+pub use crate::deprecated::check_in::CheckInEvent;
 pub use crate::deprecated::in_simulation::*;
 
 /// A fleet in virtual time, with its observer.
@@ -120,6 +121,14 @@ impl<W> Simulation<Vec<W>> {
     /// The observer of one agent.
     pub fn watch(&self, agent: usize) -> &W {
         &self.observer[agent]
+    }
+}
+
+#[doc(hidden)]
+impl<W> Simulation<observer::Watches<W>> {
+    /// The observer of one agent.
+    pub fn watch_internal(&self, agent: usize) -> &W {
+        &self.observer.0[agent]
     }
 }
 

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use agent_core::checkin::facts::Observation;
-use agent_core::checkin::services::MANAGED;
-use agent_core::checkin::task::{FileState, HostState, InspectRequest, Task, TaskOutput};
+use agent_core::checkin::task::FileState;
+use agent_core::internal::checkin::{HostState, InspectRequest, MANAGED, Task, TaskOutput};
 use protocol::checkin::{Service, UnitState};
 
 /// The output of `nginx -V`.
@@ -50,7 +50,7 @@ impl SimSite {
     }
 
     /// The duration of a task on a small server, in milliseconds.
-    pub fn cost_ms(task: &Task) -> u64 {
+    pub(crate) fn cost_ms_internal(task: &Task) -> u64 {
         match task {
             Task::Look(_) | Task::ReadMounts | Task::ReadMailboxes | Task::Clear(_) => 1,
             Task::Stage(_)
@@ -65,11 +65,13 @@ impl SimSite {
     }
 
     /// Like [`Self::cost_ms`], multiplied by a population's `tempo`.
-    pub fn scaled_cost_ms(task: &Task, tempo: f64) -> u64 {
-        (Self::cost_ms(task) as f64 * tempo).round() as u64
+    #[doc(hidden)]
+    pub fn scaled_cost_ms_internal(task: &Task, tempo: f64) -> u64 {
+        (Self::cost_ms_internal(task) as f64 * tempo).round() as u64
     }
 
-    pub fn perform(&mut self, task: &Task) -> TaskOutput {
+    #[doc(hidden)]
+    pub fn perform_internal(&mut self, task: &Task) -> TaskOutput {
         match task {
             Task::Look(request) => return TaskOutput::Seen(Box::new(self.inspect(request))),
             Task::ReadMounts => return TaskOutput::Mounts(MOUNTS.to_owned()),

@@ -9,13 +9,12 @@ use std::hash::{BuildHasher as _, Hash};
 use std::io::Read as _;
 use std::sync::Arc;
 
+use agent_core::internal::pbx::{Agent, Task, TaskOutput};
 use agent_core::journal::{Ledger as _, StepRecord, Work};
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Call, Evidence, Input, Ticket, Wake};
-use agent_core::pbx::Agent;
 use agent_core::pbx::durable::{AcceptedDocument, Durable};
 use agent_core::pbx::lease::{Holder, LeaseCall, LeaseReply};
-use agent_core::pbx::task::{Task, TaskOutput};
 use flate2::read::GzDecoder;
 use foldhash::fast::FixedState;
 use protocol::id::OperationId;
@@ -120,7 +119,8 @@ impl Tap {
     }
 
     /// Reports an input before the machine handles it.
-    pub fn input(&mut self, input: &Input<Agent>, mut emit: impl FnMut(&Event)) {
+    #[doc(hidden)]
+    pub fn input_internal(&mut self, input: &Input<Agent>, mut emit: impl FnMut(&Event)) {
         match input {
             Input::Stored(ticket, result) => {
                 let Some((_, durable)) = self.writing.take_if(|(writing, _)| writing == ticket)
@@ -208,7 +208,8 @@ impl Tap {
     }
 
     /// Reports an action of the machine.
-    pub fn action(&mut self, action: &Action<Agent>, mut emit: impl FnMut(&Event)) {
+    #[doc(hidden)]
+    pub fn action_internal(&mut self, action: &Action<Agent>, mut emit: impl FnMut(&Event)) {
         match action {
             Action::Store(ticket, durable) => {
                 self.writing = Some((*ticket, Arc::clone(durable)));

@@ -6,11 +6,12 @@ use std::path::PathBuf;
 use console::output::print_diagnostic;
 use console::run::{Interrupts, SignalEffect, raise_interrupt};
 use fleet::run::Interrupt;
-use fleet_kubernetes::{Cluster, Outcome};
+use fleet_kubernetes::Cluster;
+use fleet_kubernetes::internal::Outcome;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::log;
+use super::log::log;
 use super::verdict::Verdict;
 
 pub(super) async fn launch(
@@ -47,7 +48,7 @@ pub(super) async fn launch(
         }
         is_started.set(true);
         tokio::select! {
-            outcome = cluster.follow(name, interrupt.subscribe(), log) => Some(outcome),
+            outcome = cluster.follow_internal(name, interrupt.subscribe(), log) => Some(outcome),
             _ = has_hung_up.wait_for(|it| *it) => None,
         }
     };

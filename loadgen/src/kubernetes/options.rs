@@ -9,7 +9,7 @@ use fleet_kubernetes::{JobOptions, Limits, thousandths};
 use record::shard::SHARDS_MAX;
 
 use crate::capacity::{self, SearchArgs};
-use crate::run::VERSION;
+use crate::version::VERSION;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:

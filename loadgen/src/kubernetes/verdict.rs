@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use agent_drive::files::{Durability, replace};
 use console::output::{one_line, print_diagnostic};
 use console::run::{SavedResult, conclude, create_result_directory, interrupted, not_started};
-use fleet::distributed::merge;
-use fleet_kubernetes::Outcome;
-use record::{Decision, Exit, RunResult};
+use fleet::distributed::merge_internal;
+use fleet_kubernetes::internal::Outcome;
+use record::internal::RunResult;
+use record::{Decision, Exit};
 
 use crate::merge::directory_name;
 
@@ -52,13 +53,13 @@ impl Verdict {
                 ));
             }
         }
-        match merge(results) {
+        match merge_internal(results) {
             Ok((mut result, decision)) => {
                 result.notes.extend(problems);
-                let saved = SavedResult::write(&result, &out);
+                let saved = SavedResult::write_internal(&result, &out);
                 Self::Evaluated(Box::new(result), saved, decision)
             }
-            Err(error) => Self::Aborted(vec![error]),
+            Err(error) => Self::Aborted(vec![error.to_string()]),
         }
     }
 

@@ -195,7 +195,7 @@ fn committed_schemas_are_up_to_date() {
         let committed = fs::read_to_string(&path).unwrap_or_default();
         assert!(
             committed == stdout_of(&["schema", kind]),
-            "{} is out of date: cargo run -p loadgen -- schema {kind} > docs/schema/{kind}.json",
+            "{} is out of date: cargo run --bin loadgen -- schema {kind} > docs/schema/{kind}.json",
             path.display()
         );
     }
@@ -206,7 +206,7 @@ fn committed_reference_is_up_to_date() {
     let path = Path::new(DOCS).join("scenario.md");
     assert!(
         fs::read_to_string(&path).unwrap_or_default() == stdout_of(&["reference"]),
-        "{} is out of date: cargo run -p loadgen -- reference > docs/scenario.md",
+        "{} is out of date: cargo run --bin loadgen -- reference > docs/scenario.md",
         path.display()
     );
 }

@@ -94,6 +94,22 @@ fn merges_complete_shard_set_exactly() {
     dir.call(&["merge", "0", "1", "2", "--out=1"])
         .assert_usage_error(&["1: --out would replace it"]);
 
+    // The caveat comes from the field, or from the note in a result of version 0.2.0.
+    for (field, value) in [
+        ("unchecked_content", Value::from(true)),
+        ("notes", vec!["unchecked: documents"].into()),
+    ] {
+        let mut shard: Value = serde_json::from_str(&shards[2].to_text()).unwrap();
+        shard[field] = value;
+        dir.write("unchecked.json", shard.to_string());
+        let output = dir.call(&["merge", "0", "1", "unchecked.json", "--out=caveat"]);
+        let verdict = output.assert_verdict(0, "PASS");
+        assert!(verdict.contains("not all content was checked"), "{verdict}");
+        let stored: Value =
+            serde_json::from_slice(&fs::read(dir.path("caveat/result.json")).unwrap()).unwrap();
+        assert_eq!(stored["unchecked_content"], true);
+    }
+
     let edited = |field: &str, value: &str| {
         let mut shard: Value = serde_json::from_str(&shards[2].to_text()).unwrap();
         match field {

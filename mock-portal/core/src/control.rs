@@ -25,7 +25,8 @@ use protocol::json::JsonError;
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::pbx::operation::{OperationKind, ParamsError};
 use protocol::verified::sign_manifest;
-use scenario::fault::{ActiveRule, FaultId, FaultRule, Injection};
+use scenario::fault::FaultId;
+use scenario::internal::{ActiveRule, FaultRule, Injection};
 use scenario::validation::ValidationErrors;
 use serde::Serialize;
 use serde_json::Value;
@@ -503,6 +504,10 @@ impl<'a> Control<'a> {
                 fault.name()
             );
             return Err(ControlError::invalid("fault", message));
+        }
+        if when.population.is_some() {
+            let message = "populations exist only in scenarios; select nodes with `when.node`";
+            return Err(ControlError::invalid("when.population", message.to_owned()));
         }
         if when.label.is_some() {
             let message = "labels exist only in scenarios; select nodes with `when.node`";

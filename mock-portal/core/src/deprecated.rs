@@ -3,6 +3,8 @@
 //! Enums, traits and tuple structs are plain re-exports, which rustc cannot mark as deprecated. A
 //! type alias would break imports of their variants and calls of their constructors.
 
+pub(crate) mod fault;
+
 use crate::Changes;
 use crate::Control;
 use crate::EncodedResponse;

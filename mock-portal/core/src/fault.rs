@@ -25,6 +25,8 @@ pub mod script;
 mod tamper;
 
 use core::net::IpAddr;
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -36,7 +38,8 @@ use protocol::problem::{Problem, ProblemCode};
 use protocol::time::Timestamp;
 use scenario::fault::kind::{Cut, Operation, Problem as ProblemFault, Redirect, Snapshot};
 use scenario::fault::rules::{AgentIdentifiers, ClearedFlag};
-use scenario::fault::{ActiveRule, Fault, FaultContext, FaultSite, TriggeredFault};
+use scenario::fault::{FaultContext, FaultSite};
+use scenario::internal::{ActiveRule, Fault, TriggeredFault};
 
 use crate::portal::Portal;
 use crate::request::{Body, PortalNow, RawRequest};
@@ -59,6 +62,8 @@ pub struct RequestFaults {
     endpoint: Option<Endpoint>,
     /// The request target. Empty for typed requests.
     target: String,
+    /// The values that [`Self::faults`] lends, by rule name.
+    pub(crate) released: OnceLock<BTreeMap<String, scenario::Fault>>,
 }
 
 /// The sender that a request claims. It is not authenticated.
@@ -113,7 +118,8 @@ impl Portal {
     }
 
     /// Selects the fault for a new connection from `from`: a TLS fault or a refused connection.
-    pub fn select_connection_fault(&self, from: IpAddr, now: PortalNow) -> Option<Fault> {
+    #[doc(hidden)]
+    pub fn select_connection_fault_internal(&self, from: IpAddr, now: PortalNow) -> Option<Fault> {
         if !self.has_faults.load(Relaxed) {
             return None;
         }
@@ -175,6 +181,7 @@ impl Portal {
             sender,
             endpoint,
             target: String::new(),
+            released: OnceLock::new(),
         })
     }
 
@@ -243,7 +250,8 @@ fn enroll_sender(body: &[u8]) -> Sender {
 
 impl RequestFaults {
     /// The faults, in the order of their rules.
-    pub fn faults(&self) -> impl Iterator<Item = &Fault> {
+    #[doc(hidden)]
+    pub fn faults_internal(&self) -> impl Iterator<Item = &Fault> {
         self.triggered.iter().map(|triggered| &triggered.rule.fault)
     }
 
@@ -304,7 +312,7 @@ impl RequestFaults {
     /// Whether a fault ends the connection before the whole response is sent. Call this after
     /// [`Self::corrupt`].
     pub fn is_truncated(&self) -> bool {
-        self.faults().any(|fault| fault.cut().is_some())
+        self.faults_internal().any(|fault| fault.cut().is_some())
     }
 
     /// Applies the faults that change the portal's state before it processes the request.
@@ -356,7 +364,7 @@ impl RequestFaults {
             explanation: Box::new(self.explanation()),
         };
         // These faults are mutually exclusive, so at most one matches.
-        let content = self.faults().find_map(|fault| match fault {
+        let content = self.faults_internal().find_map(|fault| match fault {
             Fault::Problem(problem) => {
                 let latest = || portal.releases().latest().clone();
                 let time = portal.instant(self.shifted_now(now)).time;
@@ -377,7 +385,7 @@ impl RequestFaults {
 
     /// Whether a fault will tamper with the Manager's snapshot.
     pub fn has_snapshot_fault(&self) -> bool {
-        self.faults()
+        self.faults_internal()
             .any(|fault| matches!(fault, Fault::Snapshot(_)))
     }
 
@@ -399,12 +407,14 @@ impl RequestFaults {
     /// Corrupts the encoded response. Afterwards, only the faults that had an effect remain.
     pub fn corrupt(&mut self, portal: &Portal, encoded: &mut EncodedResponse, now: PortalNow) {
         let portal_time = self.shifted_now(now).wall;
-        let date = self.faults().fold(portal_time, |date, fault| match fault {
-            Fault::DateOffsetMs(offset_ms) => {
-                Timestamp::from_unix_ms(date.unix_ms().saturating_add(*offset_ms))
-            }
-            _ => date,
-        });
+        let date = self
+            .faults_internal()
+            .fold(portal_time, |date, fault| match fault {
+                Fault::DateOffsetMs(offset_ms) => {
+                    Timestamp::from_unix_ms(date.unix_ms().saturating_add(*offset_ms))
+                }
+                _ => date,
+            });
         retain_effective(&mut self.triggered, portal, |triggered| {
             let age_ms = now.monotonic_ms.saturating_sub(triggered.since_ms);
             let activated_ms = (portal_time.unix_ms()).saturating_sub_unsigned(age_ms);
@@ -435,7 +445,7 @@ impl RequestFaults {
     /// Drops faults that make no difference on the wire, such as a cut or bit flip past the end of
     /// the response, or chunking of an empty body.
     fn drop_invisible_faults(&mut self, portal: &Portal, encoded: &EncodedResponse) {
-        let Some(script) = Script::of(self.faults()) else {
+        let Some(script) = Script::of_internal(self.faults_internal()) else {
             return;
         };
         let bytes = encoded.to_http1();
@@ -446,11 +456,11 @@ impl RequestFaults {
         let steps: Vec<Step> = steps.collect();
         let mut index = 0;
         while let Some(triggered) = self.triggered.get(index) {
-            let others = self.faults().enumerate();
+            let others = self.faults_internal().enumerate();
             let others =
                 others.filter_map(|(other_index, it)| (other_index != index).then_some(it));
-            let others = Script::of(others).unwrap_or_default();
-            let is_invisible = Script::of([&triggered.rule.fault]).is_some()
+            let others = Script::of_internal(others).unwrap_or_default();
+            let is_invisible = Script::of_internal([&triggered.rule.fault]).is_some()
                 && others.steps(bytes.clone()).eq(steps.iter().cloned());
             match is_invisible {
                 true => portal.revert_injection(&self.triggered.remove(index)),

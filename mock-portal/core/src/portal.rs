@@ -25,7 +25,7 @@ use protocol::seal::{Sealed, SealingPublicKey, seal};
 use protocol::sign::SigningKey;
 use protocol::time::Timestamp;
 use rand_chacha::ChaCha20Rng;
-use scenario::fault::{FaultRules, Injection, TriggeredFault};
+use scenario::internal::{FaultRules, TriggeredFault};
 
 use crate::checks::{self, BodyError, RoutedRequest, SignatureHeaders, VerifiedRequest};
 use crate::clock::{ClockSetting, PortalInstant};
@@ -69,7 +69,7 @@ pub struct Settings {
     pub rate_limits: RateLimits,
     pub shards: Shards,
     /// The initial fault rules, which a reset restores.
-    pub faults: Vec<Injection>,
+    pub faults: Vec<scenario::fault::Injection>,
     /// The random seed for faults, derived from `seed` by default. The portals of one fleet share
     /// it, so that the agents affected by a rule do not depend on how the fleet is split.
     pub fault_seed: Option<u64>,
@@ -806,7 +806,8 @@ impl Portal {
 fn initial_fault_rules(settings: &Settings, at_ms: u64) -> FaultRules {
     let hash = Sha256Hex::of(&[b"portal-core faults", &settings.seed[..]].concat());
     let seed = u64::from_be_bytes(std::array::from_fn(|index| hash.as_bytes()[index]));
-    FaultRules::with_rules(settings.fault_seed.unwrap_or(seed), &settings.faults, at_ms)
+    let rules: Vec<_> = settings.faults.iter().cloned().map(Into::into).collect();
+    FaultRules::with_rules(settings.fault_seed.unwrap_or(seed), &rules, at_ms)
 }
 
 fn reject(endpoint: Option<Endpoint>, rejection: Box<Rejection>) -> (PortalResponse, Changes) {

@@ -1,8 +1,7 @@
 //! The control calls that `mock-portal proxy` accepts.
 
 use protocol::limits::CLOCK_SKEW_SECONDS_MAX;
-use scenario::Fault;
-use scenario::fault::Injection;
+use scenario::internal::{Fault, Injection};
 
 use super::ControlApiError;
 

@@ -4,14 +4,15 @@
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Authentication, Endpoint};
 use protocol::id::{AgentId, OperationId, ReleaseVersion};
+use protocol::internal::Kind;
 use protocol::limits::{BODY_BYTES_MAX, CLOCK_SKEW_SECONDS_MAX};
 use protocol::pbx::enroll::{EnrollRequest, EnrollResponse};
 use protocol::pbx::operation::{
     AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult,
     AgentRotateKeyResult, ClusterRestoreParams, ClusterRestoreResult, ClusterUpgradeParams,
     ClusterUpgradeResult, DiagCollectResult, EventsResponse, NoParams, NodeDrainResult,
-    NodeForgetResult, NodeParams, OperationEvents, OperationKind, S3VerifyResult,
-    ServerRejoinParams, ServerRejoinResult, SnapshotSaveParams, SnapshotSaveResult,
+    NodeForgetResult, NodeParams, OperationEvents, S3VerifyResult, ServerRejoinParams,
+    ServerRejoinResult, SnapshotSaveParams, SnapshotSaveResult,
 };
 use protocol::pbx::release::Manifest;
 use protocol::pbx::rotate::{RotateKeyRequest, RotateKeyResponse};
@@ -342,57 +343,56 @@ fn problem(dialect: &Dialect, generator: &mut SchemaGenerator) -> Value {
 /// schemas, for clients that read results from events.
 fn operation_kinds(generator: &mut SchemaGenerator) -> Value {
     use protocol::pbx::enroll::S3Access;
-    let conditions = OperationKind::KNOWN.iter().filter_map(|kind| {
+    let conditions = Kind::ALL.iter().map(|kind| {
         let (params, _result) = match kind {
-            OperationKind::SnapshotSave => (
+            Kind::SnapshotSave => (
                 generator.subschema_for::<SnapshotSaveParams>(),
                 generator.subschema_for::<SnapshotSaveResult>(),
             ),
-            OperationKind::ClusterRestore => (
+            Kind::ClusterRestore => (
                 generator.subschema_for::<ClusterRestoreParams>(),
                 generator.subschema_for::<ClusterRestoreResult>(),
             ),
-            OperationKind::ClusterUpgrade => (
+            Kind::ClusterUpgrade => (
                 generator.subschema_for::<ClusterUpgradeParams>(),
                 generator.subschema_for::<ClusterUpgradeResult>(),
             ),
-            OperationKind::AccessIssue => (
+            Kind::AccessIssue => (
                 generator.subschema_for::<AccessIssueParams>(),
                 generator.subschema_for::<AccessIssueResult>(),
             ),
-            OperationKind::AccessRevoke => (
+            Kind::AccessRevoke => (
                 generator.subschema_for::<AccessRevokeParams>(),
                 generator.subschema_for::<AccessRevokeResult>(),
             ),
-            OperationKind::AgentRotateKey => (
+            Kind::AgentRotateKey => (
                 generator.subschema_for::<NoParams>(),
                 generator.subschema_for::<AgentRotateKeyResult>(),
             ),
-            OperationKind::S3Verify => (
+            Kind::S3Verify => (
                 generator.subschema_for::<S3Access>(),
                 generator.subschema_for::<S3VerifyResult>(),
             ),
-            OperationKind::DiagCollect => (
+            Kind::DiagCollect => (
                 generator.subschema_for::<NoParams>(),
                 generator.subschema_for::<DiagCollectResult>(),
             ),
-            OperationKind::ServerRejoin => (
+            Kind::ServerRejoin => (
                 generator.subschema_for::<ServerRejoinParams>(),
                 generator.subschema_for::<ServerRejoinResult>(),
             ),
-            OperationKind::NodeDrain => (
+            Kind::NodeDrain => (
                 schemars::json_schema!({"allOf": [generator.subschema_for::<NodeParams>(), generator.subschema_for::<protocol::pbx::operation::DrainOptions>(), generator.subschema_for::<protocol::pbx::operation::EvictionOptions>()]}),
                 generator.subschema_for::<NodeDrainResult>(),
             ),
-            OperationKind::NodeForget => (
+            Kind::NodeForget => (
                 generator.subschema_for::<NodeParams>(),
                 generator.subschema_for::<NodeForgetResult>(),
             ),
-            OperationKind::Unknown(_) => return None,
         };
-        Some(json!({
+        json!({
             "if": {"properties": {"kind": {"const": kind}}}, "then": {"properties": {"params": params}},
-        }))
+        })
     });
     conditions.collect()
 }

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use anyhow::anyhow;
-use scenario::fault::Injection;
+use scenario::internal::Injection;
 use scenario::reference;
 use serde_json::{Value, json};
 

@@ -172,8 +172,8 @@ mod tests {
     use std::sync::Arc;
 
     use http::Response;
-    use scenario::Fault;
     use scenario::fault::kind::{Cut, ResponsePart, Slow};
+    use scenario::internal::Fault;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
     use super::super::{ConnectionTimeouts, MonitoredStream, Progress};
@@ -198,7 +198,7 @@ mod tests {
         let mut response = Response::new(());
         response
             .extensions_mut()
-            .insert(Script::of(faults).expect("the faults are wire faults"));
+            .insert(Script::of_internal(faults).expect("the faults are wire faults"));
         progress.request_answered(&mut response);
 
         let started_at = Instant::now();

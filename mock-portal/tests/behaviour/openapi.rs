@@ -22,7 +22,7 @@ fn committed_openapi_documents_are_current() {
             serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
         assert!(
             committed == generated,
-            "{} is out of date: cargo run -p mock-portal -- openapi {api} > docs/openapi/{api}.json",
+            "{} is out of date: cargo run --bin mock-portal -- openapi {api} > docs/openapi/{api}.json",
             path.display()
         );
     }
@@ -33,7 +33,7 @@ fn committed_fault_reference_is_current() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/faults.md");
     assert!(
         std::fs::read_to_string(&path).unwrap() == scenario::reference::faults(),
-        "{} is out of date: cargo run -p mock-portal -- fault kinds > docs/faults.md",
+        "{} is out of date: cargo run --bin mock-portal -- fault kinds > docs/faults.md",
         path.display()
     );
 }

@@ -4,7 +4,7 @@
 use self::Kind::{Enum, Hash, Key, List, Object, Optional, Plain, Sealed, Time};
 use crate::endpoint::Endpoint;
 use crate::id::Arch;
-use crate::pbx::operation::{EventState, OperationKind, Reason, Role, SnapshotSource, Step};
+use crate::pbx::operation::{EventState, Reason, Role, SnapshotSource, Step};
 use crate::pbx::release::TemplateEngine;
 use crate::pbx::sync::{
     AddonState, ApiState, DocumentResult, IngressMode, OperationState, UnitState, Weekday,
@@ -163,7 +163,7 @@ pub(super) fn enums() -> Vec<(&'static str, Vec<String>)> {
         ("error_code", values(ProblemCode::ALL)),
         ("event_state", values(EventState::ALL)),
         ("ingress_mode", values(IngressMode::KNOWN)),
-        ("operation_kind", values(OperationKind::KNOWN)),
+        ("operation_kind", values(crate::internal::Kind::ALL)),
         ("operation_state", values(OperationState::ALL)),
         ("reason", values(Reason::KNOWN)),
         ("role", values(Role::ALL)),

@@ -12,11 +12,7 @@ use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use serde_json::value::RawValue;
 
-use super::enroll::S3Access;
-use crate::dialect::invalid_part;
 use crate::hash::Sha256Hex;
 use crate::id::{EntryName, KeyId, NodeName, OperationId, ReleaseVersion, SnapshotName};
 use crate::json::{self, JsonError, RawJson};
@@ -24,12 +20,13 @@ use crate::limits::{
     DIAGNOSTICS_BYTES_MAX, EVENTS_PER_CALL_MAX, LOG_CALL_BYTES_MAX, LOG_LINE_BYTES_MAX,
     LOG_TAIL_LINES_MAX,
 };
-use crate::seal::{Kubeconfig, Sealed, SealingPublicKey, SecretPaths, find_unsealed_secret};
+use crate::seal::{Kubeconfig, Sealed, SealingPublicKey};
 use crate::string_enum::{closed_enum, open_enum, schema};
 use crate::time::Timestamp;
 use crate::verified::base64_text;
 
 pub use crate::deprecated::in_pbx_operation::*;
+pub use crate::deprecated::operation::{OperationResult, Params};
 
 open_enum! {
     /// The type of an operation. An unknown kind is reported as `unsupported` (OPS-5, WIRE-5).
@@ -123,48 +120,6 @@ closed_enum! {
     }
 }
 
-impl OperationKind {
-    /// The steps in execution order. An unknown kind has none.
-    pub fn steps(&self) -> &'static [Step] {
-        use Step::{
-            ClearDatastore, Collect, Commit, Confirm, ConfirmGone, ConfirmS3, Cordon, DeleteNode,
-            DeleteSa, EnsureSa, Evict, FetchImage, ForgetStaleNodes, Generate, HealthGate,
-            ListBucket, PreSnapshot, Preflight, Reboot, Register, Report, ResetRestore, Save, Seal,
-            StageSlot, StartK3s, StopK3s, Token, WaitApi,
-        };
-        match self {
-            Self::SnapshotSave => &[Save, ConfirmS3, Report],
-            Self::ClusterRestore => &[StopK3s, ResetRestore, StartK3s, WaitApi, ForgetStaleNodes],
-            Self::ClusterUpgrade => &[
-                Preflight,
-                PreSnapshot,
-                FetchImage,
-                StageSlot,
-                Reboot,
-                HealthGate,
-                Commit,
-            ],
-            Self::AccessIssue => &[EnsureSa, Token, Seal],
-            Self::AccessRevoke => &[DeleteSa],
-            Self::AgentRotateKey => &[Generate, Register, Confirm],
-            Self::S3Verify => &[ListBucket],
-            Self::DiagCollect => &[Collect],
-            Self::ServerRejoin => &[StopK3s, ClearDatastore, StartK3s, WaitApi],
-            Self::NodeDrain => &[Cordon, Evict, Report],
-            Self::NodeForget => &[ConfirmGone, DeleteNode],
-            Self::Unknown(_) => &[],
-        }
-    }
-
-    /// Whether the kind is accepted while the Kubernetes API is down (OPS-6).
-    pub fn runs_without_api(&self) -> bool {
-        matches!(
-            self,
-            Self::ClusterRestore | Self::DiagCollect | Self::ServerRejoin
-        )
-    }
-}
-
 impl Step {
     /// Whether the step is destructive. After a crash during such a step, the agent inspects the
     /// node instead of blindly repeating it (OPS-4).
@@ -202,22 +157,6 @@ pub struct Consent {
     pub text: String,
 }
 
-/// The parsed parameters of an operation, by kind.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Params {
-    SnapshotSave(SnapshotSaveParams),
-    ClusterRestore(ClusterRestoreParams),
-    ClusterUpgrade(ClusterUpgradeParams),
-    AccessIssue(AccessIssueParams),
-    AccessRevoke(AccessRevokeParams),
-    AgentRotateKey(NoParams),
-    S3Verify(S3Access),
-    DiagCollect(NoParams),
-    ServerRejoin(ServerRejoinParams),
-    NodeDrain(NodeParams),
-    NodeForget(NodeParams),
-}
-
 /// The reason that an operation's parameters were rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParamsError {
@@ -248,124 +187,6 @@ impl OperationOffer {
     /// The optional parameters of a `node.drain` that control its evictions.
     pub fn eviction_options(&self) -> Result<EvictionOptions, JsonError> {
         json::parse(self.params.get().as_bytes())
-    }
-
-    /// The names of the parameters that this kind does not have, and that an agent ignores (WIRE-5). A null counts as absent.
-    ///
-    /// # Errors
-    /// As [`OperationOffer::params`].
-    pub fn ignored_params(&self) -> Result<Vec<String>, ParamsError> {
-        let object = |raw: &RawJson| -> serde_json::Map<String, Value> {
-            serde_json::from_str(raw.get()).unwrap_or_default()
-        };
-        let mut known = object(&self.params()?.to_raw());
-        if self.kind == OperationKind::NodeDrain {
-            known.extend(object(&RawJson::of(&DrainOptions::default())));
-            known.extend(object(&RawJson::of(&EvictionOptions::default())));
-        }
-        Ok(object(&self.params)
-            .into_iter()
-            .filter(|(name, value)| !value.is_null() && !known.contains_key(name))
-            .map(|(name, _)| name)
-            .collect())
-    }
-
-    /// Parses the parameters according to the kind. A plaintext secret takes precedence over any
-    /// other error (OPS-10).
-    pub fn params(&self) -> Result<Params, ParamsError> {
-        let bytes = self.params.get().as_bytes();
-        let params = match &self.kind {
-            OperationKind::SnapshotSave => json::parse(bytes).map(Params::SnapshotSave),
-            OperationKind::ClusterRestore => json::parse(bytes).map(Params::ClusterRestore),
-            OperationKind::ClusterUpgrade => json::parse(bytes).map(Params::ClusterUpgrade),
-            OperationKind::AccessIssue => json::parse(bytes).map(Params::AccessIssue),
-            OperationKind::AccessRevoke => json::parse(bytes).map(Params::AccessRevoke),
-            OperationKind::AgentRotateKey => json::parse(bytes).map(Params::AgentRotateKey),
-            OperationKind::S3Verify => json::parse(bytes).map(Params::S3Verify),
-            OperationKind::DiagCollect => json::parse(bytes).map(Params::DiagCollect),
-            OperationKind::ServerRejoin => json::parse(bytes).map(Params::ServerRejoin),
-            OperationKind::NodeDrain => self
-                .drain_options()
-                .and_then(|_| self.eviction_options())
-                .and_then(|_| json::parse(bytes))
-                .map(Params::NodeDrain),
-            OperationKind::NodeForget => json::parse(bytes).map(Params::NodeForget),
-            OperationKind::Unknown(kind) => {
-                return Err(ParamsError::Unsupported {
-                    kind: crate::id::truncate_for_error(kind).to_owned(),
-                });
-            }
-        };
-        invalid_part::check(&self.params)
-            .and(params)
-            .map_err(|error| {
-                let params: Value = serde_json::from_str(self.params.get()).unwrap_or_default();
-                match find_unsealed_secret(&params, self.kind.secrets()) {
-                    Some(field) => ParamsError::UnsealedSecret { field },
-                    None => ParamsError::Shape { why: error },
-                }
-            })
-    }
-}
-
-impl OperationKind {
-    /// The paths of the secret fields in this kind's parameters.
-    pub fn secrets(&self) -> &'static [&'static [&'static str]] {
-        const S3: SecretPaths = &[&["access_key"], &["secret_key"]];
-        const REJOIN: SecretPaths = &[&["token"]];
-        match self {
-            Self::S3Verify => S3,
-            Self::ServerRejoin => REJOIN,
-            _ => &[],
-        }
-    }
-}
-
-impl Params {
-    pub fn kind(&self) -> OperationKind {
-        match self {
-            Self::SnapshotSave(_) => OperationKind::SnapshotSave,
-            Self::ClusterRestore(_) => OperationKind::ClusterRestore,
-            Self::ClusterUpgrade(_) => OperationKind::ClusterUpgrade,
-            Self::AccessIssue(_) => OperationKind::AccessIssue,
-            Self::AccessRevoke(_) => OperationKind::AccessRevoke,
-            Self::AgentRotateKey(_) => OperationKind::AgentRotateKey,
-            Self::S3Verify(_) => OperationKind::S3Verify,
-            Self::DiagCollect(_) => OperationKind::DiagCollect,
-            Self::ServerRejoin(_) => OperationKind::ServerRejoin,
-            Self::NodeDrain(_) => OperationKind::NodeDrain,
-            Self::NodeForget(_) => OperationKind::NodeForget,
-        }
-    }
-
-    /// Lists every secret with its field name, so that the caller can check that all of them
-    /// decrypt.
-    pub fn sealed_values(&self) -> Vec<(String, &Sealed)> {
-        match self {
-            Self::S3Verify(s3) => {
-                vec![
-                    ("access_key".to_owned(), &s3.access_key),
-                    ("secret_key".to_owned(), &s3.secret_key),
-                ]
-            }
-            Self::ServerRejoin(rejoin) => vec![("token".to_owned(), &rejoin.token)],
-            _ => Vec::new(),
-        }
-    }
-
-    /// Serializes the parameters for an offer.
-    pub fn to_raw(&self) -> RawJson {
-        match self {
-            Self::SnapshotSave(params) => RawJson::of(params),
-            Self::ClusterRestore(params) => RawJson::of(params),
-            Self::ClusterUpgrade(params) => RawJson::of(params),
-            Self::AccessIssue(params) => RawJson::of(params),
-            Self::AccessRevoke(params) => RawJson::of(params),
-            Self::AgentRotateKey(params) | Self::DiagCollect(params) => RawJson::of(params),
-            Self::S3Verify(params) => RawJson::of(params),
-            Self::ServerRejoin(params) => RawJson::of(params),
-            Self::NodeDrain(params) | Self::NodeForget(params) => RawJson::of(params),
-        }
     }
 }
 
@@ -520,61 +341,6 @@ pub struct EvictionOptions {
     pub dry_run: bool,
     /// The time that each pod gets to terminate, in place of its own `terminationGracePeriodSeconds`.
     pub grace_period_seconds: Option<u32>,
-}
-
-/// The result of a successful operation, by kind.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum OperationResult {
-    SnapshotSave(SnapshotSaveResult),
-    ClusterRestore(ClusterRestoreResult),
-    ClusterUpgrade(ClusterUpgradeResult),
-    AccessIssue(AccessIssueResult),
-    AccessRevoke(AccessRevokeResult),
-    AgentRotateKey(AgentRotateKeyResult),
-    S3Verify(S3VerifyResult),
-    DiagCollect(DiagCollectResult),
-    ServerRejoin(ServerRejoinResult),
-    NodeDrain(NodeDrainResult),
-    NodeForget(NodeForgetResult),
-}
-
-impl OperationResult {
-    /// Parses an event's result according to the kind. Returns `None` for an unknown kind.
-    pub fn read(kind: &OperationKind, raw: &RawValue) -> Result<Option<Self>, JsonError> {
-        let bytes = raw.get().as_bytes();
-        let result = match kind {
-            OperationKind::SnapshotSave => Self::SnapshotSave(json::parse(bytes)?),
-            OperationKind::ClusterRestore => Self::ClusterRestore(json::parse(bytes)?),
-            OperationKind::ClusterUpgrade => Self::ClusterUpgrade(json::parse(bytes)?),
-            OperationKind::AccessIssue => Self::AccessIssue(json::parse(bytes)?),
-            OperationKind::AccessRevoke => Self::AccessRevoke(json::parse(bytes)?),
-            OperationKind::AgentRotateKey => Self::AgentRotateKey(json::parse(bytes)?),
-            OperationKind::S3Verify => Self::S3Verify(json::parse(bytes)?),
-            OperationKind::DiagCollect => Self::DiagCollect(json::parse(bytes)?),
-            OperationKind::ServerRejoin => Self::ServerRejoin(json::parse(bytes)?),
-            OperationKind::NodeDrain => Self::NodeDrain(json::parse(bytes)?),
-            OperationKind::NodeForget => Self::NodeForget(json::parse(bytes)?),
-            OperationKind::Unknown(_) => return Ok(None),
-        };
-        Ok(Some(result))
-    }
-
-    /// Serializes the result for an event.
-    pub fn to_raw(&self) -> RawJson {
-        match self {
-            Self::SnapshotSave(result) => RawJson::of(result),
-            Self::ClusterRestore(result) => RawJson::of(result),
-            Self::ClusterUpgrade(result) => RawJson::of(result),
-            Self::AccessIssue(result) => RawJson::of(result),
-            Self::AccessRevoke(result) => RawJson::of(result),
-            Self::AgentRotateKey(result) => RawJson::of(result),
-            Self::S3Verify(result) => RawJson::of(result),
-            Self::DiagCollect(result) => RawJson::of(result),
-            Self::ServerRejoin(result) => RawJson::of(result),
-            Self::NodeDrain(result) => RawJson::of(result),
-            Self::NodeForget(result) => RawJson::of(result),
-        }
-    }
 }
 
 /// Result of `snapshot.save`.

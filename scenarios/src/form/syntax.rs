@@ -15,12 +15,13 @@ pub const BYTES_MAX: usize = 1 << 20;
 /// locations.
 pub(crate) fn with_tree<T>(
     text: &str,
+    bytes_max: usize,
     reader: &mut Reader,
     read: impl FnOnce(&Node<'_>, &mut Reader) -> Option<T>,
 ) -> Option<T> {
-    if text.len() > BYTES_MAX {
+    if text.len() > bytes_max {
         let message = format!(
-            "is {} bytes long; a scenario has at most {BYTES_MAX}",
+            "is {} bytes long; a scenario has at most {bytes_max}",
             text.len()
         );
         reader.errors.push(file_error(message));

@@ -17,12 +17,11 @@ use protocol::hash::Sha256Hex;
 
 use super::durable::Work;
 use super::facts::BootFacts;
+use super::host_task::{HostState, InspectRequest, Task, TaskOutput};
 use super::mail::forwarding;
+use super::managed::ManagedService;
 use super::render::DesiredFiles;
-use super::services::ManagedService;
-use super::task::{
-    DirectorySpec, File, FileReplacement, HostState, InspectRequest, Task, TaskOutput,
-};
+use super::task::{DirectorySpec, File, FileReplacement};
 
 /// The maximum length of a failure's detail in a report, in characters.
 const DETAIL_CHARS_MAX: usize = 2_000;

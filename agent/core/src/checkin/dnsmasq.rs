@@ -8,8 +8,9 @@ use serde_json::json;
 
 use super::facts::BootFacts;
 use super::field::{Field, Skipped};
+use super::host_task::{HostState, InspectRequest};
 use super::render::{DesiredFiles, RenderError, render_template};
-use super::task::{File, HostState, InspectRequest};
+use super::task::File;
 use super::values::{address, forwarder, ipv4, mac, mask, name};
 
 /// The main file, which dnsmasq reads only at startup.

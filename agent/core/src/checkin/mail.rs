@@ -28,14 +28,12 @@ use self::database::{Database, SqlTables};
 use self::forwarding::{Forwarding, SRS_PORTS};
 use super::certificate::postfix_chain;
 use super::facts::BootFacts;
-pub use super::mail_settings::{MailSettings, QUEUE};
+use super::host_task::{HostState, InspectRequest};
+pub use super::mail_settings::{MAIN_CF, MailSettings, QUEUE};
 use super::probe::Probe;
 use super::render::{DesiredFiles, RenderError, render_template};
-use super::task::{DirectorySpec, File, HostState, InspectRequest};
+use super::task::{DirectorySpec, File};
 use super::values::{self, has_implicit_tls, name, pem, plain, printable, relay};
-
-/// Postfix's main file.
-pub const MAIN_CF: &str = "/etc/postfix/main.cf";
 
 /// The fallback certificate and key for names without a certificate.
 const FALLBACK_CERTIFICATE: (&str, &str) = (
@@ -73,11 +71,11 @@ pub(super) fn postfix_inspect_request(
     let mut request = inspect_request(snapshot, facts, postfix)?;
     if let (Some(request), Some((mail, _))) = (&mut request, entries::read(snapshot)?) {
         let tables = SqlTables::new(&mail.db, None)?;
-        request.files.extend(forwarding::inputs(&tables));
+        forwarding::add_inputs(request, &tables);
         request
             .files
             .extend(names(&mail)?.iter().map(|it| chain_path(it)));
-        request.files.push(Probe::SaslModules.key());
+        request.probes.push(Probe::SaslModules);
     }
     Ok(request)
 }

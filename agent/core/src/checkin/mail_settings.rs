@@ -6,6 +6,9 @@ use protocol::checkin::snapshot::PlaintextSecret;
 /// uses must be inside.
 pub const QUEUE: &str = "/var/spool/postfix";
 
+/// Postfix's main file.
+pub const MAIN_CF: &str = "/etc/postfix/main.cf";
+
 /// The host's mail paths and settings (ENV-1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MailSettings {

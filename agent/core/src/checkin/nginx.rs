@@ -17,9 +17,10 @@ pub use self::directives::top_level_directives;
 use self::entries::{Access, Entries, StreamEntry};
 pub use super::certificate::certificate_files;
 use super::facts::BootFacts;
+use super::host_task::{HostState, InspectRequest};
 use super::last_use;
 use super::render::{DesiredFiles, RenderError, render_template};
-use super::task::{DirectorySpec, File, HostState, InspectRequest};
+use super::task::{DirectorySpec, File};
 
 /// nginx's main file.
 pub const PATH: &str = "/etc/nginx/nginx.conf";
@@ -64,6 +65,7 @@ pub(super) fn inspect_request(
             .iter()
             .map(|it| (it.port, it.is_udp))
             .collect(),
+        probes: Vec::new(),
     }))
 }
 

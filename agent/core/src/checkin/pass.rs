@@ -18,10 +18,10 @@ use protocol::hash::Sha256Hex;
 use super::apply::{self, Apply};
 use super::durable::{Durable, Retry, ServiceStatus, VolumeStatus, Work};
 use super::facts::{BootFacts, Observation};
+use super::host_task::{Task, TaskOutput};
 use super::log_event::{LogEvent, RunOutcome};
 use super::mailboxes::{CollectionPlan, collect};
-use super::services::{MANAGED, ManagedService};
-use super::task::{Task, TaskOutput};
+use super::managed::{MANAGED, ManagedService};
 use super::volumes::{Directory, resolve_directory};
 use crate::journal::{Journal, Recorded, StepRecord};
 use crate::machine::{

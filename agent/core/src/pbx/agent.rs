@@ -9,6 +9,7 @@
 //!
 //! | Module | Responsibility |
 //! |---|---|
+//! | `state` | The sub-state machines |
 //! | `schedule` | Choosing the next action and the next wake time |
 //! | `actions`, `slots` | Issuing actions, and tracking those in flight |
 //! | `replies` | Handling the portal's responses |
@@ -20,16 +21,17 @@ mod replies;
 mod results;
 mod schedule;
 mod slots;
+mod state;
 mod store_retry;
 
 use std::collections::VecDeque;
-use std::mem;
 use std::sync::Arc;
 
 use protocol::mutant;
 use protocol::pbx::call::{Reply, Request};
 
 use self::slots::Slots;
+pub use self::state::Agent;
 use self::store_retry::StoreRetry;
 use super::converge::Converger;
 use super::deliver::EventSender;
@@ -37,40 +39,19 @@ use super::document::DocumentIntake;
 use super::durable::{Durable, IdleReason};
 use super::enroll::{EnrollStatus, Enroller};
 use super::facts::{BootFacts, Observation};
+use super::host_task::{Task, TaskOutput};
 use super::leadership::LeaderElection;
 use super::lease::{LeaseCall, LeaseReply};
 use super::operate::OperationRunner;
 use super::pacing::Pacer;
 use super::shared::{Leadership, Shared};
 use super::sync::SyncScheduler;
-use super::task::{Task, TaskOutput};
 use super::update::{self, Updater};
 use crate::journal::{Journal, Work};
 use crate::log_event::LogEvent;
 use crate::machine::{Action, Input, Machine, Wake, WakeReason};
 use crate::seed::{Purpose, Seed};
 use crate::time::Now;
-
-/// The agent of the portal protocol.
-#[derive(Debug)]
-pub struct Agent {
-    shared: Shared,
-    pacer: Pacer,
-    election: LeaderElection,
-    update: Updater,
-    /// Present until the enrollment is complete, during which it has exclusive use of all slots.
-    enroll: Option<Box<Enroller>>,
-    sync: SyncScheduler,
-    document: DocumentIntake,
-    converge: Converger,
-    operate: OperationRunner,
-    deliver: EventSender,
-    slots: Slots,
-    store_retry: StoreRetry,
-    next_ticket: u32,
-    /// A sync has succeeded, and no other request has been sent since.
-    has_synced: bool,
-}
 
 impl Machine for Agent {
     type Durable = Durable;
@@ -227,47 +208,6 @@ impl Machine for Agent {
     }
 }
 
-/// Checks and updates that run with each input.
-impl Agent {
-    /// Whether the agent is enrolled and operating normally.
-    fn is_operational(&self) -> bool {
-        !self.pacer.is_closed()
-            && !self.pacer.is_rechecking_revocation()
-            && self.enroll.is_none()
-            && !self.update.has_exited()
-    }
-
-    fn update_leadership(&mut self) {
-        let shared = &mut self.shared;
-        let current = self.election.leadership(shared);
-        let previous = mem::replace(&mut shared.leadership, current);
-        let leads = current == Leadership::Leader;
-        if leads != (previous == Leadership::Leader) {
-            shared.log(LogEvent::Leadership { leads });
-        }
-    }
-
-    fn plan_update(&mut self) {
-        let shared = &mut self.shared;
-        self.update.plan(shared);
-        shared.update_comes_first = self.update.comes_first(shared);
-        shared.update_error = self
-            .update
-            .error_message(shared)
-            .map(String::into_boxed_str);
-    }
-
-    /// Fails an operation that needs a manifest which the portal has permanently rejected (ANS-2).
-    fn fail_on_rejected_manifest(&mut self) {
-        if let Some(release) = self.operate.wants_manifest(&self.shared)
-            && let Some(code) = self.document.abandoned_code(&release)
-        {
-            let operate = &mut self.operate;
-            operate.handle_manifest_rejection(&mut self.shared, &release, code);
-        }
-    }
-}
-
 /// Accessors.
 impl Agent {
     /// The state that is known to be on disk.
@@ -396,6 +336,47 @@ mod tests {
         let reply = Reply::Done(ResponseBody::Sync(Arc::new(response)));
         agent.handle(Input::Reply(ticket, Ok(reply)), now);
         while agent.poll_action().is_some() {}
+    }
+
+    #[test]
+    fn released_agent_acts_like_its_successor() {
+        /// The actions of an enrollment whose tasks fail.
+        fn actions<M: Machine<Durable = Durable, Facts = BootFacts>>() -> Vec<String> {
+            let mut facts = agent().shared.facts;
+            facts.config.token = Some(
+                "pbx_enroll_0123456789abcdef0123456789abcdef"
+                    .parse()
+                    .unwrap(),
+            );
+            let mut agent = M::boot(Arc::default(), facts, Seed(1), NOW);
+            let mut actions = Vec::new();
+            while let Some(action) = agent.poll_action() {
+                actions.push(match action {
+                    Action::Store(ticket, state) => {
+                        agent.handle(Input::Stored(ticket, Ok(())), NOW);
+                        format!("{state:?}")
+                    }
+                    Action::Perform(ticket, task, deadline) => {
+                        let failure = crate::machine::TaskFailure {
+                            message: "disk full".to_owned(),
+                            log_tail: Vec::new(),
+                        };
+                        agent.handle(Input::Performed(ticket, Err(failure)), NOW);
+                        format!("{task:?} {deadline:?}")
+                    }
+                    Action::Note(event) => event.to_string(),
+                    _ => continue,
+                });
+            }
+            actions.push(format!("{:?}", agent.poll_wake()));
+            actions
+        }
+        let released = actions::<crate::pbx::Agent>();
+        assert!(
+            released.iter().any(|it| it.contains("disk full")),
+            "{released:?}"
+        );
+        assert_eq!(released, actions::<Agent>());
     }
 
     #[test]

@@ -26,9 +26,10 @@ use protocol::problem::ProblemCode;
 use protocol::seal::Sealed;
 
 use super::durable::{EnrollStep, Enrollment, Identity, IdleReason, KeyPairs};
+use super::host_task::{Task, TaskOutput};
 use super::pacing::{BadRequest, RequestHistory};
 use super::shared::Shared;
-use super::task::{KeySlot, Secrets, Task, TaskOutput};
+use super::task::{KeySlot, Secrets};
 use crate::backoff::Backoff;
 use crate::journal::{Recorded, StepRecord, Work};
 use crate::limits::TOKEN_REFUSALS_MAX;

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use protocol::id::{KeyId, OperationId, ReleaseVersion};
+use protocol::internal::Params;
 use protocol::limits::LOG_TAIL_LINES_MAX;
 use protocol::mutant;
 use protocol::pbx::call::Request;
@@ -18,13 +19,13 @@ use protocol::verified::SignedManifest;
 use super::boot::Image;
 use super::durable::{FinishedOperation, RunningOperation, StepData};
 use super::events::{self, OperationOutcome};
+use super::host_task::{Task, TaskOutput};
 use super::manifest;
 use super::pacing::{BadRequest, RequestHistory};
 use super::rotate::{self, KeyAcceptance};
 use super::shared::Shared;
 use super::steps::common::{Progress, StepAction, StepFailure};
 use super::steps::{self, upgrade};
-use super::task::{Task, TaskOutput};
 use crate::journal::{AfterProbe, Recorded, Resume, StepRecord, Work, after_probe, resume_action};
 use crate::limits::RESUMES_MAX;
 use crate::log_event::LogEvent;
@@ -67,7 +68,7 @@ enum Wait {
 /// Returns an offer's first step and initial data, or the outcome to report instead of starting it
 /// (OPS-5, OPS-6, OPS-10).
 fn admit(offer: &OperationOffer, shared: &Shared) -> Result<(Step, StepData), OperationOutcome> {
-    let params = offer.params().map_err(|error| {
+    let params = Params::of(offer).map_err(|error| {
         let message = error.to_string();
         match error {
             ParamsError::Unsupported { .. } => OperationOutcome::unsupported(message),
@@ -177,7 +178,7 @@ impl OperationRunner {
             next_sequence: 1,
             data,
         }));
-        if let Ok(params) = offer.params() {
+        if let Ok(params) = Params::of(offer) {
             let time = shared.time();
             steps::record_acceptance(shared.journal.change(), &params, time);
         }
@@ -216,7 +217,7 @@ impl OperationRunner {
         let Some(running) = shared.journal.operation.as_deref() else {
             return runner;
         };
-        if let Err(error) = running.offer.params() {
+        if let Err(error) = Params::of(&running.offer) {
             runner.fail(
                 shared,
                 error.to_string(),

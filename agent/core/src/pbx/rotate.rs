@@ -15,16 +15,18 @@
 
 use std::sync::Arc;
 
+use protocol::internal::OperationResult;
 use protocol::mutant;
 use protocol::pbx::call::Request;
-use protocol::pbx::operation::{AgentRotateKeyResult, OperationResult, Step};
+use protocol::pbx::operation::{AgentRotateKeyResult, Step};
 use protocol::pbx::rotate::RotateKeyRequest;
 use protocol::time::Timestamp;
 
 use super::durable::{Durable, Identity, KeyPairs, NewKeys, StepData};
 
+use super::host_task::{Task, TaskOutput};
 use super::steps::common::{Progress, StepAction, StepFailure};
-use super::task::{KeySlot, Task, TaskOutput};
+use super::task::KeySlot;
 use crate::journal::Journal;
 use crate::machine::KeyHandle;
 

@@ -31,9 +31,10 @@ use protocol::time::Timestamp;
 use protocol::verified::SignedManifest;
 
 use super::durable::{Ban, BanReason, RejectedRelease, SCHEMA, Update, UpdateStep};
+use super::host_task::{Task, TaskOutput};
 use super::manifest;
 use super::shared::Shared;
-use super::task::{Program, Task, TaskOutput};
+use super::task::Program;
 use crate::backoff::Backoff;
 use crate::journal::{Recorded, StepRecord, Work};
 use crate::limits::{BANS_MAX, RESUMES_MAX, SWAPS_MAX};

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use agent_core::internal::pbx::Task;
 use agent_core::journal::Work;
 use agent_core::machine::WakeReason;
-use agent_core::pbx::task::{Secrets, Task};
+use agent_core::pbx::task::Secrets;
 use protocol::endpoint::Endpoint;
 use protocol::id::Generation;
 use protocol::json::RawJson;

@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
+use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::limits::{FINISHED_RESULT_BYTES_MAX, Limits};
 use agent_core::machine::{Evidence, LogLine};
 use agent_core::pbx::diagnostics::{Section, bundle};
-use agent_core::pbx::task::{Account, AccountName, StopReason, SubjectHash, Task, TaskOutput, Uid};
+use agent_core::pbx::task::{Account, AccountName, StopReason, SubjectHash, Uid};
 use protocol::id::OperationId;
 use protocol::pbx::operation::{
     AccessIssueParams, AccessRevokeParams, ClusterRestoreParams, Consent, EventState, NoParams,

@@ -1,9 +1,10 @@
 //! The execution of operations (OPS-1 to OPS-10, OP-1, OP-2, FAIL-3).
 
+use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::Work;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Evidence, Input, LogLine, WakeReason};
-use agent_core::pbx::task::{Bucket, RestoreSource, StopReason, Task, TaskOutput};
+use agent_core::pbx::task::{Bucket, RestoreSource, StopReason};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::pbx::enroll::S3Access;

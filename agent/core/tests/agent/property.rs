@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::{Evidence, Unreachable};
-use agent_core::pbx::task::TaskOutput;
 use agent_core::seed::{Purpose, Seed, SeededRng};
 use agent_core::time::Monotonic;
 use protocol::dialect::Dialect;

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use agent_core::internal::pbx::Task;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::KeyHandle;
-use agent_core::pbx::task::{KeySlot, Task};
+use agent_core::pbx::task::KeySlot;
 use protocol::endpoint::Endpoint;
 use protocol::json::RawJson;
 use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::machine::{Evidence, WakeReason};
 use agent_core::pbx::boot::{BootId, Booted};
-use agent_core::pbx::task::{Task, TaskOutput};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::Arch;

@@ -9,6 +9,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
+use agent_core::internal::pbx::{Agent, Task, TaskOutput};
 use agent_core::journal::{Ledger, Recorded};
 use agent_core::limits::Limits;
 use agent_core::log_event::LogEvent;
@@ -16,7 +17,6 @@ use agent_core::machine::{
     Action, Call, Deadline, Evidence, Input, KeyHandle, LeaseFailure, LogLine, Machine,
     StoreFailure, TaskFailure, Ticket, Unopenable, Unreachable, Wake,
 };
-use agent_core::pbx::Agent;
 use agent_core::pbx::addon::object::{Content, Object, ObjectKind};
 use agent_core::pbx::addon::observed::{
     AppliedObject, Fingerprint, ObservedAddons, ObservedObject, Release, Status,
@@ -26,7 +26,7 @@ use agent_core::pbx::diagnostics::bundle;
 use agent_core::pbx::durable::{Durable, Identity, KeyPairs};
 use agent_core::pbx::facts::{BootFacts, Config, Observation};
 use agent_core::pbx::lease::{Lease, LeaseCall, LeaseReply, ResourceVersion, Servers};
-use agent_core::pbx::task::{Account, DeletionTarget, KeySlot, Task, TaskOutput, Uid};
+use agent_core::pbx::task::{Account, DeletionTarget, KeySlot, Uid};
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
 use protocol::dialect::Dialect;
@@ -884,7 +884,9 @@ impl Node {
                     .into(),
             },
             Task::Uncordon(_) => TaskOutput::Plain,
-            Task::Evict(_) | Task::Drain(..) => TaskOutput::Evicted { left: Vec::new() },
+            Task::Evict(_) | Task::Drain { .. } | Task::PreviewDrain(..) => {
+                TaskOutput::Evicted { left: Vec::new() }
+            }
             Task::ConfirmGone { .. } => TaskOutput::Gone {
                 uid: self.gone_uid.clone(),
             },
@@ -952,7 +954,7 @@ pub(crate) fn task_name(task: &Task) -> &'static str {
         Task::CheckHealth => "CheckHealth",
         Task::Commit { .. } => "Commit",
         Task::Cordon(_) => "Cordon",
-        Task::Evict(_) | Task::Drain(..) => "Evict",
+        Task::Evict(_) | Task::Drain { .. } | Task::PreviewDrain(..) => "Evict",
         Task::Uncordon(_) => "Uncordon",
         Task::ConfirmGone { .. } => "ConfirmGone",
         Task::DeleteNode { .. } => "DeleteNode",

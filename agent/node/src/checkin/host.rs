@@ -18,15 +18,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use agent_core::checkin::Agent;
+use agent_core::checkin;
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::{BootFacts, Observation};
 use agent_core::checkin::nginx::certificate_files;
-use agent_core::checkin::services::{MANAGED, ManagedService};
 use agent_core::checkin::task::{
-    DirectorySpec, File, FileReplacement, FileState, HostState, InspectRequest, Load, Task,
-    TaskOutput, backup_path, staged,
+    DirectorySpec, File, FileReplacement, FileState, Load, backup_path, staged,
 };
+use agent_core::internal::checkin::{
+    Agent, HostState, InspectRequest, MANAGED, ManagedService, Task, TaskOutput,
+};
+use agent_core::internal::{TaskRunner, perform_released, probe_released};
 use agent_core::journal::Recorded;
 use agent_core::machine::{
     Evidence, FieldPath, LeaseFailure, LogLine, StoreFailure, TaskFailure, Unopenable,
@@ -201,10 +203,10 @@ impl<'a> Host<'a> {
     ///
     /// # Errors
     /// Fails if an existing file cannot be read.
-    pub async fn inspect(&self, query: &InspectRequest) -> io::Result<HostState> {
+    pub(crate) async fn inspect_internal(&self, query: &InspectRequest) -> io::Result<HostState> {
         let mut host_state = HostState::default();
         let owners = Owners::of(&self.0.root);
-        for path in query.paths() {
+        for path in &query.files {
             if let Some(stored_file) = file_state(&self.path(path), &owners)? {
                 host_state.files.insert(path.clone(), stored_file);
             }
@@ -212,9 +214,9 @@ impl<'a> Host<'a> {
                 host_state.left_over.push(path.clone());
             }
         }
-        for probe in query.probes() {
-            if let Some(result) = self.run_probe(&probe).await {
-                host_state.set_probe_result(&probe, result);
+        for probe in &query.probes {
+            if let Some(result) = self.run_probe(probe).await {
+                host_state.probes.insert(probe.clone(), result);
             }
         }
         let mut doubts = BTreeMap::new();
@@ -368,7 +370,9 @@ impl<'a> Host<'a> {
                 if query.nginx {
                     self.cache_nginx_build().await;
                 }
-                return Ok(TaskOutput::Seen(Box::new(self.inspect(query).await?)));
+                return Ok(TaskOutput::Seen(Box::new(
+                    self.inspect_internal(query).await?,
+                )));
             }
             Task::MakeFolders(directories) => self.create_directories(directories)?,
             Task::Stage(files) => self.stage(files)?,
@@ -664,7 +668,26 @@ fn address() -> Option<Ipv4Addr> {
     external.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip()))
 }
 
-impl port::Host<Agent> for Host<'_> {
+#[doc(hidden)]
+impl TaskRunner<Agent> for Host<'_> {
+    async fn perform_task(
+        &self,
+        task: &Recorded<Task, Work>,
+        _: impl FnMut(Vec<LogLine>) + Send,
+    ) -> Result<TaskOutput, TaskFailure> {
+        self.run_task(task).await.map_err(|error| TaskFailure {
+            message: error.0,
+            log_tail: Vec::new(),
+        })
+    }
+
+    /// All tasks are safe to repeat.
+    async fn probe_task(&self, _: &Recorded<Task, Work>) -> Evidence<TaskOutput> {
+        Evidence::NotStarted
+    }
+}
+
+impl port::Host<checkin::Agent> for Host<'_> {
     async fn observe(&self) -> Observation {
         let mut states = BTreeMap::new();
         if let Ok(units) = &self.0.units {
@@ -688,18 +711,17 @@ impl port::Host<Agent> for Host<'_> {
 
     async fn perform(
         &self,
-        task: &Recorded<Task, Work>,
-        _: impl FnMut(Vec<LogLine>) + Send,
-    ) -> Result<TaskOutput, TaskFailure> {
-        self.run_task(task).await.map_err(|error| TaskFailure {
-            message: error.0,
-            log_tail: Vec::new(),
-        })
+        task: &Recorded<checkin::task::Task, Work>,
+        lines: impl FnMut(Vec<LogLine>) + Send,
+    ) -> Result<checkin::task::TaskOutput, TaskFailure> {
+        perform_released(self, task, lines).await
     }
 
-    /// All tasks are safe to repeat.
-    async fn probe(&self, _: &Recorded<Task, Work>) -> Evidence<TaskOutput> {
-        Evidence::NotStarted
+    async fn probe(
+        &self,
+        task: &Recorded<checkin::task::Task, Work>,
+    ) -> Evidence<checkin::task::TaskOutput> {
+        probe_released(self, task).await
     }
 
     async fn lease(&self, call: Infallible) -> Result<Infallible, LeaseFailure> {
@@ -707,7 +729,7 @@ impl port::Host<Agent> for Host<'_> {
     }
 }
 
-impl port::Store<Agent> for Host<'_> {
+impl port::Store<checkin::Agent> for Host<'_> {
     async fn store(&mut self, durable: Arc<Durable>) -> Result<(), StoreFailure> {
         let stored = self
             .records()

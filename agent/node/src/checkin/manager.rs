@@ -8,6 +8,7 @@ use agent_drive::tls::{Trust, client_config};
 use agent_drive::transport::{Settings as TransportSettings, Transport};
 use http::header::USER_AGENT;
 use protocol::checkin::{CheckIn, RESPONSE_BYTES_MAX, Reply, Service, ServiceReport};
+use protocol::internal::Daemon;
 
 use super::host::Host;
 use super::settings::Settings;
@@ -70,7 +71,8 @@ impl Portal<Agent> for Manager<'_> {
             }),
             _ => None,
         };
-        self.client.set_postsrsd(postsrsd);
+        self.client
+            .set_other_daemons(Vec::from_iter(postsrsd.map(|it| (Daemon::Postsrsd, it))));
         Portal::<Agent>::call(&mut self.client, call).await
     }
 }

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
-use agent_core::checkin::services::{MANAGED, ManagedService, RenderError};
+use agent_core::checkin::services::RenderError;
 use agent_core::checkin::task::{File, FileState};
-use agent_core::checkin::{Agent, rejection_reason, report};
+use agent_core::checkin::{rejection_reason, report};
+use agent_core::internal::checkin::{MANAGED, ManagedService};
 use agent_core::machine::Call;
 use agent_core::port::{Host as _, Portal};
 use agent_core::time::Now;
@@ -95,7 +96,7 @@ pub fn reported_facts(
 
 /// Requests the host's snapshot from the Manager, reporting the state that the last run stored.
 pub async fn fetch_snapshot(
-    manager: &mut impl Portal<Agent>,
+    manager: &mut impl Portal<agent_core::checkin::Agent>,
     host: &Host<'_>,
     facts: &BootFacts,
     durable: &Durable,
@@ -179,7 +180,7 @@ async fn preview_service(
         return Ok(preview);
     };
     let host_state = host
-        .inspect(&query)
+        .inspect_internal(&query)
         .await
         .map_err(|error| error.to_string())?;
     let desired = (managed.wants)(snapshot, facts, &host_state).map_err(to_message)?;

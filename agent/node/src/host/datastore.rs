@@ -11,9 +11,9 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
+use agent_core::internal::pbx::TaskOutput;
 use agent_core::limits::OPERATION_LOG_BYTES_MAX;
 use agent_core::machine::Evidence;
-use agent_core::pbx::task::TaskOutput;
 use agent_drive::crash_point;
 use agent_drive::files::{self, Durability, Root, replace};
 use protocol::hash::Sha256Hex;

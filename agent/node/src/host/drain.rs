@@ -2,8 +2,8 @@
 
 use std::fs;
 
+use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::Recorded;
-use agent_core::pbx::task::{Task, TaskOutput};
 use agent_drive::files::{Durability, replace};
 use protocol::id::{NodeName, OperationId};
 use protocol::pbx::operation::DrainOptions;
@@ -12,7 +12,6 @@ use super::cluster::{Obstacles, Pods};
 use super::datastore::LogSink;
 use super::operations::operation;
 use super::{Node, TaskError, file_error};
-use crate::records;
 
 /// The ID of the latest drain and the pods that it found, so that a restarted agent does not evict their replacements.
 const PLAN: &str = "drain.json";
@@ -42,6 +41,7 @@ impl Node<'_> {
         task: &Recorded<Task>,
         node: &NodeName,
         options: DrainOptions,
+        grace_period: Option<u32>,
         log: LogSink<'_>,
     ) -> Result<Obstacles, TaskError> {
         let (cluster, id) = (&self.0.cluster, operation(task)?);
@@ -59,10 +59,6 @@ impl Node<'_> {
                 protected.join("; ")
             )));
         }
-        // `Task::Drain` has no field for the grace period, so it is read from the stored operation.
-        let running = records::peek(&self.0.root)?.durable.operation;
-        let grace_period =
-            running.and_then(|it| it.offer.eviction_options().ok()?.grace_period_seconds);
         Ok(cluster
             .drain(node, &pods, options.timeout_seconds, grace_period, log)
             .await)

@@ -3,10 +3,11 @@
 
 use std::fs;
 
+use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::{Recorded, Work};
 use agent_core::machine::Evidence;
 use agent_core::pbx::boot::{Health, Image, NodeFacts};
-use agent_core::pbx::task::{Bucket as BucketOf, Task, TaskOutput};
+use agent_core::pbx::task::Bucket as BucketOf;
 use agent_drive::crash_point;
 use jiff::Timestamp;
 use protocol::id::{EntryName, OperationId, SnapshotName};

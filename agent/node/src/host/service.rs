@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use agent_core::pbx::task::{DropIns, TaskOutput};
+use agent_core::internal::pbx::TaskOutput;
+use agent_core::pbx::task::DropIns;
 use agent_drive::crash_point;
 use jiff::SignedDuration;
 use protocol::id::NodeName;

@@ -19,9 +19,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
+use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::Evidence;
 use agent_core::pbx::boot::{BootId, Booted, Image};
-use agent_core::pbx::task::TaskOutput;
 use agent_drive::crash_point;
 use agent_drive::files::{self, Durability, Root};
 use protocol::id::{EntryName, OperationId};

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::sync::{Arc, Mutex};
 
+use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::{Journal, Ledger, Recorded, StepRecord, Work};
 use agent_core::machine::{Evidence, KeyHandle};
 use agent_core::pbx::addon::object::{
@@ -18,7 +19,7 @@ use agent_core::pbx::addon::observed::AddonQuery;
 use agent_core::pbx::boot::Image;
 use agent_core::pbx::task::{
     Account, AccountName, Bucket, DeletionTarget, DropIns, KeySlot, Program, RestoreSource,
-    Secrets, StopReason, SubjectHash, Task, TaskOutput,
+    Secrets, StopReason, SubjectHash,
 };
 use agent_core::port::Host as _;
 use agent_core::time::Monotonic;
@@ -31,7 +32,8 @@ use agent_node::records::Records;
 use agent_node::state::StateDir;
 use fleet_sim::cluster::SimCluster;
 use fleet_sim::faults::NodeFaults;
-use fleet_sim::host::{CrashScope, Interruption, Server, SimHost, TaskOutcome};
+use fleet_sim::host::{CrashScope, Interruption, Server, SimHost};
+use fleet_sim::internal::TaskOutcome;
 use protocol::hash::Sha256Hex;
 use protocol::id::{EntryName, NodeName, ServerId};
 use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse};
@@ -543,15 +545,18 @@ fn grant_access<H: Host>(
 
 fn remove_server<H: Host>(scenario: &mut Scenario<'_, H>) {
     let own: NodeName = NODE.parse().unwrap();
-    let dry_run = protocol::pbx::operation::DrainOptions {
-        uncordon: true,
-        ..Default::default()
-    };
-    scenario.expect_ok(Task::Drain(own.clone(), dry_run));
-    scenario.expect_err(Task::Drain(OTHER.parse().unwrap(), dry_run));
+    scenario.expect_ok(Task::PreviewDrain(own.clone(), Default::default()));
+    scenario.expect_err(Task::PreviewDrain(
+        OTHER.parse().unwrap(),
+        Default::default(),
+    ));
     scenario.expect_ok(Task::Cordon(own.clone()));
     scenario.expect_ok(Task::Evict(own.clone()));
-    scenario.expect_ok(Task::Drain(own.clone(), Default::default()));
+    scenario.expect_ok(Task::Drain {
+        node: own.clone(),
+        options: Default::default(),
+        grace_period_seconds: None,
+    });
     scenario.expect_ok(Task::Uncordon(own));
     scenario.expect_err(Task::Uncordon(OTHER.parse().unwrap()));
     scenario.expect_err(Task::Cordon(OTHER.parse().unwrap()));

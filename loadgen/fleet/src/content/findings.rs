@@ -154,6 +154,10 @@ impl Findings {
             })
     }
 
+    pub(crate) fn has_unchecked(&self) -> bool {
+        !self.unchecked.is_empty()
+    }
+
     pub(crate) fn notes(&self) -> impl Iterator<Item = String> {
         let reasons = self.unchecked.iter();
         reasons.map(|reason| format!("{UNCHECKED}{}", reason.text()))

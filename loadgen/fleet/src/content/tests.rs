@@ -7,7 +7,7 @@ use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::EventsResponse;
 use protocol::seal::Sealed;
 use record::fleet::OperationEnd;
-use scenario::Scenario;
+use scenario::internal::Scenario;
 use serde_json::{Value, json};
 
 use super::audit::{Audit, StoredOperation, StoredResult};

@@ -14,7 +14,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use agent_core::pbx::Agent;
+use agent_core::internal::Port;
+use agent_core::internal::pbx::Agent;
 use agent_core::pbx::facts::BootFacts;
 use agent_core::port::Clock as _;
 use agent_core::seed::Seed;
@@ -381,7 +382,7 @@ async fn run_boots(
         }
         let recorder = recorder.with_start_delay(context.delay_since(up_at));
         let world = World {
-            portal: Box::new(CachingPortal {
+            portal: Port(Box::new(CachingPortal {
                 portal: HttpPortal::new(
                     &context.transport_for(spec),
                     context.spoken.clone(),
@@ -397,9 +398,9 @@ async fn run_boots(
                 )),
                 node: node.clone(),
                 shelf: context.shelf.clone(),
-            }),
-            host: node.clone(),
-            store: node.clone(),
+            })),
+            host: Port(node.clone()),
+            store: Port(node.clone()),
             clock: node.clone(),
             watch: ContentWatch {
                 recorder: recorder.clone(),

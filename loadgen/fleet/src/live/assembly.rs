@@ -7,11 +7,12 @@ use std::sync::Arc;
 use portal_core::control::TokenLine;
 use record::result::{IndexRange, Protocol};
 use record::shard::ShardId;
-use scenario::Scenario;
+use scenario::internal::Scenario;
 
 use super::backend::External;
 use super::external::{ConnectedTarget, ValidatedTarget};
-use super::shard::{Roster, ShardSetup, TargetAddress, UseExternal};
+use super::shard::setup::Setup;
+use super::shard::{Roster, Shard, TargetAddress, UseExternal};
 use super::shard_handle::{ShardHandle, Target};
 use crate::plan::population::split;
 use crate::plan::preflight::{ResourcePlan, SHARDS_MAX};
@@ -48,7 +49,9 @@ impl Assembly<'_> {
                     self.global_shard_number(number),
                 )
             };
-            let (mut portal, ready) = self.start_worker::<EmbeddedPortal>(number, setup).await?;
+            let (mut portal, ready) = self
+                .start_worker(number, setup, EmbeddedPortal::begin)
+                .await?;
             messages.push(format!("portal: embedded, {}", ready.base_url));
             messages.push(format!(
                 "to clear its faults: mock-portal fault clear --lab-url {}",
@@ -184,14 +187,16 @@ impl Assembly<'_> {
         target: Target,
     ) -> Result<ShardHandle, NotStarted> {
         let ranges = rosters.iter().map(Roster::range).collect();
-        let setup = ShardSetup {
+        let setup = Setup {
             scenario: Arc::clone(self.scenario),
             canaries: self.canaries.clone(),
             portal,
             rosters,
             identities,
         };
-        let (agents, clusters) = self.start_worker(number, setup).await?;
+        let (agents, clusters) = self
+            .start_worker(number, setup, async |it| Shard::new(it))
+            .await?;
         // Hosts that check in have no cluster.
         let by_population = self.scenario.populations.iter().zip(clusters);
         let by_population = by_population.map(|(population, clusters)| match population.protocol {
@@ -209,17 +214,20 @@ impl Assembly<'_> {
     }
 
     /// Starts a worker, in a process of its own if the run is split.
-    async fn start_worker<W: Worker>(
+    async fn start_worker<W: Worker, S: serde::Serialize>(
         &self,
         number: usize,
-        setup: W::Setup,
+        setup: S,
+        begin_here: impl AsyncFnOnce(S) -> Result<(W, W::Ready), String>,
     ) -> Result<(WorkerHandle<W>, W::Ready), NotStarted> {
         let handle = match (self.resources.shards, self.program) {
             (1.., Some(program)) => {
                 WorkerHandle::subprocess_among(self.resources.parts(), program, number, &setup)
                     .await
             }
-            (0, _) | (_, None) => WorkerHandle::in_process(setup).await,
+            (0, _) | (_, None) => begin_here(setup)
+                .await
+                .map(|(worker, ready)| (WorkerHandle::Here(worker), ready)),
         };
         handle.map_err(preflight_failed)
     }

@@ -9,7 +9,7 @@ use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation, OperationId};
 use protocol::time::Timestamp;
 use record::Micros;
-use scenario::fault::Injection;
+use scenario::internal::Injection;
 
 use super::shard::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectContent, ExpectRevocation, Identify, InjectAtNodes,

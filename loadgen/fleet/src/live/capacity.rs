@@ -7,11 +7,12 @@ use agent_core::limits::Limits;
 use record::capacity::{Measurement, Purpose};
 use record::evaluation::grouped;
 use record::shard::ShardId;
-use scenario::Scenario;
 use scenario::capacity::{Outage, Search};
+use scenario::internal::Scenario;
 use serde::{Deserialize, Serialize};
 
 use super::agent::Size;
+use crate::internal::PlanError;
 use crate::plan::forecast::sync_interval;
 use crate::plan::population::split;
 
@@ -72,23 +73,24 @@ impl Plan {
     ///
     /// # Errors
     /// If an option is out of range, or no expectation applies.
-    pub fn new(
+    #[doc(hidden)]
+    pub fn new_internal(
         scenario: Scenario,
         settings: Settings,
-    ) -> Result<(Self, Scenario, Vec<String>), String> {
+    ) -> Result<(Self, Scenario, Vec<String>), PlanError> {
         let intervals = scenario.populations.iter().map(sync_interval);
         let interval = intervals.max().unwrap_or_default();
         let whole_seconds = |it: Duration| (it.as_secs_f64().ceil() as u64).max(1);
-        let seconds = |option: &str,
+        let seconds = |option: &'static str,
                        value: Option<Duration>,
                        minimum: Duration,
                        default: Duration| match value.unwrap_or(default) {
-            it if it > DURATION_MAX => Err(format!("{option}: at most 24h is allowed")),
-            it if it < minimum => Err(format!(
-                "{option}: at least {} is needed, because agents sync every {}",
-                record::Micros::from(minimum),
-                record::Micros::from(interval)
-            )),
+            it if it > DURATION_MAX => Err(PlanError::TooLong { option }),
+            it if it < minimum => Err(PlanError::TooShort {
+                option,
+                minimum: minimum.into(),
+                interval: interval.into(),
+            }),
             it => Ok(whole_seconds(it)),
         };
         let outage = match settings.outage {

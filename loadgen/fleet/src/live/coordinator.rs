@@ -17,9 +17,10 @@ use agent_drive::SystemClock;
 use futures_util::future::join_all;
 use protocol::time::Timestamp;
 use record::exposition::Exposition;
+use record::internal::RunResult;
 use record::timeline::{Step, StepOutcome, StepStatus, Unavailable};
-use record::{Decision, Micros, RunResult, Snapshot};
-use scenario::{Action, Scenario};
+use record::{Decision, Micros, Snapshot};
+use scenario::internal::{Action, Scenario};
 use tokio::sync::watch;
 
 use self::abort::Interim;
@@ -127,7 +128,7 @@ impl Coordinator {
                 .capability()
                 .is_some_and(|it| !self.unavailable.contains_key(&it))
             {
-                error = error.or(self.perform(None, &action).await.why.pop_first());
+                error = error.or(self.perform(&action).await.why.pop_first());
             }
         }
         error
@@ -214,7 +215,7 @@ impl Coordinator {
                 return due.push_front((number, action));
             }
             let started_at = self.now();
-            let outcome = self.perform(Some(number), action).await;
+            let outcome = self.perform(action).await;
             if outcome.at.since(started_at) > SLOW_STEP {
                 self.notes.push(format!(
                     "this step took {}, and later steps waited for it: {}",
@@ -309,10 +310,10 @@ impl Coordinator {
     }
 
     /// Performs an action in every shard. `number` is its index in the timeline, if it comes from there.
-    async fn perform(&mut self, number: Option<usize>, action: &Action) -> StepOutcome {
+    async fn perform(&mut self, action: &Action) -> StepOutcome {
         let (scenario, clock) = (Arc::clone(&self.scenario), self.clock);
         let results = self
-            .broadcast(async |shard| shard.perform(&scenario, number, action, clock).await)
+            .broadcast(async |shard| shard.perform(&scenario, action, clock).await)
             .await;
         let outcome = StepResult::combine(self.now(), &results);
         self.notes.extend(

@@ -19,13 +19,15 @@ use protocol::time::Timestamp;
 use record::result::{IndexRange, Protocol};
 use record::shard::ShardId;
 use record::{Decision, Findings, Micros, RunResult, decide};
-use scenario::{Action, Overrides, Population, Scenario};
+use scenario::internal::{Action, Scenario};
+use scenario::{Overrides, Population};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 pub use self::exchange::{Exchange, Message};
 pub(super) use self::exchange::{ReportSum, Summable};
-pub use self::merge::merge;
+#[doc(hidden)]
+pub use self::merge::merge_internal;
 pub use self::peers::{Peers, Progress};
 use self::throttling::Throttling;
 use super::assembly::keep_clusters_whole;
@@ -38,6 +40,8 @@ use super::run::{
 use crate::plan::population::split;
 use crate::plan::preflight::{AGENTS_PER_SHARD, Requirements};
 use crate::plan::preflight_failed;
+
+pub use crate::deprecated::scenario::{assign, merge, prepare_shard};
 
 /// Everything that a shard needs to run on another machine. It contains tokens and other credentials.
 #[derive(Serialize, Deserialize)]
@@ -91,7 +95,8 @@ pub struct Start {
 /// Validates the target options, and divides the fleet and its tokens into `count` assignments. It
 /// makes no request to the target, which may be reachable only from the shards. `source` is the
 /// text from which `scenario` was parsed.
-pub fn assign(
+#[doc(hidden)]
+pub fn assign_internal(
     scenario: &Scenario,
     source: &str,
     options: &Options,
@@ -138,18 +143,19 @@ impl Assignment {
     }
 
     /// Parses the assignment's scenario. Fails if this version does not support it.
-    pub fn scenario(&self) -> Result<Scenario, String> {
+    #[doc(hidden)]
+    pub fn scenario_internal(&self) -> Result<Scenario, scenario::ValidationErrors> {
         Scenario::parse_with(&self.name, &self.source, self.overrides.clone())
-            .map_err(|it| it.to_string())
     }
 
     /// Prepares the shard on this machine. The assignment's target replaces that of `options`.
-    pub fn prepare(self, mut options: Options) -> Result<PreparedShard, NotStarted> {
-        let scenario = self.scenario().map_err(preflight_failed)?;
+    #[doc(hidden)]
+    pub fn prepare_internal(self, mut options: Options) -> Result<PreparedShard, NotStarted> {
+        let scenario = self.scenario_internal().map_err(preflight_failed)?;
         let (plan, scenario) = match self.goal {
             Goal::Capacity(settings) => {
                 let (plan, scenario, _) =
-                    Plan::new(scenario, settings).map_err(preflight_failed)?;
+                    Plan::new_internal(scenario, settings).map_err(preflight_failed)?;
                 (Some(plan), scenario)
             }
             Goal::Run | Goal::AbortOnFailure => (None, scenario),
@@ -179,7 +185,8 @@ impl Assignment {
 
 /// Prepares a shard that has no contact with the others. All shards get the same options and
 /// tokens.
-pub fn prepare_shard(
+#[doc(hidden)]
+pub fn prepare_shard_internal(
     scenario: Scenario,
     options: Options,
     external: &ExternalOptions,

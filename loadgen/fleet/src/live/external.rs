@@ -15,7 +15,7 @@ use protocol::hash::Sha256Hex;
 use record::label::Label as _;
 use record::result::{IndexRange, Protocol};
 use record::timeline::{Capability, Unavailable};
-use scenario::{Action, Scenario};
+use scenario::internal::{Action, Scenario};
 use serde::{Deserialize, Serialize};
 
 use super::options::{ExternalOptions, ExternalPortal, Options};
@@ -295,7 +295,7 @@ impl ValidatedTarget {
             .timeline
             .iter()
             .filter_map(|step| match &step.action {
-                Action::SetDocument(document) => Some(&**document),
+                Action::SetDocument { document, .. } => Some(&**document),
                 _ => None,
             });
         if let Some(control) = &control

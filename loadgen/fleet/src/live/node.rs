@@ -8,20 +8,22 @@ use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use agent_core::internal::pbx::{Agent, Task, TaskOutput};
+use agent_core::internal::{TaskRunner, perform_released, probe_released};
 use agent_core::journal::{Recorded, StepRecord};
 use agent_core::machine::{
     Evidence, FieldPath, KeyHandle, LeaseFailure, LogLine, StoreFailure, TaskFailure, Unopenable,
 };
-use agent_core::pbx::Agent;
+use agent_core::pbx;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::Observation;
 use agent_core::pbx::lease::{LeaseCall, LeaseReply};
-use agent_core::pbx::task::{Task, TaskOutput};
 use agent_core::port::{Clock, Host, Store};
 use agent_core::time::{Monotonic, Now, Wall};
 use agent_drive::{Signer, SystemClock};
 use fleet_sim::disk::{InFlight, SimDisk};
-use fleet_sim::host::{CrashScope, Defect, Interruption, SimHost, TaskOutcome};
+use fleet_sim::host::{CrashScope, Defect, Interruption, SimHost};
+use fleet_sim::internal::TaskOutcome;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::seal::{Sealed, Secret};
@@ -144,7 +146,8 @@ impl Node {
         let now = self.now().plus_ms(downtime_ms);
         match interrupted.map(|boxed| *boxed) {
             Some((record, task)) => {
-                self.host().interrupt(&record, &task, remnants.task, now);
+                self.host()
+                    .interrupt_internal(&record, &task, remnants.task, now);
             }
             None => self.host().crash(remnants.task.fall, now),
         }
@@ -220,25 +223,18 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Host<Agent> for Node {
-    async fn observe(&self) -> Observation {
-        self.host().observe(self.now())
-    }
-
-    async fn open(&self, values: Vec<(FieldPath, Sealed)>) -> Result<(), Unopenable> {
-        self.host().open(&values)
-    }
-
-    async fn perform(
+#[doc(hidden)]
+impl TaskRunner<Agent> for Node {
+    async fn perform_task(
         &self,
         task: &Recorded<Task>,
         _: impl FnMut(Vec<LogLine>) + Send,
     ) -> Result<TaskOutput, TaskFailure> {
-        let cost_ms = self.host().begin(task.record(), task, self.now());
+        let cost_ms = self.host().begin_internal(task.record(), task, self.now());
         *lock(&self.0.running) = Some(Box::new((task.record().clone(), Task::clone(task))));
         self.sleep_ms(cost_ms).await;
         *lock(&self.0.running) = None;
-        let outcome = self.host().finish(task.record(), task, self.now());
+        let outcome = self.host().finish_internal(task.record(), task, self.now());
         if matches!(**task, Task::ArmRollback { .. } | Task::CommitProgram) {
             self.0.armed.notify_one();
         }
@@ -255,18 +251,40 @@ impl Host<Agent> for Node {
         Ok(output)
     }
 
+    async fn probe_task(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
+        self.host().probe_internal(task.record(), task)
+    }
+}
+
+impl Host<pbx::Agent> for Node {
+    async fn observe(&self) -> Observation {
+        self.host().observe(self.now())
+    }
+
+    async fn open(&self, values: Vec<(FieldPath, Sealed)>) -> Result<(), Unopenable> {
+        self.host().open(&values)
+    }
+
+    async fn perform(
+        &self,
+        task: &Recorded<pbx::task::Task>,
+        lines: impl FnMut(Vec<LogLine>) + Send,
+    ) -> Result<pbx::task::TaskOutput, TaskFailure> {
+        perform_released(self, task, lines).await
+    }
+
     async fn lease(&self, call: LeaseCall) -> Result<LeaseReply, LeaseFailure> {
         let cost_ms = self.host().lease_cost_ms();
         self.sleep_ms(cost_ms).await;
         self.host().lease(&call, self.now())
     }
 
-    async fn probe(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
-        self.host().probe(task.record(), task)
+    async fn probe(&self, task: &Recorded<pbx::task::Task>) -> Evidence<pbx::task::TaskOutput> {
+        probe_released(self, task).await
     }
 }
 
-impl Store<Agent> for Node {
+impl Store<pbx::Agent> for Node {
     async fn store(&mut self, durable: Arc<Durable>) -> Result<(), StoreFailure> {
         let writable = self.host().check_writable(self.now());
         lock(&self.0.disk).begin(durable);

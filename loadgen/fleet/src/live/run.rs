@@ -10,10 +10,12 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use record::exposition::Exposition;
+use record::internal::RunResult;
 use record::shard::ShardId;
 use record::timeline::{Capability, Unavailable};
-use record::{Decision, RunResult, Snapshot};
-use scenario::{PortalKind, Scenario};
+use record::{Decision, Snapshot};
+use scenario::PortalKind;
+use scenario::internal::Scenario;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
@@ -34,6 +36,7 @@ pub use crate::target::external::adapter::ControlSource;
 use crate::usage::{ThreadGroup, check_thread_capacity, runtime_threads};
 
 pub use crate::deprecated::in_run::*;
+pub use crate::deprecated::scenario::{prepare, prepare_with};
 
 /// A run that passed its preflight checks and is ready to start.
 pub struct PreparedRun {
@@ -48,15 +51,9 @@ pub struct PreparedRun {
     directory_lock: Option<File>,
 }
 
-/// Runs the preflight checks, and starts the embedded portal and any worker processes.
-///
-/// Blocks until the portal is ready, so it must not be called from an async runtime.
-pub fn prepare(scenario: Scenario, options: Options) -> Result<PreparedRun, NotStarted> {
-    prepare_with(scenario, options, &ExternalOptions::default())
-}
-
 /// Like [`prepare`], with options for an external target.
-pub fn prepare_with(
+#[doc(hidden)]
+pub fn prepare_with_internal(
     scenario: Scenario,
     options: Options,
     external: &ExternalOptions,
@@ -163,7 +160,8 @@ pub struct Run {
 
 impl Run {
     /// The scenario that is running.
-    pub fn scenario(&self) -> Arc<Scenario> {
+    #[doc(hidden)]
+    pub fn scenario_internal(&self) -> Arc<Scenario> {
         Arc::clone(&self.scenario)
     }
 
@@ -191,7 +189,8 @@ impl Run {
     ///
     /// # Panics
     /// If the run's thread panicked.
-    pub fn wait(self) -> (RunResult, Decision) {
+    #[doc(hidden)]
+    pub fn wait_internal(self) -> (RunResult, Decision) {
         match self.thread.join() {
             Ok(outcome) => outcome,
             Err(panic) => std::panic::resume_unwind(panic),

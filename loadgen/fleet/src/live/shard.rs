@@ -9,11 +9,11 @@ mod external;
 mod lifecycle;
 mod progress;
 mod results;
+pub(crate) mod setup;
 mod steps;
 mod tick;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use agent_core::limits::Limits;
@@ -24,8 +24,8 @@ use portal_core::control::TokenLine;
 use protocol::checkin::SiteId;
 use protocol::verified::ReleaseKeys;
 use record::result::{IndexRange, Protocol};
-use scenario::{Overrides, Population, Scenario};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use scenario::Population;
+use scenario::internal::Scenario;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -54,22 +54,7 @@ use crate::usage::{self, ThreadGroup};
 use crate::worker::{InternalCommand as _, Worker, unknown_command, worker_commands};
 
 pub use crate::deprecated::in_shard::*;
-
-/// The configuration of a shard.
-#[derive(Serialize, Deserialize)]
-pub struct ShardSetup {
-    /// The scenario of the whole fleet.
-    #[serde(with = "as_text")]
-    pub scenario: Arc<Scenario>,
-    /// The secrets that the portal receives as plain text. They must not appear in any output.
-    pub canaries: Vec<String>,
-    /// The address of the shard's portal.
-    pub portal: TargetAddress,
-    /// The shard's agents for each population, in scenario order.
-    pub rosters: Vec<Roster>,
-    /// The directory of stored identities. With `None`, identities are not saved.
-    pub identities: Option<PathBuf>,
-}
+pub use crate::deprecated::shard_setup::ShardSetup;
 
 /// The agents of a shard.
 pub struct Shard {
@@ -126,8 +111,13 @@ impl Worker for Shard {
     type Order = ShardOrder;
 
     async fn begin(setup: ShardSetup) -> Result<(Self, Self::Ready), String> {
-        usage::raise_files_limit();
-        Self::new(setup)
+        Self::new(setup.successor().map_err(|it| it.to_string())?)
+    }
+
+    async fn begin_from_json(
+        setup: &str,
+    ) -> serde_json::Result<Result<(Self, Self::Ready), String>> {
+        serde_json::from_str(setup).map(Self::new)
     }
 
     async fn obey(&mut self, command: ShardOrder) -> serde_json::Result<String> {
@@ -146,7 +136,8 @@ impl Worker for Shard {
 }
 
 impl Shard {
-    fn new(setup: ShardSetup) -> Result<(Self, Vec<Vec<ClusterServers>>), String> {
+    pub(super) fn new(setup: setup::Setup) -> Result<(Self, Vec<Vec<ClusterServers>>), String> {
+        usage::raise_files_limit();
         let release_keys = Arc::new(setup.portal.release_keys()?);
         let context = Context {
             release_keys: Arc::clone(&release_keys),
@@ -264,7 +255,7 @@ impl Shard {
         let manifest_cache = ManifestCache::default();
         let build_context =
             |(population, outages): (&Population, &watch::Sender<Outage>)| PopulationContext {
-                kind: PopulationConfig::new(
+                kind: PopulationConfig::new_internal(
                     &self.scenario,
                     population,
                     &self.release_keys,
@@ -355,41 +346,5 @@ worker_commands! {
         OpenWindow,
         CloseWindow,
         UnfinishedRequests,
-    }
-}
-
-/// Serializes a scenario for a worker process, as its text (which contains no secrets) and its
-/// command-line overrides.
-mod as_text {
-    use serde::de::Error as _;
-
-    use super::{Arc, Deserialize, Deserializer, Overrides, Scenario, Serialize, Serializer};
-
-    #[derive(Serialize, Deserialize)]
-    struct SerializedScenario {
-        name: String,
-        text: String,
-        overrides: Overrides,
-    }
-
-    pub(super) fn serialize<S: Serializer>(
-        scenario: &Arc<Scenario>,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        let serialized = SerializedScenario {
-            name: scenario.name.clone(),
-            text: scenario.text.clone(),
-            overrides: scenario.overrides.clone(),
-        };
-        serialized.serialize(serializer)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<Arc<Scenario>, D::Error> {
-        let serialized = SerializedScenario::deserialize(deserializer)?;
-        Scenario::parse_with(&serialized.name, &serialized.text, serialized.overrides)
-            .map(Arc::new)
-            .map_err(D::Error::custom)
     }
 }

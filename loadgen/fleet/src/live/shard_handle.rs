@@ -3,7 +3,7 @@
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use record::{Micros, PortalCounters};
-use scenario::{Action, Scenario};
+use scenario::internal::{Action, Scenario};
 
 use super::backend::{Backend, External};
 use super::shard::{
@@ -33,7 +33,6 @@ impl ShardHandle {
     pub(super) async fn perform(
         &mut self,
         scenario: &Scenario,
-        number: Option<usize>,
         action: &Action,
         clock: SystemClock,
     ) -> Result<StepResult, WorkerLost> {
@@ -47,7 +46,6 @@ impl ShardHandle {
                 interpreter
                     .perform(
                         scenario,
-                        number,
                         action,
                         &mut Backend {
                             agents,
@@ -61,7 +59,6 @@ impl ShardHandle {
                 interpreter
                     .perform(
                         scenario,
-                        number,
                         action,
                         &mut Backend {
                             agents,
@@ -157,6 +154,7 @@ impl ShardHandle {
             portal_cpu_us: None,
             timeline: Vec::new(),
             notes: Vec::new(),
+            unchecked_content: false,
         };
         if let Target::Embedded(portal) = target {
             let counters = stable_counters(portal, clock).await?;
@@ -172,6 +170,7 @@ impl ShardHandle {
         }
         report.shard.referees.extend(content.reports());
         report.notes.extend(content.notes());
+        report.unchecked_content = content.has_unchecked();
         Ok((report, errors))
     }
 }

@@ -11,9 +11,8 @@ use protocol::problem::ProblemCode;
 use record::micros::Window;
 use record::outcome::Class;
 use record::{Micros, Outcome, RunResult};
+use scenario::internal::{Action, Fault, Scenario};
 use scenario::node::Cost;
-use scenario::timeline::Action;
-use scenario::{Fault, Scenario};
 
 /// How long after a fault's end a request that it affected can still time out (WIRE-7).
 const TIMEOUT_LAG: Micros = Micros::from_seconds(30);

@@ -37,8 +37,7 @@ use record::micros::Window;
 use record::offenders::{Offenders, ViolationRule};
 use record::series::Gauge;
 use record::{Micros, Recorder};
-use scenario::Scenario;
-use scenario::expect::Expected;
+use scenario::internal::{Expected, Scenario};
 
 use self::agent::{AgentState, AgentViolations, SyncCoverage};
 pub(crate) use self::agent::{Interference, Origin};

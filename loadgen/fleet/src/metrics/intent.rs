@@ -3,7 +3,7 @@
 
 use protocol::problem::ProblemCode;
 use record::Outcome;
-use scenario::{Fault, Scenario};
+use scenario::internal::{Fault, Scenario};
 
 /// The stops and waits that a scenario's fault rules are meant to cause.
 #[derive(Debug, Clone, Default)]

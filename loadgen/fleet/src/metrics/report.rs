@@ -9,14 +9,15 @@ use protocol::id::AgentId;
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
 use record::evaluation::Quantity;
+use record::internal::RunResult;
 use record::micros::Window;
 use record::outcome::Class;
 use record::responses::Responses;
 use record::result::RunInfo;
 use record::statistics::SUSPECT_SHARE;
 use record::timeline::{Step, StepStatus, Unavailable};
-use record::{Fleet, Outcome, PortalCounters, RequestMetrics, RunResult};
-use scenario::Scenario;
+use record::{Fleet, Outcome, PortalCounters, RequestMetrics};
+use scenario::internal::Scenario;
 
 use crate::metrics::GRACE;
 use crate::metrics::agent_problems::{AgentProblems, counted};
@@ -36,6 +37,7 @@ pub(crate) struct PartReport {
     /// The status of each timeline step in this part. Empty if all parts share one timeline.
     pub(crate) timeline: Vec<Step>,
     pub(crate) notes: Vec<String>,
+    pub(crate) unchecked_content: bool,
 }
 
 /// How often to check whether all agents have stopped.
@@ -119,6 +121,7 @@ impl ResultMerger {
             portal_cpu_us: _,
             timeline,
             notes,
+            unchecked_content,
         } = part;
         let mut part = RunResult::new(self.result.run.clone(), shard.populations);
         let mut fleet = shard.fleet;
@@ -134,6 +137,7 @@ impl ResultMerger {
         part.portal = portal;
         part.timeline = timeline;
         part.notes.extend(notes);
+        part.unchecked_content = unchecked_content;
         self.problems.add(shard.complaints);
         self.result
             .merge(part)
@@ -148,13 +152,14 @@ impl ResultMerger {
         found.extend(transport_note(&self.result, &attribution));
         found.extend(enrollment_conflict_note(&attribution));
         found.extend(unknown_agent_note(&attribution));
-        let notes = &mut self.result.notes;
+        let result = &mut self.result.released;
+        let notes = &mut result.notes;
         notes.extend(found);
-        let responses = &self.result.fleet.responses;
-        if self.result.run.portal.is_some() {
+        let responses = &result.fleet.responses;
+        if result.run.portal.is_some() {
             notes.extend(idle_timeout_note(responses));
         }
-        if self.result.run.portal.is_some() && responses.agents_with_document == 0 {
+        if result.run.portal.is_some() && responses.agents_with_document == 0 {
             notes.insert(
                 "no agent ever received a document, so this run did not test applying one"
                     .to_owned(),

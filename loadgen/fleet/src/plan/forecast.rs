@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use agent_core::limits::Limits;
-use scenario::{Population, Scenario};
+use scenario::Population;
+use scenario::internal::Scenario;
 use serde::Serialize;
 
 /// The description of each invariant, by number.
@@ -63,7 +64,8 @@ pub struct ArrivalForecast {
 }
 
 impl Forecast {
-    pub fn of(scenario: &Scenario) -> Self {
+    #[doc(hidden)]
+    pub fn of_internal(scenario: &Scenario) -> Self {
         let mut starts: BTreeMap<u64, StartsInSecond> = BTreeMap::new();
         for population in &scenario.populations {
             let syncs = sync_rate(population, 1);
@@ -170,7 +172,7 @@ mod tests {
              [[population]]\nname = \"slow\"\ncount = 60\n\
              {document}\n[[expect]]\nenrolled = {{ exactly = \"all\" }}\n"
         );
-        Forecast::of(&Scenario::parse("some", &text).unwrap_or_else(|e| panic!("{e}")))
+        Forecast::of_internal(&Scenario::parse("some", &text).unwrap_or_else(|e| panic!("{e}")))
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The names that a scenario gives its nodes and clusters.
 
 use scenario::Population;
-use scenario::fault::Injection;
+use scenario::internal::Injection;
 
 /// The prefix of a population's node and cluster names. It is short enough to append a number.
 pub(crate) fn name_prefix(name: &str) -> String {
@@ -16,10 +16,11 @@ pub(crate) fn name_prefix(name: &str) -> String {
     }
 }
 
-/// Replaces the labels in a fault rule with node name patterns, because only the scenario knows the
-/// labels.
-pub(crate) fn resolve_labels(injection: &Injection, populations: &[Population]) -> Injection {
-    injection.resolve_labels(populations, |name| format!("{}-#", name_prefix(name)))
+/// Replaces the population and labels in a fault rule with names, because portals and nodes know only those.
+pub(crate) fn resolve_names(injection: &Injection, populations: &[Population]) -> Injection {
+    injection
+        .resolve_labels(populations, |name| format!("{}-#", name_prefix(name)))
+        .resolve_population()
 }
 
 /// The cluster and node name of an agent, as fault rules refer to them.

@@ -23,7 +23,8 @@ use protocol::id::{
 use protocol::pbx::sync::BootReport;
 use protocol::verified::ReleaseKeys;
 use record::result::IndexRange;
-use scenario::{Action, Population, Scenario};
+use scenario::Population;
+use scenario::internal::{Action, Scenario};
 
 use crate::plan::names::name_prefix;
 use crate::plan::stored_agent::StoredAgent;
@@ -243,7 +244,7 @@ pub struct PopulationConfig {
 impl PopulationConfig {
     /// Creates the settings for one population of `scenario`, whose portal signs releases with
     /// `release_keys`.
-    pub fn new(
+    pub(crate) fn new_internal(
         scenario: &Scenario,
         population: &Population,
         release_keys: &Arc<ReleaseKeys>,

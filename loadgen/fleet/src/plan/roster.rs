@@ -3,7 +3,8 @@
 use portal_core::control::TokenLine;
 use protocol::id::{ClusterId, NodeName};
 use record::result::{IndexRange, PopulationPart};
-use scenario::{Scenario, ServerSelector};
+use scenario::ServerSelector;
+use scenario::internal::Scenario;
 use serde::{Deserialize, Serialize};
 
 use crate::plan::population::AgentSpec;

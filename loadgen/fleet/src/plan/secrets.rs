@@ -2,7 +2,7 @@
 
 use fleet_sim::host::TOKEN_MARK;
 use protocol::text::printable;
-use scenario::{Action, Scenario};
+use scenario::internal::{Action, Scenario};
 
 /// The strings that the secret-leak invariant searches for: every secret that the scenario gives
 /// the portal as plain text, and the prefix of simulated nodes' tokens.
@@ -11,7 +11,7 @@ pub(crate) fn canaries(scenario: &Scenario) -> Vec<String> {
         .timeline
         .iter()
         .filter_map(|entry| match &entry.action {
-            Action::SetDocument(document) => Some(&**document),
+            Action::SetDocument { document, .. } => Some(&**document),
             _ => None,
         });
     let mut canaries: Vec<String> = scenario

@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::{StepRecord, Work};
 use agent_core::machine::KeyHandle;
 use agent_core::pbx::durable::{Durable, EnrollStep};
-use agent_core::pbx::task::{KeySlot, Task, TaskOutput};
+use agent_core::pbx::task::KeySlot;
 use agent_core::time::Monotonic;
-use fleet_sim::host::{SimHost, TaskOutcome};
+use fleet_sim::host::SimHost;
+use fleet_sim::internal::TaskOutcome;
 use protocol::pbx::enroll::EnrollResponse;
 
 /// The maximum number of keys that a node may have generated. Rotations are rare, so a file that
@@ -106,7 +108,7 @@ impl NodeRestorer<'_> {
             },
             attempt: 1,
         };
-        match self.host.finish(&record, &task, self.now) {
+        match self.host.finish_internal(&record, &task, self.now) {
             TaskOutcome::Told(result) => result.map_err(|failure| failure.message),
             TaskOutcome::WentDown => Err("the node went down".to_owned()),
         }

@@ -12,7 +12,7 @@ use protocol::pbx::release::{
 };
 use protocol::time::Timestamp;
 use record::fleet::OperationEnd;
-use scenario::fault::Injection;
+use scenario::internal::Injection;
 use scenario::{DocumentSpec, ReleaseSpec, SiteSpec};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use record::RequestCounters;
 use record::label::ByLabel;
 use record::series::Gauge;
-use scenario::{Action, Scenario, TimelineEntry};
+use scenario::internal::{Action, Scenario, TimelineEntry};
 
 /// The pending steps, each identified by its index in the timeline.
 pub(crate) struct Agenda<'a> {

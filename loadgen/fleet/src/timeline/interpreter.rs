@@ -2,7 +2,7 @@
 //!
 //! A backend implements [`PortalControl`] and [`FleetControl`]. The futures of the virtual backend are always ready.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::checkin::EntityTag;
@@ -10,14 +10,14 @@ use protocol::id::{AgentId, Generation};
 use protocol::time::Timestamp;
 use record::Micros;
 use record::timeline::StepOutcome;
-use scenario::fault::Injection;
-use scenario::{Action, OperationSpec, Scenario};
+use scenario::OperationSpec;
+use scenario::internal::{Action, Injection, Scenario};
 
 pub(crate) use super::ledger::{AgentView, OperationSummary};
 use super::ledger::{Ledger, QueuedOperation, save_for};
 use super::selection::Selection;
 use crate::content::Template;
-use crate::plan::names::resolve_labels;
+use crate::plan::names::resolve_names;
 use crate::target::control::{
     ControlError, ControlResult, DescribeSites, Lookup, PortalControl, Publish, SetClusterDocuments,
 };
@@ -62,8 +62,6 @@ pub(crate) struct Interpreter {
     selection: Selection,
     ledger: Ledger,
     documents_set: u64,
-    /// [`Scenario::step_populations`], computed when first needed.
-    step_populations: OnceLock<Vec<Option<usize>>>,
     /// Whether this part counts the steps that all parts perform alike, such as adding a fault rule.
     is_first_part: bool,
 }
@@ -111,10 +109,14 @@ pub(crate) fn initial_actions(scenario: &Scenario) -> impl Iterator<Item = Actio
         .portal
         .document
         .clone()
-        .map(|document| Action::SetDocument(Box::new(document)));
-    document
-        .into_iter()
-        .chain([Action::SetSite(scenario.portal.site)])
+        .map(|document| Action::SetDocument {
+            document: Box::new(document),
+            population: None,
+        });
+    document.into_iter().chain([Action::SetSite {
+        site: scenario.portal.site,
+        population: None,
+    }])
 }
 
 impl Interpreter {
@@ -123,7 +125,6 @@ impl Interpreter {
             selection,
             ledger: Ledger::default(),
             documents_set: 0,
-            step_populations: OnceLock::new(),
             is_first_part: part == 0,
         }
     }
@@ -132,20 +133,10 @@ impl Interpreter {
         !self.ledger.queued.is_empty()
     }
 
-    /// The population to which a timeline step limits its document or site.
-    fn population_of(&self, scenario: &Scenario, step: Option<usize>) -> Option<usize> {
-        let step = step?;
-        *self
-            .step_populations
-            .get_or_init(|| scenario.step_populations())
-            .get(step)?
-    }
-
-    /// Performs an action. `number` is its index in the timeline, if it comes from there.
+    /// Performs an action.
     pub(crate) async fn perform(
         &mut self,
         scenario: &Scenario,
-        number: Option<usize>,
         action: &Action,
         backend: &mut (impl PortalControl + FleetControl),
     ) -> Result<StepResult, WorkerLost> {
@@ -157,10 +148,13 @@ impl Interpreter {
             }
         };
         match action {
-            Action::SetDocument(document) => {
+            Action::SetDocument {
+                document,
+                population,
+            } => {
                 self.documents_set += 1;
                 let template = Arc::new(Template::new(document, self.documents_set));
-                let only = self.population_of(scenario, number);
+                let only = *population;
                 let clusters = self.selection.cluster_ids(only);
                 let request = SetClusterDocuments {
                     clusters: clusters.concat(),
@@ -175,8 +169,11 @@ impl Interpreter {
                         .await?;
                 }
             }
-            Action::SetSite(spec) => {
-                let only = self.population_of(scenario, number);
+            Action::SetSite {
+                site: spec,
+                population,
+            } => {
+                let only = *population;
                 let mut sites = self.selection.sites(populations);
                 for (index, sites) in sites.iter_mut().enumerate() {
                     sites.retain(|_| only.is_none_or(|only| only == index));
@@ -228,7 +225,7 @@ impl Interpreter {
                     .await?,
             ),
             Action::Inject(injection) => {
-                let injection = resolve_labels(injection, populations);
+                let injection = resolve_names(injection, populations);
                 // A rule replaces any rule of its name, including one on the other side.
                 let name = Some(injection.rule.name.as_str());
                 count_once(if injection.rule.fault.site().is_at_node() {

@@ -7,7 +7,8 @@ use protocol::pbx::operation::OperationKind;
 use record::agents::AgentName;
 use record::fleet::{Kind, OperationEnd};
 use record::{Fleet, Micros};
-use scenario::{Scenario, ServerSelector};
+use scenario::ServerSelector;
+use scenario::internal::Scenario;
 
 use super::selection::Selection;
 use crate::content::audit::{Audit, StoredResult};

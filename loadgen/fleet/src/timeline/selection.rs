@@ -7,7 +7,8 @@ use protocol::id::ClusterId;
 use protocol::pbx::operation::Consent;
 use protocol::time::Timestamp;
 use record::result::{IndexRange, Protocol};
-use scenario::{OperationSpec, Population, Scenario, Share};
+use scenario::internal::Scenario;
+use scenario::{OperationSpec, Population, Share};
 
 use crate::plan::population::site_of;
 use crate::plan::roster::ClusterServers;
@@ -175,7 +176,7 @@ mod tests {
             expect = [{ enrolled = { exactly = "all" } }]
         "#;
         let scenario = Scenario::parse("s.toml", text).unwrap();
-        let scenario::Action::Crash { share, .. } = scenario.timeline[0].action else {
+        let scenario::internal::Action::Crash { share, .. } = scenario.timeline[0].action else {
             panic!("not a crash");
         };
         let ranges = [7, 4, 3].map(|count| IndexRange { first: 0, count });

@@ -4,8 +4,9 @@
 //! all hosts are in one partition, so that the state is the whole fleet's, as in a live run.
 
 use record::result::{IndexRange, Protocol};
-use scenario::fault::{FaultSite, Injection};
-use scenario::{Action, Fault, Population, Scenario};
+use scenario::Population;
+use scenario::fault::FaultSite;
+use scenario::internal::{Action, Fault, Injection, Scenario};
 
 use super::PARTITION_AGENTS;
 use crate::plan::population::split;
@@ -58,7 +59,7 @@ fn hosts_share_state(scenario: &Scenario) -> bool {
     };
     let portal = &scenario.portal;
     portal.check_in_keys
-        || (portal.profile.rules(portal.chance).iter()).any(counts_connections)
+        || (portal.profile.rules_internal(portal.chance).iter()).any(counts_connections)
         || (scenario.timeline.iter())
             .any(|entry| matches!(&entry.action, Action::Inject(it) if counts_connections(it)))
 }

@@ -2,13 +2,14 @@
 
 mod check_in;
 
+use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Input, Wake};
-use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::{Monotonic, Now};
 use agent_drive::driver::log_event;
 use fleet_sim::host::SimHost;
-use fleet_sim::simulation::{CheckInEvent, Observer};
+use fleet_sim::internal::CheckInEvent;
+use fleet_sim::simulation::Observer;
 use protocol::endpoint::Endpoint;
 use protocol::id::NodeName;
 use protocol::pbx::call::ResponseBody;
@@ -128,10 +129,10 @@ impl Observer for PartitionObserver {
         collector.boot(index, now, durable);
     }
 
-    fn input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
+    fn input_internal(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
         self.trace_event(agent, now.monotonic, || Entry::input(input));
         let (collector, index) = self.collector(agent);
-        collector.input(index, now, input);
+        collector.input_internal(index, now, input);
     }
 
     fn response(&mut self, agent: usize, body: &ResponseBody, host: &mut SimHost) {
@@ -141,14 +142,14 @@ impl Observer for PartitionObserver {
         }
     }
 
-    fn action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
+    fn action_internal(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
         self.trace_event(agent, now.monotonic, || Entry::action(action));
         if let Action::Note(event) = action {
             let (node, at_ms) = (&self.names[agent], now.monotonic.as_ms());
             error_span!(target: "agent_drive", "agent", %node, at_ms).in_scope(|| log_event(event));
         }
         let (collector, index) = self.collector(agent);
-        collector.action(index, now, action);
+        collector.action_internal(index, now, action);
     }
 
     fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>) {
@@ -162,7 +163,7 @@ impl Observer for PartitionObserver {
         self.trace_event(agent, at, || Entry::fault(name));
     }
 
-    fn check_in(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
+    fn check_in_internal(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
         self.record_check_in(agent, now, event);
     }
 

@@ -22,7 +22,7 @@ use protocol::pbx::operation::{EventState, OperationKind};
 use record::PortalCounters;
 use record::result::{IndexRange, InvariantReport, Protocol};
 use record::timeline::{Step, StepStatus, Unavailable};
-use scenario::{Action, Scenario};
+use scenario::internal::{Action, Scenario};
 
 use self::backend::immediately;
 use super::observer::PartitionObserver;
@@ -150,7 +150,7 @@ impl<'a> Partition<'a> {
         partition.interpreter =
             Interpreter::new(Selection::new(ranges, partition.clusters.clone()), number);
         for action in initial_actions(scenario) {
-            partition.perform(None, &action);
+            partition.perform(&action);
         }
         Ok(partition)
     }
@@ -164,7 +164,7 @@ impl<'a> Partition<'a> {
             populations.iter().zip(self.ranges.clone()).enumerate()
         {
             let faults = &self.simulation.settings().node_faults;
-            let config = Arc::new(PopulationConfig::new(
+            let config = Arc::new(PopulationConfig::new_internal(
                 self.scenario,
                 population,
                 &context.release_keys,
@@ -309,10 +309,7 @@ impl<'a> Partition<'a> {
     pub(super) fn step(&mut self, number: usize, action: &Action) {
         let observer = self.simulation.observer();
         observer.trace_step(self.simulation.now(), &self.timeline[number].what);
-        let outcome = StepResult::combine(
-            run_time(self.simulation.now()),
-            &[self.perform(Some(number), action)],
-        );
+        let outcome = StepResult::combine(run_time(self.simulation.now()), &[self.perform(action)]);
         self.notes.extend(
             outcome
                 .why
@@ -322,10 +319,10 @@ impl<'a> Partition<'a> {
         self.timeline[number].became = StepStatus::Done(outcome);
     }
 
-    fn perform(&mut self, number: Option<usize>, action: &Action) -> StepResult {
+    fn perform(&mut self, action: &Action) -> StepResult {
         self.stepped_at = self.simulation.now();
         let mut interpreter = std::mem::take(&mut self.interpreter);
-        let result = immediately(interpreter.perform(self.scenario, number, action, self));
+        let result = immediately(interpreter.perform(self.scenario, action, self));
         self.interpreter = interpreter;
         result
     }
@@ -411,6 +408,7 @@ impl<'a> Partition<'a> {
                 portal_cpu_us: None,
                 timeline: self.timeline,
                 notes: self.notes,
+                unchecked_content: content.has_unchecked(),
             },
             digest,
             ended_at,

@@ -10,10 +10,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use agent_core::time::Monotonic;
 use protocol::id::NodeName;
 use protocol::text::printable;
-use scenario::Scenario;
+use scenario::internal::Scenario;
 use serde::Serialize;
 
 pub(super) use self::entry::Entry;
+use crate::internal::UnknownAgent;
 use crate::plan::names::{name_prefix, scenario_names};
 
 /// Receives the events of a run. Each is written before it is handled, so after a panic the last
@@ -55,11 +56,12 @@ impl Trace {
     ///
     /// # Errors
     /// If the scenario has no such node. The message lists the names that it has.
-    pub fn history(
+    #[doc(hidden)]
+    pub fn history_internal(
         scenario: &Scenario,
         node: &str,
         writer: impl Write + Send + 'static,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, UnknownAgent> {
         let number = node.rsplit('-').next().and_then(|it| it.parse().ok());
         let mut ranges = Vec::new();
         for population in scenario.populations.iter().filter(|it| it.count > 0) {
@@ -73,10 +75,10 @@ impl Trace {
             }
             ranges.push(format!("{prefix}-1 to {prefix}-{count}"));
         }
-        Err(format!(
-            "the run has no agent {node:?}; its agents are {}",
-            ranges.join(", ")
-        ))
+        Err(UnknownAgent {
+            node: node.to_owned(),
+            ranges,
+        })
     }
 
     pub(super) fn is_history(&self) -> bool {

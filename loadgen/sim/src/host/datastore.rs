@@ -1,8 +1,9 @@
 //! Snapshots, restores and rejoins.
 
+use agent_core::internal::pbx::TaskOutput;
 use agent_core::journal::StepRecord;
 use agent_core::pbx::k3s::{s3_endpoint, token_hash};
-use agent_core::pbx::task::{Bucket, RestoreSource, StopReason, TaskOutput};
+use agent_core::pbx::task::{Bucket, RestoreSource, StopReason};
 use agent_core::time::Monotonic;
 use protocol::hash::Sha256Hex;
 use protocol::id::SnapshotName;
@@ -61,9 +62,7 @@ impl SimHost {
         self.check_bucket_keys(s3)?;
         let cluster = self.cluster();
         let data = (cluster.in_bucket(name)).ok_or("the bucket has no object of that name")?;
-        // `LiteMap` prints the module path of its key type. The hash enters the run's digest, so
-        // use the module's earlier name, with which seeds keep their digests.
-        let bytes = format!("{data:?}").replace("::addon::observed::", "::addon::seen::");
+        let bytes = format!("{data:?}");
         Ok(TaskOutput::SnapshotConfirmed {
             size: bytes.len() as u64,
             sha256: Sha256Hex::of(bytes.as_bytes()),

@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
+use agent_core::internal::pbx::Task;
 use agent_core::journal::StepRecord;
-use agent_core::pbx::task::Task;
 use agent_core::time::Monotonic;
 use protocol::endpoint::Endpoint;
+use scenario::fault::FaultSite;
 use scenario::fault::kind::{Disk, Task as TaskFault, TaskPhase};
-use scenario::fault::{Fault, FaultSite, TriggeredFault};
+use scenario::internal::{Fault, TriggeredFault};
 
 use super::{Defect, SimHost, ms, step};
 use crate::faults::{Activity, TargetNode};

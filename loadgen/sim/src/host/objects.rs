@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use agent_core::internal::pbx::TaskOutput;
 use agent_core::pbx::addon::object::Object;
 use agent_core::pbx::addon::observed::AddonQuery;
 use agent_core::pbx::task::DeletionTarget;
-use agent_core::pbx::task::TaskOutput;
 use agent_core::time::Monotonic;
 use protocol::hash::Sha256Hex;
 use protocol::id::AddonName;

@@ -2,8 +2,9 @@
 
 use std::sync::PoisonError;
 
+use agent_core::internal::pbx::TaskOutput;
 use agent_core::pbx::k3s::DropIn;
-use agent_core::pbx::task::{DropIns, TaskOutput};
+use agent_core::pbx::task::DropIns;
 use agent_core::time::Monotonic;
 use protocol::pbx::sync::ApiState;
 use scenario::fault::FaultSite;

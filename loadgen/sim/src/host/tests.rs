@@ -13,6 +13,7 @@ use protocol::sign::rotation_proof_bytes;
 use protocol::time::Timestamp;
 use rand_chacha::ChaCha8Rng;
 
+use super::outcome::TaskOutcome;
 use super::*;
 
 const SECOND: u64 = 1000;
@@ -70,8 +71,10 @@ impl Fixture {
 
     fn run(&mut self, task: Task) -> Result<TaskOutput, String> {
         let record = record(&task);
-        self.now = self.now.plus_ms(self.host.begin(&record, &task, self.now));
-        match self.host.finish(&record, &task, self.now) {
+        self.now = self
+            .now
+            .plus_ms(self.host.begin_internal(&record, &task, self.now));
+        match self.host.finish_internal(&record, &task, self.now) {
             TaskOutcome::Told(result) => result.map_err(|failure| failure.message),
             TaskOutcome::WentDown => Err("the node went down".to_owned()),
         }
@@ -79,12 +82,13 @@ impl Fixture {
 
     fn crash_in(&mut self, task: &Task, effects: u32, scope: CrashScope) {
         let record = record(task);
-        self.host.begin(&record, task, self.now);
+        self.host.begin_internal(&record, task, self.now);
         let interruption = Interruption {
             effects,
             fall: scope,
         };
-        self.host.interrupt(&record, task, interruption, self.now);
+        self.host
+            .interrupt_internal(&record, task, interruption, self.now);
     }
 
     fn keys(&mut self, slot: KeySlot) -> KeyHandle {
@@ -323,7 +327,7 @@ fn restore_resets_data_and_stops_k3s_started_by_reboot() {
     let error = fixture.run(restore(&missing)).unwrap_err();
     assert!(error.contains("no snapshot weekly"), "{error}");
     let record = record(&restore(&missing));
-    let evidence = fixture.host.probe(&record, &restore(&missing));
+    let evidence = fixture.host.probe_internal(&record, &restore(&missing));
     assert_eq!(evidence, Evidence::NotStarted);
     fixture.run(stop(&snapshot)).unwrap();
     fixture.host.crash(CrashScope::Power, fixture.now);
@@ -362,7 +366,10 @@ fn probe_reports_evidence_after_crash_during_restore() {
             source: RestoreSource::Local,
         };
         fixture.crash_in(&restore, effects, scope);
-        assert_eq!(fixture.host.probe(&record(&restore), &restore), expected);
+        assert_eq!(
+            fixture.host.probe_internal(&record(&restore), &restore),
+            expected
+        );
     }
 }
 
@@ -398,7 +405,10 @@ fn crash_while_clearing_datastore_leaves_evidence_and_no_new_cluster() {
         let clear = Task::ClearDatastore(params);
         fixture.crash_in(&clear, effects, CrashScope::Power);
         // The power cut has started k3s while the other server is up.
-        assert_eq!(fixture.host.probe(&record(&clear), &clear), expected);
+        assert_eq!(
+            fixture.host.probe_internal(&record(&clear), &clear),
+            expected
+        );
         fixture.host.crash(CrashScope::Power, fixture.now);
         other.host.crash(CrashScope::Power, fixture.now);
         let is_joining = fixture.host.observe(fixture.now).k3s.unit == UnitState::Activating;
@@ -410,7 +420,7 @@ fn crash_while_clearing_datastore_leaves_evidence_and_no_new_cluster() {
     let (mut fixture, _, params) = two_servers();
     let clear = Task::ClearDatastore(params);
     fixture.host.has_datastore = false;
-    let evidence = fixture.host.probe(&record(&clear), &clear);
+    let evidence = fixture.host.probe_internal(&record(&clear), &clear);
     assert!(matches!(evidence, Evidence::Unclear(_)), "{evidence:?}");
 }
 
@@ -623,7 +633,7 @@ fn probe_reports_evidence_after_crash_during_reboot() {
     for (effects, scope, expected, entry) in rows {
         let (mut fixture, reboot) = staged();
         fixture.crash_in(&reboot, effects, scope);
-        let actual = match fixture.host.probe(&record(&reboot), &reboot) {
+        let actual = match fixture.host.probe_internal(&record(&reboot), &reboot) {
             Evidence::NotStarted => ("not started", None),
             Evidence::Completed(TaskOutput::Booted(booted)) => ("booted", Some(booted.entry)),
             Evidence::Unclear(_) => ("unclear", None),
@@ -717,15 +727,17 @@ fn k3s_restart_takes_api_down_and_completes_after_crash() {
     let costs = Costs::default();
     let mut fixture = Fixture::enrolled();
     let started_at = fixture.now;
-    let cost_ms = fixture
-        .host
-        .begin(&record(&Task::RestartK3s), &Task::RestartK3s, started_at);
+    let cost_ms =
+        fixture
+            .host
+            .begin_internal(&record(&Task::RestartK3s), &Task::RestartK3s, started_at);
     let midway = started_at.plus_ms(cost_ms / 2);
     assert_eq!(fixture.host.observe(midway).k3s.api, ApiState::Down);
     let finished_at = started_at.plus_ms(cost_ms);
-    let outcome = fixture
-        .host
-        .finish(&record(&Task::RestartK3s), &Task::RestartK3s, finished_at);
+    let outcome =
+        fixture
+            .host
+            .finish_internal(&record(&Task::RestartK3s), &Task::RestartK3s, finished_at);
     assert_eq!(outcome, TaskOutcome::Told(Ok(TaskOutput::Plain)));
     assert_eq!(fixture.host.observe(finished_at).k3s.api, ApiState::Down);
     let ready = finished_at.plus_ms(costs.api_ready_ms);
@@ -766,11 +778,7 @@ fn drain_dry_run_changes_nothing() {
     let mut fixture = Fixture::enrolled();
     let node = fixture.host.server.node.clone();
     let pods = fixture.cluster.lock().unwrap().pods(&node);
-    let options = protocol::pbx::operation::DrainOptions {
-        uncordon: true,
-        ..Default::default()
-    };
-    let dry_run = Task::Drain(node.clone(), options);
+    let dry_run = Task::PreviewDrain(node.clone(), Default::default());
     assert_eq!(
         fixture.run(dry_run.clone()),
         Ok(TaskOutput::Cordoned { pods: pods.clone() })

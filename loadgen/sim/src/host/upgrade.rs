@@ -1,9 +1,9 @@
 //! Image upgrades and their health checks.
 
+use agent_core::internal::pbx::TaskOutput;
 use agent_core::journal::StepRecord;
 use agent_core::pbx::boot::Image;
 use agent_core::pbx::boot::{Health, NodeFacts, Rollout};
-use agent_core::pbx::task::TaskOutput;
 use agent_core::time::Monotonic;
 use protocol::id::EntryName;
 use scenario::fault::FaultSite;

@@ -2,8 +2,8 @@
 //! delayed at the portal (`arrive`), is handled (`respond`) and ends at the agent. A portal restart
 //! or a cleared fault rule ends held calls early. Only `call` and `finish_call` are specific to pbx.
 
+use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Call, Input, Ticket, Unreachable};
-use agent_core::pbx::Agent;
 use agent_core::time::Now;
 use portal_core::{FAULT_POLL_INTERVAL, RequestFaults};
 use protocol::checkin;
@@ -12,8 +12,8 @@ use protocol::limits::{CONNECT_SECONDS_MAX, REQUEST_SECONDS_MAX};
 use protocol::pbx::call::{Reply, Request};
 use record::outcome::Class;
 use record::{Label as _, Outcome};
-use scenario::Fault;
 use scenario::fault::rules::ClearedFlag;
+use scenario::internal::Fault;
 
 use super::delivery::no_response_outcome;
 use super::events::{EventKind, Scheduled};
@@ -210,7 +210,7 @@ impl<O: Observer> Simulation<O> {
         let failure = if self.portal.is_closed(now.monotonic_ms) {
             Some(Outcome::ConnectRefused)
         } else if !reused
-            && let Some(Fault::Tls(_)) = self.portal.select_connection_fault(from, now)
+            && let Some(Fault::Tls(_)) = self.portal.select_connection_fault_internal(from, now)
         {
             Some(Outcome::Tls)
         } else {

@@ -7,10 +7,9 @@
 use core::net::Ipv4Addr;
 use std::sync::Arc;
 
-use agent_core::checkin::Agent;
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::BootFacts;
-use agent_core::checkin::task::Task;
+use agent_core::internal::checkin::{Agent, Task};
 use agent_core::journal::Recorded;
 use agent_core::machine::{
     Action, Call, Deadline, Evidence, Input, Machine as _, TaskFailure, Ticket, Unreachable,
@@ -77,7 +76,6 @@ pub trait RunTimer: BootRandomness {
 
 /// An event of a check-in agent's state machine.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub enum CheckInEvent<'a> {
     /// A run starts from this stored state.
     Boot(&'a Durable),
@@ -165,7 +163,7 @@ impl<O: Observer> Simulation<O> {
 
     fn report(&mut self, agent: usize, event: CheckInEvent<'_>) {
         let now = self.host_now(agent);
-        self.observer.check_in(agent, now, event);
+        self.observer.check_in_internal(agent, now, event);
         self.digest.check_in(agent, now, event);
     }
 
@@ -284,7 +282,7 @@ impl<O: Observer> Simulation<O> {
     ) {
         let allowed_ms = super::millis(deadline.since(self.clock.now()));
         let host = self.host_mut(agent);
-        let cost_ms = SimSite::scaled_cost_ms(&task, host.spec.tempo);
+        let cost_ms = SimSite::scaled_cost_ms_internal(&task, host.spec.tempo);
         host.task = (cost_ms <= allowed_ms).then_some(task);
         let kind = EventKind::HostTaskEnds(ticket);
         self.schedule_after(agent, cost_ms.min(allowed_ms), kind);
@@ -292,7 +290,10 @@ impl<O: Observer> Simulation<O> {
 
     fn finish_host_task(&mut self, agent: usize, ticket: Ticket) -> Input<Agent> {
         let host = self.host_mut(agent);
-        let output = host.task.take().map(|task| host.spec.site.perform(&task));
+        let output = host
+            .task
+            .take()
+            .map(|task| host.spec.site.perform_internal(&task));
         let timed_out = || TaskFailure {
             message: "the task timed out and was cancelled".to_owned(),
             log_tail: Vec::new(),

@@ -2,7 +2,7 @@
 //! that a connection would carry and parses them as the agent's transport does.
 //!
 //! The outcomes match those of the real transport over real sockets
-//! (`loadgen/fleet/tests/faults.rs`).
+//! (`loadgen/fleet/tests/runs/faults.rs`).
 
 use std::time::Duration;
 
@@ -149,8 +149,8 @@ fn decode_chunked(mut sent: &[u8]) -> Result<Option<Vec<u8>>, Outcome> {
 
 #[cfg(test)]
 mod tests {
-    use scenario::Fault;
     use scenario::fault::kind::{Bit, Cut, Framing, Http, ResponsePart, Slow};
+    use scenario::internal::Fault;
 
     use super::*;
 
@@ -163,7 +163,7 @@ mod tests {
     }
 
     fn deliver(faults: &[Fault]) -> Delivery {
-        Delivery::of(Script::of(faults), sample_response(), false)
+        Delivery::of(Script::of_internal(faults), sample_response(), false)
     }
 
     #[test]
@@ -209,7 +209,7 @@ mod tests {
             );
         }
         let reused = Delivery::of(
-            Script::of(&[Fault::Reset(Cut::After)]),
+            Script::of_internal(&[Fault::Reset(Cut::After)]),
             sample_response(),
             true,
         );

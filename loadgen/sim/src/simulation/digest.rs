@@ -7,8 +7,8 @@
 use std::fmt::{Debug, Display, Formatter};
 use std::hash::{Hash, Hasher};
 
+use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Call, Input, Ticket, Unreachable, Wake};
-use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::Now;
 use protocol::checkin;
@@ -17,7 +17,7 @@ use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody};
 use protocol::pbx::sync::SyncResponse;
 use twox_hash::XxHash3_128;
 
-use super::CheckInEvent;
+use super::check_in::CheckInEvent;
 use super::wire::RequestHash;
 
 /// The digest of a trace or of a prefix of it.

@@ -1,8 +1,8 @@
 //! Drives an agent's state machine: boots it, feeds it inputs, executes its actions and detects
 //! tight loops.
 
+use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Input, Machine as _};
-use agent_core::pbx::Agent;
 use agent_core::time::Now;
 
 use super::events::{EventKind, Scheduled};
@@ -95,7 +95,7 @@ impl<O: Observer> Simulation<O> {
             let Some(action) = machine.poll_action() else {
                 break;
             };
-            self.observer.action(agent, now, &action);
+            self.observer.action_internal(agent, now, &action);
             self.digest.action(agent, now, &action);
             let immediate = match action {
                 Action::Observe(ticket) => {
@@ -105,7 +105,7 @@ impl<O: Observer> Simulation<O> {
                     Some(Input::Opened(ticket, node.host.open(&values)))
                 }
                 Action::Probe(ticket, task) => {
-                    let evidence = node.host.probe(task.record(), &task);
+                    let evidence = node.host.probe_internal(task.record(), &task);
                     Some(Input::Probed(ticket, evidence))
                 }
                 Action::Call(ticket, call) => {

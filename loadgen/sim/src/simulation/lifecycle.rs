@@ -4,11 +4,10 @@ use core::net::Ipv4Addr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use agent_core::internal::pbx::{Agent, Task};
 use agent_core::journal::Recorded;
-use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::BootFacts;
-use agent_core::pbx::task::Task;
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
 use protocol::id::ClusterId;
@@ -244,7 +243,7 @@ impl SimNode {
         match self.running.take() {
             Some((task, true)) => {
                 self.host
-                    .interrupt(task.record(), &task, interruption, now.monotonic);
+                    .interrupt_internal(task.record(), &task, interruption, now.monotonic);
             }
             Some((_, false)) | None => self.host.crash(interruption.fall, now.monotonic),
         }
@@ -260,7 +259,7 @@ impl SimNode {
         match self.running.take() {
             Some((task, true)) => {
                 self.host
-                    .interrupt(task.record(), &task, interruption, now.monotonic);
+                    .interrupt_internal(task.record(), &task, interruption, now.monotonic);
             }
             Some((_, false)) | None => self.host.crash(interruption.fall, now.monotonic),
         }

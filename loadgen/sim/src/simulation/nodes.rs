@@ -5,9 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use agent_core::limits::Limits;
-use agent_core::pbx::Agent;
 use agent_core::pbx::facts::{BootFacts, Config};
-use agent_core::port::Watch;
 use agent_core::time::Monotonic;
 use portal_core::ControlError;
 use portal_core::control::TokensInput;
@@ -16,6 +14,7 @@ use protocol::id::{AgentVersion, Arch, ClusterId, EntryName, NodeName, ServerId}
 use protocol::pbx::sync::BootReport;
 use protocol::verified::ReleaseKeys;
 
+use super::observer::Observer;
 use super::rng::{Purpose, SeededRng, UniformRange};
 use super::{NodeSpec, Simulation, release_keys};
 use crate::clock::NodeClock;
@@ -64,9 +63,10 @@ impl Nodes {
     ///
     /// # Errors
     /// If the portal does not issue the tokens.
-    pub fn join<W: Watch<Agent>>(
+    #[doc(hidden)]
+    pub fn join_internal<W>(
         &self,
-        simulation: &mut Simulation<Vec<W>>,
+        simulation: &mut Simulation<impl Observer + AsMut<Vec<W>>>,
         mut watch: impl FnMut(usize, &NodeSpec) -> W,
     ) -> Result<Range<usize>, ControlError> {
         let (issued, _) = simulation.control().make_tokens(&TokensInput {
@@ -91,7 +91,7 @@ impl Nodes {
             };
             let spec = self.node_spec(simulation, config, &release_keys);
             let watch = watch(simulation.agent_count(), &spec);
-            simulation.observer_mut().push(watch);
+            simulation.observer_mut().as_mut().push(watch);
             simulation.add(spec);
         }
         Ok(first..simulation.agent_count())

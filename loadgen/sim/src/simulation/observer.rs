@@ -1,8 +1,10 @@
 //! Observation of a simulation: the inputs and actions of every machine, as in a [`Watch`], and
 //! events that only the driver sees.
 
+use agent_core::internal::Successor as _;
+use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Input, Wake};
-use agent_core::pbx::Agent;
+use agent_core::pbx;
 use agent_core::pbx::durable::Durable;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
@@ -10,7 +12,8 @@ use protocol::endpoint::Endpoint;
 use protocol::pbx::call::{Reply, ResponseBody};
 use record::Outcome;
 
-use super::CheckInEvent;
+use super::check_in::CheckInEvent;
+use crate::deprecated::check_in as released;
 use crate::host::SimHost;
 
 /// Observes all agents by index. A `Vec` with one [`Watch`] per agent implements it.
@@ -19,7 +22,16 @@ pub trait Observer {
     fn boot(&mut self, agent: usize, now: Now, durable: &Durable);
 
     /// A machine is about to handle this input.
-    fn input(&mut self, agent: usize, now: Now, input: &Input<Agent>);
+    fn input(&mut self, agent: usize, now: Now, input: &Input<pbx::Agent>) {
+        let _ = (agent, now, input);
+    }
+
+    #[doc(hidden)]
+    fn input_internal(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
+        if let Ok(input) = Agent::released_input(input) {
+            self.input(agent, now, &input);
+        }
+    }
 
     /// A successful response follows [`Self::input`] here, with the node whose keys open its secrets.
     fn response(&mut self, agent: usize, body: &ResponseBody, host: &mut SimHost) {
@@ -27,14 +39,28 @@ pub trait Observer {
     }
 
     /// A machine emitted this action.
-    fn action(&mut self, agent: usize, now: Now, action: &Action<Agent>);
+    fn action(&mut self, agent: usize, now: Now, action: &Action<pbx::Agent>) {
+        let _ = (agent, now, action);
+    }
+
+    #[doc(hidden)]
+    fn action_internal(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
+        if let Ok(action) = Agent::released_action(action) {
+            self.action(agent, now, &action);
+        }
+    }
 
     /// A machine's actions are drained, and this is its next wake-up.
     fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>);
 
     /// An event of a check-in agent. Its calls and power cuts are reported like those of a pbx agent.
-    fn check_in(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
+    fn check_in(&mut self, agent: usize, now: Now, event: released::CheckInEvent<'_>) {
         let _ = (agent, now, event);
+    }
+
+    #[doc(hidden)]
+    fn check_in_internal(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
+        released::with_event(event, |event| self.check_in(agent, now, event));
     }
 
     /// A call that was due at `intended` is sent. An agent has one call in flight at a time.
@@ -71,26 +97,60 @@ pub(super) fn notify_input(
     input: &Input<Agent>,
     host: &mut SimHost,
 ) {
-    observer.input(agent, now, input);
+    observer.input_internal(agent, now, input);
     if let Input::Reply(_, Ok(Reply::Done(body))) = input {
         observer.response(agent, body, host);
     }
 }
 
-impl<W: Watch<Agent>> Observer for Vec<W> {
+impl<W: Watch<pbx::Agent>> Observer for Vec<W> {
     fn boot(&mut self, agent: usize, now: Now, durable: &Durable) {
         self[agent].boot(now, durable);
     }
 
-    fn input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
+    fn input(&mut self, agent: usize, now: Now, input: &Input<pbx::Agent>) {
         self[agent].input(now, input);
     }
 
-    fn action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
+    fn action(&mut self, agent: usize, now: Now, action: &Action<pbx::Agent>) {
         self[agent].action(now, action);
     }
 
     fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>) {
         self[agent].wake(now, wake);
+    }
+}
+
+/// One watch per agent. Unlike a `Vec` of watches, it sees every task.
+#[derive(Debug)]
+pub struct Watches<W>(pub Vec<W>);
+
+impl<W> Default for Watches<W> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+impl<W> AsMut<Vec<W>> for Watches<W> {
+    fn as_mut(&mut self) -> &mut Vec<W> {
+        &mut self.0
+    }
+}
+
+impl<W: Watch<Agent>> Observer for Watches<W> {
+    fn boot(&mut self, agent: usize, now: Now, durable: &Durable) {
+        self.0[agent].boot(now, durable);
+    }
+
+    fn input_internal(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
+        self.0[agent].input(now, input);
+    }
+
+    fn action_internal(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
+        self.0[agent].action(now, action);
+    }
+
+    fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>) {
+        self.0[agent].wake(now, wake);
     }
 }

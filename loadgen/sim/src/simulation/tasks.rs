@@ -1,8 +1,8 @@
 //! Tasks that an agent performs on its host, which can fail, time out or reboot the node.
 
+use agent_core::internal::pbx::Task;
 use agent_core::journal::{Recorded, Work};
 use agent_core::machine::{Deadline, Input, LogLine, TaskFailure, Ticket};
-use agent_core::pbx::task::Task;
 
 use super::events::EventKind;
 use super::{CrashTiming, Observer, RandomFault, Simulation, Site, TightLoop, UniformRange};
@@ -46,7 +46,7 @@ impl<O: Observer> Simulation<O> {
                 EventKind::Performed(ticket, TaskEnd::Failed),
             );
         }
-        let cost_ms = node.host.begin(task.record(), &task, now);
+        let cost_ms = node.host.begin_internal(task.record(), &task, now);
         node.running = Some((task, true));
         node.task_deadline = deadline.0;
         if let Some(interruption) = planned {
@@ -91,18 +91,18 @@ impl<O: Observer> Simulation<O> {
         };
         let result = match task_end {
             TaskEnd::Completed => {
-                let outcome = node.host.finish(task.record(), &task, now);
+                let outcome = node.host.finish_internal(task.record(), &task, now);
                 if let (Work::Operation { .. }, Some(plan)) =
                     (&task.record().work, &mut node.crash_plan)
                 {
                     plan.task_ended(node.host.last_effects());
                 }
                 match outcome {
-                    host::TaskOutcome::Told(result) => {
+                    host::outcome::TaskOutcome::Told(result) => {
                         self.schedule_binary_rollback(agent);
                         result
                     }
-                    host::TaskOutcome::WentDown => {
+                    host::outcome::TaskOutcome::WentDown => {
                         self.reboot(agent);
                         return Ok(());
                     }
@@ -113,9 +113,9 @@ impl<O: Observer> Simulation<O> {
             TaskEnd::CrashAfter => {
                 // The agent crashes before it receives the result, whether the task succeeded or
                 // failed.
-                match node.host.finish(task.record(), &task, now) {
-                    host::TaskOutcome::Told(_) => self.crash(agent),
-                    host::TaskOutcome::WentDown => self.reboot(agent),
+                match node.host.finish_internal(task.record(), &task, now) {
+                    host::outcome::TaskOutcome::Told(_) => self.crash(agent),
+                    host::outcome::TaskOutcome::WentDown => self.reboot(agent),
                 }
                 return Ok(());
             }

@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
+use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Input, Wake};
-use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use fleet_sim::cluster::SimCluster;
 use fleet_sim::host::TOKEN_MARK;
+use fleet_sim::internal::Watches;
 use fleet_sim::invariants::{AgentMonitor, Context, InvariantCheckers};
 use fleet_sim::simulation::{CrashOpportunity, Nodes, PlannedCrash, Settings, Simulation};
 use portal_core::control::{DesiredInput, OperationInput, OperationView};
@@ -34,7 +35,7 @@ pub(crate) const AGENT: usize = 0;
 
 /// A simulation of one cluster, with its invariant checkers.
 pub(crate) struct Harness {
-    pub(crate) simulation: Simulation<Vec<InvariantWatch>>,
+    pub(crate) simulation: Simulation<Watches<InvariantWatch>>,
     pub(crate) id: ClusterId,
     pub(crate) nodes: Vec<NodeName>,
     /// Named values from a case's preparation.
@@ -68,7 +69,7 @@ impl Harness {
         };
         let (mut names, mut id) = (Vec::new(), None);
         nodes
-            .join(&mut simulation, |_, spec| {
+            .join_internal(&mut simulation, |_, spec| {
                 let config = &spec.facts.config;
                 names.push(config.node_name.clone());
                 id = Some(config.cluster_id.clone());
@@ -230,12 +231,12 @@ impl Watch<Agent> for InvariantWatch {
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
         self.monitor
-            .input(now, input, &mut self.checkers.borrow_mut());
+            .input_internal(now, input, &mut self.checkers.borrow_mut());
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
         self.monitor
-            .action(now, action, &mut self.checkers.borrow_mut());
+            .action_internal(now, action, &mut self.checkers.borrow_mut());
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {

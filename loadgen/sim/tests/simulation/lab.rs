@@ -5,15 +5,16 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use agent_core::internal::pbx::Agent;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input, Wake};
-use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::Config;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use fleet_sim::clock::NodeClock;
 use fleet_sim::host::{Defect, Quirks, TOKEN_MARK};
+use fleet_sim::internal::Watches;
 use fleet_sim::invariants::{AgentMonitor, Context, ConvergenceTarget, InvariantCheckers};
 use fleet_sim::simulation::schedule::{UPGRADES, other_operation};
 use fleet_sim::simulation::{Nodes, Settings, Simulation, TightLoop};
@@ -38,7 +39,7 @@ pub(crate) const MINUTE_MS: u64 = 60_000;
 
 /// A fleet and the operations posted to it.
 pub(crate) struct Lab {
-    pub(crate) simulation: Simulation<Vec<AgentObserver>>,
+    pub(crate) simulation: Simulation<Watches<AgentObserver>>,
     pub(crate) operations: Vec<(ClusterId, OperationId)>,
     clusters: Vec<ClusterId>,
     /// The node name of each agent.
@@ -73,7 +74,7 @@ impl Lab {
         let mut names: Vec<NodeName> = Vec::new();
         for nodes in populations {
             nodes
-                .join(&mut simulation, |_, spec| {
+                .join_internal(&mut simulation, |_, spec| {
                     let Config {
                         cluster_id,
                         node_name,
@@ -112,7 +113,8 @@ impl Lab {
 
     /// Whether an agent has stopped sending requests.
     pub(crate) fn is_idle(&self, agent: usize) -> bool {
-        self.simulation.watch(agent).has_given_up || self.simulation.durable(agent).idle.is_some()
+        self.simulation.watch_internal(agent).has_given_up
+            || self.simulation.durable(agent).idle.is_some()
     }
 
     pub(crate) fn reports(&self) -> Vec<InvariantReport> {
@@ -268,7 +270,7 @@ impl Lab {
 
     pub(crate) fn agents_of(&self, cluster: &ClusterId) -> impl Iterator<Item = usize> {
         let agents = 0..self.simulation.agent_count();
-        agents.filter(move |agent| self.simulation.watch(*agent).cluster == *cluster)
+        agents.filter(move |agent| self.simulation.watch_internal(*agent).cluster == *cluster)
     }
 }
 
@@ -434,7 +436,7 @@ impl Watch<Agent> for AgentObserver {
             self.responses += 1;
         }
         self.monitor
-            .input(now, input, &mut self.checkers.borrow_mut());
+            .input_internal(now, input, &mut self.checkers.borrow_mut());
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
@@ -456,7 +458,7 @@ impl Watch<Agent> for AgentObserver {
             self.peak_calls = self.peak_calls.max(self.recent_calls.len());
         }
         self.monitor
-            .action(now, action, &mut self.checkers.borrow_mut());
+            .action_internal(now, action, &mut self.checkers.borrow_mut());
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {

@@ -16,7 +16,7 @@ use protocol::problem::ProblemCode;
 use protocol::seal::SealingPublicKey;
 use protocol::sign::SigningPublicKey;
 use protocol::time::Timestamp;
-use scenario::fault::ActiveRule;
+use scenario::internal::ActiveRule;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

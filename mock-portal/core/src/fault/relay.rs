@@ -19,7 +19,7 @@ use protocol::dialect::Message;
 use protocol::endpoint::{self, Route};
 use protocol::id::AgentId;
 use protocol::problem::ProblemCode;
-use scenario::Fault;
+use scenario::internal::Fault;
 
 pub use self::content::INJECTED_OPERATION;
 use self::content::ResponseHistory;
@@ -55,7 +55,7 @@ pub struct Outgoing<'a> {
 #[derive(Debug)]
 pub struct Passage<'a> {
     relay: &'a Relay,
-    faults: RequestFaults,
+    pub(crate) faults: RequestFaults,
     route: Option<Route>,
     if_none_match: Option<String>,
     explanation: Option<Box<Explanation>>,
@@ -110,6 +110,7 @@ impl Relay {
                 sender,
                 endpoint,
                 target: request.path.to_owned(),
+                released: Default::default(),
             },
             route,
             if_none_match: header(&raw, IF_NONE_MATCH.as_str()).map(str::to_owned),
@@ -141,8 +142,9 @@ impl std::fmt::Debug for Relay {
 
 impl Passage<'_> {
     /// The faults that apply. A fault is dropped as soon as it turns out to have no effect.
-    pub fn faults(&self) -> impl Iterator<Item = &Fault> {
-        self.faults.faults()
+    #[doc(hidden)]
+    pub fn faults_internal(&self) -> impl Iterator<Item = &Fault> {
+        self.faults.faults_internal()
     }
 
     /// The names of the rules behind [`Self::faults`].

@@ -1,7 +1,7 @@
 //! Fault rules and the portal's clock.
 
 use portal_core::control::{ClockInput, FaultView};
-use scenario::fault::Injection;
+use scenario::internal::Injection;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
 
@@ -42,7 +42,7 @@ impl FaultsView {
 
 /// Returns the schema of a fault rule, as defined by the `scenario` crate.
 pub(super) fn fault_rule(_: &mut SchemaGenerator) -> Schema {
-    Schema::try_from(scenario::FaultRule::schema()).expect("a schema is an object")
+    Schema::try_from(scenario::internal::FaultRule::schema()).expect("a schema is an object")
 }
 
 pub(super) fn fault_name(_: &mut SchemaGenerator) -> Schema {

@@ -9,11 +9,12 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use super::MAIN_CF;
 use super::database::SqlTables;
+use crate::checkin::host_task::{HostState, InspectRequest};
+use crate::checkin::mail_settings::MAIN_CF;
 use crate::checkin::probe::Probe;
 use crate::checkin::render::{RenderError, render_template};
-use crate::checkin::task::{File, HostState};
+use crate::checkin::task::File;
 
 /// postsrsd's loopback ports for rewriting a sender and for reversing that.
 pub const SRS_PORTS: [u16; 2] = [10_001, 10_002];
@@ -45,15 +46,16 @@ fn view_probe(tables: &SqlTables<'_>) -> Probe {
     }
 }
 
-/// The paths and probes that [`Forwarding::plan`] depends on.
-pub(super) fn inputs(tables: &SqlTables<'_>) -> impl Iterator<Item = String> {
-    let probes = [
+/// Requests the files and probes that [`Forwarding::plan`] depends on.
+pub(super) fn add_inputs(request: &mut InspectRequest, tables: &SqlTables<'_>) {
+    request
+        .files
+        .extend([POSTSRSD, FORWARDS, FORWARD_ONLY].map(str::to_owned));
+    request.probes.extend([
         view_probe(tables),
         Probe::PostsrsdUsable,
         Probe::PostsrsdRuns,
-    ];
-    let paths = [POSTSRSD, FORWARDS, FORWARD_ONLY].map(str::to_owned);
-    paths.into_iter().chain(probes.map(|probe| probe.key()))
+    ]);
 }
 
 /// The parts of forwarding that this host and its Manager support.

@@ -40,8 +40,9 @@ use super::table::{
 use crate::log_event::LogEvent;
 use crate::machine::TaskFailure;
 use crate::pbx::durable::AcceptedDocument;
+use crate::pbx::host_task::{Task, TaskOutput};
 use crate::pbx::shared::Shared;
-use crate::pbx::task::{DeletionTarget, Task, TaskOutput};
+use crate::pbx::task::DeletionTarget;
 
 /// The maximum number of add-on records.
 const ADDON_RECORDS_MAX: usize = 128;

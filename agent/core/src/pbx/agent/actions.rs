@@ -5,12 +5,12 @@ use std::mem;
 use protocol::endpoint::Authentication;
 use protocol::pbx::call::Request;
 
-use super::Agent;
 use super::slots::{PendingCall, RunningTask, TaskOwner};
+use super::state::Agent;
 use crate::journal::{Recorded, Resume};
 use crate::machine::{Action, Call, Deadline, Ticket};
+use crate::pbx::host_task::Task;
 use crate::pbx::pacing::RequestHistory;
-use crate::pbx::task::Task;
 use crate::time::Monotonic;
 
 impl Agent {

@@ -6,8 +6,8 @@ use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
 
-use super::Agent;
 use super::slots::RunningTask;
+use super::state::Agent;
 use crate::machine::{Ticket, Unreachable};
 use crate::pbx::durable::Days;
 use crate::pbx::events;

@@ -7,16 +7,16 @@ use protocol::endpoint::Endpoint;
 use protocol::pbx::operation::Step;
 use protocol::time::Timestamp;
 
-use super::Agent;
 use super::slots::{SecretSource, TaskOwner};
+use super::state::Agent;
 use crate::journal::Work;
 use crate::log_event::LogEvent;
 use crate::machine::{Evidence, StoreFailure, TaskFailure, Ticket, Unopenable};
 use crate::pbx::durable::AcceptedDocument;
 use crate::pbx::facts::Observation;
+use crate::pbx::host_task::TaskOutput;
 use crate::pbx::shared::Conditions;
 use crate::pbx::sync::ReportContents;
-use crate::pbx::task::TaskOutput;
 use crate::pbx::update;
 
 impl Agent {

@@ -2,8 +2,8 @@
 
 use protocol::pbx::call::Request;
 
-use super::Agent;
 use super::slots::{SecretSource, TaskOwner};
+use super::state::Agent;
 use crate::journal::Resume;
 use crate::machine::{Action, Ticket, Wake};
 use crate::pbx::update;

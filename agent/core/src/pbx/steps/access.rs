@@ -7,9 +7,10 @@
 //! Revocations are stored and applied again after a restore, which brings deleted accounts back.
 //! Beyond 1,000 subjects the oldest is widened to everyone, so forgetting never restores access.
 
+use protocol::internal::{OperationResult, Params};
 use protocol::pbx::operation::{
-    AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult, OperationResult,
-    Params, ParamsError, Reason, Step,
+    AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult, ParamsError,
+    Reason, Step,
 };
 use protocol::time::Timestamp;
 
@@ -17,7 +18,8 @@ use super::common::{Progress, StepAction, StepFailure, unexpected_output};
 use crate::limits::{ACCESS_SECONDS_MAX, ACCESS_SECONDS_MIN};
 use crate::pbx::durable::{Durable, StepData};
 use crate::pbx::events::OperationOutcome;
-use crate::pbx::task::{Account, AccountName, SubjectHash, Task, TaskOutput};
+use crate::pbx::host_task::{Task, TaskOutput};
+use crate::pbx::task::{Account, AccountName, SubjectHash};
 
 /// Rejects a weak recipient key, since anyone could decrypt a value sealed to it (rule KEY-1).
 pub(super) fn begin(

@@ -1,10 +1,11 @@
 //! `s3.verify`: tests bucket credentials before they are used (OP-10).
 
+use protocol::internal::OperationResult;
 use protocol::pbx::enroll::S3Access;
-use protocol::pbx::operation::{OperationResult, S3VerifyResult, Step};
+use protocol::pbx::operation::{S3VerifyResult, Step};
 
 use super::common::{Progress, StepAction, StepFailure, unexpected_output};
-use crate::pbx::task::{Task, TaskOutput};
+use crate::pbx::host_task::{Task, TaskOutput};
 
 pub(super) fn next_action(step: Step, s3: S3Access) -> Option<StepAction> {
     (step == Step::ListBucket).then(|| StepAction::Task(Task::ListBucket(Box::new(s3))))

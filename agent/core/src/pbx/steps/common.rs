@@ -5,7 +5,8 @@ use protocol::pbx::operation::Reason;
 use protocol::pbx::sync::DesiredState;
 
 use crate::pbx::durable::Durable;
-use crate::pbx::task::{Bucket, Task, TaskOutput};
+use crate::pbx::host_task::{Task, TaskOutput};
+use crate::pbx::task::Bucket;
 
 /// The next action of a step.
 #[derive(Debug, PartialEq)]

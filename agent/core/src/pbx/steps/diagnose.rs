@@ -6,7 +6,7 @@ use protocol::pbx::operation::{DiagCollectResult, OperationOffer, Reason, Step};
 use super::common::{Progress, StepAction, StepFailure, unexpected_output};
 use crate::pbx::durable::StepData;
 use crate::pbx::events::OperationOutcome;
-use crate::pbx::task::{Task, TaskOutput};
+use crate::pbx::host_task::{Task, TaskOutput};
 
 pub(super) fn begin(offer: &OperationOffer) -> Result<StepData, OperationOutcome> {
     match offer.consent {

@@ -22,15 +22,16 @@ mod servers;
 mod snapshot;
 pub(super) mod upgrade;
 
-use protocol::pbx::operation::{OperationOffer, OperationResult, Params};
+use protocol::internal::{OperationResult, Params};
+use protocol::pbx::operation::OperationOffer;
 use protocol::time::Timestamp;
 
 use self::common::{Progress, StepAction, StepFailure};
 use super::durable::{Durable, RunningOperation, StepData};
 use super::events::OperationOutcome;
 use super::facts::BootFacts;
+use super::host_task::TaskOutput;
 use super::rotate;
-use super::task::TaskOutput;
 use crate::limits::Limits;
 
 /// Returns an operation's initial data, or the outcome to report instead of starting it.
@@ -58,7 +59,7 @@ pub(super) fn begin(
         Params::S3Verify(_) => Ok(StepData::S3Verify { objects_seen: None }),
         Params::DiagCollect(_) => diagnose::begin(offer),
         Params::ServerRejoin(_) => Ok(StepData::ServerRejoin),
-        Params::NodeDrain(_) => servers::begin_drain(offer),
+        Params::NodeDrain(params) => servers::begin_drain(params),
         Params::NodeForget(params) => servers::begin_forget(params, facts),
         Params::ClusterUpgrade(_) => upgrade::begin(facts),
     }
@@ -78,7 +79,7 @@ pub(super) fn next_action(
     running: &RunningOperation,
     limits: &Limits,
 ) -> StepAction {
-    let Ok(params) = running.offer.params() else {
+    let Ok(params) = Params::of(&running.offer) else {
         return StepAction::Wait;
     };
     let (step, data) = (running.step, &running.data);
@@ -91,7 +92,7 @@ pub(super) fn next_action(
         Params::S3Verify(s3) => bucket::next_action(step, s3),
         Params::DiagCollect(_) => diagnose::next_action(step),
         Params::ServerRejoin(params) => servers::next_rejoin_action(step, params),
-        Params::NodeDrain(params) => servers::next_drain_action(step, params, &running.offer),
+        Params::NodeDrain(params) => servers::next_drain_action(step, params),
         Params::NodeForget(params) => servers::next_forget_action(step, params, data, limits),
         Params::ClusterUpgrade(params) => upgrade::next_action(durable, step, params, data, limits),
     };
@@ -118,7 +119,7 @@ pub(super) fn handle_output(
             access::handle_issue_output(step, data, output, time)
         }
         StepData::AccessRevoke { accounts } => {
-            access::handle_revoke_output(accounts, running.offer.params(), output)
+            access::handle_revoke_output(accounts, Params::of(&running.offer), output)
         }
         StepData::AgentRotateKey { new, .. } => {
             rotate::handle_output(&mut durable.identity, step, new, output, time)
@@ -140,11 +141,11 @@ pub(super) fn result(running: &RunningOperation, facts: &BootFacts) -> Option<Op
         StepData::SnapshotSave { confirmed, .. } => {
             confirmed.clone().map(OperationResult::SnapshotSave)
         }
-        data @ StepData::ClusterRestore { .. } => restore::result(running.offer.params(), data),
+        data @ StepData::ClusterRestore { .. } => restore::result(Params::of(&running.offer), data),
         data @ StepData::AccessIssue { .. } => access::issue_result(data),
         StepData::AccessRevoke { accounts } => accounts.as_deref().map(access::revoke_result),
         StepData::AgentRotateKey { new, .. } => new.as_ref().map(rotate::result),
-        StepData::ClusterUpgrade(data) => upgrade::result(running.offer.params(), data),
+        StepData::ClusterUpgrade(data) => upgrade::result(Params::of(&running.offer), data),
         StepData::S3Verify { objects_seen } => objects_seen.map(bucket::result),
         StepData::DiagCollect { collected } => collected.clone().map(OperationResult::DiagCollect),
         StepData::ServerRejoin => Some(servers::rejoin_result(facts)),
@@ -155,7 +156,7 @@ pub(super) fn result(running: &RunningOperation, facts: &BootFacts) -> Option<Op
 
 /// The message of a success whose result could be misread.
 pub(super) fn remark(offer: &OperationOffer) -> Option<String> {
-    servers::is_dry_run(offer).then(|| {
+    matches!(Params::of(offer), Ok(Params::NodeDrain(it)) if it.eviction.dry_run).then(|| {
         "dry run: nothing was changed; `evicted` lists the pods that a drain would evict".to_owned()
     })
 }

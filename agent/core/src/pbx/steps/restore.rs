@@ -1,16 +1,17 @@
 //! `cluster.restore`: restores the cluster from a snapshot (OP-2, OP-4), and removes access that
 //! was revoked since (R60).
 
+use protocol::internal::{OperationResult, Params};
 use protocol::pbx::operation::{
-    ClusterRestoreParams, ClusterRestoreResult, OperationResult, Params, ParamsError,
-    SnapshotSource, Step,
+    ClusterRestoreParams, ClusterRestoreResult, ParamsError, SnapshotSource, Step,
 };
 
 use super::access;
 use super::common::{Progress, StepAction, StepFailure, bucket, unexpected_output};
 use crate::limits::Limits;
 use crate::pbx::durable::{Durable, RestoredAccounts, StepData};
-use crate::pbx::task::{RestoreSource, StopReason, Task, TaskOutput};
+use crate::pbx::host_task::{Task, TaskOutput};
+use crate::pbx::task::{RestoreSource, StopReason};
 
 pub(super) fn next_action(
     durable: &Durable,

@@ -3,9 +3,10 @@
 //! A rejoin writes the join configuration before moving the datastore, so that a power cut cannot found a second cluster. A
 //! Node is deleted by UID, so that one that registered again survives.
 
+use protocol::internal::{DrainParams, OperationResult};
 use protocol::pbx::operation::{
-    DrainOptions, NodeDrainResult, NodeForgetResult, NodeParams, OperationKind, OperationOffer,
-    OperationResult, Reason, ServerRejoinParams, ServerRejoinResult, Step,
+    NodeDrainResult, NodeForgetResult, NodeParams, Reason, ServerRejoinParams, ServerRejoinResult,
+    Step,
 };
 
 use super::common::{Progress, StepAction, StepFailure, unexpected_output};
@@ -13,7 +14,8 @@ use crate::limits::Limits;
 use crate::pbx::durable::{GoneNode, StepData};
 use crate::pbx::events::{OperationOutcome, join_truncated};
 use crate::pbx::facts::BootFacts;
-use crate::pbx::task::{StopReason, Task, TaskOutput};
+use crate::pbx::host_task::{Task, TaskOutput};
+use crate::pbx::task::StopReason;
 
 pub(super) fn next_rejoin_action(step: Step, params: ServerRejoinParams) -> Option<StepAction> {
     let params = Box::new(params);
@@ -39,12 +41,8 @@ pub(super) fn rejoin_result(facts: &BootFacts) -> OperationResult {
     })
 }
 
-pub(super) fn is_dry_run(offer: &OperationOffer) -> bool {
-    offer.kind == OperationKind::NodeDrain && offer.eviction_options().is_ok_and(|it| it.dry_run)
-}
-
-pub(super) fn begin_drain(offer: &OperationOffer) -> Result<StepData, OperationOutcome> {
-    if is_dry_run(offer) && offer.drain_options().is_ok_and(|it| it.uncordon) {
+pub(super) fn begin_drain(params: &DrainParams) -> Result<StepData, OperationOutcome> {
+    if params.eviction.dry_run && params.options.uncordon {
         let message = "invalid parameters: dry_run cannot be combined with uncordon";
         return Err(OperationOutcome::failed(message.to_owned(), None));
     }
@@ -54,27 +52,25 @@ pub(super) fn begin_drain(offer: &OperationOffer) -> Result<StepData, OperationO
     })
 }
 
-pub(super) fn next_drain_action(
-    step: Step,
-    params: NodeParams,
-    offer: &OperationOffer,
-) -> Option<StepAction> {
-    let (node, options) = (params.node, offer.drain_options().ok()?);
-    match step {
-        Step::Cordon if is_dry_run(offer) => {
-            let evict_nothing = DrainOptions {
-                uncordon: true,
-                ..options
-            };
-            Some(StepAction::Task(Task::Drain(node, evict_nothing)))
-        }
-        Step::Cordon if options.uncordon => Some(StepAction::Task(Task::Uncordon(node))),
-        Step::Evict if options.uncordon || is_dry_run(offer) => Some(StepAction::Nothing),
-        Step::Cordon => Some(StepAction::Task(Task::Cordon(node))),
-        Step::Evict => Some(StepAction::Task(Task::Drain(node, options))),
-        Step::Report => Some(StepAction::Nothing),
-        _ => None,
-    }
+pub(super) fn next_drain_action(step: Step, params: DrainParams) -> Option<StepAction> {
+    let DrainParams {
+        node,
+        options,
+        eviction,
+    } = params;
+    Some(match step {
+        Step::Cordon if eviction.dry_run => StepAction::Task(Task::PreviewDrain(node, options)),
+        Step::Cordon if options.uncordon => StepAction::Task(Task::Uncordon(node)),
+        Step::Cordon => StepAction::Task(Task::Cordon(node)),
+        Step::Evict if options.uncordon || eviction.dry_run => StepAction::Nothing,
+        Step::Evict => StepAction::Task(Task::Drain {
+            node,
+            options,
+            grace_period_seconds: eviction.grace_period_seconds,
+        }),
+        Step::Report => StepAction::Nothing,
+        _ => return None,
+    })
 }
 
 pub(super) fn handle_drain_output(

@@ -4,7 +4,7 @@ use protocol::pbx::operation::{SnapshotSaveParams, SnapshotSaveResult, Step};
 
 use super::common::{Progress, StepAction, StepFailure, bucket, unexpected_output};
 use crate::pbx::durable::{Durable, StepData};
-use crate::pbx::task::{Task, TaskOutput};
+use crate::pbx::host_task::{Task, TaskOutput};
 
 pub(super) fn next_action(
     durable: &Durable,

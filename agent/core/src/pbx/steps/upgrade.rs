@@ -11,9 +11,10 @@
 //! k3s minor version is reported separately, because the new k3s may have changed the datastore.
 
 use protocol::id::{Arch, ReleaseVersion, SnapshotName};
+use protocol::internal::{OperationResult, Params};
 use protocol::pbx::call::Request;
 use protocol::pbx::operation::{
-    ClusterUpgradeParams, ClusterUpgradeResult, OperationResult, Params, ParamsError, Reason, Step,
+    ClusterUpgradeParams, ClusterUpgradeResult, ParamsError, Reason, Step,
 };
 use protocol::pbx::release::Manifest;
 use protocol::verified::ManifestRejected;
@@ -25,7 +26,7 @@ use crate::pbx::boot::{Booted, Health, Image, NodeFacts, UNKNOWN_ENTRY};
 use crate::pbx::durable::{Durable, PreUpgradeState, RunningOperation, StepData, Upgrade};
 use crate::pbx::events::OperationOutcome;
 use crate::pbx::facts::BootFacts;
-use crate::pbx::task::{Task, TaskOutput};
+use crate::pbx::host_task::{Task, TaskOutput};
 
 const UNIDENTIFIED: &str = "cannot identify the booted image; see the node's problems";
 
@@ -86,7 +87,7 @@ fn snapshot_name(release: &ReleaseVersion) -> Option<SnapshotName> {
 
 /// The release whose manifest the running operation still needs.
 pub(in crate::pbx) fn wants_manifest(running: &RunningOperation) -> Option<ReleaseVersion> {
-    match (&running.data, running.offer.params()) {
+    match (&running.data, Params::of(&running.offer)) {
         (StepData::ClusterUpgrade(upgrade), Ok(Params::ClusterUpgrade(params)))
             if upgrade.image.is_none() =>
         {

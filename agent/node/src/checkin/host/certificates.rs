@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use agent_core::checkin::nginx::PATH;
-use agent_core::checkin::task::HostState;
+use agent_core::internal::checkin::HostState;
 use memchr::memmem;
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::PemObject as _;

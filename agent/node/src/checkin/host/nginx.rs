@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent_core::checkin::nginx::{ACCESS_LOG_OFF, LIMITS, PATH, top_level_directives};
-use agent_core::checkin::task::{HostState, InspectRequest};
+use agent_core::internal::checkin::{HostState, InspectRequest};
 use futures_util::future::join_all;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 

@@ -1,7 +1,7 @@
 //! Reports a live agent's events to its collector, and decrypts new content for the content checks.
 
+use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Input, Wake};
-use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::port::Watch;
 use agent_core::time::Now;

@@ -8,10 +8,9 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use agent_core::checkin::Agent;
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::Observation;
-use agent_core::checkin::task::{Task, TaskOutput};
+use agent_core::internal::checkin::{Agent, Task, TaskOutput};
 use agent_core::journal::Recorded;
 use agent_core::machine::{
     Evidence, FieldPath, LeaseFailure, LogLine, StoreFailure, TaskFailure, Unopenable,
@@ -149,12 +148,12 @@ impl port::Host<Agent> for Host {
         task: &Recorded<Task, Work>,
         _: impl FnMut(Vec<LogLine>) + Send,
     ) -> Result<TaskOutput, TaskFailure> {
-        let cost_ms = SimSite::scaled_cost_ms(task, self.0.tempo);
+        let cost_ms = SimSite::scaled_cost_ms_internal(task, self.0.tempo);
         let clock = self.0.clock;
         clock
             .sleep_until(clock.now().monotonic.plus_ms(cost_ms))
             .await;
-        Ok(lock(&self.0.site).perform(task))
+        Ok(lock(&self.0.site).perform_internal(task))
     }
 
     async fn probe(&self, _: &Recorded<Task, Work>) -> Evidence<TaskOutput> {

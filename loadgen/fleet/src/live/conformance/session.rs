@@ -17,7 +17,7 @@ use protocol::id::AgentId;
 use protocol::time::{Timestamp, UnixSeconds};
 use protocol::verified::ReleaseKeys;
 use record::timeline::{Capability, Unavailable};
-use scenario::Scenario;
+use scenario::internal::Scenario;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use record::capacity::{Measurement, Purpose};
+use record::internal::RunResult;
 use record::label::ByLabel;
 use record::micros::Window;
 use record::series::Gauge;
 use record::shard::ShardId;
-use record::{Decision, Evaluation, Micros, RunResult, Snapshot, Verdict};
-use scenario::Action;
+use record::{Decision, Evaluation, Micros, Snapshot, Verdict};
 use scenario::capacity::Settling;
-use scenario::fault::Injection;
+use scenario::internal::{Action, Injection};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -282,10 +282,7 @@ impl Searcher<'_> {
                 let rule = json!({"name": "outage", "fault": "refuse", "lasts": format!("{}ms", outage.lasts.as_millis())});
                 let rule =
                     Injection::from_json(&rule).expect("the plan has validated the duration");
-                let outcome = self
-                    .run
-                    .perform(None, &Action::Inject(Box::new(rule)))
-                    .await;
+                let outcome = self.run.perform(&Action::Inject(Box::new(rule))).await;
                 is_on_time = !has_passed(self.run, start + 1);
                 if is_alone {
                     start = Duration::from(outcome.at).as_secs();

@@ -7,7 +7,8 @@ use record::exposition::Exposition;
 use record::result::Protocol;
 use record::snapshot::{Arrivals, GeneratorUsage, LastSync, LastSyncs};
 use record::{Fleet, Micros, RequestMetrics, Snapshot};
-use scenario::{Evidence, Expectation};
+use scenario::Evidence;
+use scenario::internal::Expectation;
 use tokio::sync::watch;
 
 use super::Coordinator;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use protocol::time::Timestamp;
-use record::RunResult;
+use record::internal::RunResult;
 use record::result::{Generator, PopulationPart, RunInfo};
 use record::shard::ShardInfo;
 use record::timeline::StepStatus;
-use scenario::Action;
+use scenario::internal::Action;
 
 use super::{Coordinator, wall_time};
 use crate::live::options::Interrupt;

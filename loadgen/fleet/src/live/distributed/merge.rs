@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use record::capacity::Capacity;
-use record::{Decision, Evaluation, Micros, RunResult};
-use scenario::Scenario;
+use record::internal::RunResult;
+use record::{Decision, Evaluation, Micros};
+use scenario::internal::Scenario;
 
 use super::throttling;
+use crate::internal::MergeError;
 
 /// Shards that started further apart did not load the target together.
 const START_SKEW_MS_MAX: u64 = 1_000;
@@ -15,18 +17,17 @@ const START_SKEW_MS_MAX: u64 = 1_000;
 ///
 /// # Errors
 /// If the results are not shards of one run, or one is given twice.
-pub fn merge(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision), String> {
+#[doc(hidden)]
+pub fn merge_internal(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision), MergeError> {
     let mut notes = BTreeMap::<String, BTreeSet<u64>>::new();
     let (mut indexes, mut counts) = (BTreeSet::new(), BTreeSet::new());
     let (mut identities, mut shared) = (BTreeSet::new(), 0);
     for result in &mut shards {
         let Some(shard) = result.shard.take() else {
-            return Err(
-                "only results of shards can be merged; see `loadgen run --shard`".to_owned(),
-            );
+            return Err(MergeError::NotAShard);
         };
         if !indexes.insert(shard.id.index) {
-            return Err(format!("shard {} is given twice", shard.id));
+            return Err(MergeError::Duplicate(shard.id));
         }
         counts.insert(shard.id.count);
         // A shard has already counted the duplicates among its own agents.
@@ -45,18 +46,15 @@ pub fn merge(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision), String
         .zip(starts.min())
         .map_or(0, |(last, first)| last.abs_diff(first));
     let mut shards = shards.into_iter();
-    let mut merged = shards.next().ok_or("there are no results to merge")?;
+    let mut merged = shards.next().ok_or(MergeError::Empty)?;
     let &[count] = Vec::from_iter(counts).as_slice() else {
-        return Err("not parts of one run: the number of shards differs".to_owned());
+        return Err(MergeError::ShardCount);
     };
     for shard in shards {
-        merged.merge(shard).map_err(|it| it.to_string())?;
+        merged.merge(shard)?;
     }
     if skew_ms > START_SKEW_MS_MAX {
-        return Err(format!(
-            "not parts of one run: the shards started {} apart; give all of them the same --start-at",
-            Micros::from_ms(skew_ms)
-        ));
+        return Err(MergeError::StartSkew(Micros::from_ms(skew_ms)));
     }
 
     merged.fleet.duplicate_identities += shared;
@@ -73,8 +71,7 @@ pub fn merge(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision), String
             .notes
             .insert(format!("missing shards: {}", list(missing)));
     }
-    let scenario = Scenario::of_run(&merged.run)
-        .map_err(|it| format!("cannot read the results' scenario: {it}"))?;
+    let scenario = Scenario::of_run(&merged.run).map_err(MergeError::Scenario)?;
     let mut decision = match search {
         None => scenario.evaluate(&mut merged),
         Some((capacity, evaluations)) => {
@@ -86,13 +83,15 @@ pub fn merge(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision), String
 }
 
 /// The capacity search that the shards ran, if any, as far as all of them got. Each has the measurements of the whole fleet.
-fn take_search(shards: &mut [RunResult]) -> Result<Option<(Capacity, Vec<Evaluation>)>, String> {
+fn take_search(
+    shards: &mut [RunResult],
+) -> Result<Option<(Capacity, Vec<Evaluation>)>, MergeError> {
     let searches = shards
         .iter_mut()
         .filter_map(|it| Some((it.capacity.take()?, std::mem::take(&mut it.expectations))));
     let searches: Vec<_> = searches.collect();
     if (1..shards.len()).contains(&searches.len()) {
-        return Err("not parts of one run: only some shards ran a capacity search".to_owned());
+        return Err(MergeError::PartialSearch);
     }
     let search = searches.into_iter().min_by_key(|(it, _)| it.steps.len());
     // Shards that are stopped each end with an empty window at a time of their own.

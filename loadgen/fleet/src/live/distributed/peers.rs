@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use record::series::Gauge;
 use record::timeline::StepStatus;
 use record::{Micros, Outcome, Snapshot};
-use scenario::Scenario;
+use scenario::internal::Scenario;
 use serde::{Deserialize, Serialize};
 
 /// The state of one running shard.
@@ -37,7 +37,8 @@ pub struct Peers {
 
 impl Progress {
     /// Updates the progress from the shard's latest snapshot.
-    pub fn update(&mut self, scenario: &Scenario, snapshot: &Snapshot) {
+    #[doc(hidden)]
+    pub fn update_internal(&mut self, scenario: &Scenario, snapshot: &Snapshot) {
         let total = snapshot.account.total();
         self.at = snapshot.at;
         self.enrolled = snapshot.gauges[Gauge::Enrolled];
@@ -64,7 +65,8 @@ impl Progress {
     }
 
     /// On shard 0, evaluates the waiting conditions for the whole fleet.
-    pub fn decide(&mut self, scenario: &Scenario, others: &[&Progress]) {
+    #[doc(hidden)]
+    pub fn decide_internal(&mut self, scenario: &Scenario, others: &[&Progress]) {
         for (number, own) in &self.waiting {
             let total = own
                 + others
@@ -98,9 +100,9 @@ mod tests {
             ..Progress::default()
         };
         let mut first = with(5);
-        first.decide(&scenario, &[&with(2)]);
+        first.decide_internal(&scenario, &[&with(2)]);
         assert!(first.met.is_empty());
-        first.decide(&scenario, &[&with(3)]);
+        first.decide_internal(&scenario, &[&with(3)]);
         assert_eq!(first.met, [0].into());
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use record::capacity::LimitedBy;
 use record::{Decision, Exit, Micros, RunResult};
-use scenario::Scenario;
+use scenario::internal::Scenario;
 
 /// Identifies the note in a merged result.
 const NOTE: &str = "its CPU limit of ";

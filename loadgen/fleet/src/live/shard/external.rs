@@ -8,7 +8,7 @@ use portal_core::fault::relay::Relay;
 use portal_core::{Control, Portal, Settings};
 use protocol::dialect::Dialect;
 use record::result::Protocol;
-use scenario::Scenario;
+use scenario::internal::Scenario;
 use serde::{Deserialize, Serialize};
 
 use super::Shard;

@@ -6,7 +6,7 @@ use agent_core::port::Clock as _;
 use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation};
 use record::Micros;
-use scenario::fault::Injection;
+use scenario::internal::Injection;
 use serde::{Deserialize, Serialize};
 
 use super::{AgentSlot, Shard};
@@ -88,7 +88,7 @@ impl WorkerRequest<Shard> for InjectAtNodes {
     async fn done_by(self, shard: &mut Shard) -> Self::Answer {
         let injection = Injection::from_json(&self.0).map_err(|error| error.to_string())?;
         let now = shard.clock.now().monotonic;
-        let injected = shard.faults.inject(injection, now);
+        let injected = shard.faults.inject_internal(injection, now);
         injected.map_err(|error| error.to_string())
     }
 }

@@ -45,7 +45,7 @@ pub(super) fn timer_tick(populations: &[Population], ranges: &[IndexRange]) -> (
 
 #[cfg(test)]
 mod tests {
-    use scenario::Scenario;
+    use scenario::internal::Scenario;
 
     use super::*;
 

@@ -4,8 +4,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use agent_core::checkin;
+use agent_core::internal;
+use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Input, Wake};
-use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
@@ -143,20 +144,20 @@ impl Meter for AgentRecorder {
     }
 }
 
-impl Watch<checkin::Agent> for AgentRecorder {
+impl Watch<internal::checkin::Agent> for AgentRecorder {
     fn boot(&mut self, now: Now, _: &checkin::durable::Durable) {
         self.collector()
             .check_in_started(self.index, run_time(now.monotonic));
     }
 
-    fn input(&mut self, _: Now, input: &Input<checkin::Agent>) {
+    fn input(&mut self, _: Now, input: &Input<internal::checkin::Agent>) {
         // Locks the collector only for the events that it records.
         if let Input::Reply(..) = input {
             self.collector().check_in_input(self.index, input);
         }
     }
 
-    fn action(&mut self, now: Now, action: &Action<checkin::Agent>) {
+    fn action(&mut self, now: Now, action: &Action<internal::checkin::Agent>) {
         if let Action::Store(..) | Action::Note(_) = action {
             let at = run_time(now.monotonic);
             self.collector().check_in_action(self.index, action, at);
@@ -170,11 +171,11 @@ impl Watch<Agent> for AgentRecorder {
     }
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
-        self.collector().input(self.index, now, input);
+        self.collector().input_internal(self.index, now, input);
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
-        self.collector().action(self.index, now, action);
+        self.collector().action_internal(self.index, now, action);
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {

@@ -2,6 +2,7 @@
 
 use agent_core::checkin;
 use agent_core::checkin::log_event::RunOutcome;
+use agent_core::internal;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input};
 use protocol::checkin::{CheckInErrorResponse, EntityTag};
@@ -25,7 +26,7 @@ impl MetricsCollector {
     }
 
     /// Records an input of a check-in agent.
-    pub(crate) fn check_in_input(&mut self, index: usize, input: &Input<checkin::Agent>) {
+    pub(crate) fn check_in_input(&mut self, index: usize, input: &Input<internal::checkin::Agent>) {
         if let Input::Reply(_, reply) = input {
             self.list_manager_error(index, reply);
         }
@@ -35,7 +36,7 @@ impl MetricsCollector {
     pub(crate) fn check_in_action(
         &mut self,
         index: usize,
-        action: &Action<checkin::Agent>,
+        action: &Action<internal::checkin::Agent>,
         at: Micros,
     ) {
         match action {

@@ -128,10 +128,7 @@ fn enrollment(body: &[u8]) -> Option<Finding> {
 }
 
 fn operation(raw: &RawValue) -> Option<Finding> {
-    match serde_json::from_str::<OperationOffer>(raw.get())
-        .ok()?
-        .params()
-    {
+    match protocol::internal::Params::of(&serde_json::from_str::<OperationOffer>(raw.get()).ok()?) {
         Err(ParamsError::UnsealedSecret { field }) => Some(Finding::Violation(
             Violation::ClearSecret,
             format!("sync.operation.params.{field}"),

@@ -21,8 +21,8 @@ use protocol::endpoint::{Endpoint, route};
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
 use record::{Micros, Outcome};
-use scenario::Fault;
 use scenario::fault::kind::Document;
+use scenario::internal::Fault;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::inspector::{Finding, Inspector};
@@ -208,7 +208,7 @@ impl<S: Signer> AgentInterceptor<S> {
                 }
             };
         let script = passage.finish(&mut response, now());
-        if passage.faults().any(|fault| {
+        if passage.faults_internal().any(|fault| {
             matches!(
                 fault,
                 Fault::FlipBit(_) | Fault::Document(Document::Foreign | Document::OtherKey)
@@ -222,7 +222,7 @@ impl<S: Signer> AgentInterceptor<S> {
             later: transfer_time,
         } = Delivery::of(script.clone(), response, was_open);
         let is_altered = passage
-            .faults()
+            .faults_internal()
             .any(|fault| !matches!(fault, Fault::Delay(_) | Fault::Pause | Fault::Clock(_)));
         match real_status {
             Some(_) if delivered.is_err() => self.attribute(delay, Origin::Fault),
@@ -279,7 +279,7 @@ impl<S: Signer> AgentInterceptor<S> {
         if self.shared.uses_tls
             && !connection.is_open()
             && rules
-                .select_connection_fault(self.address.into(), now)
+                .select_connection_fault_internal(self.address.into(), now)
                 .is_some()
         {
             return Err(injected(Outcome::Tls));

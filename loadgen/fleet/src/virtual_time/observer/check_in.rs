@@ -1,10 +1,10 @@
 //! Passes the events of check-in hosts to their collectors and to the trace.
 
-use agent_core::checkin::Agent;
+use agent_core::internal::checkin::Agent;
 use agent_core::machine::Action;
 use agent_core::time::Now;
 use agent_drive::driver::log_event;
-use fleet_sim::simulation::CheckInEvent;
+use fleet_sim::internal::CheckInEvent;
 use tracing::error_span;
 
 use super::{Entry, PartitionObserver};
@@ -19,7 +19,6 @@ impl PartitionObserver {
             CheckInEvent::Boot(_) => collector.check_in_started(index, at),
             CheckInEvent::Input(input) => collector.check_in_input(index, input),
             CheckInEvent::Action(action) => collector.check_in_action(index, action, at),
-            _ => {}
         }
         self.trace_state(agent, now.monotonic);
     }
@@ -33,7 +32,6 @@ impl PartitionObserver {
             }
             CheckInEvent::Input(input) => self.trace_event(agent, at, || Entry::input(input)),
             CheckInEvent::Action(action) => self.trace_event(agent, at, || Entry::action(action)),
-            _ => {}
         }
         if let CheckInEvent::Action(Action::Note(event)) = event {
             let (node, at_ms) = (self.name(agent), at.as_ms());

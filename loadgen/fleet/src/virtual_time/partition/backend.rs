@@ -9,7 +9,7 @@ use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation, OperationId};
 use protocol::time::Timestamp;
 use record::Micros;
-use scenario::fault::Injection;
+use scenario::internal::Injection;
 
 use super::{Partition, ms};
 use crate::content::Template;
@@ -157,7 +157,7 @@ impl FleetControl for Partition<'_> {
     async fn inject_at_nodes(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
         let faults = &self.simulation.settings().node_faults;
         Ok(faults
-            .inject(injection, self.stepped_at)
+            .inject_internal(injection, self.stepped_at)
             .map_err(ControlError::embedded))
     }
 

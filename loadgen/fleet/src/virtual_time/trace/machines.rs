@@ -3,13 +3,14 @@
 
 use std::fmt::Write as _;
 
-use agent_core::{checkin, pbx};
+use agent_core::checkin;
+use agent_core::internal;
 use protocol::pbx::call::{Reply, Request, ResponseBody, RetryAfter};
 use serde_json::{Value, json};
 
 use super::entry::Traced;
 
-impl Traced for pbx::Agent {
+impl Traced for internal::pbx::Agent {
     fn stored_state(state: &Self::Durable) -> Value {
         json!({
             "agent_id": state.identity.as_ref().map(|identity| &identity.agent_id),
@@ -137,7 +138,7 @@ fn error(status: u16, code: Option<&str>) -> (String, Value) {
     (what.trim_end().to_owned(), fields)
 }
 
-impl Traced for checkin::Agent {
+impl Traced for internal::checkin::Agent {
     fn stored_state(_: &Self::Durable) -> Value {
         json!({})
     }

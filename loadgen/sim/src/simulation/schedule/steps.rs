@@ -10,8 +10,8 @@ use std::time::Duration;
 use agent_core::time::Monotonic;
 use protocol::pbx::operation::OperationKind;
 use protocol::problem::ProblemCode;
-use scenario::Scenario;
 use scenario::draft::{Draft, duration_value};
+use scenario::internal::Scenario;
 use serde_json::{Value, json};
 
 use super::{FAULT_MINUTES, RECOVERY_MINUTES, UPGRADES, Work};
@@ -40,7 +40,8 @@ pub struct Schedule {
 impl Schedule {
     /// Generates a schedule for the populations and the initial document of `scenario`, whose file
     /// is `fleet`.
-    pub fn new(seed: u64, scenario: &Scenario, fleet: &Draft) -> Self {
+    #[doc(hidden)]
+    pub fn new_internal(seed: u64, scenario: &Scenario, fleet: &Draft) -> Self {
         let mut rng = SeededRng::new(seed, 1, Purpose::Profile);
         let populations = || scenario.populations.iter();
         let arrival = populations().map(|it| it.start_of(it.count - 1)).max();
@@ -401,12 +402,12 @@ mod tests {
         for name in ["steady", "two-servers", "soak", "ramp-to-1000"] {
             let source = shipped::find(name).unwrap().text;
             let scenario = Scenario::parse(name, source).unwrap();
-            let fleet = Draft::new(&scenario, source).unwrap();
+            let fleet = Draft::new_internal(&scenario, source).unwrap();
             let mut timelines = BTreeSet::new();
             for seed in 0..100 {
-                let draft = Schedule::new(seed, &scenario, &fleet).draft;
-                assert_eq!(draft, Schedule::new(seed, &scenario, &fleet).draft);
-                assert_eq!(draft.parse().unwrap().agents(), scenario.agents());
+                let draft = Schedule::new_internal(seed, &scenario, &fleet).draft;
+                assert_eq!(draft, Schedule::new_internal(seed, &scenario, &fleet).draft);
+                assert_eq!(draft.parse_internal().unwrap().agents(), scenario.agents());
                 timelines.insert(draft.get("/timeline").unwrap().to_string());
             }
             assert_eq!(timelines.len(), 100, "{name}");

@@ -1,0 +1,150 @@
+//! The tasks that the check-in agent asks its host to perform, and their outputs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::checkin::Service;
+
+use super::certificate::certificate_files;
+use super::mailboxes::{CollectionPlan, MailboxScan};
+use super::probe::Probe;
+use super::task::{DirectorySpec, File, FileReplacement, FileState, Load};
+use super::volumes::Directory;
+
+/// A task for the host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Task {
+    /// Inspects the host without changing it.
+    Look(InspectRequest),
+    /// Creates missing directories and sets their owners and modes.
+    MakeFolders(Vec<DirectorySpec>),
+    /// Writes files to their staging paths.
+    Stage(Vec<File>),
+    /// Runs a command, which must succeed.
+    Run(Vec<String>),
+    /// Backs up these files and moves the staged files into place.
+    Replace(Vec<FileReplacement>),
+    /// Restores the backups that exist, and removes files that did not exist before.
+    PutBack(Vec<FileReplacement>),
+    /// Removes the staged and backup copies of these files.
+    Clear(Vec<FileReplacement>),
+    /// Makes a service load its configuration, or starts it.
+    Load(Service, Load),
+    /// Starts a service and enables it at boot.
+    Enable(Service),
+    /// Stops a service and disables it at boot.
+    Disable(Service),
+    /// Lists the mailboxes and reads the record of those without an account. Changes nothing.
+    ReadMailboxes,
+    /// Removes expired mailboxes and writes the record of the remaining unclaimed ones (MAIL-4).
+    CollectMailboxes(CollectionPlan),
+    /// Reads `/proc/self/mountinfo`.
+    ReadMounts,
+    /// Creates a directory if it is missing, and sets its owner and mode unless it is in use
+    /// (VOL-2).
+    MakeDirectory(Directory),
+}
+
+impl Task {
+    /// The task's timeout in milliseconds.
+    pub fn ms_max(&self) -> u64 {
+        match self {
+            Self::MakeFolders(_)
+            | Self::Stage(_)
+            | Self::Replace(_)
+            | Self::PutBack(_)
+            | Self::Clear(_)
+            | Self::ReadMounts
+            | Self::ReadMailboxes
+            | Self::MakeDirectory(_) => 10_000,
+            // nginx builds a TLS context per service whenever it reads its configuration: once for a test, twice for a reload.
+            Self::Look(_) | Self::Run(_) => 120_000,
+            Self::Load(Service::Nginx, _) => 240_000,
+            // systemd allows a service 90 s to start or stop, and a mailbox may have a million
+            // files.
+            Self::Load(..) | Self::Enable(_) | Self::Disable(_) | Self::CollectMailboxes(_) => {
+                100_000
+            }
+        }
+    }
+}
+
+/// The host inputs that a service's files depend on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct InspectRequest {
+    /// The paths of the files and directories to read.
+    pub files: Vec<String>,
+    /// The domains whose certificates are needed.
+    pub certificates: BTreeSet<String>,
+    /// Whether to inspect the nginx installation.
+    pub nginx: bool,
+    /// URLs of authentication servers, which nginx must be able to resolve.
+    pub auth_servers: BTreeSet<String>,
+    /// Ports that nginx is to open, each with whether it is UDP.
+    pub ports: BTreeSet<(u16, bool)>,
+    /// The checks to perform.
+    pub probes: Vec<Probe>,
+}
+
+/// The result of an [`InspectRequest`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HostState {
+    /// The existing files, by path.
+    pub files: BTreeMap<String, FileState>,
+    /// A fingerprint of each domain's certificate, so that a renewal causes a reload.
+    pub certificates: BTreeMap<String, String>,
+    /// The domains without a usable certificate, each with the reason.
+    pub no_certificate: BTreeMap<String, String>,
+    /// Files for which an interrupted run left a staged or backup copy.
+    pub left_over: Vec<String>,
+    /// Whether nginx is known to be running.
+    pub nginx_runs: bool,
+    /// The output of `nginx -V`.
+    pub nginx_build: String,
+    /// The file names in nginx's directory of enabled modules.
+    pub nginx_modules: Vec<String>,
+    /// The directives that the operator's `conf.d` sets for the whole `http` block.
+    pub nginx_tuning: BTreeSet<String>,
+    /// The authentication servers that nginx cannot use, each with the reason.
+    pub bad_auth_servers: BTreeMap<String, String>,
+    /// The ports that another process uses.
+    pub busy_ports: BTreeSet<(u16, bool)>,
+    /// The spelling of a domain in its certificate's file name, where it has capitals.
+    pub certificate_names: BTreeMap<String, String>,
+    /// The result of each probe that the host could perform.
+    pub probes: BTreeMap<Probe, Result<(), String>>,
+}
+
+impl HostState {
+    /// A file's content; empty if there is none.
+    pub fn text(&self, path: &str) -> std::borrow::Cow<'_, str> {
+        String::from_utf8_lossy(
+            self.files
+                .get(path)
+                .and_then(|it| it.content.as_deref())
+                .unwrap_or_default(),
+        )
+    }
+
+    /// The paths of a domain's certificate and key.
+    pub fn certificate_files(&self, domain: &str) -> (String, String) {
+        certificate_files(
+            self.certificate_names
+                .get(domain)
+                .map_or(domain, String::as_str),
+        )
+    }
+
+    pub(super) fn probe_result(&self, probe: &Probe) -> Option<Result<(), String>> {
+        self.probes.get(probe).cloned()
+    }
+}
+
+/// The output of a successful task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TaskOutput {
+    Plain,
+    Seen(Box<HostState>),
+    /// The content of `/proc/self/mountinfo`.
+    Mounts(String),
+    Mailboxes(MailboxScan),
+}

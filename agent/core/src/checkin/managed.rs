@@ -1,0 +1,185 @@
+//! The table of managed services. Each has one entry and its templates (SVC-9).
+
+use protocol::checkin::{RawSnapshot, Service};
+
+use super::facts::BootFacts;
+use super::host_task::{HostState, InspectRequest};
+use super::render::{DesiredFiles, RenderError};
+use super::task::{File, FileReplacement, Load, staged};
+use super::{dnsmasq, mail, nginx};
+
+/// Describes how to render, test and load one service's configuration.
+#[derive(Debug)]
+pub struct ManagedService {
+    pub service: Service,
+    /// The systemd unit.
+    pub unit: &'static str,
+    /// The binaries that the service requires, by the names used in reports.
+    pub programs: &'static [&'static str],
+    /// Returns the inputs that the files depend on, or `None` if the service has nothing to do.
+    pub looks: fn(&RawSnapshot, &BootFacts) -> Result<Option<InspectRequest>, RenderError>,
+    /// Explains which site settings are missing, if that is why the service has nothing to do.
+    idle_reason: fn(&RawSnapshot) -> Option<String>,
+    /// Renders the service's files.
+    pub wants: fn(&RawSnapshot, &BootFacts, &HostState) -> Result<DesiredFiles, RenderError>,
+    /// The file to test before it is replaced, and the test command without its final path argument
+    /// (SVC-5).
+    test: Option<(&'static str, &'static [&'static str])>,
+    /// Commands that must succeed once the files are at their final paths. They also run after a
+    /// rollback.
+    pub settles: &'static [&'static [&'static str]],
+    /// Selects the reload method, given the files that changed.
+    pub load: fn(&[FileReplacement]) -> Load,
+    /// A command to run after loading. Its failure is ignored.
+    pub after: Option<&'static [&'static str]>,
+    /// Whether the agent enables and disables the service as needed (MAIL-3). Other services are
+    /// left as the administrator set them.
+    pub is_switched: bool,
+}
+
+/// All managed services, in the order in which they are applied.
+pub const MANAGED: &[ManagedService] = &[
+    ManagedService {
+        service: Service::Nginx,
+        unit: "nginx.service",
+        programs: &["nginx"],
+        looks: nginx::inspect_request,
+        idle_reason: |_| None,
+        wants: nginx::desired_files,
+        test: Some((nginx::PATH, &["nginx", "-q", "-t", "-c"])),
+        settles: &[],
+        load: |_| Load::Reload,
+        after: None,
+        is_switched: false,
+    },
+    ManagedService {
+        service: Service::Dnsmasq,
+        unit: "dnsmasq.service",
+        programs: &["dnsmasq"],
+        looks: dnsmasq::inspect_request,
+        idle_reason: dnsmasq::idle_reason,
+        wants: dnsmasq::desired_files,
+        test: Some((dnsmasq::PATH, &["dnsmasq", "--test", "-C"])),
+        settles: &[],
+        load: |changed| {
+            let main = changed.iter().any(|file| file.path == dnsmasq::PATH);
+            if main { Load::Restart } else { Load::Hangup }
+        },
+        after: None,
+        is_switched: false,
+    },
+    ManagedService {
+        service: Service::Opendkim,
+        unit: "opendkim.service",
+        programs: &[],
+        looks: |snapshot, facts| mail::inspect_request(snapshot, facts, mail::opendkim),
+        idle_reason: |_| None,
+        wants: |snapshot, facts, host_state| {
+            mail::desired_files(
+                snapshot,
+                facts,
+                host_state,
+                Service::Opendkim,
+                mail::opendkim,
+            )
+        },
+        // OpenDKIM's test also reads the tables, so it must run after the files are replaced.
+        test: None,
+        settles: &[&["opendkim", "-n"]],
+        load: |_| Load::Restart,
+        after: None,
+        is_switched: true,
+    },
+    ManagedService {
+        service: Service::Dovecot,
+        unit: "dovecot.service",
+        programs: &[],
+        looks: |snapshot, facts| mail::inspect_request(snapshot, facts, mail::dovecot),
+        idle_reason: |_| None,
+        wants: |snapshot, facts, host_state| {
+            mail::desired_files(snapshot, facts, host_state, Service::Dovecot, mail::dovecot)
+        },
+        test: Some(("/etc/dovecot/dovecot.conf", &["doveconf", "-n", "-c"])),
+        settles: &[],
+        load: |_| Load::Command,
+        after: Some(&["doveadm", "auth", "cache", "flush"]),
+        is_switched: true,
+    },
+    ManagedService {
+        service: Service::Postfix,
+        unit: "postfix.service",
+        // Postfix passes mail to the other two.
+        programs: &["postfix", "dovecot", "opendkim"],
+        looks: mail::postfix_inspect_request,
+        idle_reason: |_| None,
+        wants: |snapshot, facts, host_state| {
+            mail::desired_files(snapshot, facts, host_state, Service::Postfix, mail::postfix)
+        },
+        test: None,
+        settles: &[
+            &["postmap", "-F", "hash:/etc/postfix/sni_map"],
+            &["postfix", "check"],
+        ],
+        load: |_| Load::Command,
+        after: None,
+        is_switched: true,
+    },
+    ManagedService {
+        service: Service::MailHelper,
+        unit: "opensource-mail-helper.service",
+        // The helper is installed as a directory, not as a binary.
+        programs: &[],
+        looks: |snapshot, facts| mail::inspect_request(snapshot, facts, mail::helper),
+        idle_reason: |_| None,
+        wants: |snapshot, facts, host_state| {
+            mail::desired_files(
+                snapshot,
+                facts,
+                host_state,
+                Service::MailHelper,
+                mail::helper,
+            )
+        },
+        test: None,
+        settles: &[],
+        load: |_| Load::Restart,
+        after: None,
+        is_switched: true,
+    },
+];
+
+impl ManagedService {
+    /// Looks up a service's entry.
+    pub fn of(service: Service) -> &'static Self {
+        let entry = MANAGED.iter().find(|managed| managed.service == service);
+        entry.expect("every service has an entry")
+    }
+
+    /// The reason why the service has nothing to do, if the site's settings are the cause.
+    pub fn idle(&self, snapshot: Option<&RawSnapshot>) -> Option<String> {
+        (self.idle_reason)(snapshot?)
+    }
+
+    /// The command that tests the staged main file; `None` if that file is unchanged or the service
+    /// has no such test.
+    pub fn test_command(&self, changed: &[File]) -> Option<Vec<String>> {
+        let (main, args) = self.test?;
+        changed.iter().find(|file| file.path == main)?;
+        let args = args.iter().map(|arg| (*arg).to_owned());
+        Some(args.chain([staged(main)]).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // rule SVC-9: each service has one entry.
+    #[test]
+    fn svc_9_every_service_has_an_entry() {
+        for service in Service::ALL {
+            assert_eq!(ManagedService::of(*service).service, *service);
+        }
+        assert_eq!(MANAGED.len(), Service::ALL.len());
+    }
+}

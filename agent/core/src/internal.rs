@@ -1,0 +1,18 @@
+//! The machines and tasks that this workspace's crates use. The public types of the same names are facades over them.
+//!
+//! Not offered to other programs: anything here may change in any release.
+
+pub(crate) mod successor;
+
+pub use self::successor::{Port, Successor, TaskRunner, perform_released, probe_released};
+
+pub mod pbx {
+    pub use crate::pbx::agent::Agent;
+    pub use crate::pbx::host_task::{Task, TaskOutput};
+}
+
+pub mod checkin {
+    pub use crate::checkin::host_task::{HostState, InspectRequest, Task, TaskOutput};
+    pub use crate::checkin::managed::{MANAGED, ManagedService};
+    pub use crate::checkin::pass::Agent;
+}

@@ -1,0 +1,79 @@
+//! The agent's sub-state machines, and the decisions that involve several of them.
+
+use std::mem;
+
+use super::slots::Slots;
+use super::store_retry::StoreRetry;
+use crate::log_event::LogEvent;
+use crate::pbx::converge::Converger;
+use crate::pbx::deliver::EventSender;
+use crate::pbx::document::DocumentIntake;
+use crate::pbx::enroll::Enroller;
+use crate::pbx::leadership::LeaderElection;
+use crate::pbx::operate::OperationRunner;
+use crate::pbx::pacing::Pacer;
+use crate::pbx::shared::{Leadership, Shared};
+use crate::pbx::sync::SyncScheduler;
+use crate::pbx::update::Updater;
+
+/// The agent of the portal protocol.
+#[derive(Debug)]
+pub struct Agent {
+    pub(super) shared: Shared,
+    pub(super) pacer: Pacer,
+    pub(super) election: LeaderElection,
+    pub(super) update: Updater,
+    /// Present until the enrollment is complete, during which it has exclusive use of all slots.
+    pub(super) enroll: Option<Box<Enroller>>,
+    pub(super) sync: SyncScheduler,
+    pub(super) document: DocumentIntake,
+    pub(super) converge: Converger,
+    pub(super) operate: OperationRunner,
+    pub(super) deliver: EventSender,
+    pub(super) slots: Slots,
+    pub(super) store_retry: StoreRetry,
+    pub(super) next_ticket: u32,
+    /// A sync has succeeded, and no other request has been sent since.
+    pub(super) has_synced: bool,
+}
+
+/// Checks and updates that run with each input.
+impl Agent {
+    /// Whether the agent is enrolled and operating normally.
+    pub(super) fn is_operational(&self) -> bool {
+        !self.pacer.is_closed()
+            && !self.pacer.is_rechecking_revocation()
+            && self.enroll.is_none()
+            && !self.update.has_exited()
+    }
+
+    pub(super) fn update_leadership(&mut self) {
+        let shared = &mut self.shared;
+        let current = self.election.leadership(shared);
+        let previous = mem::replace(&mut shared.leadership, current);
+        let leads = current == Leadership::Leader;
+        if leads != (previous == Leadership::Leader) {
+            shared.log(LogEvent::Leadership { leads });
+        }
+    }
+
+    pub(super) fn plan_update(&mut self) {
+        let shared = &mut self.shared;
+        self.update.plan(shared);
+        shared.update_comes_first = self.update.comes_first(shared);
+        shared.update_error = self
+            .update
+            .error_message(shared)
+            .map(String::into_boxed_str);
+    }
+
+    /// Fails an operation that needs a manifest which the portal has permanently rejected (ANS-2).
+    pub(super) fn fail_on_rejected_manifest(&mut self) {
+        if let Some(release) = self.operate.wants_manifest(&self.shared)
+            && let Some(code) = self.document.abandoned_code(&release)
+        {
+            let operate = &mut self.operate;
+            operate.handle_manifest_rejection(&mut self.shared, &release, code);
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! The configuration with which a shard starts.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use scenario::Overrides;
+use scenario::internal::Scenario;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::plan::roster::Roster;
+use crate::target::address::TargetAddress;
+
+/// The configuration of a shard.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Setup {
+    /// The scenario of the whole fleet.
+    #[serde(with = "as_text")]
+    pub(crate) scenario: Arc<Scenario>,
+    /// The secrets that the portal receives as plain text. They must not appear in any output.
+    pub(crate) canaries: Vec<String>,
+    /// The address of the shard's portal.
+    pub(crate) portal: TargetAddress,
+    /// The shard's agents for each population, in scenario order.
+    pub(crate) rosters: Vec<Roster>,
+    /// The directory of stored identities. With `None`, identities are not saved.
+    pub(crate) identities: Option<PathBuf>,
+}
+
+/// Serializes a scenario for a worker process, as its text (which contains no secrets) and its
+/// command-line overrides.
+pub(crate) mod as_text {
+    use serde::de::Error as _;
+
+    use super::{Arc, Deserialize, Deserializer, Overrides, Scenario, Serialize, Serializer};
+
+    #[derive(Serialize, Deserialize)]
+    struct SerializedScenario {
+        name: String,
+        text: String,
+        overrides: Overrides,
+    }
+
+    pub(crate) fn serialize<S: Serializer>(
+        scenario: &Arc<Scenario>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        let serialized = SerializedScenario {
+            name: scenario.name.clone(),
+            text: scenario.text.clone(),
+            overrides: scenario.overrides.clone(),
+        };
+        serialized.serialize(serializer)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Arc<Scenario>, D::Error> {
+        let serialized = SerializedScenario::deserialize(deserializer)?;
+        Scenario::parse_redacted(&serialized.name, &serialized.text, serialized.overrides)
+            .map(Arc::new)
+            .map_err(D::Error::custom)
+    }
+}

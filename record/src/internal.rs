@@ -1,0 +1,88 @@
+//! Items that only this workspace's crates share.
+//!
+//! Not offered to other programs: anything here may change in any release.
+
+use std::ops::{Deref, DerefMut};
+
+use schemars::Schema;
+use serde::{Deserialize, Serialize};
+
+use crate::invariant::UNCHECKED;
+use crate::result::{self, MergeError, PopulationPart, ReadError, RunInfo};
+
+/// The whole content of `result.json`. Code that only reads released fields can take [`result::RunResult`] instead.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct RunResult {
+    #[serde(flatten)]
+    pub released: result::RunResult,
+    /// Whether some of the portal's content could not be checked.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub unchecked_content: bool,
+}
+
+impl RunResult {
+    pub fn new(run: RunInfo, populations: Vec<PopulationPart>) -> Self {
+        Self {
+            released: result::RunResult::new(run, populations),
+            unchecked_content: false,
+        }
+    }
+
+    /// See [`result::RunResult::merge`].
+    pub fn merge(&mut self, other: Self) -> Result<(), MergeError> {
+        self.released.merge(other.released)?;
+        self.unchecked_content |= other.unchecked_content;
+        Ok(())
+    }
+
+    /// Parses and validates a result file of any release.
+    pub fn read(text: &[u8]) -> Result<Self, ReadError> {
+        // Parsed separately, because `flatten` would lose the paths in errors.
+        #[derive(Deserialize)]
+        struct Additions {
+            #[serde(default)]
+            unchecked_content: bool,
+        }
+        let mut result = Self::from(result::RunResult::read(text)?);
+        result.unchecked_content |= serde_json::from_slice::<Additions>(text)?.unchecked_content;
+        Ok(result)
+    }
+
+    pub fn to_text(&self) -> String {
+        serde_json::to_string(self).expect("a result always serializes to JSON")
+    }
+
+    pub fn schema() -> Schema {
+        let mut schema = result::schema();
+        schema.ensure_object()["properties"]["unchecked_content"] = serde_json::json!({
+            "description": "Whether some of the portal's content could not be checked. The notes say which.",
+            "type": "boolean",
+        });
+        schema
+    }
+}
+
+/// Version 0.2.0 recorded unchecked content only in the notes.
+#[doc(hidden)]
+impl From<result::RunResult> for RunResult {
+    fn from(released: result::RunResult) -> Self {
+        Self {
+            unchecked_content: released.notes.iter().any(|it| it.contains(UNCHECKED)),
+            released,
+        }
+    }
+}
+
+impl Deref for RunResult {
+    type Target = result::RunResult;
+
+    fn deref(&self) -> &Self::Target {
+        &self.released
+    }
+}
+
+impl DerefMut for RunResult {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.released
+    }
+}

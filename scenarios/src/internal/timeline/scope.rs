@@ -1,0 +1,70 @@
+//! The `population` of `set_document` and `set_site` steps.
+
+use serde_json::Value;
+use toml::de::DeValue;
+
+use crate::form::leaf::Name;
+use crate::form::{FromToml, Located, Node, Reader};
+use crate::population::PopulationIndex;
+use crate::validation::Origin;
+
+/// A table with the additional key `population`.
+#[derive(Debug, Clone)]
+pub(crate) struct Scoped<T> {
+    pub(crate) value: T,
+    pub(crate) population: Option<Located<Name>>,
+}
+
+impl<T: FromToml> FromToml for Scoped<T> {
+    fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
+        let mut rest = node.value.clone();
+        let population = match &mut rest {
+            DeValue::Table(table) => table.remove("population"),
+            _ => None,
+        };
+        let rest = Node {
+            value: &rest,
+            span: node.span.clone(),
+            path: node.path.clone(),
+        };
+        let value = T::read(&rest, reader);
+        let population = match &population {
+            None => None,
+            Some(name) => {
+                let node = Node {
+                    value: name.get_ref(),
+                    span: name.span(),
+                    path: format!("{}.population", node.path),
+                };
+                Some(Located {
+                    value: Name::read(&node, reader)?,
+                    path: node.path,
+                    origin: Origin::File(node.span),
+                })
+            }
+        };
+        Some(Self {
+            value: value?,
+            population,
+        })
+    }
+
+    fn schema() -> Value {
+        let mut population = Name::schema();
+        population["description"] =
+            "Changes only this population. Default: the whole fleet.".into();
+        let mut schema = T::schema();
+        schema["properties"]["population"] = population;
+        schema
+    }
+}
+
+impl<T> Scoped<T> {
+    /// The index of the population, if one is named. The outer `None` means that the name is unknown.
+    pub(crate) fn position(&self, populations: &PopulationIndex<'_>) -> Option<Option<usize>> {
+        match &self.population {
+            None => Some(None),
+            Some(name) => populations.position(&name.value.0).map(Some),
+        }
+    }
+}
