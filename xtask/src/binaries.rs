@@ -1,7 +1,7 @@
 //! Builds the workspace's binaries for the commands that run them.
 //!
 //! All builds reuse the dependencies compiled by `cargo test --workspace`. Selecting fewer
-//! packages, or no test, would change the dependencies' features and make cargo recompile them.
+//! packages would change the dependencies' features and make cargo recompile them.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -16,8 +16,6 @@ use crate::test::count;
 pub(crate) enum Build {
     /// The same as `cargo test`.
     Plain,
-    /// Includes all mutants (protocol/src/mutant.rs).
-    Mutants,
     /// Statically linked like the released agents, with the test hooks of the `lab` feature.
     Lab,
     /// With coverage instrumentation for libFuzzer.
@@ -32,7 +30,6 @@ impl Build {
         cargo.args([subcommand, "--workspace"]);
         let name = match self {
             Self::Plain => return cargo,
-            Self::Mutants => "mutants",
             Self::Lab => {
                 cargo.args(["--features", "pbx-agent/lab,opensource-agent/lab"]);
                 "lab"
@@ -56,22 +53,10 @@ impl Build {
         cargo
     }
 
-    /// A test target that builds quickly. Selecting it gives dependencies the same features as in a
-    /// full test build.
-    fn any_test(self) -> &'static str {
-        match self {
-            Self::Plain | Self::Mutants | Self::Lab => "vectors",
-            // Instrumented code links only into targets that use libFuzzer.
-            Self::Fuzz => "corpus",
-        }
-    }
-
     /// Builds a binary and returns its path.
     pub(crate) fn binary(self, project: &Project, name: &str) -> Result<PathBuf> {
         let mut build = self.cargo(project, "build");
-        build
-            .args(["--quiet", "--message-format=json", "--bin", name])
-            .args(["--test", self.any_test()]);
+        build.args(["--quiet", "--message-format=json", "--bin", name]);
         let log = format!("build {name} {self:?}");
         executable_path(project.run(&log, &mut build)?, name)
     }

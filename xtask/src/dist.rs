@@ -11,6 +11,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
+use crate::mutants::ensure_no_mutants;
 use crate::project::Project;
 use crate::release::{LOADGEN, MOCK_PORTAL};
 
@@ -171,6 +172,7 @@ fn build_agents(project: &Project, target: &str) -> Result<PathBuf> {
         .ensure_success(&failure)?;
     let directory = project.target.join(target).join("dist");
     for name in names {
+        ensure_no_mutants(project, &directory.join(name))?;
         let headers = project.run(
             "readelf",
             Command::new("readelf")

@@ -33,7 +33,7 @@ pub(crate) struct Options {
 }
 
 /// The checkout and its working directories.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Project {
     pub(crate) root: PathBuf,
     /// Cargo's target directory.
@@ -101,6 +101,18 @@ impl Project {
             tools,
             logs,
         })
+    }
+
+    /// The target directory of commands that generate no code. It has its own lock, so they do not block builds.
+    pub(crate) fn check_target(&self) -> PathBuf {
+        self.target.join("lint")
+    }
+
+    /// A cargo command that uses [`Self::check_target`].
+    pub(crate) fn checking_cargo(&self) -> Command {
+        let mut cargo = Command::new("cargo");
+        cargo.env("CARGO_TARGET_DIR", self.check_target());
+        cargo
     }
 
     /// Runs a command in the workspace root, with stdout and stderr in `<name>.log`.

@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result};
 
 use crate::binaries::executable_path;
 use crate::dist::TARGET;
+use crate::mutants::ensure_no_mutants;
 use crate::project::Project;
 
 /// A binary that is built with optimizations.
@@ -125,7 +126,9 @@ impl ReleaseBuild {
             "--package",
             self.package,
         ]);
-        executable_path(project.run(&format!("build-{name}"), cargo)?, name)
+        let binary = executable_path(project.run(&format!("build-{name}"), cargo)?, name)?;
+        ensure_no_mutants(project, &binary)?;
+        Ok(binary)
     }
 }
 

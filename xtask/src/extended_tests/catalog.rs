@@ -241,8 +241,8 @@ const fn herd(name: &'static str, description: &'static str) -> ExtendedTest {
         workload: Workload::Test(CargoTest {
             profile: Profile::Plain,
             package: "fleet",
-            target: "herds",
-            name: "agents_spread_their_retries_after_outage",
+            target: "runs",
+            name: "herds::agents_spread_their_retries_after_outage",
             env_var: Some(("PBX_LAB_HERD", name)),
         }),
         paths: PRODUCT_PATHS,

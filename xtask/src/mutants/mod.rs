@@ -1,7 +1,7 @@
 //! Mutation tests. A mutant is an agent or portal with a one-line defect that a named check must
 //! detect. The unmodified code must pass all checks.
 //!
-//! One build contains all mutants (`--cfg mutants`, in its own target directory), and `--mutant`
+//! The debug build contains all mutants, and `--mutant`
 //! selects one at startup. Each run is a `loadgen sim` with a small fleet, whose failed checks are
 //! read from its result. `cargo xtask test` runs each mutant in its own scenario;
 //! `cargo xtask prove` runs it in all scenarios.
@@ -194,6 +194,42 @@ pub(crate) fn mutants_in_binary(project: &Project, binary: &Path) -> Result<BTre
     Ok(names)
 }
 
+/// Fails if a binary for users contains a mutant.
+pub(crate) fn ensure_no_mutants(project: &Project, binary: &Path) -> Result<()> {
+    let names = mutants_in_binary(project, binary)?;
+    ensure!(
+        names.is_empty(),
+        "{} contains mutants: {names:?}",
+        binary.display()
+    );
+    Ok(())
+}
+
+/// Checks that `mutant!` leaves nothing in a build without debug assertions. Release builds take too long for a tier, so this
+/// compiles the macro alone, and each release build checks its own binary.
+pub(crate) fn ensure_compiled_out(project: &Project) -> Result<()> {
+    let binary = project.logs.join("without-mutants");
+    let source = binary.with_extension("rs");
+    let module = project.root.join("protocol/src/mutant.rs");
+    let uses = String::from_iter(
+        MUTANTS
+            .iter()
+            .map(|it| format!("std::hint::black_box(mutant!({:?}));", it.name)),
+    );
+    fs::write(
+        &source,
+        format!("#[path = {module:?}] mod mutant; fn main() {{ {uses} }}"),
+    )?;
+    let mut rustc = Command::new("rustc");
+    rustc
+        .args(["--edition=2024", "-Cdebug-assertions=off", "-o"])
+        .args([&binary, &source]);
+    project
+        .run("mutants-off", &mut rustc)?
+        .ensure_success("cannot compile `mutant!`")?;
+    ensure_no_mutants(project, &binary)
+}
+
 /// A build of `loadgen` that contains all mutants.
 #[derive(Debug)]
 pub(crate) struct MutantRunner<'a> {
@@ -207,7 +243,7 @@ const RUN_SECONDS_MAX: &str = "600";
 
 impl<'a> MutantRunner<'a> {
     pub(crate) fn build(project: &'a Project) -> Result<Self> {
-        let binary = Build::Mutants.binary(project, "loadgen")?;
+        let binary = Build::Plain.binary(project, "loadgen")?;
         let mut list = Command::new(&binary);
         let output = project.run("mutants-list", list.args(["list", "--json"]))?;
         let output = output.ensure_success("cannot list loadgen's scenarios")?;

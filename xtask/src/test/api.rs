@@ -15,8 +15,10 @@ use super::count::Count;
 use crate::project::{Project, parallel_map};
 use crate::tools;
 
+/// The commits of the releases whose Rust API is kept, oldest first.
+pub(super) const RELEASES: [&str; 2] = ["56cd946", "bf4ae28"];
 /// The commit of the latest release.
-const RELEASE: &str = "bf4ae28";
+const RELEASE: &str = RELEASES[RELEASES.len() - 1];
 
 pub(super) fn check(project: &Project) -> Result<Outcome> {
     let mut find = Command::new("git");
@@ -77,46 +79,43 @@ fn released_api(project: &Project) -> Result<PathBuf> {
         return Ok(api);
     }
     let work = project.tools.join("api-work");
-    recreate(&work)?;
+    let source = export(project, RELEASE, &work)?;
+    document(project, &source, &work.join("api"))?;
+    fs::rename(work.join("api"), &api)?;
+    fs::remove_dir_all(&work)?;
+    Ok(api)
+}
+
+/// Unpacks a commit below `work`, and returns the root of its workspace.
+pub(super) fn export(project: &Project, commit: &str, work: &Path) -> Result<PathBuf> {
+    recreate(work)?;
     let archive = work.join("source.tar");
     let mut export = Command::new("git");
     export
-        .args(["archive", "--prefix=source/", RELEASE, "--output"])
+        .args(["archive", "--prefix=source/", commit, "--output"])
         .arg(&archive);
     project
         .run("api export", &mut export)?
         .ensure_success("cannot export the release")?;
     // New modification times keep cargo from reusing the build of an earlier release.
     let mut unpack = Command::new("tar");
-    unpack.arg("-xmf").arg(&archive).arg("-C").arg(&work);
+    unpack.arg("-xmf").arg(&archive).arg("-C").arg(work);
     project
         .run("api unpack", &mut unpack)?
         .ensure_success("cannot unpack the release")?;
-    document(project, &work.join("source"), &work.join("api"))?;
-    fs::rename(work.join("api"), &api)?;
-    fs::remove_dir_all(&work)?;
-    Ok(api)
+    Ok(work.join("source"))
 }
 
 /// Writes one JSON file for each library of the workspace at `root` into `output`.
 fn document(project: &Project, root: &Path, output: &Path) -> Result<()> {
     let manifest = root.join("Cargo.toml");
-    let mut doc = Command::new("cargo");
-    doc.args([
-        "doc",
-        "--quiet",
-        "--locked",
-        "--workspace",
-        "--lib",
-        "--no-deps",
-    ])
-    .arg("--manifest-path")
-    .arg(&manifest)
-    .arg("--target-dir")
-    .arg(&project.target)
-    .env("RUSTDOC", project.root.join("xtask/rustc/rustdoc-json"))
-    // Unlike RUSTDOC, the flags are part of cargo's fingerprint, so that HTML pages do not count as up to date.
-    .env("RUSTDOCFLAGS", "--cfg=api");
+    let mut doc = project.checking_cargo();
+    doc.args(["doc", "--locked", "--workspace", "--lib", "--no-deps"])
+        .arg("--manifest-path")
+        .arg(&manifest)
+        .env("RUSTDOC", project.root.join("xtask/rustc/rustdoc-json"))
+        // Unlike RUSTDOC, the flags are part of cargo's fingerprint, so that HTML pages do not count as up to date.
+        .env("RUSTDOCFLAGS", "--cfg=api");
     if root != project.root {
         // Cargo keeps the artifacts of different wrappers apart. Otherwise both workspaces would overwrite each other's.
         doc.env("RUSTC_WORKSPACE_WRAPPER", "env");
@@ -135,14 +134,14 @@ fn document(project: &Project, root: &Path, output: &Path) -> Result<()> {
         .ensure_success("cannot document the libraries")?;
     recreate(output)?;
     for file in files {
-        let generated = project.target.join("doc").join(&file);
+        let generated = project.check_target().join("doc").join(&file);
         fs::rename(&generated, output.join(&file))
             .with_context(|| format!("move {}", generated.display()))?;
     }
     Ok(())
 }
 
-fn recreate(directory: &Path) -> Result<()> {
+pub(super) fn recreate(directory: &Path) -> Result<()> {
     if directory.exists() {
         fs::remove_dir_all(directory)?;
     }

@@ -1,11 +1,13 @@
-//! `cargo xtask test`: runs the test tiers in sequence and prints one summary line for each.
+//! `cargo xtask test`: runs the test tiers and prints one summary line for each.
 //!
 //! A tier's count comes from the output of its tests. A tier that counted no tests fails, and in CI
 //! so does a tier that could not run. A failed tier does not stop the others.
 
 mod api;
 pub(crate) mod count;
+mod features;
 mod pytest;
+mod released;
 mod tiers;
 
 use std::fmt;
@@ -19,7 +21,7 @@ use clap::builder::FalseyValueParser;
 use crate::project::{Project, Stopwatch};
 use count::Count;
 pub(crate) use tiers::PRODUCT_PATHS;
-use tiers::{CARGO_TEST, PRIVILEGED, TIERS};
+use tiers::{BACKGROUND, CARGO_TEST, PRIVILEGED, RELEASED, TIERS, Tier, WAITING};
 
 /// Options of `cargo xtask test`.
 #[derive(Debug, Args)]
@@ -27,6 +29,9 @@ pub(crate) struct Options {
     /// Run these tiers only.
     #[arg(value_name = "TIER", value_parser = tier_names())]
     tiers: Vec<String>,
+    /// Also run these tiers, which otherwise run only when named.
+    #[arg(long, value_name = "TIER,…", value_delimiter = ',', value_parser = tier_names(), conflicts_with = "tiers")]
+    with: Vec<String>,
     /// Fail if a tier cannot run.
     #[arg(long, env = "CI", value_parser = FalseyValueParser::new())]
     ci: bool,
@@ -63,11 +68,58 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         return Ok(());
     }
     let is_selected = |name: &str| match options.tiers.is_empty() {
-        true => name != CARGO_TEST && !PRIVILEGED.contains(&name),
+        true => {
+            !([CARGO_TEST, RELEASED].contains(&name) || PRIVILEGED.contains(&name))
+                || options.with.iter().any(|t| t == name)
+        }
         false => options.tiers.iter().any(|t| t == name),
     };
+    let (selected, left_out): (Vec<_>, Vec<_>) = TIERS.iter().partition(|t| is_selected(t.name));
+    let (background, rest): (Vec<_>, Vec<_>) = selected
+        .into_iter()
+        .partition(|t| BACKGROUND.contains(&t.name));
+    let (waiting, alone): (Vec<_>, Vec<_>) =
+        rest.into_iter().partition(|t| WAITING.contains(&t.name));
+    // Logs are named after their command, which both threads may run.
+    let beside = Project {
+        logs: project.logs.join("background"),
+        ..project.clone()
+    };
+    std::fs::create_dir_all(&beside.logs)?;
     let mut lines = Vec::new();
-    for tier in TIERS.iter().filter(|t| is_selected(t.name)) {
+    let waited = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // On Linux this affects only the calling thread and the processes that it starts.
+            if !waiting.is_empty()
+                && let Err(error) = rustix::process::nice(19)
+            {
+                eprintln!("xtask: cannot lower the priority of background tiers: {error}");
+            }
+            lines = run_in_sequence(&beside, &background);
+        });
+        run_in_sequence(project, &waiting)
+    });
+    lines.extend(waited);
+    lines.extend(run_in_sequence(project, &alone));
+    if options.tiers.is_empty() {
+        let names = Vec::from_iter(left_out.iter().map(|t| t.name));
+        writeln!(
+            out,
+            "left out, because they run only when named: {}",
+            names.join(" ")
+        )?;
+    }
+    // A tier that was named must run, as in CI.
+    summary(
+        &lines,
+        options.ci || !options.with.is_empty() || !options.tiers.is_empty(),
+        out,
+    )
+}
+
+fn run_in_sequence(project: &Project, tiers: &[&Tier]) -> Vec<SummaryLine> {
+    let mut lines = Vec::new();
+    for tier in tiers {
         eprintln!("xtask: {} …", tier.name);
         let clock = Stopwatch::start();
         let outcome = match (tier.run)(project) {
@@ -82,16 +134,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         eprintln!("xtask: {line}");
         lines.push(line);
     }
-    if options.tiers.is_empty() {
-        writeln!(out, "left out: cargo test --workspace")?;
-        writeln!(
-            out,
-            "left out, because they need root: cargo xtask test {}",
-            PRIVILEGED.join(" ")
-        )?;
-    }
-    // A tier that was named must run, as in CI.
-    summary(&lines, options.ci || !options.tiers.is_empty(), out)
+    lines
 }
 
 /// Prints a line for each tier and the totals. Fails if any tier failed.

@@ -7,10 +7,10 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::count::{self, Count};
-use super::{Outcome, api, pytest};
+use super::{Outcome, api, features, pytest, released};
 use crate::binaries::{Build, ensure_compiled};
 use crate::fuzz::{self, Fuzzer};
-use crate::mutants::{MUTANTS, MutantRunner, mutants_in_binary};
+use crate::mutants::{MUTANTS, MutantRunner, ensure_compiled_out, mutants_in_binary};
 use crate::project::{CommandOutput, KILLED, Project, parallel_map};
 use crate::{tidy, tools};
 
@@ -25,6 +25,25 @@ pub(super) struct Tier {
 
 /// The tier that wraps `cargo test --workspace`. It runs only when it is named.
 pub(super) const CARGO_TEST: &str = "unit+behaviour";
+
+/// The tier that compiles the code of earlier releases. It runs only when it is named.
+pub(super) const RELEASED: &str = "released";
+
+/// Tiers that only compute. They run at the lowest priority, beside those of [`WAITING`].
+pub(super) const BACKGROUND: [&str; 8] = [
+    "format", "tidy", "lint", "deny", "doc", "api", RELEASED, "mutants",
+];
+
+/// Tiers that leave most of a CPU idle, and measure no latency.
+pub(super) const WAITING: [&str; 7] = [
+    "cluster",
+    "kubelet",
+    "kubelet-smoke",
+    "firmware-smoke",
+    "firmware",
+    "real-node",
+    "recordings",
+];
 
 /// Tiers that need root or Docker. They run only when they are named.
 pub(super) const PRIVILEGED: [&str; 6] = [
@@ -53,7 +72,7 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "lint",
         description: "clippy reports no warnings",
-        min_count: 60,
+        min_count: 55,
         run: lint,
     },
     Tier {
@@ -64,7 +83,7 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "deny",
-        description: "licences, bans, sources; one TLS provider",
+        description: "licences, bans, sources; one TLS provider; one set of features for `cargo run` and `cargo test`",
         min_count: 4,
         run: deny,
     },
@@ -79,6 +98,12 @@ pub(super) const TIERS: &[Tier] = &[
         description: "no library crate breaks the API of the latest release",
         min_count: 16,
         run: api::check,
+    },
+    Tier {
+        name: RELEASED,
+        description: "the programs, tests and examples of earlier releases compile with today's libraries (runs only when named)",
+        min_count: 2,
+        run: released::check,
     },
     Tier {
         name: CARGO_TEST,
@@ -125,7 +150,7 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "mutants",
         description: "scenarios catch deliberate defects and pass without them",
-        min_count: 550,
+        min_count: 340,
         run: mutants,
     },
     Tier {
@@ -221,7 +246,7 @@ fn tidy(project: &Project) -> Result<Outcome> {
 }
 
 fn lint(project: &Project) -> Result<Outcome> {
-    let mut clippy = Command::new("cargo");
+    let mut clippy = project.checking_cargo();
     clippy.args([
         "clippy",
         "--quiet",
@@ -235,7 +260,7 @@ fn lint(project: &Project) -> Result<Outcome> {
     ]);
     let output = ensure_compiled(project.run("lint", &mut clippy)?, "clippy reports warnings")?;
     // The workspace enables features of `fleet` that the released pbx-agent is built without.
-    let mut agent = Command::new("cargo");
+    let mut agent = project.checking_cargo();
     agent.args([
         "check",
         "--quiet",
@@ -250,12 +275,13 @@ fn lint(project: &Project) -> Result<Outcome> {
 }
 
 fn doc(project: &Project) -> Result<Outcome> {
-    let mut doc = Command::new("cargo");
+    let mut doc = project.checking_cargo();
     doc.args([
         "doc",
         "--quiet",
         "--workspace",
         "--no-deps",
+        "--keep-going",
         "--message-format=json",
     ])
     .env("RUSTDOCFLAGS", "-D warnings");
@@ -315,8 +341,9 @@ fn deny(project: &Project) -> Result<Outcome> {
             "a crate other than the load generator depends on aws-lc-rs (see above), or cargo tree failed"
         );
     }
+    features::check(project)?;
     Ok(Outcome::Ran(Count {
-        passed: passed + 1,
+        passed: passed + 2,
         failed: 0,
         description: format!("{verdict}, aws-lc-rs in the load generator only"),
     }))
@@ -437,8 +464,8 @@ fn fuzz(project: &Project) -> Result<Outcome> {
     }))
 }
 
-/// Seeds per scenario for the runs without a mutant.
-const BASELINE_SEEDS: u64 = 50;
+/// Seeds per scenario for the runs without a mutant. `cargo xtask prove truth` runs more.
+const BASELINE_SEEDS: u64 = 10;
 
 fn mutants(project: &Project) -> Result<Outcome> {
     let runner = MutantRunner::build(project)?;
@@ -447,13 +474,7 @@ fn mutants(project: &Project) -> Result<Outcome> {
         included == MUTANTS.len(),
         "the mutant build contains only {included} of the mutants"
     );
-    for binary in ["loadgen", "mock-portal", "pbx-agent", "opensource-agent"] {
-        let mutant_names = mutants_in_binary(project, &Build::Plain.binary(project, binary)?)?;
-        ensure!(
-            mutant_names.is_empty(),
-            "{binary} contains mutants: {mutant_names:?}"
-        );
-    }
+    ensure_compiled_out(project)?;
     let scenarios = runner.scenarios();
     let mut failures = Vec::new();
     for scenario in scenarios {

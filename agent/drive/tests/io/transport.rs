@@ -1,26 +1,22 @@
 //! Tests the transport against a scripted server: results, the number of requests sent and observer
 //! events.
 
-#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
 use std::net::IpAddr;
 use std::time::Duration;
 
+use crate::portal::{Server, ServerAction, http_response, ok};
 use agent_drive::{
     BaseUrl, Connection, Exchange, Failure, Observer, RawResponse, Settings, TimeoutMode, Timeouts,
     Transport,
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
-use portal::{Server, ServerAction, http_response, ok};
 use protocol::dialect::Dialect;
 use protocol::limits::BODY_BYTES_MAX;
 use record::Outcome;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
-
-mod portal;
 
 const LONG: Timeouts = Timeouts {
     connect: Duration::from_secs(10),

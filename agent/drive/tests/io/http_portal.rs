@@ -5,11 +5,11 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::portal::{Server, ServerAction, http_response, ok};
 use agent_core::machine::{Action, Call, Input, KeyHandle, Machine, Stamp, Unreachable, Wake};
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now};
 use agent_drive::{CallRecord, DialectHeaders, HttpPortal, Meter, Signer, Timeouts, Transport};
-use portal::{Server, ServerAction, http_response, ok};
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
@@ -21,8 +21,6 @@ use protocol::seal::SealingSecretKey;
 use protocol::sign::{Signature, SigningKey, VerifyingKey, canonical};
 use protocol::time::UnixSeconds;
 use tokio::time::Instant;
-
-mod portal;
 
 const LONG: Timeouts = Timeouts {
     connect: Duration::from_secs(10),

@@ -3,11 +3,7 @@
 //! It has no portal logic. It reads each request, records it for the test and performs the next
 //! scripted action.
 
-#![allow(
-    dead_code,
-    clippy::allow_attributes,
-    reason = "each test file uses only part of this module"
-)]
+#![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

@@ -1,0 +1,6 @@
+//! Tests of the driver and its transport.
+
+mod driver;
+mod http_portal;
+mod portal;
+mod transport;

@@ -1,0 +1,5 @@
+//! Tests of whole runs. Those that measure their own process are separate binaries.
+
+mod faults;
+mod herds;
+mod node_faults;

@@ -1,0 +1,97 @@
+//! The `released` tier: compiles code that was written against each release with today's libraries. Unlike `api`, it notices a
+//! changed type and a call that became ambiguous.
+//!
+//! In a copy of the workspace, the release's tests, examples and programs replace today's.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
+use cargo_metadata::{MetadataCommand, Package};
+
+use super::Outcome;
+use super::api::{RELEASES, export, recreate};
+use super::count::Count;
+use crate::binaries::ensure_compiled;
+use crate::project::Project;
+
+/// Packages whose `src` uses the libraries as any other program would.
+const PROGRAMS: [&str; 3] = ["loadgen", "pbx-agent", "opensource-agent"];
+
+pub(super) fn check(project: &Project) -> Result<Outcome> {
+    let work = project.target.join("xtask/released");
+    let copy = work.join("workspace");
+    recreate(&copy)?;
+    let script = r#"git ls-files -z --cached --others --exclude-standard | xargs -0 cp --archive --parents -t "$0""#;
+    project
+        .run(
+            "released copy",
+            Command::new("sh").args(["-c", script]).arg(&copy),
+        )?
+        .ensure_success("cannot copy the workspace")?;
+    let current = packages(&copy)?;
+    for release in RELEASES {
+        let source = export(project, release, &work.join(release))?;
+        for old in packages(&source)? {
+            let new = current
+                .iter()
+                .find(|it| it.name == old.name)
+                .with_context(|| format!("the released crate {} is gone", old.name))?;
+            let program = PROGRAMS.contains(&old.name.as_str()).then_some("src");
+            for directory in ["tests", "examples"].into_iter().chain(program) {
+                let [from, to] = [&old, new].map(|it| it.manifest_path.with_file_name(directory));
+                // A manifest may name examples that the release did not have.
+                if from.exists() || directory == "tests" {
+                    replace(from.as_ref(), to.as_ref())?;
+                }
+            }
+        }
+        // The tests include modules from there.
+        replace(&source.join("e2e"), &copy.join("e2e"))?;
+        let mut check = project.checking_cargo();
+        check
+            .args([
+                "check",
+                "--quiet",
+                "--keep-going",
+                "--message-format=json",
+                "--workspace",
+                "--bins",
+                "--examples",
+                "--test=*",
+            ])
+            .arg("--manifest-path")
+            .arg(copy.join("Cargo.toml"))
+            .env(
+                "RUSTC_WORKSPACE_WRAPPER",
+                project.root.join("xtask/rustc/released"),
+            );
+        ensure_compiled(
+            project.run(&format!("released {release}"), &mut check)?,
+            &format!("code of {release} no longer compiles"),
+        )?;
+    }
+    Ok(Outcome::Ran(Count {
+        passed: RELEASES.len(),
+        failed: 0,
+        description: format!("releases: {}", RELEASES.join(", ")),
+    }))
+}
+
+fn packages(root: &Path) -> Result<Vec<Package>> {
+    Ok(MetadataCommand::new()
+        .manifest_path(root.join("Cargo.toml"))
+        .no_deps()
+        .exec()?
+        .packages)
+}
+
+/// Replaces a directory. If `from` does not exist, `to` is left empty.
+fn replace(from: &Path, to: &Path) -> Result<()> {
+    recreate(to)?;
+    if from.exists() {
+        fs::rename(from, to).with_context(|| format!("move {}", from.display()))?;
+    }
+    Ok(())
+}
