@@ -43,7 +43,9 @@ def kubelet(kube: Kube, name: str) -> None:
     kube.patch(f"{LEASES.format('kube-node-lease')}/{name}", spec={"renewTime": now()})
     for pod in kube.get("/api/v1/pods")["items"]:
         if "deletionTimestamp" in pod["metadata"]:
-            kube.delete("/api/v1/namespaces/{namespace}/pods/{name}".format(**pod["metadata"]))
+            # A new pod may have taken the name since the listing. A failed deletion is repeated in the next round.
+            options = {"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}}
+            kube.request("DELETE", "/api/v1/namespaces/{namespace}/pods/{name}".format(**pod["metadata"]), options)
 
 
 def define_helm(kube: Kube, is_old: bool = False) -> None:
