@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Mutex;
 
 use anyhow::{Context, Result};
 
@@ -230,6 +231,9 @@ fn cargo(project: &Project, tool: &CargoTool) -> Result<PathBuf> {
 /// Creates or reuses a virtual environment and returns its interpreter. Requires `python3` with
 /// `venv`.
 pub(crate) fn python(project: &Project, environment: &PythonEnvironment) -> Result<PathBuf> {
+    // Tiers that run side by side share environments.
+    static INSTALLING: Mutex<()> = Mutex::new(());
+    let _guard = INSTALLING.lock();
     let home = project.tools.join(environment.home);
     let binary = home.join("bin/python");
     let stamp = home.join("packages");

@@ -11,7 +11,7 @@ expect = [{ enrolled = { at_least = "all" } }]
 
 [[timeline]]
 at = "10s"
-do.set_document = { release = "2026.10.1", population = "edge" }
+do.set_document = { release = "2026.11.1", agent_version = "1.4.0", population = "edge" }
 
 [[timeline]]
 at = "20s"

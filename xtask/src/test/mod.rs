@@ -75,32 +75,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         false => options.tiers.iter().any(|t| t == name),
     };
     let (selected, left_out): (Vec<_>, Vec<_>) = TIERS.iter().partition(|t| is_selected(t.name));
-    let (background, rest): (Vec<_>, Vec<_>) = selected
-        .into_iter()
-        .partition(|t| BACKGROUND.contains(&t.name));
-    let (waiting, alone): (Vec<_>, Vec<_>) =
-        rest.into_iter().partition(|t| WAITING.contains(&t.name));
-    // Logs are named after their command, which both threads may run.
-    let beside = Project {
-        logs: project.logs.join("background"),
-        ..project.clone()
-    };
-    std::fs::create_dir_all(&beside.logs)?;
-    let mut lines = Vec::new();
-    let waited = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            // On Linux this affects only the calling thread and the processes that it starts.
-            if !waiting.is_empty()
-                && let Err(error) = rustix::process::nice(19)
-            {
-                eprintln!("xtask: cannot lower the priority of background tiers: {error}");
-            }
-            lines = run_in_sequence(&beside, &background);
-        });
-        run_in_sequence(project, &waiting)
-    });
-    lines.extend(waited);
-    lines.extend(run_in_sequence(project, &alone));
+    let lines = run_all(project, selected)?;
     if options.tiers.is_empty() {
         let names = Vec::from_iter(left_out.iter().map(|t| t.name));
         writeln!(
@@ -115,6 +90,42 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         options.ci || !options.with.is_empty() || !options.tiers.is_empty(),
         out,
     )
+}
+
+/// Runs the tiers that can share the machine side by side, and then the others.
+fn run_all(project: &Project, mut tiers: Vec<&Tier>) -> Result<Vec<SummaryLine>> {
+    let mut take =
+        |names: &[&str]| Vec::from_iter(tiers.extract_if(.., |t| names.contains(&t.name)));
+    let (background, [clusters, nodes]) = (take(&BACKGROUND), WAITING.map(&mut take));
+    let run_group = |name: &str, tiers: &[&Tier], niceness: i32| -> Result<Vec<SummaryLine>> {
+        // On Linux this affects only the calling thread and the processes that it starts.
+        rustix::process::nice(niceness)?;
+        // Logs are named after their command, which several groups may run.
+        let project = Project {
+            logs: project.logs.join(name),
+            ..project.clone()
+        };
+        std::fs::create_dir_all(&project.logs)?;
+        Ok(run_in_sequence(&project, tiers))
+    };
+    let groups = std::thread::scope(|scope| {
+        [
+            scope.spawn(|| run_group("background", &background, 10)),
+            scope.spawn(|| run_group("clusters", &clusters, 0)),
+            scope.spawn(|| run_group("nodes", &nodes, 0)),
+        ]
+        .map(|group| {
+            group
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    });
+    let mut lines = Vec::new();
+    for group in groups {
+        lines.extend(group?);
+    }
+    lines.extend(run_in_sequence(project, &tiers));
+    Ok(lines)
 }
 
 fn run_in_sequence(project: &Project, tiers: &[&Tier]) -> Vec<SummaryLine> {

@@ -29,20 +29,16 @@ pub(super) const CARGO_TEST: &str = "unit+behaviour";
 /// The tier that compiles the code of earlier releases. It runs only when it is named.
 pub(super) const RELEASED: &str = "released";
 
-/// Tiers that only compute. They run at the lowest priority, beside those of [`WAITING`].
+/// Tiers that only compute. They run at a low priority, beside those of [`WAITING`].
 pub(super) const BACKGROUND: [&str; 8] = [
     "format", "tidy", "lint", "deny", "doc", "api", RELEASED, "mutants",
 ];
 
-/// Tiers that leave most of a CPU idle, and measure no latency.
-pub(super) const WAITING: [&str; 7] = [
-    "cluster",
-    "kubelet",
-    "kubelet-smoke",
-    "firmware-smoke",
-    "firmware",
-    "real-node",
-    "recordings",
+/// Two sequences of tiers that need less than one CPU each, and run side by side. Tiers in neither list run alone, because they
+/// measure latencies or need both CPUs.
+pub(super) const WAITING: [&[&str]; 2] = [
+    &["cluster", "kubelet", "kubelet-smoke"],
+    &["firmware-smoke", "firmware", "real-node", "recordings"],
 ];
 
 /// Tiers that need root or Docker. They run only when they are named.
