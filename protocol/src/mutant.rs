@@ -36,7 +36,8 @@ pub fn choose(name: String) {
 /// Whether the named mutant is active.
 #[cfg(any(debug_assertions, mutants))]
 #[doc(hidden)]
-#[inline]
+// Inlined comparisons would remove the names by which `xtask` finds mutants in a binary.
+#[inline(never)]
 pub fn is(name: &str) -> bool {
     CHOSEN.get().is_some_and(|chosen| chosen == name)
 }

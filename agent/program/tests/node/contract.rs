@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::sync::{Arc, Mutex};
 
+use agent_core::internal::TaskRunner as _;
 use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::{Journal, Ledger, Recorded, StepRecord, Work};
 use agent_core::machine::{Evidence, KeyHandle};
@@ -21,7 +22,6 @@ use agent_core::pbx::task::{
     Account, AccountName, Bucket, DeletionTarget, DropIns, KeySlot, Program, RestoreSource,
     Secrets, StopReason, SubjectHash,
 };
-use agent_core::port::Host as _;
 use agent_core::time::Monotonic;
 use agent_drive::files::Root;
 use agent_drive::tls::Trust;
@@ -73,7 +73,7 @@ tasks! {
     WriteDropIns LookAtAddons LetGoOfManifests ApplyAddon EmptyPlatform DeleteAddon SaveSnapshot ConfirmSnapshot
     ResetRestore ForgetStaleNodes PromoteKeys FetchProgram CheckProgram KeepProgram ArmRollback SwapPrograms CommitProgram
     EnsureAccount RequestToken SealKubeconfig ListAccounts DeleteAccounts ListBucket CollectDiagnostics ClearDatastore
-    InspectNode FetchImage StageSlot Reboot CheckHealth Commit Cordon Uncordon Drain Evict ConfirmGone DeleteNode
+    InspectNode FetchImage StageSlot Reboot CheckHealth Commit Cordon Uncordon Drain PreviewDrain Evict ConfirmGone DeleteNode
 }
 
 /// A point at which a task is interrupted.
@@ -145,7 +145,7 @@ impl Host for RealHost<'_> {
         };
         let result = self.lab.runtime.block_on(async {
             tokio::select! {
-                result = self.node.perform(task, |_| {}) => Some(result),
+                result = self.node.perform_task(task, |_| {}) => Some(result),
                 () = reboot => None,
             }
         });
@@ -170,7 +170,7 @@ impl Host for RealHost<'_> {
     }
 
     fn evidence(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
-        self.lab.runtime.block_on(self.node.probe(task))
+        self.lab.runtime.block_on(self.node.probe_task(task))
     }
 
     fn add_other_server(&mut self, serves: bool) {
@@ -215,28 +215,28 @@ impl SimulatedHost {
 
 impl Host for SimulatedHost {
     fn perform(&mut self, task: &Recorded<Task>) -> Result<TaskOutput, String> {
-        let cost_ms = self.host.begin(task.record(), task, self.now);
+        let cost_ms = self.host.begin_internal(task.record(), task, self.now);
         self.now = self.now.plus_ms(cost_ms);
-        match self.host.finish(task.record(), task, self.now) {
+        match self.host.finish_internal(task.record(), task, self.now) {
             TaskOutcome::Told(result) => result.map_err(|failure| failure.message),
             TaskOutcome::WentDown => Err(REBOOTED.to_owned()),
         }
     }
 
     fn interrupt(&mut self, task: &Recorded<Task>, point: &InterruptPoint<'_>) {
-        self.host.begin(task.record(), task, self.now);
+        self.host.begin_internal(task.record(), task, self.now);
         let interruption = Interruption {
             effects: point.effects,
             fall: CrashScope::Program,
         };
         let applied = self
             .host
-            .interrupt(task.record(), task, interruption, self.now);
+            .interrupt_internal(task.record(), task, interruption, self.now);
         assert_eq!(applied, point.effects, "{}", point.blocked_path);
     }
 
     fn evidence(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
-        self.host.probe(task.record(), task)
+        self.host.probe_internal(task.record(), task)
     }
 
     fn add_other_server(&mut self, serves: bool) {
