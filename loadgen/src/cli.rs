@@ -221,8 +221,8 @@ pub(crate) enum Command {
     /// Compare two results, and optionally fail on a regression.
     #[command(after_help = crate::compare::EXAMPLES)]
     Compare(crate::compare::Options),
-    /// Check that a portal follows the protocol.
-    #[command(after_help = crate::conformance::EXAMPLES)]
+    /// Check that a portal or an agent follows the protocol.
+    #[command(after_help = format!("{}\n\n{}", crate::conformance::EXAMPLES, crate::conformance::EXIT_CODES))]
     Conformance(crate::conformance::Options),
     /// Show one agent's exchanges with a portal, and propose its dialect.
     #[command(after_help = crate::probe::EXAMPLES)]
@@ -263,6 +263,10 @@ pub(crate) struct ViewOptions {
 
 /// Options of `loadgen run`.
 #[derive(Debug, Args)]
+#[command(
+mut_arg("command", |it| it.conflicts_with_all(["target", "shard", "shards"])),
+mut_group("BuildArgs", |it| it.requires("command"))
+)]
 pub(crate) struct LiveRunOptions {
     #[command(flatten)]
     pub run: console::options::RunOptions,
@@ -291,6 +295,11 @@ pub(crate) struct LiveRunOptions {
     pub metrics: Option<std::net::SocketAddr>,
     #[command(flatten)]
     pub screen: ScreenOptions,
+    #[command(flatten)]
+    pub build: Box<crate::agent_build::BuildArgs>,
+    /// The populations that run --command, separated by commas [default: all].
+    #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "command", help_heading = crate::agent_build::HEADING)]
+    pub population: Vec<String>,
     /// For tests: make the dashboard panic at this second of the run, to check that the terminal is
     /// restored.
     #[cfg(debug_assertions)]

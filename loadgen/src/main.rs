@@ -1,6 +1,7 @@
 //! The `loadgen` binary: arguments, wiring and output. Fleets run in the `fleet` crate, and verdicts come from `scenario` and
 //! `record`.
 
+mod agent_build;
 mod capacity;
 mod check;
 mod cli;

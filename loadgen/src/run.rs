@@ -6,6 +6,7 @@ use command_line::LogFormat;
 use console::Usage;
 use console::mode::Mode;
 use console::run::Frontend;
+use fleet::internal::prepare_processes;
 use fleet::worker::Program;
 use record::Exit;
 
@@ -56,5 +57,11 @@ pub(crate) fn run(
             abort_on_failure: options.abort_on_failure,
         },
     };
-    console::run::run_as(mode, options.run, frontend)
+    if options.build.command.is_none() {
+        return console::run::run_as(mode, options.run, frontend);
+    }
+    let (build, populations) = ((*options.build).into(), options.population);
+    let prepare =
+        move |scenario, options, _: &_| prepare_processes(scenario, options, build, &populations);
+    console::run::run_prepared_by(Box::new(prepare), mode, options.run, frontend)
 }

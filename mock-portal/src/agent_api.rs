@@ -231,7 +231,7 @@ impl AgentApi {
             }
         }
         guard.disarm();
-        let now = self.clock.now();
+        let now = flight.now();
         let handle_request = |now| self.portal.respond(&raw, now);
         let (decision, changes) = match &mut triggered {
             None => handle_request(now),
@@ -246,7 +246,7 @@ impl AgentApi {
             Ok(()) => decision,
             Err(error) => persist_error_response(decision, error),
         };
-        let now = self.clock.now();
+        let now = flight.now();
         let mut encoded = decision.encode(&self.dialect);
         if let Some(triggered) = &mut triggered {
             triggered.corrupt(&self.portal, &mut encoded, now);
@@ -259,6 +259,7 @@ impl AgentApi {
         if let Some(body) = &body_bytes {
             flight.flag(&mut outcome, body, &self.dialect);
         }
+        flight.record_response(&encoded, decision.success_body(), triggered.as_ref());
         flight.finish(outcome);
 
         let mut response = to_http_response(encoded);
@@ -367,13 +368,19 @@ impl AgentApi {
             self.check_ins.count(status);
         }
         self.latencies.record(endpoint, flight.elapsed());
-        let outcome = Outcome {
+        let mut outcome = Outcome {
             status: encoded.status,
             code,
             proven: explanation.is_none(),
             explanation,
             ..Outcome::default()
         };
+        flight.flag(
+            &mut outcome,
+            body_bytes.as_deref().unwrap_or_default(),
+            &self.dialect,
+        );
+        flight.record_response(&encoded, None, triggered.as_ref());
         flight.finish(with_faults(outcome, triggered.as_ref()));
         let mut response = to_http_response(encoded);
         let script = triggered.as_ref().and_then(RequestFaults::script);
@@ -421,7 +428,7 @@ impl AgentApi {
     /// because its framing may be invalid.
     fn reject_http(
         &self,
-        flight: Flight<'_>,
+        mut flight: Flight<'_>,
         endpoint: Option<Endpoint>,
         explanation: Explanation,
     ) -> Response<Full<Bytes>> {
@@ -440,8 +447,10 @@ impl AgentApi {
             content: Content::Refused(Box::new(rejection)),
         };
         self.portal.count(&decision);
+        let encoded = decision.encode(&self.dialect);
+        flight.record_response(&encoded, None, None);
         flight.finish(Outcome::of(&decision, &self.dialect));
-        to_http_response(decision.encode(&self.dialect))
+        to_http_response(encoded)
     }
 
     fn endpoint(&self, head: &Parts, target: &str) -> Option<Endpoint> {

@@ -26,6 +26,8 @@ pub mod clock;
 pub mod connection_gate;
 pub mod control_api;
 mod deprecated;
+#[doc(hidden)]
+pub mod internal;
 pub mod journal;
 pub mod keys;
 pub mod latency;

@@ -27,6 +27,7 @@ use crate::agent_api::{AgentApi, CheckIns, Peer, Profile, Wiring};
 use crate::clock::Clock;
 use crate::connection_gate::ConnectionGate;
 use crate::control_api::{self, ControlApi, LabToken};
+use crate::internal::tap::Tap;
 use crate::journal::{Capacity, Journal};
 use crate::latency::Latencies;
 use crate::proxy::Proxy;
@@ -235,8 +236,10 @@ impl Server {
                 .and_then(Certificate::ca_pem)
                 .map(str::to_owned),
             release_keys: portal.control(clock.now()).release_keys(),
-            agents: agent_service.start(agents),
-            lab: start_lab(lab, router, config.patience),
+            agents: agent_service.start(agents, None),
+            taps: Vec::new(),
+            routers: Vec::new(),
+            lab: start_router(lab, router, None, config.patience),
             agents_address,
             agent_service,
             portal,
@@ -288,6 +291,8 @@ pub struct RunningServer {
     agent_service: AgentService,
     agents: ListenerTask,
     lab: ListenerTask,
+    taps: Vec<(SocketAddr, Arc<Tap>, ListenerTask)>,
+    routers: Vec<ListenerTask>,
 }
 
 /// The ready line that the binary prints. Scripts depend on this format.
@@ -386,6 +391,9 @@ impl RunningServer {
     /// running, and the call can be retried.
     pub async fn restart(&mut self, with_data: bool) -> Result<(), BindError> {
         self.agents.stop(Phase::Killed).await;
+        for (.., task) in &mut self.taps {
+            task.stop(Phase::Killed).await;
+        }
         // Clear the state only after the listener has stopped, so that every answered request has
         // been counted.
         if !with_data {
@@ -395,9 +403,45 @@ impl RunningServer {
             let _ = self.persist(&changes).await;
         }
         let listener = serve::listen(self.agents_address)?;
-        self.agents = self.agent_service.start(listener);
+        self.agents = self.agent_service.start(listener, None);
+        for (address, tap, task) in &mut self.taps {
+            *task = self
+                .agent_service
+                .start(serve::listen(*address)?, Some(Arc::clone(tap)));
+        }
         tracing::info!(address = %self.agents_address, with_data, "restarted");
         Ok(())
+    }
+
+    /// Opens another listener of the agent API, and returns its address.
+    #[doc(hidden)]
+    pub fn open_tap(&mut self, requested: SocketAddr, tap: Tap) -> Result<SocketAddr, BindError> {
+        let (listener, tap) = (serve::listen(requested)?, Arc::new(tap));
+        let address = address(&listener, requested);
+        let task = self.agent_service.start(listener, Some(Arc::clone(&tap)));
+        self.taps.push((address, tap, task));
+        Ok(address)
+    }
+
+    /// Serves `router` on a free port for as long as the portal runs, and returns its URL.
+    #[doc(hidden)]
+    pub fn serve_router(
+        &mut self,
+        ip: IpAddr,
+        router: axum::Router,
+        with_tls: bool,
+    ) -> Result<String, BindError> {
+        let listener = serve::listen((ip, 0).into())?;
+        let tls = self.agent_service.tls.clone().filter(|_| with_tls);
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let url = format!("{scheme}://{}", address(&listener, (ip, 0).into()));
+        self.routers.push(start_router(
+            listener,
+            router,
+            tls,
+            self.agent_service.timeouts,
+        ));
+        Ok(url)
     }
 
     /// Stops both listeners gracefully. In-flight requests get at most 5 s to finish.
@@ -443,7 +487,7 @@ struct AgentService {
 }
 
 impl AgentService {
-    fn start(&self, listener: TcpListener) -> ListenerTask {
+    fn start(&self, listener: TcpListener, tap: Option<Arc<Tap>>) -> ListenerTask {
         let (phase, phase_receiver) = watch::channel(Phase::Serving);
         let listener_config = ListenerConfig {
             tls: self.tls.clone(),
@@ -456,10 +500,14 @@ impl AgentService {
         let service = move |progress: Arc<Progress>| {
             let api = Arc::clone(&api);
             let proxied = proxy.as_ref().map(Proxy::accept);
+            let tap = tap.clone();
             service_fn(move |mut request: Request<Incoming>| {
                 let content_length_line = progress.request_begins();
                 if let Some(peer) = progress.peer() {
                     request.extensions_mut().insert(Peer(peer));
+                }
+                if let Some(tap) = &tap {
+                    request.extensions_mut().insert(Arc::clone(tap));
                 }
                 let (api, progress) = (Arc::clone(&api), Arc::clone(&progress));
                 let proxied = proxied.clone();
@@ -488,14 +536,15 @@ impl AgentService {
     }
 }
 
-fn start_lab(
+fn start_router(
     listener: TcpListener,
     router: axum::Router,
+    tls: Option<Arc<ServerConfig>>,
     timeouts: ConnectionTimeouts,
 ) -> ListenerTask {
     let (phase, phase_receiver) = watch::channel(Phase::Serving);
     let listener_config = ListenerConfig {
-        tls: None,
+        tls,
         patience: timeouts,
         connections: Arc::default(),
         faults: ConnectionFaults::default(),

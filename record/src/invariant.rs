@@ -17,12 +17,13 @@ pub const NAMES: [&str; 13] = [
     "single-leader",
 ];
 
-/// The names of the invariants of a portal's content, whose numbers follow those of [`NAMES`]. A scenario cannot require them.
-const CONTENT_NAMES: [&str; 4] = [
+/// The names of the invariants of a portal's content and of agent processes, whose numbers follow those of [`NAMES`]. A scenario cannot require them.
+const OTHER_NAMES: [&str; 5] = [
     "document-content",
     "generation-order",
     "operation-content",
     "acknowledged-stored",
+    "valid-requests",
 ];
 
 /// The start of a note about content that a run could not check.
@@ -32,7 +33,7 @@ pub const UNCHECKED: &str = "unchecked: ";
 pub fn name(number: u8) -> &'static str {
     NAMES
         .iter()
-        .chain(&CONTENT_NAMES)
+        .chain(&OTHER_NAMES)
         .nth(usize::from(number).wrapping_sub(1))
         .unwrap_or(&"unknown")
 }

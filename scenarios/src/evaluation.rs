@@ -51,6 +51,7 @@ impl Scenario {
             .map(|reason| format!("stopped early: {reason}"));
         step_problems.splice(..0, stopped);
         let mut required = self.required_invariants(portal_kind_of(result));
+        let untested = self.processes.untested(&required);
         required.retain(|invariant| skips.invariant(*invariant).is_none());
         let mut findings = Findings {
             interrupted: interrupted(result),
@@ -99,7 +100,11 @@ impl Scenario {
             decision
                 .reason
                 .push_str(&caveats(result, skipped, unchecked_content));
-            for clause in failures::describe(result).iter().chain(&slowdown) {
+            for clause in failures::describe(result)
+                .iter()
+                .chain(&slowdown)
+                .chain(&untested)
+            {
                 decision.reason.push_str(&format!("; {clause}"));
             }
             if let [first, rest @ ..] = &audit.warnings[..] {
@@ -160,7 +165,10 @@ impl Scenario {
                 let name = &injection.rule.name;
                 let is_never_active = audit.never_active.contains_key(name);
                 execution.struck = if !injection.rule.fault.is_counted() {
-                    (is_never_active || !with_refusals.contains(name)).then_some(0)
+                    // The refused connections of a process are not visible.
+                    let has_missed =
+                        !with_refusals.contains(name) && self.processes.populations.is_empty();
+                    (is_never_active || has_missed).then_some(0)
                 } else if is_never_active && audit.shared_names.contains(name) {
                     Some(0)
                 } else {

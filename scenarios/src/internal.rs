@@ -4,12 +4,14 @@
 
 pub(crate) mod expect;
 pub(crate) mod fault;
+mod processes;
 pub(crate) mod scenario;
 pub(crate) mod skip;
 pub(crate) mod timeline;
 
 pub use self::expect::{Expectation, Expected};
 pub use self::fault::{ActiveRule, Fault, FaultRule, FaultRules, Injection, TriggeredFault, When};
+pub use self::processes::Processes;
 pub use self::scenario::{NoScalableExpectation, Scenario};
 pub use self::skip::Skips;
 pub use self::timeline::{Action, TimelineEntry};

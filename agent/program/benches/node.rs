@@ -4,9 +4,6 @@
 #![expect(clippy::unwrap_used, reason = "a panic is how a benchmark fails")]
 
 #[expect(dead_code, reason = "only the node tests use all of this module")]
-#[path = "../tests/node/kubernetes.rs"]
-mod kubernetes;
-#[expect(dead_code, reason = "only the node tests use all of this module")]
 #[path = "../tests/node/lab.rs"]
 mod lab;
 #[cfg(feature = "lab")]

@@ -9,15 +9,11 @@
     reason = "includes a module of the node tests, which unwrap"
 )]
 
-#[expect(dead_code, reason = "only the node tests use all of this module")]
-#[path = "../tests/node/kubernetes.rs"]
-mod kubernetes;
-
 use std::io::Write as _;
 
 use anyhow::Context as _;
 use axum::routing::get;
-use kubernetes::Kubernetes;
+use mock_portal::internal::kubernetes::Kubernetes;
 use tokio::net::TcpListener;
 
 #[tokio::main(flavor = "current_thread")]

@@ -32,6 +32,14 @@ fn build_setting(name: &str, compiled: Option<&'static str>) -> Option<Cow<'stat
     from_env.or(compiled.map(Cow::Borrowed))
 }
 
+/// Activates the defect named by `PBX_AGENT_MUTANT`.
+#[cfg(all(feature = "lab", debug_assertions))]
+pub(crate) fn choose_mutant() {
+    if let Some(name) = build_setting("PBX_AGENT_MUTANT", None) {
+        protocol::mutant::choose(name.into_owned());
+    }
+}
+
 /// The target architecture.
 pub(crate) const ARCH: Arch = match cfg!(target_arch = "aarch64") {
     true => Arch::Arm64,

@@ -56,6 +56,8 @@ impl From<StateError> for Failure {
 }
 
 fn main() -> ExitCode {
+    #[cfg(all(feature = "lab", debug_assertions))]
+    build::choose_mutant();
     let cli: Cli = match command_line::parse(FAILED) {
         Ok(cli) => cli,
         Err(exit) => return exit,

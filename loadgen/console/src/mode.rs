@@ -2,7 +2,7 @@
 
 use fleet::capacity::{Event, Plan, Settings};
 use fleet::distributed::{PreparedShard, Start, prepare_shard_internal};
-use fleet::run::{ExternalOptions, NotStarted, Options, PreparedRun, Run, prepare_with_internal};
+use fleet::run::{ExternalOptions, NotStarted, Options, PreparedRun, Run};
 use protocol::time::Timestamp;
 use record::evaluation::grouped;
 use record::series::Gauge;
@@ -32,17 +32,22 @@ pub(crate) enum Ready {
     Shard(PreparedShard, Timestamp),
 }
 
+#[doc(hidden)]
+pub type Preparer =
+    Box<dyn FnOnce(Scenario, Options, &ExternalOptions) -> Result<PreparedRun, NotStarted> + Send>;
+
 impl Mode {
     /// Prepares the run, and prints its preflight lines.
     pub(crate) fn prepare(
         self,
+        preparer: Preparer,
         scenario: Scenario,
         options: Options,
         external: &ExternalOptions,
     ) -> Result<Ready, NotStarted> {
         let (ready, extra_lines) = match self {
             Self::Whole { abort_on_failure } => {
-                let prepared = prepare_with_internal(scenario, options, external)?;
+                let prepared = preparer(scenario, options, external)?;
                 let prepared = if abort_on_failure {
                     prepared.abort_on_failure()
                 } else {
@@ -61,10 +66,7 @@ impl Mode {
                 let (plan, scenario, lines) = Plan::new_internal(scenario, settings)
                     .map_err(|it| NotStarted::Usage(vec![it.to_string()]))?;
                 (
-                    Ready::Whole(
-                        prepare_with_internal(scenario, options, external)?
-                            .search(plan, print_event),
-                    ),
+                    Ready::Whole(preparer(scenario, options, external)?.search(plan, print_event)),
                     lines,
                 )
             }

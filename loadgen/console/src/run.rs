@@ -29,6 +29,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::Usage;
 pub use crate::interrupts::{Interrupts, SignalEffect, raise_interrupt};
 use crate::mode::Mode;
+use crate::mode::Preparer;
 use crate::options::{RunOptions, fleet_options};
 use crate::output::{self, one_line, print_diagnostic, print_line};
 pub use crate::preparation::{prepare, unless_interrupted};
@@ -83,7 +84,26 @@ where
 ///
 /// # Errors
 /// If the options or the scenario are invalid.
-pub fn run_as<S>(mode: Mode, mut options: RunOptions, frontend: Frontend<S>) -> Result<Exit, Usage>
+pub fn run_as<S>(mode: Mode, options: RunOptions, frontend: Frontend<S>) -> Result<Exit, Usage>
+where
+    S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
+{
+    run_prepared_by(
+        Box::new(fleet::run::prepare_with_internal),
+        mode,
+        options,
+        frontend,
+    )
+}
+
+/// Like [`run_as`], with the caller's preparation of a run that is not a shard.
+#[doc(hidden)]
+pub fn run_prepared_by<S>(
+    preparer: Preparer,
+    mode: Mode,
+    mut options: RunOptions,
+    frontend: Frontend<S>,
+) -> Result<Exit, Usage>
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
@@ -101,7 +121,16 @@ where
         (None, true) => Destination::Generated,
         (None, false) => Destination::Discard,
     };
-    let starting = move || start(mode, scenario, fleet_options, &external, destination);
+    let starting = move || {
+        start(
+            preparer,
+            mode,
+            scenario,
+            fleet_options,
+            &external,
+            destination,
+        )
+    };
     let Some((started, (mut interrupts, runtime))) = prepare(listener, &token_command, starting)
     else {
         return Ok(interrupted_before_start(json));
@@ -170,6 +199,7 @@ pub fn create_listener() -> Result<(Interrupts, Runtime), String> {
 
 /// Starts the run after its preflight checks have passed and its result directory exists.
 fn start(
+    preparer: Preparer,
     mode: Mode,
     scenario: Scenario,
     options: Options,
@@ -188,7 +218,7 @@ fn start(
         }
         Destination::Discard => {}
     }
-    let prepared = mode.prepare(scenario, options, external)?;
+    let prepared = mode.prepare(preparer, scenario, options, external)?;
     let out = match destination {
         Destination::Explicit(out) => {
             Some(create_result_directory(Some(out), &name).map_err(preflight_error)?)

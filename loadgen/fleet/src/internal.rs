@@ -9,6 +9,15 @@ use record::{Decision, Micros};
 use scenario::ValidationErrors;
 use scenario::internal::NoScalableExpectation;
 
+#[cfg(feature = "portal")]
+pub use crate::{
+    live::conformance::agent::{
+        AgentCase, AgentSuite, SuiteEvent, SuiteOptions, agent_cases, not_covered,
+    },
+    live::processes::prepare_processes,
+    process::command::{BuildOptions, quoted},
+};
+
 /// The outcome of a virtual run.
 #[derive(Debug)]
 pub struct SimulationOutcome {

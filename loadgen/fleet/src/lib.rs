@@ -8,6 +8,7 @@
 //! | [`usage`], [`worker`] | resource usage of this process; workers in this or another process |
 //! | `plan` | inputs that are known before the run: agents, credentials, resource needs |
 //! | `content` | comparing the data that agents receive and the portal stores with the data that the run set |
+//! | `process` | agents that are real processes, and the checks of their requests |
 //! | `metrics` | collecting and merging measurements |
 //! | `target` | the portal-control interface, the embedded portal, and access to an external one |
 //! | `timeline` | the interpreter that performs a scenario's steps on any backend |
@@ -25,6 +26,8 @@ pub mod live;
 mod metrics;
 pub mod outlook;
 mod plan;
+#[cfg(feature = "portal")]
+mod process;
 mod target;
 mod timeline;
 pub mod usage;

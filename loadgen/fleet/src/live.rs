@@ -14,6 +14,8 @@ mod external;
 pub mod manifest_cache;
 pub mod node;
 mod options;
+#[cfg(feature = "portal")]
+pub(crate) mod processes;
 pub mod run;
 pub mod shard;
 mod shard_handle;

@@ -14,6 +14,7 @@ use protocol::id::{ClusterId, NodeName};
 use protocol::pbx::operation::Step;
 use scenario::fault::rules::{AgentIdentifiers, TooManyRules};
 use scenario::fault::{FaultContext, FaultSite};
+use scenario::internal::Fault;
 use scenario::internal::{ActiveRule, FaultRules, Injection, TriggeredFault};
 
 /// A shared handle to the nodes' fault rules.
@@ -87,6 +88,19 @@ impl NodeFaults {
         let mut counts = self.cleared_counts().clone();
         add_counts(&mut counts, self.rules().rules());
         counts
+    }
+
+    /// The sum of the `node_clock` rules that apply to a node.
+    #[doc(hidden)]
+    pub fn clock_offset_ms(&self, node: &NodeName, cluster: &ClusterId, now: Monotonic) -> i64 {
+        let triggered = self.trigger_all(FaultSite::NodeClock, TargetNode { node, cluster }, now);
+        let offsets = triggered.iter().map(|it| match &it.rule.fault {
+            Fault::NodeClock(clock) => {
+                clock.total_offset_ms(now.as_ms().saturating_sub(it.since_ms))
+            }
+            _ => 0,
+        });
+        offsets.fold(0, i64::saturating_add)
     }
 
     /// The latest time, up to `now`, at which a current rule was active.

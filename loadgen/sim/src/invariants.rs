@@ -90,8 +90,11 @@ pub struct InvariantCheckers {
     stats: StatsByInvariant,
 }
 
-/// The results by invariant number. Index 0 is unused.
-type StatsByInvariant = [InvariantStats; NAMES.len() + 1];
+/// The invariant that only agent processes can violate. Other runs do not report it.
+const PROCESS: (u8, &str) = (18, "agent processes send valid requests and keep running");
+
+/// The results by invariant number. Some indices are unused.
+type StatsByInvariant = [InvariantStats; PROCESS.0 as usize + 1];
 
 /// The checkers' state for one agent.
 #[derive(Debug, Clone)]
@@ -166,6 +169,23 @@ impl InvariantCheckers {
             window: window::WindowChecker::default(),
         });
         self.agents.len() - 1
+    }
+
+    /// Records a check that was made on the requests of an agent process.
+    #[doc(hidden)]
+    pub fn record_check(
+        &mut self,
+        node: &NodeName,
+        now: Now,
+        invariant: u8,
+        violation: Option<String>,
+    ) {
+        CheckRecorder {
+            location: node,
+            now,
+            stats: &mut self.stats,
+        }
+        .record(invariant, violation);
     }
 
     /// Checks one event of an agent.
@@ -270,7 +290,8 @@ impl InvariantCheckers {
                 broken: stats.messages,
             }
         };
-        NAMES.iter().map(report).collect()
+        let process = Some(report(&PROCESS)).filter(|it| it.judged > 0);
+        NAMES.iter().map(report).chain(process).collect()
     }
 }
 

@@ -20,6 +20,8 @@ use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::internal::check_in::CheckInReport;
+
 pub use crate::deprecated::in_journal_flag::*;
 
 /// An anomaly of an accepted request.
@@ -30,7 +32,7 @@ pub enum Flag {
     UnknownMembers,
     /// It arrived before the previous request was answered.
     Overlapping,
-    /// Its agent syncs more often than every 20 s.
+    /// Its agent syncs more often than every 20 s, or retries after a 429 or 5xx without backing off.
     TooOften,
     /// Its agent syncs without jitter, so a fleet would send in bursts.
     NoJitter,
@@ -76,6 +78,11 @@ impl<'de> Deserialize<'de> for Flag {
 
 /// The minimum interval between syncs. The protocol's jitter range lies above it.
 const SYNC_INTERVAL_MIN: Duration = Duration::from_secs(20);
+/// Half the shortest backoff (ANS-8).
+const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(2_500);
+/// The early retries in a row that restarts or a short `Retry-After` can explain.
+const EARLY_RETRIES_MAX: u32 = 9;
+
 /// The number of consecutive intervals that are compared to detect missing jitter.
 const JITTER_WINDOW: u32 = 10;
 /// The minimum difference between the shortest and the longest of those intervals. A conforming
@@ -100,6 +107,8 @@ pub struct RequestTiming {
 pub struct AnomalyDetector {
     time_scale: f64,
     agents: HashMap<AgentId, AgentHistory>,
+    /// The time of each agent's last 429 or 5xx, and its early retries in a row.
+    failures: HashMap<AgentId, (Duration, u32)>,
 }
 
 #[derive(Debug, Default)]
@@ -126,11 +135,21 @@ impl AnomalyDetector {
         Self {
             time_scale,
             agents: HashMap::default(),
+            failures: HashMap::default(),
         }
     }
 
     pub fn clear(&mut self) {
         self.agents.clear();
+        self.failures.clear();
+    }
+
+    /// Records a request that got a 429 or 5xx, and returns whether the agent keeps retrying early.
+    pub(super) fn lacks_backoff(&mut self, agent: &AgentId, now: Duration) -> bool {
+        let (last, early) = self.failures.entry(agent.clone()).or_default();
+        let is_early = now < *last + RETRY_INTERVAL_MIN.mul_f64(self.time_scale);
+        (*last, *early) = (now, if is_early { early.saturating_add(1) } else { 0 });
+        *early > EARLY_RETRIES_MAX
     }
 
     /// The [`report_hash`] that was last stored for an agent.
@@ -223,7 +242,8 @@ impl BodyFields {
                     ..fields
                 }
             }
-            Endpoint::Manifest | Endpoint::CheckIn => Self::default(),
+            Endpoint::CheckIn => Self::read::<CheckInReport>(body).0,
+            Endpoint::Manifest => Self::default(),
         }
     }
 
@@ -270,6 +290,30 @@ mod tests {
 
     fn syncs(at: impl IntoIterator<Item = f64>) -> Vec<Vec<Flag>> {
         flags(at.into_iter().map(|at| (Endpoint::Sync, at, 0.1)))
+    }
+
+    #[test]
+    fn retries_without_backoff_are_too_often() {
+        for (seconds, flagged) in [(1, 54), (5, 0)] {
+            let (mut detector, agent) =
+                (AnomalyDetector::with_time_scale(1.0), "a".parse().unwrap());
+            let times = (100..164).map(|it| Duration::from_secs(it * seconds));
+            assert_eq!(
+                times
+                    .filter(|at| detector.lacks_backoff(&agent, *at))
+                    .count(),
+                flagged
+            );
+        }
+    }
+
+    #[test]
+    fn misspelled_check_in_fields_are_named() {
+        let body = br#"{"siteId": 1, "hostname": "h", "servcies": {}}"#;
+        assert_eq!(
+            BodyFields::inspect(Endpoint::CheckIn, body).unknown,
+            ["servcies"]
+        );
     }
 
     #[test]

@@ -3,22 +3,26 @@
 //! An entry gets its sequence number when its request ends. A reader that follows a cursor thus sees every request once, with
 //! its outcome, and a request that is held for an hour does not hold up the reader. Until then the number is [`IN_FLIGHT`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
 use hyper::body::Body;
-use portal_core::{Explanation, PortalResponse};
+use portal_core::{EncodedResponse, Explanation, PortalNow, PortalResponse, RequestFaults};
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
+use protocol::pbx::call::ResponseBody;
 use protocol::problem::ProblemCode;
+use protocol::time::Timestamp;
 use tokio::time::Instant;
 
 use super::flag::{BodyFields, RequestTiming, report_hash};
 use super::{Entry, Flag, Journal, Line, Match, Node, Page, Ring, StoredBody};
 use crate::agent_api::{Aborted, BODY_TIME_MAX, read_body};
 use crate::clock::Clock;
+use crate::internal::tap::{Capture, Messages, Tap};
 use crate::reset_gate::Pass;
 
 /// The sequence number of a request that has not ended.
@@ -140,6 +144,9 @@ pub(crate) struct Flight<'a> {
     /// What the entry will show if the request ends now.
     outcome: Option<Outcome>,
     pass: Pass<'a>,
+    /// Whether the claimed agent has enrolled.
+    is_known: bool,
+    tapped: Option<Box<(Arc<Tap>, Messages)>>,
 }
 
 impl Journal {
@@ -179,6 +186,14 @@ impl Journal {
             flags: Vec::new(),
             unknown_members: Vec::new(),
         };
+        let is_known = entry.node.is_some();
+        let tapped = head.extensions.get::<Arc<Tap>>().map(|tap| {
+            let messages = Messages {
+                headers: head.headers.clone(),
+                ..Messages::default()
+            };
+            Box::new((Arc::clone(tap), messages))
+        });
         let mut ring = self.ring();
         let id = ring.next_id();
         let open = OpenEntry {
@@ -196,6 +211,8 @@ impl Journal {
             agent,
             outcome: None,
             pass,
+            is_known,
+            tapped,
         }
     }
 
@@ -213,6 +230,34 @@ impl Flight<'_> {
     /// The agent ID in the request's headers, which is not authenticated.
     pub(crate) fn claimed_agent(&self) -> Option<&AgentId> {
         self.agent.as_ref()
+    }
+
+    /// The portal's time for this request.
+    pub(crate) fn now(&self) -> PortalNow {
+        let mut now = self.clock.now();
+        if let Some((tap, _)) = self.tapped.as_deref() {
+            now.wall =
+                Timestamp::from_unix_ms(now.wall.unix_ms().saturating_sub((tap.clock_offset_ms)()));
+        }
+        now
+    }
+
+    /// Copies the response for the tap, if there is one.
+    pub(crate) fn record_response(
+        &mut self,
+        response: &EncodedResponse,
+        content: Option<&ResponseBody>,
+        faults: Option<&RequestFaults>,
+    ) {
+        if let Some((_, messages)) = self.tapped.as_deref_mut() {
+            messages.response = Some(response.clone());
+            messages.content = content.cloned();
+            messages.faults = faults
+                .iter()
+                .flat_map(|it| it.faults_internal())
+                .cloned()
+                .collect();
+        }
     }
 
     pub(crate) fn elapsed(&self) -> Duration {
@@ -264,7 +309,11 @@ impl Flight<'_> {
         result
     }
 
-    fn record_body(&self, body: &[u8], dialect: &Dialect) {
+    fn record_body(&mut self, body: &Bytes, dialect: &Dialect) {
+        if let Some((_, messages)) = self.tapped.as_deref_mut() {
+            messages.body = body.clone();
+        }
+        let body = &body[..];
         let (stored, node) = match self.endpoint {
             Some(Endpoint::Enroll) => {
                 let canonical = dialect.request_to_canonical(Endpoint::Enroll, body).ok();
@@ -300,8 +349,23 @@ impl Flight<'_> {
         });
     }
 
-    /// Adds the anomalies of an authenticated request to its outcome.
+    /// Adds the anomalies of a request to its outcome.
     pub(crate) fn flag(&self, outcome: &mut Outcome, body: &[u8], dialect: &Dialect) {
+        if self.endpoint == Some(Endpoint::CheckIn) {
+            outcome.unknown_members = BodyFields::inspect(Endpoint::CheckIn, body).unknown;
+            if !outcome.unknown_members.is_empty() {
+                outcome.flags.push(Flag::UnknownMembers);
+            }
+        }
+        // An injected error comes before authentication.
+        if let (429 | 500.., true, Some(agent)) = (outcome.status, self.is_known, &self.agent)
+            && self
+                .journal
+                .detector()
+                .lacks_backoff(agent, self.started_at)
+        {
+            outcome.flags.push(Flag::TooOften);
+        }
         let (Some(endpoint), Some(agent)) = (self.endpoint, &outcome.agent) else {
             return;
         };
@@ -324,7 +388,7 @@ impl Flight<'_> {
             ended: self.clock.elapsed(),
             excused: outcome.code.is_some() || outcome.faults.is_some() || fields.is_first,
         };
-        outcome.flags = self.journal.evaluate(agent, timing);
+        outcome.flags.extend(self.journal.evaluate(agent, timing));
         if !fields.unknown.is_empty() {
             outcome.flags.push(Flag::UnknownMembers);
         } else if !is_known && let Some(known) = self.journal.detector().known_report(agent) {
@@ -352,7 +416,7 @@ impl Drop for Flight<'_> {
         // One lock for both steps, so that a reader finds the request exactly once.
         let mut ring = self.journal.ring();
         // The entry is gone if the journal was cleared.
-        let Some(OpenEntry { entry, .. }) = ring.open.remove(&self.id) else {
+        let Some(OpenEntry { entry, arrived, .. }) = ring.open.remove(&self.id) else {
             return;
         };
         let entry = Entry {
@@ -369,6 +433,15 @@ impl Drop for Flight<'_> {
             unknown_members: outcome.unknown_members,
             ..entry
         };
+        if let Some((tap, messages)) = self.tapped.take().map(|it| *it) {
+            // The observer may have finished.
+            let _ = tap.observer.send(Capture {
+                began: arrived,
+                ended: Instant::now(),
+                entry: entry.clone(),
+                messages,
+            });
+        }
         ring.push(entry, self.journal.capacity);
     }
 }

@@ -119,6 +119,7 @@ impl Scenario {
             timeline: released.timeline.into_iter().map(Into::into).collect(),
             expect: released.expect.into_iter().map(Into::into).collect(),
             referees: released.referees,
+            processes: Default::default(),
             optional: released.optional,
             generator: released.generator,
             text: released.text,

@@ -14,6 +14,7 @@ use record::timeline::Capability;
 
 use crate::form::leaf::{Count, DURATION_MAX, Positive, Span, duration_text, read_duration};
 use crate::form::{FromToml, Located, Reader, Slot, syntax};
+use crate::internal::Processes;
 use crate::internal::expect::{Expectation, Expected};
 use crate::internal::fault::Injection;
 use crate::internal::timeline::schedule::Schedule;
@@ -52,6 +53,8 @@ pub struct Scenario {
     pub expect: Vec<Expectation>,
     /// The invariants that a run must check.
     pub referees: InvariantSet,
+    /// Set from the command line, never from the file.
+    pub processes: Processes,
     /// Capabilities that an external target may lack without preventing a PASS.
     pub optional: BTreeSet<Capability>,
     /// Limits on the generator's own performance.
@@ -363,6 +366,7 @@ impl Scenario {
             timeline: timeline?,
             expect: expect?,
             referees: invariants?,
+            processes: Processes::default(),
             optional: raw
                 .optional
                 .or(Vec::new())?

@@ -1,4 +1,5 @@
-//! The steps, expectations and invariants that a run skips because its external target lacks a capability.
+//! The steps, expectations and invariants that a run skips because its external target lacks a capability, or because its
+//! agents are processes.
 
 use protocol::pbx::operation::OperationKind;
 use record::evaluation::Evaluation;
@@ -7,6 +8,7 @@ use record::timeline::{Capability, Unavailable};
 use record::verdict::Verdict;
 use serde_json::{Value, json};
 
+use crate::PortalKind;
 use crate::form::leaf::{Keyword, duration_text, impl_keyword, read_keyword};
 use crate::form::{FromToml, Node, Reader};
 use crate::internal::expect::{Expectation, Expected};
@@ -85,6 +87,9 @@ impl<'a> Skips<'_, 'a> {
 
     /// Why a timeline action is skipped, if it is.
     pub fn step(self, action: &Action) -> Option<Skip<'a>> {
+        if let Some(reason) = self.scenario.processes.step(action) {
+            return Some(Skip::required(reason));
+        }
         self.lacks(action.capability()?).or_else(|| {
             let needed = action.needed_release()?;
             let mut steps = self.scenario.timeline.iter();
@@ -118,9 +123,19 @@ impl<'a> Skips<'_, 'a> {
             .into_iter()
             .filter(|(_, is_needed)| *is_needed)
             .filter_map(|(capability, _)| self.lacks(capability));
+        let Scenario {
+            processes,
+            timeline,
+            ..
+        } = self.scenario;
         let skip = steps
             .filter_map(|step| self.step(&step.action))
             .chain(direct)
+            .chain(
+                processes
+                    .expectation(expectation, timeline)
+                    .map(Skip::required),
+            )
             .min_by_key(|skip| skip.is_optional)?;
         Some(Skip {
             is_optional: skip.is_optional || expectation.allow_empty,
@@ -130,6 +145,9 @@ impl<'a> Skips<'_, 'a> {
 
     /// Why an invariant checker will have no events to check, if a skipped step is the cause.
     pub(crate) fn invariant(self, invariant: InvariantId) -> Option<Skip<'a>> {
+        if let Some(reason) = self.scenario.processes.invariant(invariant) {
+            return Some(Skip::required(reason));
+        }
         let step = |capability| {
             let actions = self.scenario.timeline.iter().map(|step| &step.action);
             actions
@@ -199,11 +217,20 @@ impl<'a> Skips<'_, 'a> {
             );
         }
         lines.extend(self.scenario.unexercised_invariants(self));
+        let required = self.scenario.required_invariants(PortalKind::Embedded);
+        lines.extend(self.scenario.processes.untested(&required));
         lines
     }
 }
 
 impl Skip<'_> {
+    fn required(reason: &'static str) -> Self {
+        Self {
+            reason,
+            is_optional: false,
+        }
+    }
+
     /// Replaces the verdict of `evaluation` with `skipped`.
     pub fn apply(self, evaluation: &mut Evaluation) {
         evaluation.verdict = Verdict::Skipped;

@@ -577,6 +577,12 @@ impl<'a> Host<'a> {
     }
 
     fn hostname(&self) -> String {
+        let root = &self.0.root;
+        if !root.is_system_root()
+            && let Ok(name) = fs::read_to_string(root.path("/etc/hostname"))
+        {
+            return name.trim().to_owned();
+        }
         let name = rustix::system::uname();
         name.nodename().to_string_lossy().into_owned()
     }

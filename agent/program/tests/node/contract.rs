@@ -34,6 +34,7 @@ use fleet_sim::cluster::SimCluster;
 use fleet_sim::faults::NodeFaults;
 use fleet_sim::host::{CrashScope, Interruption, Server, SimHost};
 use fleet_sim::internal::TaskOutcome;
+use mock_portal::internal::kubernetes::VERSION;
 use protocol::hash::Sha256Hex;
 use protocol::id::{EntryName, NodeName, ServerId};
 use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse};
@@ -45,7 +46,6 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
-use crate::kubernetes::VERSION;
 use crate::lab::{Lab, NODE, poll_delay};
 use crate::machine::{FIRST_ENTRY, KEY_ID};
 use crate::supervisor::JOIN_TOKEN;

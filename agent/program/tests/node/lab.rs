@@ -16,14 +16,13 @@ use axum::Router;
 #[cfg(feature = "lab")]
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
+use mock_portal::internal::kubernetes::Kubernetes;
 use mock_portal::tls::Certificate;
 use mock_portal::{Config, RunningServer, Server};
 use protocol::dialect::Dialect;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-
-use crate::kubernetes::Kubernetes;
 
 /// A marker in every secret given to the node. It must not appear in any output.
 pub(crate) const CANARY: &str = "canary";

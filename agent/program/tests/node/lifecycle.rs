@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, SystemTime};
 
+use mock_portal::internal::kubernetes::VERSION;
 use protocol::id::OperationId;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::fault_injection::{FaultInjector, FaultKind, run_lifecycles, seeds};
-use crate::kubernetes::VERSION;
 use crate::lab::{CANARY, Lab, NODE};
 use crate::machine::{FIRST_ENTRY, IMAGES, KEY_ID};
 

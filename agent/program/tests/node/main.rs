@@ -18,7 +18,6 @@ mod contract;
 mod fault_injection;
 #[cfg(feature = "lab")]
 mod hostile;
-mod kubernetes;
 mod lab;
 #[cfg(feature = "lab")]
 mod lifecycle;

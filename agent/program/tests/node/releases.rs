@@ -1,11 +1,11 @@
 //! Releases with a runnable agent. The binary of each version is a shell script that starts the
 //! real one with that version.
 
+use mock_portal::internal::kubernetes::VERSION;
 use protocol::hash::Sha256Hex;
 use serde_json::{Value, json};
 
 use crate::boot_image::boot_image;
-use crate::kubernetes::VERSION;
 use crate::lab::Lab;
 use crate::machine::image;
 

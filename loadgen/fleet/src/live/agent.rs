@@ -7,6 +7,8 @@ mod content_watch;
 mod host;
 mod on_wake;
 mod presence;
+#[cfg(feature = "portal")]
+pub(super) mod process;
 
 use std::collections::HashMap;
 use std::future::pending;

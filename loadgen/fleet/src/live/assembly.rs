@@ -22,6 +22,18 @@ use crate::timeline::interpreter::Interpreter;
 use crate::timeline::selection::Selection;
 use crate::worker::{Program, Worker, WorkerHandle};
 
+/// Replaces engines by real processes, in a run that is not split.
+pub(super) trait ProcessSetup {
+    fn configure(&self, settings: &mut portal_core::Settings);
+
+    fn attach(
+        &self,
+        scenario: &Scenario,
+        shard: &mut Shard,
+        portal: &mut EmbeddedPortal,
+    ) -> Result<(), NotStarted>;
+}
+
 /// The inputs from which a run's local shards are built.
 pub(super) struct Assembly<'a> {
     /// The part of the fleet that runs on this machine.
@@ -37,6 +49,7 @@ impl Assembly<'_> {
     pub(super) async fn with_portals(
         self,
         messages: &mut Vec<String>,
+        processes: Option<&dyn ProcessSetup>,
     ) -> Result<Vec<ShardHandle>, NotStarted> {
         let mut shards = Vec::new();
         for number in 0..self.resources.parts() {
@@ -49,9 +62,16 @@ impl Assembly<'_> {
                     self.global_shard_number(number),
                 )
             };
-            let (mut portal, ready) = self
-                .start_worker(number, setup, EmbeddedPortal::begin)
-                .await?;
+            let mut settings = setup.settings();
+            if let Some(processes) = processes {
+                processes.configure(&mut settings);
+            }
+            let start = async |setup| {
+                EmbeddedPortal::start(setup, settings)
+                    .await
+                    .map_err(|it| it.to_string())
+            };
+            let (mut portal, ready) = self.start_worker(number, setup, start).await?;
             messages.push(format!("portal: embedded, {}", ready.base_url));
             messages.push(format!(
                 "to clear its faults: mock-portal fault clear --lab-url {}",
@@ -59,11 +79,17 @@ impl Assembly<'_> {
             ));
             let mut rosters = Vec::new();
             for (population, agents) in self.scenario.populations.iter().zip(self.ranges(number)) {
+                let mut request = MakeTokens::of(population, agents);
+                request.accepts_any_image = self
+                    .scenario
+                    .processes
+                    .populations
+                    .contains(&population.name);
                 let tokens = match (agents.count, population.protocol) {
                     (0, _) => Vec::new(),
                     (count, Protocol::CheckIn) => vec![None; count as usize],
                     (_, Protocol::Pbx) => portal
-                        .request(MakeTokens::of(population, agents))
+                        .request(request)
                         .await
                         .map_err(preflight_failed)?
                         .map_err(preflight_failed)?
@@ -83,16 +109,17 @@ impl Assembly<'_> {
                 release_keys: ready.release_keys,
                 api_key: Some(ready.api_key),
             };
-            shards.push(
-                self.build_shard(
-                    number,
-                    address,
-                    rosters,
-                    None,
-                    Target::Embedded(Box::new(portal)),
-                )
-                .await?,
-            );
+            let target = Target::Embedded(Box::new(portal));
+            let mut shard = self
+                .build_shard(number, address, rosters, None, target)
+                .await?;
+            if let (Some(processes), WorkerHandle::Here(agents), Target::Embedded(portal)) =
+                (processes, &mut shard.agents, &mut shard.target)
+                && let WorkerHandle::Here(portal) = &mut **portal
+            {
+                processes.attach(self.scenario, agents, portal)?;
+            }
+            shards.push(shard);
         }
         Ok(shards)
     }

@@ -2,6 +2,8 @@
 //!
 //! Cases use only identities that they enrolled. A case whose preconditions fail is untested, which is never a pass.
 
+#[cfg(feature = "portal")]
+pub(crate) mod agent;
 mod concurrency;
 mod content;
 mod enrollment;

@@ -257,7 +257,7 @@ impl PreparedShard {
     ) -> Result<Self, NotStarted> {
         let ranges = split(&scenario.populations, id.index, id.count);
         Ok(Self {
-            prepared: prepare_part(scenario, options, target, id)?,
+            prepared: prepare_part(scenario, options, target, id, None)?,
             id,
             agents: ranges.iter().map(|it| it.count).sum(),
             goal: Goal::Run,

@@ -19,7 +19,7 @@ use scenario::internal::Scenario;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use super::assembly::Assembly;
+use super::assembly::{Assembly, ProcessSetup};
 use super::capacity::{Event, Plan};
 use super::coordinator::Coordinator;
 use super::distributed::Membership;
@@ -59,7 +59,7 @@ pub fn prepare_with_internal(
     external: &ExternalOptions,
 ) -> Result<PreparedRun, NotStarted> {
     let target = ValidatedTarget::from_options(&options, external, &scenario)?;
-    prepare_part(scenario, options, target, ShardId::WHOLE)
+    prepare_part(scenario, options, target, ShardId::WHOLE, None)
 }
 
 /// Prepares the agents that belong to `part` of the fleet.
@@ -68,6 +68,7 @@ pub(super) fn prepare_part(
     options: Options,
     target: Option<ValidatedTarget>,
     part: ShardId,
+    processes: Option<&dyn ProcessSetup>,
 ) -> Result<PreparedRun, NotStarted> {
     let ranges = split(&scenario.populations, part.index, part.count);
     let requirements = Requirements {
@@ -115,8 +116,11 @@ pub(super) fn prepare_part(
         }
         None => {
             messages.extend(scenario.no_data_warnings(PortalKind::Embedded));
+            if processes.is_some() {
+                messages.extend(scenario.skips(&Unavailable::new()).preflight());
+            }
             (
-                runtime.block_on(assembly.with_portals(&mut messages))?,
+                runtime.block_on(assembly.with_portals(&mut messages, processes))?,
                 Unavailable::new(),
             )
         }

@@ -20,6 +20,7 @@ use agent_core::limits::Limits;
 use agent_drive::{SystemClock, Transport};
 use fleet_sim::faults::NodeFaults;
 use fleet_sim::invariants::Context;
+use futures_util::future::BoxFuture;
 use portal_core::control::TokenLine;
 use protocol::checkin::SiteId;
 use protocol::verified::ReleaseKeys;
@@ -43,7 +44,7 @@ pub use self::steps::{
 };
 use crate::live::agent::{Arrivals, Outage, PopulationContext, Size, Stage};
 use crate::live::manifest_cache::ManifestCache;
-use crate::metrics::collector::{MetricsCollector, lock};
+use crate::metrics::collector::{AgentRecorder, MetricsCollector, lock};
 pub use crate::metrics::sum::{Report, ShardReport};
 use crate::plan::identities::Identities;
 use crate::plan::population::{AgentSpec, PopulationConfig, expects_rejection, site_of};
@@ -73,7 +74,7 @@ pub struct Shard {
     /// Indexed by population, then by position in its roster.
     slots: Vec<Vec<AgentSlot>>,
     /// The agents that [`Begin`] will spawn.
-    pending: Vec<PendingAgent>,
+    pub(super) pending: Vec<PendingAgent>,
     agents: JoinSet<()>,
     stage: watch::Sender<Stage>,
     arrivals: watch::Sender<Arrivals>,
@@ -82,7 +83,7 @@ pub struct Shard {
     /// The running part of each population; empty except in a capacity search.
     sizes: Vec<watch::Sender<Size>>,
     /// The fault rules that apply to the nodes.
-    faults: NodeFaults,
+    pub(super) faults: NodeFaults,
     clock: SystemClock,
     files_peak: u64,
 }
@@ -95,13 +96,18 @@ struct AgentSlot {
 }
 
 /// An agent that has not been spawned yet.
-struct PendingAgent {
+pub(super) struct PendingAgent {
     /// Used only by check-in agents.
-    site: SiteId,
-    population: usize,
-    spec: Arc<AgentSpec>,
+    pub(super) site: SiteId,
+    pub(super) population: usize,
+    pub(super) spec: Arc<AgentSpec>,
     slot: AgentSlot,
+    /// Runs the agent instead of an engine.
+    pub(super) process: Option<Box<RunProcess>>,
 }
+
+type RunProcess =
+    dyn FnOnce(Arc<PopulationContext>, AgentRecorder) -> BoxFuture<'static, ()> + Send + Sync;
 
 impl Worker for Shard {
     const NAME: &'static str = ThreadGroup::Agents.thread_name();
@@ -222,6 +228,7 @@ impl Shard {
                     site,
                     population: population_index,
                     spec: Arc::new(spec),
+                    process: None,
                     slot,
                 });
             }
@@ -251,7 +258,7 @@ impl Shard {
     }
 
     /// Builds the shared context of each population.
-    fn population_contexts(&self) -> Vec<Arc<PopulationContext>> {
+    pub(super) fn population_contexts(&self) -> Vec<Arc<PopulationContext>> {
         let manifest_cache = ManifestCache::default();
         let build_context =
             |(population, outages): (&Population, &watch::Sender<Outage>)| PopulationContext {

@@ -14,6 +14,8 @@ mod exported;
 mod history;
 mod operations;
 mod pbx;
+#[cfg(feature = "portal")]
+mod process;
 mod requests;
 mod states;
 mod syncs;

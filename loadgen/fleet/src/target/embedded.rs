@@ -21,6 +21,7 @@ use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId};
 use protocol::json::RawJson;
 use protocol::pbx::operation::{EventState, OperationEvent};
+use protocol::pbx::release::Manifest;
 use protocol::sign::SigningPublicKey;
 use record::result::IndexRange;
 use record::{Outcome, PortalCounters};
@@ -48,9 +49,13 @@ pub use crate::deprecated::in_embedded::*;
 /// A running embedded portal, with its counters from before any reset.
 pub struct EmbeddedPortal {
     runtime: Option<Runtime>,
-    running: Arc<tokio::sync::Mutex<RunningServer>>,
+    pub(crate) running: Arc<tokio::sync::Mutex<RunningServer>>,
+    /// Points a release to real binaries.
+    pub(crate) before_publish: Option<Box<EditManifest>>,
     counters_before_reset: PortalCounters,
 }
+
+type EditManifest = dyn Fn(&mut Manifest) + Send + Sync;
 
 /// The configuration of an embedded portal.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -120,18 +125,23 @@ impl PortalSetup {
 
 impl EmbeddedPortal {
     /// Starts a portal on a free loopback port.
-    async fn start(setup: PortalSetup) -> Result<(Self, PortalReady), ControlError> {
+    pub(crate) async fn start(
+        setup: PortalSetup,
+        settings: portal_core::Settings,
+    ) -> Result<(Self, PortalReady), ControlError> {
+        usage::raise_files_limit();
         check_thread_capacity(runtime_threads()).map_err(ControlError::embedded)?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .thread_name(ThreadGroup::Portal.thread_name())
             .enable_all()
             .build()
             .map_err(ControlError::embedded)?;
-        let starting = runtime.spawn(serve(setup)).await;
+        let starting = runtime.spawn(serve(setup, settings)).await;
         let (running, ready) = starting.map_err(ControlError::embedded)??;
         let embedded = Self {
             running: Arc::new(tokio::sync::Mutex::new(running)),
             runtime: Some(runtime),
+            before_publish: None,
             counters_before_reset: PortalCounters::default(),
         };
         Ok((embedded, ready))
@@ -174,8 +184,9 @@ impl Worker for EmbeddedPortal {
     type Order = PortalOrder;
 
     async fn begin(setup: PortalSetup) -> Result<(Self, PortalReady), String> {
-        usage::raise_files_limit();
-        Self::start(setup).await.map_err(|error| error.to_string())
+        Self::start(setup, setup.settings())
+            .await
+            .map_err(|error| error.to_string())
     }
 
     async fn obey(&mut self, command: PortalOrder) -> serde_json::Result<String> {
@@ -217,6 +228,9 @@ pub struct MakeTokens {
     population: String,
     servers_per_cluster: u64,
     agents: IndexRange,
+    /// The image that a real process reports is not known in advance.
+    #[serde(default)]
+    pub(crate) accepts_any_image: bool,
 }
 
 impl MakeTokens {
@@ -226,6 +240,7 @@ impl MakeTokens {
             population: population.name.clone(),
             servers_per_cluster: population.servers_per_cluster,
             agents,
+            accepts_any_image: false,
         }
     }
 
@@ -236,7 +251,8 @@ impl MakeTokens {
             cluster_id: ClusterId::new(format!("clu_{prefix}")).map_err(ControlError::embedded)?,
             node_name: NodeName::new(&prefix).map_err(ControlError::embedded)?,
             server_id: None,
-            boot_image_sha256: Some(artifact_hash("image", &first_release())),
+            boot_image_sha256: (!self.accepts_any_image)
+                .then(|| artifact_hash("image", &first_release())),
             expires_in_seconds: None,
             count: Some(to_u32(self.agents.count)?),
             first: Some(to_u32(self.agents.first)?.saturating_add(1)),
@@ -427,7 +443,10 @@ impl Revoke {
 impl WorkerRequest<EmbeddedPortal> for Publish {
     type Answer = Result<(), ControlError>;
 
-    async fn done_by(self, portal: &mut EmbeddedPortal) -> Self::Answer {
+    async fn done_by(mut self, portal: &mut EmbeddedPortal) -> Self::Answer {
+        if let Some(edit) = &portal.before_publish {
+            edit(&mut self.manifest);
+        }
         self.apply(portal.running.lock().await.control())
     }
 }

@@ -140,15 +140,8 @@ impl SimHost {
 
     /// The sum of the injected wall clock errors in milliseconds, in addition to the clock's own offset and drift.
     pub fn clock_off_ms(&self, now: Monotonic) -> i64 {
-        let triggered =
-            (self.server.faults).trigger_all(FaultSite::NodeClock, self.fault_target(), now);
-        let offsets = triggered.iter().map(|it| match &it.rule.fault {
-            Fault::NodeClock(clock) => {
-                clock.total_offset_ms(now.as_ms().saturating_sub(it.since_ms))
-            }
-            _ => 0,
-        });
-        offsets.fold(0, i64::saturating_add)
+        let TargetNode { node, cluster } = self.fault_target();
+        self.server.faults.clock_offset_ms(node, cluster, now)
     }
 }
 

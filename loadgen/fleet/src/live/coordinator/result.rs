@@ -72,6 +72,9 @@ impl Coordinator {
                 "the embedded portal used {seconds:.1} s of CPU time"
             ));
         }
+        for name in &self.scenario.processes.populations {
+            self.notes.push(format!("population `{name}` ran as real processes; its requests were counted and timed at the portal"));
+        }
         if cfg!(debug_assertions) {
             let warning = "this is a debug build; --release uses less CPU time";
             self.notes.push(warning.to_owned());

@@ -37,11 +37,16 @@ impl WorkerRequest<Shard> for Begin {
             population,
             spec,
             slot,
+            process,
         } in std::mem::take(&mut shard.pending)
         {
             let recorder =
                 AgentRecorder::new(&shard.collectors[slot.collector], slot.index, shard.clock);
             let context = Arc::clone(&contexts[population]);
+            if let Some(run) = process {
+                shard.agents.spawn(run(context, recorder));
+                continue;
+            }
             let role = match context.kind.population.protocol {
                 Protocol::Pbx => Role::Server(clusters.get_or_create(&spec.cluster)),
                 Protocol::CheckIn => Role::Host(site),

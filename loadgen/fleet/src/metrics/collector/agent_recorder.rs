@@ -147,7 +147,7 @@ impl Meter for AgentRecorder {
 impl Watch<internal::checkin::Agent> for AgentRecorder {
     fn boot(&mut self, now: Now, _: &checkin::durable::Durable) {
         self.collector()
-            .check_in_started(self.index, run_time(now.monotonic));
+            .process_started(self.index, run_time(now.monotonic));
     }
 
     fn input(&mut self, _: Now, input: &Input<internal::checkin::Agent>) {

@@ -13,9 +13,8 @@ use record::{Micros, Outcome};
 use super::MetricsCollector;
 
 impl MetricsCollector {
-    /// Records the start of a check-in run. A host that has never completed one counts as
-    /// enrolling.
-    pub(crate) fn check_in_started(&mut self, index: usize, at: Micros) {
+    /// Records the start of a check-in run or an agent process. A host that has never synced counts as enrolling.
+    pub(crate) fn process_started(&mut self, index: usize, at: Micros) {
         if matches!(self.agents[index].state, Gauge::Waiting | Gauge::Down) {
             let to = match self.agents[index].set_up {
                 true => Gauge::Healthy,

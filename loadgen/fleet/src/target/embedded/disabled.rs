@@ -8,7 +8,7 @@ use record::PortalCounters;
 use super::{ControlError, PortalReady, PortalSetup};
 
 /// Uninhabited, because this build cannot start a portal.
-pub(super) enum RunningServer {}
+pub(crate) enum RunningServer {}
 
 impl RunningServer {
     pub(super) fn control(&self) -> Control<'_> {
@@ -32,7 +32,10 @@ impl RunningServer {
     }
 }
 
-pub(super) async fn serve(_: PortalSetup) -> Result<(RunningServer, PortalReady), ControlError> {
+pub(super) async fn serve(
+    _: PortalSetup,
+    _: portal_core::Settings,
+) -> Result<(RunningServer, PortalReady), ControlError> {
     Err(ControlError::embedded(
         "not included in this binary; use --portal",
     ))

@@ -10,6 +10,7 @@ use super::{ControlError, PortalReady, PortalSetup};
 /// Starts the server on a free loopback port.
 pub(super) async fn serve(
     setup: PortalSetup,
+    settings: portal_core::Settings,
 ) -> Result<(RunningServer, PortalReady), ControlError> {
     let config = Config {
         certificate: Some(Certificate::self_signed(None).map_err(ControlError::embedded)?),
@@ -17,7 +18,7 @@ pub(super) async fn serve(
         chance: setup.chance,
         check_in_keys: setup.check_in_keys,
         tempo: setup.tempo,
-        ..Config::new(setup.settings())
+        ..Config::new(settings)
     };
     let running = Server::start(config)
         .await

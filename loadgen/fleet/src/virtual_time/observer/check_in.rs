@@ -16,7 +16,7 @@ impl PartitionObserver {
         let at = run_time(now.monotonic);
         let (collector, index) = self.collector(agent);
         match event {
-            CheckInEvent::Boot(_) => collector.check_in_started(index, at),
+            CheckInEvent::Boot(_) => collector.process_started(index, at),
             CheckInEvent::Input(input) => collector.check_in_input(index, input),
             CheckInEvent::Action(action) => collector.check_in_action(index, action, at),
         }

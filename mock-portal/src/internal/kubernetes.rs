@@ -1,12 +1,11 @@
-//! A mock Kubernetes API for one agent. It stores objects by path, with version conflicts, name
+//! A mock Kubernetes API for the agents of one cluster. It stores objects by path, with version conflicts, name
 //! conflicts and field managers. Its only controller installs each chart immediately. It has no
 //! validation and no watches.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::Router;
-use axum::body::Bytes;
 use axum::extract::{Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, StatusCode};
@@ -14,16 +13,16 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 
 /// The ServiceAccount token that the mock issues.
-pub(crate) const TOKEN: &str = "canary-token";
+pub const TOKEN: &str = "canary-token";
 /// The k3s version that the mock reports.
-pub(crate) const VERSION: &str = "v1.36.3+k3s1";
+pub const VERSION: &str = "v1.36.3+k3s1";
 
 /// The timestamp of every object, since nothing in the mock takes time.
 const TIMESTAMP: &str = "2026-12-01T00:00:00Z";
 
 /// A shared handle to the mock's state.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Kubernetes(Arc<Mutex<Objects>>);
+pub struct Kubernetes(Arc<Mutex<Objects>>);
 
 #[derive(Debug, Default)]
 struct Objects {
@@ -63,8 +62,7 @@ impl Objects {
     fn install(&mut self, name: &str, chart: &Value) {
         let namespace = chart["spec"]["targetNamespace"]
             .as_str()
-            .unwrap()
-            .to_owned();
+            .unwrap_or("kube-system");
         let complete = json!([{"type": "Complete", "status": "True"}]);
         let ready = json!({"replicas": 1, "updatedReplicas": 1, "availableReplicas": 1});
         let labels = json!({"owner": "helm", "name": name, "status": "deployed"});
@@ -118,45 +116,45 @@ impl Objects {
 
 impl Kubernetes {
     /// Creates a cluster with a single server.
-    pub(crate) fn of(node: &str) -> Self {
+    pub fn of(node: &str) -> Self {
         let kubernetes = Self::default();
+        kubernetes.add_server(node);
+        kubernetes
+    }
+
+    pub fn add_server(&self, node: &str) {
         let labels = json!({"node-role.kubernetes.io/control-plane": "true"});
         let addresses = json!([{"type": "InternalIP", "address": "10.0.0.1"}]);
         let object = json!({
             "metadata": {"name": node, "labels": labels}, "status": {"addresses": addresses},
         });
-        kubernetes
-            .objects()
-            .put(&format!("/api/v1/nodes/{node}"), object);
-        kubernetes
+        self.objects().put(&format!("/api/v1/nodes/{node}"), object);
     }
 
     fn objects(&self) -> MutexGuard<'_, Objects> {
-        self.0.lock().unwrap()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Marks a Node as booted and ready.
-    #[cfg(feature = "lab")]
-    pub(crate) fn booted(&self, node: &str, boot_id: &str) {
+    pub fn booted(&self, node: &str, boot_id: &str) {
         let path = format!("/api/v1/nodes/{node}");
-        let mut object = self.object(&path).unwrap();
+        let mut object = self.object(&path).unwrap_or_default();
         object["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
         object["status"]["nodeInfo"] = json!({"bootID": boot_id, "kubeletVersion": VERSION});
         self.objects().put(&path, object);
     }
 
     /// Adds a Node that has no status and is not a server.
-    #[cfg(feature = "lab")]
-    pub(crate) fn add_silent_node(&self, node: &str) {
+    pub fn add_silent_node(&self, node: &str) {
         let object = json!({"metadata": {"name": node}});
         self.objects().put(&format!("/api/v1/nodes/{node}"), object);
     }
 
-    pub(crate) fn object(&self, path: &str) -> Option<Value> {
+    pub fn object(&self, path: &str) -> Option<Value> {
         self.objects().by_path.get(path).cloned()
     }
 
-    pub(crate) fn router(&self) -> Router {
+    pub fn router(&self) -> Router {
         Router::new().fallback(handle).with_state(self.clone())
     }
 }
@@ -165,9 +163,17 @@ async fn handle(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
     let (parts, body) = request.into_parts();
     let kind = parts.headers.get(CONTENT_TYPE);
     let is_merge = kind.is_some_and(|kind| kind == "application/merge-patch+json");
-    let body: Bytes = axum::body::to_bytes(body, 1 << 20).await.unwrap();
+    let Ok(body) = axum::body::to_bytes(body, 1 << 20).await else {
+        return status_response(StatusCode::PAYLOAD_TOO_LARGE, parts.uri.path());
+    };
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let path = parts.uri.path().to_owned();
+    if ![&body, &body["metadata"]]
+        .iter()
+        .all(|it| it.is_object() || it.is_null())
+    {
+        return status_response(StatusCode::BAD_REQUEST, &path);
+    }
     let query = parts.uri.query().unwrap_or_default().to_owned();
     let mut objects = kubernetes.objects();
     let existing = objects.by_path.get(&path).cloned();
@@ -241,9 +247,12 @@ fn merge(into: &mut Value, patch: Value) {
         *into = patch;
         return;
     };
+    if !into.is_object() {
+        *into = json!({});
+    }
     for (key, value) in patch {
         match value {
-            Value::Null => drop(into.as_object_mut().unwrap().remove(&key)),
+            Value::Null => drop(into.as_object_mut().and_then(|it| it.remove(&key))),
             value => merge(&mut into[key], value),
         }
     }

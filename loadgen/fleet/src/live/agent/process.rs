@@ -1,0 +1,114 @@
+//! The lifecycle of an agent that is a real process. A power cut is a SIGKILL.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent_core::port::Clock as _;
+use record::result::Protocol;
+use record::series::Gauge;
+use tokio::time::{Instant, timeout};
+
+use super::{Outage, PopulationContext};
+use crate::metrics::collector::{AgentRecorder, MetricsCollector};
+use crate::plan::population::AgentSpec;
+use crate::process::command::Build;
+use crate::process::monitor::{Checks, Invariant, Violation};
+use crate::process::node::Node;
+use crate::process::{Event, Supervisor};
+
+/// How long the portal gets to notice that a stopped agent has abandoned its request.
+const DRAIN: Duration = Duration::from_millis(500);
+
+pub(in crate::live) struct ProcessAgent {
+    pub(in crate::live) context: Arc<PopulationContext>,
+    pub(in crate::live) spec: Arc<AgentSpec>,
+    pub(in crate::live) build: Arc<Build>,
+    pub(in crate::live) recorder: AgentRecorder,
+}
+
+impl ProcessAgent {
+    /// Runs the agent from its arrival to the end of the run.
+    pub(in crate::live) async fn run(self, node: Node, secrets: Vec<String>) {
+        let Self {
+            context,
+            spec,
+            recorder,
+            ..
+        } = &self;
+        if context
+            .wait_for_arrival(context.kind.population.start_of(spec.index))
+            .await
+            .is_none()
+        {
+            return;
+        }
+        recorder.agent_started();
+        let mut boots =
+            (0..).map(|boot| Instant::now() + context.kind.boot_time(&spec.lineage, boot));
+        let mut booted_at = || boots.next().expect("the range has no end");
+        let mut agent = Supervisor::new(node, &secrets, context.clock.started(), booted_at());
+        let (mut outages, mut crash_at) = (context.outages.clone(), context.kind.crash_time(spec));
+        outages.mark_unchanged();
+        loop {
+            let outage = tokio::select! {
+                biased;
+                () = context.wait_for_end() => break,
+                () = context.sleep_until(crash_at.unwrap_or_default()), if crash_at.is_some() => {
+                    crash_at = None;
+                    Duration::ZERO
+                }
+                duration = Outage::wait_for_next(&mut outages, spec.index) => duration,
+                event = agent.next() => {
+                    self.record(&mut agent, event);
+                    continue;
+                }
+            };
+            agent.kill(booted_at() + outage);
+            recorder.set_state(Gauge::Down);
+        }
+        agent.stop();
+        while let Ok(event) = timeout(DRAIN, agent.next()).await {
+            self.record(&mut agent, event);
+        }
+    }
+
+    fn record(&self, agent: &mut Supervisor, event: io::Result<(Event, Checks)>) {
+        let checks = match event {
+            Ok((event, checks)) => {
+                self.record_event(agent, &event);
+                checks
+            }
+            Err(error) => {
+                agent.stop();
+                let violation = Violation {
+                    expected: "a process that can be run".to_owned(),
+                    received: error.to_string(),
+                };
+                Checks(vec![(Invariant::ValidRequests, Some(violation))])
+            }
+        };
+        self.recorder.with_collector(|it, index| {
+            it.process_checked(index, self.context.clock.now(), checks);
+        });
+    }
+
+    fn record_event(&self, agent: &Supervisor, event: &Event) {
+        match event {
+            Event::Started => self.recorder.record(MetricsCollector::process_started),
+            Event::Exited(_) if agent.node.spec.protocol == Protocol::Pbx => {
+                self.recorder.record(MetricsCollector::process_exited);
+            }
+            Event::Exited(_) => {}
+            Event::Exchange(exchange) => {
+                let can_update = agent
+                    .monitor
+                    .pending_update()
+                    .is_some_and(|it| self.build.updates.contains_key(it));
+                self.recorder.with_collector(|it, index| {
+                    it.process_exchange(index, exchange, agent.monitor.idle(), can_update);
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Checks an agent process against its obligations in `docs/rules.md`.
+//!
+//! A case provokes a rule and waits for the reaction. Meanwhile the monitor checks every request, and any violation fails the case.
+//! With a command, each case has a portal and a process of its own. An agent that the user starts goes through them in turn.
+
+mod bench;
+mod check_in;
+mod documents;
+mod enrollment;
+mod operations;
+mod responses;
+mod timing;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use protocol::dialect::Dialect;
+use record::result::Protocol;
+use tokio::runtime::Runtime;
+use tokio::sync::Semaphore;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+use self::bench::Bench;
+use super::{Basis, Check};
+use crate::plan::{NotStarted, preflight_failed};
+use crate::process::command::BuildOptions;
+
+/// One obligation of an agent.
+pub struct AgentCase {
+    pub id: &'static str,
+    pub basis: Basis,
+    pub rule: &'static str,
+    pub summary: &'static str,
+    check: fn(&mut Bench) -> BoxFuture<'_, Check>,
+}
+
+/// Declares a module's `CASES`. Each check gets the bench as its first argument.
+macro_rules! cases {
+    ($($id:literal, $basis:ident, $rule:literal, $summary:literal => $check:ident($($argument:expr),*);)*) => {
+        pub(super) const CASES: &[super::AgentCase] = &[$(super::AgentCase {
+            id: $id,
+            basis: super::Basis::$basis,
+            rule: $rule,
+            summary: $summary,
+            check: |bench| Box::pin($check(bench, $($argument),*)),
+        }),*];
+    };
+}
+use cases;
+
+pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
+    let groups: &[&[AgentCase]] = match protocol {
+        Protocol::Pbx => &[
+            enrollment::CASES,
+            timing::CASES,
+            documents::CASES,
+            operations::CASES,
+            responses::CASES,
+        ],
+        Protocol::CheckIn => &[check_in::CASES],
+    };
+    let mut cases: Vec<_> = groups.iter().copied().flatten().collect();
+    cases.sort_by_key(|case| case.basis == Basis::Project);
+    cases
+}
+
+/// The obligations that requests cannot show.
+pub fn not_covered(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Pbx => {
+            "everything on the node, such as files, add-ons, leadership, k3s restarts, snapshots, upgrades and rollbacks"
+        }
+        Protocol::CheckIn => {
+            "everything on the host, such as rendered files, reloads, rollbacks, mail and the timer"
+        }
+    }
+}
+
+pub struct SuiteOptions {
+    pub protocol: Protocol,
+    pub tempo: f64,
+    pub listen: SocketAddr,
+    pub dialect: Dialect,
+    /// The number of cases that run at once.
+    pub jobs: usize,
+}
+
+pub enum SuiteEvent {
+    /// Progress, or an instruction for the user who starts the agent.
+    Message(String),
+    /// The case at this index has ended.
+    Ended(usize, Check),
+}
+
+/// Cases in progress. Dropping it ends their processes.
+pub struct AgentSuite {
+    pub events: UnboundedReceiver<SuiteEvent>,
+    _runtime: Runtime,
+}
+
+impl AgentSuite {
+    pub fn start(
+        build: BuildOptions,
+        options: &SuiteOptions,
+        cases: &[&'static AgentCase],
+    ) -> Result<Self, NotStarted> {
+        let build = Arc::new(build.load(options.protocol)?);
+        crate::usage::raise_files_limit();
+        let runtime = Runtime::new().map_err(preflight_failed)?;
+        let (sender, events) = unbounded_channel();
+        let mut cases: Vec<_> = cases.iter().copied().enumerate().collect();
+        cases.sort_by_key(|(_, case)| case.id == responses::LAST);
+        let per_agent = if build.command.is_some() {
+            1
+        } else {
+            cases.len().max(1)
+        };
+        // All files are written before the first process starts, which could otherwise inherit a binary that is open for writing.
+        let benches = cases.chunks(per_agent).map(|cases| {
+            let only_case = (cases.len() == 1).then(|| cases[0].1.id);
+            let bench = runtime.block_on(Bench::new(
+                only_case,
+                Arc::clone(&build),
+                options,
+                sender.clone(),
+            ))?;
+            Ok((bench, cases.to_vec()))
+        });
+        let jobs = Arc::new(Semaphore::new(options.jobs));
+        for (mut bench, cases) in benches.collect::<Result<Vec<_>, NotStarted>>()? {
+            let jobs = Arc::clone(&jobs);
+            runtime.spawn(async move {
+                let _permit = jobs.acquire().await;
+                for (index, case) in cases {
+                    bench.clear();
+                    let outcome = (case.check)(&mut bench).await;
+                    bench.notify(SuiteEvent::Ended(index, outcome));
+                }
+                bench.agent.stop();
+            });
+        }
+        Ok(Self {
+            events,
+            _runtime: runtime,
+        })
+    }
+}

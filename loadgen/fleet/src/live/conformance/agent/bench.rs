@@ -1,0 +1,326 @@
+//! One agent and its portal, as a case controls and observes them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mock_portal::tls::Certificate;
+use mock_portal::{Config, RunningServer, Server};
+use portal_core::manager::KeyInput;
+use protocol::checkin::SiteId;
+use protocol::endpoint::Endpoint;
+use protocol::id::ServerId;
+use protocol::pbx::sync::SyncReport;
+use record::Micros;
+use record::result::Protocol;
+use scenario::internal::Scenario;
+use serde_json::{Value, json};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::{Instant, timeout_at};
+
+use super::{SuiteEvent, SuiteOptions};
+use crate::live::conformance::{Check, failed, precondition, untested};
+use crate::plan::secrets::canaries;
+use crate::plan::{NotStarted, preflight_failed};
+use crate::process::command::{Build, quoted};
+use crate::process::exchange::Exchange;
+use crate::process::node::{Node, NodeSpec};
+use crate::process::releases::Downloads;
+use crate::process::{Event, Supervisor};
+
+/// How long an agent has for a reaction, in its own seconds: the longest backoff and a few syncs.
+pub(super) const REACTION_SECONDS: f64 = 400.0;
+/// Added to each timeout for work that a tempo does not shorten.
+const SLACK: Duration = Duration::from_secs(10);
+/// The time until the first request, with a command and without.
+const START_TIMEOUT: Duration = Duration::from_mins(2);
+const USER_TIMEOUT: Duration = Duration::from_mins(30);
+
+pub(super) struct Bench {
+    pub(super) agent: Supervisor,
+    pub(super) portal: RunningServer,
+    pub(super) downloads: Downloads,
+    pub(super) build: Arc<Build>,
+    /// The source of documents and sites.
+    pub(super) scenario: Scenario,
+    /// Whether other cases use this agent too.
+    is_shared: bool,
+    events: UnboundedSender<SuiteEvent>,
+    /// Describes the latest exchange.
+    latest: Option<String>,
+    has_timed_out: bool,
+}
+
+impl Bench {
+    pub(super) async fn new(
+        only_case: Option<&str>,
+        build: Arc<Build>,
+        options: &SuiteOptions,
+        events: UnboundedSender<SuiteEvent>,
+    ) -> Result<Self, NotStarted> {
+        let ip = options.listen.ip();
+        let mut config = Config::new(mock_portal::keys::settings().map_err(preflight_failed)?);
+        build.sign_releases(&mut config.settings);
+        config.settings.dialect = options.dialect.clone();
+        config.certificate = Some(Certificate::self_signed(Some(ip)).map_err(preflight_failed)?);
+        (config.chance, config.check_in_keys) = (false, true);
+        let mut portal = Server::start(config).await.map_err(preflight_failed)?;
+
+        let input = json!({"cluster_id": "clu_conformance", "node_name": only_case.unwrap_or("conformance")});
+        let input = serde_json::from_value(input).map_err(preflight_failed)?;
+        let (made, _) = portal
+            .control()
+            .make_tokens(&input)
+            .map_err(preflight_failed)?;
+        let spec = NodeSpec {
+            protocol: options.protocol,
+            name: input.node_name,
+            cluster: input.cluster_id,
+            server_id: ServerId(42),
+            site: SiteId(7),
+            credential: match options.protocol {
+                Protocol::Pbx => made.tokens[0].token.expose().to_owned(),
+                Protocol::CheckIn => portal.manager.make_key(KeyInput { admin: true }).key,
+            },
+            tempo: options.tempo,
+            listen: options.listen,
+            kubernetes: Default::default(),
+        };
+        let node =
+            Node::create(spec, &build, &mut portal, Box::new(|| 0)).map_err(preflight_failed)?;
+        let scenario = Scenario::parse("conformance", include_str!("../scenario.toml"))
+            .map_err(preflight_failed)?;
+        Ok(Self {
+            agent: Supervisor::new(node, &canaries(&scenario), Instant::now(), Instant::now()),
+            downloads: Downloads::serve(&mut portal, ip, Arc::clone(&build))
+                .map_err(preflight_failed)?,
+            is_shared: only_case.is_none(),
+            latest: None,
+            has_timed_out: false,
+            portal,
+            build,
+            scenario,
+            events,
+        })
+    }
+
+    pub(super) fn notify(&self, event: SuiteEvent) {
+        // The receiver is gone after an interrupt.
+        let _ = self.events.send(event);
+    }
+
+    /// Converts the agent's seconds to real time.
+    pub(super) fn scaled(&self, seconds: f64) -> Duration {
+        Duration::from_secs_f64(seconds * self.agent.node.spec.tempo)
+    }
+
+    /// Marks a case after which the agent is of no use to others.
+    pub(super) fn needs_own_agent(&self) -> Check {
+        match self.is_shared {
+            true => Err(untested(
+                "it needs an agent of its own: pass --command, or select only this case",
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Replaces the active fault.
+    pub(super) fn inject(&self, endpoint: Endpoint, fault: Value) -> Check {
+        self.add_rule(json!({"fault": fault, "when": {"endpoint": endpoint}}))
+    }
+
+    /// Like [`Self::inject`], for the next requests only.
+    pub(super) fn inject_times(&self, times: u32, endpoint: Endpoint, fault: Value) -> Check {
+        self.add_rule(json!({"fault": fault, "when": {"endpoint": endpoint}, "times": times}))
+    }
+
+    pub(super) fn add_rule(&self, mut rule: Value) -> Check {
+        (rule["name"], rule["lasts"]) = ("case".into(), "until_cleared".into());
+        self.portal
+            .control()
+            .add_fault(&rule)
+            .map(drop)
+            .map_err(untested)
+    }
+
+    pub(super) fn clear(&self) {
+        self.portal.control().clear_faults();
+    }
+
+    /// The next exchange, or `None` at the deadline.
+    async fn next(&mut self, deadline: Instant) -> Check<Option<Exchange>> {
+        while Instant::now() < deadline
+            && let Ok(event) = timeout_at(deadline, self.agent.next()).await
+        {
+            let (event, checks) =
+                event.map_err(|error| untested(format!("cannot run the agent: {error}")))?;
+            match &event {
+                Event::Exchange(exchange) => {
+                    self.latest = Some(self.agent.monitor.redact(&exchange.to_string()));
+                }
+                Event::Exited(status) if self.latest.is_none() => {
+                    return Err(untested(format!(
+                        "the agent ended before its first request, with {status}{}",
+                        self.output()
+                    )));
+                }
+                Event::Started | Event::Exited(_) => {}
+            }
+            if let Some(violation) = checks.0.into_iter().find_map(|(_, violation)| violation) {
+                return Err(failed(violation.expected, violation.received));
+            }
+            if let Event::Exchange(exchange) = event {
+                return Ok(Some(*exchange));
+            }
+        }
+        Ok(None)
+    }
+
+    fn output(&self) -> String {
+        let output = self.agent.node.last_output();
+        output.map_or_else(
+            |_| String::new(),
+            |line| format!("; {}", self.agent.monitor.redact(&line)),
+        )
+    }
+
+    async fn first_request(&mut self) -> Check<Exchange> {
+        let timeout = if self.agent.node.has_command() {
+            START_TIMEOUT
+        } else {
+            USER_TIMEOUT
+        };
+        if !self.has_timed_out {
+            if !self.agent.node.has_command() {
+                self.notify(SuiteEvent::Message(
+                    "start a new agent with these settings:".to_owned(),
+                ));
+                for (name, value) in self.agent.node.variables() {
+                    self.notify(SuiteEvent::Message(format!("  {name}={}", quoted(value))));
+                }
+            }
+            if let Some(exchange) = self.next(Instant::now() + timeout).await? {
+                return Ok(exchange);
+            }
+        }
+        self.has_timed_out = true;
+        Err(untested(format!(
+            "no request within {}; check that the agent uses LAB_URL and trusts LAB_CA_FILE{}",
+            Micros::from(timeout),
+            self.output()
+        )))
+    }
+
+    /// Waits for an exchange that `matches`.
+    pub(super) async fn expect(
+        &mut self,
+        expected: &str,
+        mut matches: impl FnMut(&Self, &Exchange) -> bool,
+    ) -> Check<Exchange> {
+        if self.latest.is_none() {
+            let first = self.first_request().await?;
+            if matches(self, &first) {
+                return Ok(first);
+            }
+        }
+        let timeout = self.scaled(REACTION_SECONDS) + SLACK;
+        let deadline = Instant::now() + timeout;
+        while let Some(exchange) = self.next(deadline).await? {
+            if matches(self, &exchange) {
+                return Ok(exchange);
+            }
+        }
+        let latest = self.latest.as_deref().unwrap_or_default();
+        Err(failed(
+            expected,
+            format!(
+                "none within {}; the last request was {latest}{}",
+                Micros::from(timeout),
+                self.output()
+            ),
+        ))
+    }
+
+    /// Waits for `count` requests that the fault affects.
+    pub(super) async fn faulted(&mut self, count: usize) -> Check<Vec<Exchange>> {
+        let mut exchanges = Vec::new();
+        for number in 1..=count {
+            let expected = format!("attempt {number} of the request");
+            exchanges.push(self.expect(&expected, |_, it| it.is_injected()).await?);
+        }
+        Ok(exchanges)
+    }
+
+    /// Lets the monitor check the requests of this many of the agent's seconds.
+    pub(super) async fn watch(&mut self, seconds: f64) -> Check {
+        let deadline = Instant::now() + self.scaled(seconds);
+        while self.next(deadline).await?.is_some() {}
+        Ok(())
+    }
+
+    pub(super) async fn synced(&mut self) -> Check<Exchange> {
+        self.expect("a successful sync", |_, it| {
+            it.is(Endpoint::Sync) && it.outcome.is_success()
+        })
+        .await
+    }
+
+    /// Waits for a sync report that `matches`.
+    pub(super) async fn reported(
+        &mut self,
+        expected: &str,
+        matches: impl Fn(&SyncReport) -> bool,
+    ) -> Check<SyncReport> {
+        let exchange = self
+            .expect(expected, |_, it| {
+                it.outcome.is_success() && it.report().is_some_and(&matches)
+            })
+            .await?;
+        Ok(exchange.report().expect("only a report matches").clone())
+    }
+
+    /// Waits until the agent syncs at the stated tempo.
+    pub(super) async fn running(&mut self) -> Check<SyncReport> {
+        precondition("the first sync", self.synced().await)?;
+        let since = Instant::now();
+        let report = self.reported("a second sync", |_| true).await;
+        if self.agent.node.spec.tempo < 1.0 && since.elapsed() > self.scaled(35.0) + SLACK {
+            return Err(untested(
+                "the agent does not sync at the stated tempo; omit --tempo for a build that has none",
+            ));
+        }
+        precondition("the second sync", report)
+    }
+
+    /// Kills the agent and starts it again, or asks the user to.
+    pub(super) async fn restart(&mut self) -> Check {
+        if self.agent.node.has_command() {
+            self.agent.kill(Instant::now());
+            return Ok(());
+        }
+        self.notify(SuiteEvent::Message(
+            "kill the agent with SIGKILL, and start it again".to_owned(),
+        ));
+        let deadline = Instant::now() + USER_TIMEOUT;
+        loop {
+            // Any request may be the new process's first.
+            self.agent.monitor.restarted();
+            let exchange = self
+                .next(deadline)
+                .await?
+                .ok_or_else(|| untested("the agent was not restarted"))?;
+            if exchange.report().is_some_and(|it| it.sequence <= 1) {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// The fault that returns a protocol error.
+pub(super) fn problem(code: &str) -> Value {
+    json!({"problem": {"code": code}})
+}
+
+/// The fault that loses the response to a request that the portal has processed.
+pub(super) fn lost_response() -> Value {
+    json!({"reset": "after"})
+}

@@ -1,0 +1,172 @@
+//! Prepares a run in which populations are real processes. They use the embedded portal, each on a port of its own.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, OnceLock};
+
+use agent_core::port::Clock as _;
+use agent_drive::SystemClock;
+use mock_portal::internal::kubernetes::Kubernetes;
+use portal_core::Settings;
+use protocol::id::EnrollmentToken;
+use record::result::Protocol;
+use record::shard::ShardId;
+use scenario::internal::{Processes, Scenario};
+use scenario::{Population, Share};
+
+use super::agent::process::ProcessAgent;
+use super::assembly::ProcessSetup;
+use super::options::Options;
+use super::run::{PreparedRun, prepare_part};
+use super::shard::Shard;
+use crate::plan::secrets::canaries;
+use crate::plan::{NotStarted, preflight_failed};
+use crate::process::command::{Build, BuildOptions};
+use crate::process::node::{Node, NodeSpec};
+use crate::process::releases::Downloads;
+use crate::target::embedded::EmbeddedPortal;
+
+/// Keeps a scenario that was written for engines from starting thousands of processes.
+const PROCESSES_MAX: u64 = 100;
+
+/// Prepares a run in which the named populations, or else all, run the user's command.
+pub fn prepare_processes(
+    mut scenario: Scenario,
+    mut options: Options,
+    build: BuildOptions,
+    names: &[String],
+) -> Result<PreparedRun, NotStarted> {
+    let populations = select(&scenario, names).map_err(|error| NotStarted::Usage(vec![error]))?;
+    let build = Arc::new(build.load(populations[0].protocol)?);
+    let first_version = scenario.portal.document.iter().map(|it| &it.agent_version);
+    scenario.processes = Processes {
+        populations: populations.iter().map(|it| it.name.clone()).collect(),
+        versions: build.updates.keys().chain(first_version).cloned().collect(),
+    };
+    options.shards = None;
+    prepare_part(scenario, options, None, ShardId::WHOLE, Some(&build))
+}
+
+fn select<'a>(scenario: &'a Scenario, names: &[String]) -> Result<Vec<&'a Population>, String> {
+    let known: Vec<_> = scenario
+        .populations
+        .iter()
+        .map(|it| it.name.as_str())
+        .collect();
+    if let Some(name) = names.iter().find(|it| !known.contains(&it.as_str())) {
+        return Err(format!(
+            "--population: the scenario has no population {name:?}; use {}",
+            known.join(", ")
+        ));
+    }
+    let selected: Vec<_> = scenario
+        .populations
+        .iter()
+        .filter(|it| names.is_empty() || names.contains(&it.name))
+        .collect();
+    let count: u64 = selected.iter().map(|it| it.count).sum();
+    if count > PROCESSES_MAX {
+        return Err(format!(
+            "--command would start {count} processes, but at most {PROCESSES_MAX} are allowed; pass --agents, or select a small --population"
+        ));
+    }
+    if selected
+        .iter()
+        .any(|it| it.protocol != selected[0].protocol)
+    {
+        return Err("--command: the populations use different protocols; select those of one with --population".to_owned());
+    }
+    match selected
+        .iter()
+        .find(|it| it.wrong_images != Share::NONE || !it.node.failure_share.is_empty())
+    {
+        Some(it) => Err(format!(
+            "--command: `wrong_images` and `failure_share` need simulated nodes; remove them from population `{}`, or select another with --population",
+            it.name
+        )),
+        None => Ok(selected),
+    }
+}
+
+impl ProcessSetup for Arc<Build> {
+    fn configure(&self, settings: &mut Settings) {
+        self.sign_releases(settings);
+    }
+
+    fn attach(
+        &self,
+        scenario: &Scenario,
+        shard: &mut Shard,
+        portal: &mut EmbeddedPortal,
+    ) -> Result<(), NotStarted> {
+        let mut server = portal.running.try_lock().map_err(preflight_failed)?;
+        let downloads = Downloads::serve(&mut server, Ipv4Addr::LOCALHOST.into(), Arc::clone(self))
+            .map_err(preflight_failed)?;
+        let mut first_release = portal_core::first_release();
+        downloads.attach(&mut first_release);
+        let payload = serde_json::to_vec(&first_release).map_err(preflight_failed)?;
+        server
+            .control()
+            .publish_release(&payload)
+            .map_err(preflight_failed)?;
+        portal.before_publish = Some(Box::new(move |manifest| downloads.attach(manifest)));
+
+        let (contexts, secrets) = (shard.population_contexts(), canaries(scenario));
+        let mut clusters = BTreeMap::<_, Kubernetes>::new();
+        for pending in &mut shard.pending {
+            let (context, spec) = (&contexts[pending.population], Arc::clone(&pending.spec));
+            let population = &context.kind.population;
+            if !scenario.processes.populations.contains(&population.name) {
+                continue;
+            }
+            let credential = match population.protocol {
+                Protocol::Pbx => spec.token.as_ref().map(EnrollmentToken::expose),
+                Protocol::CheckIn => context.kind.api_key(spec.index, context.api_key.as_deref()),
+            };
+            let node = NodeSpec {
+                protocol: population.protocol,
+                name: spec.node.clone(),
+                cluster: spec.cluster.clone(),
+                server_id: spec.server_id,
+                site: pending.site,
+                credential: credential
+                    .expect("the embedded portal issues a credential for every agent")
+                    .to_owned(),
+                tempo: population.tempo,
+                listen: (Ipv4Addr::LOCALHOST, 0).into(),
+                kubernetes: clusters.entry(spec.cluster.clone()).or_default().clone(),
+            };
+            // The run's clock starts later.
+            let clock = Arc::new(OnceLock::<SystemClock>::new());
+            let clock_offset_ms = {
+                let (clock, spec, faults) =
+                    (Arc::clone(&clock), Arc::clone(&spec), shard.faults.clone());
+                let (offset_ms, drift_ppm) = context.kind.clock(&spec.lineage);
+                move || {
+                    let now = clock.get().map(|it| it.now().monotonic).unwrap_or_default();
+                    let drift_ms = drift_ppm.saturating_mul(now.as_ms().cast_signed()) / 1_000_000;
+                    faults
+                        .clock_offset_ms(&spec.node, &spec.cluster, now)
+                        .saturating_add(offset_ms)
+                        .saturating_add(drift_ms)
+                }
+            };
+            let node = Node::create(node, self, &mut server, Box::new(clock_offset_ms))
+                .map_err(preflight_failed)?;
+            let (build, secrets) = (Arc::clone(self), secrets.clone());
+            pending.process = Some(Box::new(move |context, recorder| {
+                clock.get_or_init(|| context.clock);
+                Box::pin(
+                    ProcessAgent {
+                        context,
+                        spec,
+                        build,
+                        recorder,
+                    }
+                    .run(node, secrets),
+                )
+            }));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,193 @@
+//! Derives the state of an agent process from its exchanges with the portal.
+
+use agent_core::log_event::LogEvent;
+use agent_core::time::{Monotonic, Now};
+use protocol::checkin::LastApply;
+use protocol::endpoint::Endpoint;
+use protocol::pbx::call::{Reply, Request, ResponseBody};
+use protocol::pbx::operation::EventState;
+use protocol::pbx::sync::{OperationState, SyncReport};
+use protocol::problem::ProblemCode;
+use record::agents::IdleWhy;
+use record::fleet::OperationEnd;
+use record::series::Gauge;
+use record::{Micros, Outcome, Sample};
+
+use super::MetricsCollector;
+use crate::process::exchange::Exchange;
+use crate::process::monitor::{Checks, Violation};
+
+impl MetricsCollector {
+    pub(crate) fn process_checked(&mut self, index: usize, now: Now, checks: Checks) {
+        for (invariant, violation) in checks.0 {
+            let message = violation.map(|Violation { expected, received }| {
+                format!("expected {expected}; received {received}")
+            });
+            self.referees
+                .record_check(&self.agents[index].node, now, invariant as u8, message);
+        }
+    }
+
+    /// Records the exit of a pbx agent, which is a crash unless it is updating itself.
+    pub(crate) fn process_exited(&mut self, index: usize, at: Micros) {
+        self.agents[index].exits = self.agents[index].updating;
+        self.set_state(index, Gauge::Down, at);
+    }
+
+    /// `can_update` is true while the agent has the valid manifest of another version, whose binary is available.
+    pub(crate) fn process_exchange(
+        &mut self,
+        index: usize,
+        exchange: &Exchange,
+        idle: Option<IdleWhy>,
+        can_update: bool,
+    ) {
+        let Some(endpoint) = exchange.entry.endpoint else {
+            return;
+        };
+        let (started, at, outcome) = (
+            exchange.began.into(),
+            exchange.ended.into(),
+            exchange.outcome,
+        );
+        if let Some(report) = exchange.report() {
+            self.process_reported(index, report, started);
+        }
+        if let Some(request) = &exchange.request {
+            self.handle_request(
+                index,
+                request,
+                Monotonic::from_ms(exchange.began.as_millis() as u64),
+            );
+            self.process_sent_events(index, request, started);
+        }
+        self.recorder.planned(endpoint, started);
+        self.started(index, endpoint, started);
+        self.ended(
+            index,
+            &Sample {
+                endpoint,
+                outcome,
+                intended: started,
+                started,
+                first_byte_out: Some(started),
+                ended: at,
+                connect: None,
+            },
+        );
+        match (&exchange.reply, &exchange.manager_reply) {
+            (Some(reply @ (Reply::Refused(_) | Reply::Broken { .. })), _) => {
+                self.list_portal_error(index, &Ok(reply.clone()));
+            }
+            (_, Some(reply)) => self.list_manager_error(index, &Ok(reply.clone())),
+            _ => self.list_error(index, None, None, None),
+        }
+        if let Some(reason) = idle {
+            return self.set_idle(index, reason, at);
+        }
+        match (outcome, exchange.content()) {
+            (Outcome::Ok, Some(response)) => self.process_received(index, response, at),
+            (Outcome::NotModified, _) if endpoint == Endpoint::CheckIn => {
+                self.process_checked_in(index, exchange, at);
+            }
+            (
+                Outcome::Ok
+                | Outcome::Aborted
+                | Outcome::Problem(ProblemCode::ClockSkew | ProblemCode::Replayed),
+                _,
+            ) => {}
+            (Outcome::Problem(ProblemCode::TooManyRequests), _) => {
+                self.set_state(index, Gauge::ToldToWait, at);
+            }
+            _ => self.set_state(index, Gauge::BackingOff, at),
+        }
+        self.fleet.update_attempts += u64::from(can_update && !self.agents[index].updating);
+        self.set_updating(index, can_update, at);
+    }
+
+    fn process_reported(&mut self, index: usize, report: &SyncReport, at: Micros) {
+        let agent = &mut self.agents[index];
+        if !std::mem::replace(&mut agent.set_up, true) {
+            agent.gap_started_at = Some(at);
+            self.set_state(index, Gauge::Healthy, at);
+        }
+        if self
+            .histories
+            .version(index)
+            .is_some_and(|it| *it != report.agent_version)
+        {
+            self.handle_log_event(
+                index,
+                &LogEvent::Updated {
+                    version: report.agent_version.clone(),
+                },
+                at,
+            );
+        }
+    }
+
+    fn process_received(&mut self, index: usize, response: &ResponseBody, at: Micros) {
+        self.handle_response(index, response, at);
+        if let ResponseBody::Sync(sync) = response
+            && let Some(offer) = &sync.operation
+            && !self.operations.contains_key(&offer.id)
+        {
+            self.handle_log_event(
+                index,
+                &LogEvent::OperationAccepted {
+                    operation: offer.id.clone(),
+                    kind: offer.kind.clone(),
+                },
+                at,
+            );
+        }
+    }
+
+    fn process_sent_events(&mut self, index: usize, request: &Request, at: Micros) {
+        if let Request::Events { operation, body } = request
+            && let Some(event) = body.events().iter().find(|it| it.is_final())
+            && let Some(accepted) = self
+                .operations
+                .get(operation)
+                .filter(|it| it.end == OperationEnd::Unfinished)
+        {
+            let ended = LogEvent::OperationEnded {
+                operation: operation.clone(),
+                kind: accepted.kind.clone(),
+                state: match event.state {
+                    EventState::Started => OperationState::Running,
+                    EventState::Succeeded => OperationState::Succeeded,
+                    EventState::Failed => OperationState::Failed,
+                    EventState::Unsupported => OperationState::Unsupported,
+                    EventState::Refused => OperationState::Refused,
+                },
+                reason: event.reason.clone(),
+                message: event
+                    .message
+                    .as_ref()
+                    .map(|it| self.redact_secrets(index, it)),
+            };
+            self.handle_log_event(index, &ended, at);
+        }
+    }
+
+    /// A 304 ends a run. Its snapshot counts as applied if a service reports `success`, and none `failure`.
+    fn process_checked_in(&mut self, index: usize, exchange: &Exchange, at: Micros) {
+        let services = exchange
+            .check_in()
+            .map(|it| it.services)
+            .unwrap_or_default();
+        let has = |result| services.values().any(|it| it.last_apply == result);
+        if has(LastApply::Success) && !has(LastApply::Failure) {
+            self.snapshot_applied(
+                index,
+                exchange.sent_tag().and_then(|it| it.parse().ok()).as_ref(),
+            );
+        }
+        self.check_in_ended(
+            index,
+            &agent_core::checkin::log_event::RunOutcome::Finished,
+            at,
+        );
+    }
+}

@@ -1,0 +1,110 @@
+//! An agent that is a real process. It gets a port of its own at a mock portal, and is evaluated only by the traffic there.
+
+mod child;
+pub(crate) mod command;
+pub(crate) mod exchange;
+pub(crate) mod monitor;
+pub(crate) mod node;
+pub(crate) mod releases;
+
+use std::future::pending;
+use std::io;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use record::result::Protocol;
+use tokio::task::block_in_place;
+use tokio::time::{Instant, sleep_until};
+
+use self::child::Child;
+use self::exchange::Exchange;
+use self::monitor::{Checks, Monitor};
+use self::node::Node;
+
+/// `RestartSec` of the pbx unit (FILE-2).
+const RESTART_DELAY: Duration = Duration::from_secs(5);
+/// The period of the check-in timer (CHK-1).
+const TIMER_PERIOD: Duration = Duration::from_secs(30);
+
+/// Starts an agent as systemd would, and checks its exchanges.
+pub(crate) struct Supervisor {
+    /// Declared before the node, so that it ends before its directory is removed.
+    child: Option<Child>,
+    pub(crate) node: Node,
+    pub(crate) monitor: Monitor,
+    /// The origin of the times in exchanges.
+    origin: Instant,
+    /// The start of the running process, or else of the next one.
+    start: Instant,
+}
+
+pub(crate) enum Event {
+    Started,
+    Exchange(Box<Exchange>),
+    Exited(ExitStatus),
+}
+
+impl Supervisor {
+    pub(crate) fn new(node: Node, secrets: &[String], origin: Instant, start: Instant) -> Self {
+        let spec = &node.spec;
+        let monitor = Monitor::new(spec.tempo, spec.site, node.release_keys.clone(), secrets);
+        Self {
+            child: None,
+            node,
+            monitor,
+            origin,
+            start,
+        }
+    }
+
+    /// Waits for the next event. Cancel safe.
+    pub(crate) async fn next(&mut self) -> io::Result<(Event, Checks)> {
+        let is_due = self.child.is_none() && self.node.has_command();
+        let exit = async {
+            match &mut self.child {
+                Some(child) => child.wait().await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            Some(capture) = self.node.captures.recv() => {
+                let exchange = Exchange::read(capture, &self.node.dialect, self.origin);
+                let checks = self.monitor.exchange(&exchange);
+                Ok((Event::Exchange(Box::new(exchange)), checks))
+            }
+            status = exit => self.handle_exit(status?),
+            () = sleep_until(self.start), if is_due => {
+                self.child = Some(Child::spawn(&self.node)?);
+                self.start = Instant::now();
+                self.monitor.restarted();
+                Ok((Event::Started, Checks::default()))
+            }
+        }
+    }
+
+    fn handle_exit(&mut self, status: ExitStatus) -> io::Result<(Event, Checks)> {
+        let spec = &self.node.spec;
+        let description = format!("{status}; {}", self.node.last_output()?);
+        let checks = self.monitor.exited(spec.protocol, &description);
+        self.kill(match spec.protocol {
+            Protocol::Pbx => Instant::now() + RESTART_DELAY.mul_f64(spec.tempo),
+            Protocol::CheckIn => self.start + TIMER_PERIOD.mul_f64(spec.tempo),
+        });
+        Ok((Event::Exited(status), checks))
+    }
+
+    /// Sends SIGKILL. The agent does not start again before `until`.
+    pub(crate) fn kill(&mut self, until: Instant) {
+        if let Some(child) = self.child.take() {
+            block_in_place(|| child.kill());
+        }
+        self.start = self.start.max(until);
+    }
+
+    /// Ends the agent for good. Its remaining exchanges can still be read.
+    pub(crate) fn stop(&mut self) {
+        block_in_place(|| self.child = None);
+        self.node.script = None;
+    }
+}

@@ -1,0 +1,64 @@
+//! A process tree that cannot outlive its owner.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitStatus, Stdio};
+
+use super::command::variable;
+use super::node::Node;
+
+/// Dropping it sends SIGTERM, and blocks for up to two seconds before it sends SIGKILL.
+pub(super) struct Child {
+    watchdog: Watchdog,
+    shell: tokio::process::Child,
+}
+
+struct Watchdog(std::process::Child);
+
+impl Child {
+    pub(super) fn spawn(node: &Node) -> io::Result<Self> {
+        let watchdog = Command::new("sh")
+            .args(["-c", include_str!("watchdog.sh"), "watchdog"])
+            .arg(format!(
+                "{}={}",
+                variable("dir"),
+                node.directory().display()
+            ))
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .map(Watchdog)?;
+        let log = File::options().create(true).append(true).open(node.log())?;
+        let shell = tokio::process::Command::new("sh")
+            .arg("-c")
+            .args(&node.script)
+            .envs(node.environment())
+            .process_group(watchdog.0.id().cast_signed())
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()?;
+        Ok(Self { watchdog, shell })
+    }
+
+    pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
+        self.shell.wait().await
+    }
+
+    pub(super) fn kill(mut self) {
+        if let Some(input) = &mut self.watchdog.0.stdin {
+            // This fails only if the group has already been killed.
+            let _ = input.write_all(b"\n");
+        }
+    }
+}
+
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        // Waiting closes its input. It always ends by its own SIGKILL.
+        let _ = self.0.wait();
+    }
+}

@@ -1,0 +1,184 @@
+//! The user's description of an agent build: its command, binaries and release key.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use portal_core::Settings;
+use protocol::id::AgentVersion;
+use protocol::sign::SigningKey;
+use record::result::Protocol;
+
+use crate::plan::NotStarted;
+
+const PBX: &[&str] = &[
+    "url",
+    "token",
+    "cluster",
+    "node",
+    "metadata_url",
+    "release_key",
+    "ca_file",
+    "dir",
+    "config",
+    "binary",
+    "tempo",
+];
+const CHECK_IN: &[&str] = &[
+    "url", "site_id", "api_key", "node", "ca_file", "dir", "binary", "tempo",
+];
+const BINARY_BYTES_MAX: u64 = 256 << 20;
+
+/// The options of the same names.
+#[derive(Debug, Clone, Default)]
+pub struct BuildOptions {
+    /// `None` if the user starts the agent.
+    pub command: Option<String>,
+    pub install: Option<PathBuf>,
+    pub updates: Vec<(AgentVersion, PathBuf)>,
+    pub signing_key: Option<PathBuf>,
+    pub keep: Option<PathBuf>,
+}
+
+/// Validated options, with the content of their files.
+pub(crate) struct Build {
+    pub(crate) command: Option<String>,
+    pub(super) binary: Option<Vec<u8>>,
+    pub(crate) updates: BTreeMap<AgentVersion, Arc<[u8]>>,
+    signing_key: Option<SigningKey>,
+    pub(super) keep: Option<PathBuf>,
+}
+
+impl BuildOptions {
+    pub(crate) fn load(self, protocol: Protocol) -> Result<Build, NotStarted> {
+        self.read_files(protocol)
+            .map_err(|error| NotStarted::Usage(vec![error]))
+    }
+
+    fn read_files(self, protocol: Protocol) -> Result<Build, String> {
+        if let Some(command) = &self.command {
+            let names = setting_names(protocol);
+            expand(command, |name| match name {
+                "binary" if self.install.is_none() => {
+                    Err("--command: {binary} needs --install FILE".to_owned())
+                }
+                _ if names.contains(&name) => Ok(""),
+                _ => Err(format!(
+                    "--command: unknown placeholder {{{name}}}; use {}, or put a space after the brace",
+                    names.join(", ")
+                )),
+            })?;
+        }
+        let read_key = |path: PathBuf| {
+            let text = read("--signing-key", &path, 4096)?;
+            mock_portal::keys::read(&String::from_utf8_lossy(&text))
+                .map_err(|error| format!("--signing-key {}: {error}", path.display()))
+        };
+        let mut updates = BTreeMap::new();
+        for (version, path) in self.updates {
+            if updates
+                .insert(
+                    version.clone(),
+                    read("--update", &path, BINARY_BYTES_MAX)?.into(),
+                )
+                .is_some()
+            {
+                return Err(format!("--update: version {version} is given twice"));
+            }
+        }
+        Ok(Build {
+            command: self.command,
+            binary: self
+                .install
+                .map(|path| read("--install", &path, BINARY_BYTES_MAX))
+                .transpose()?,
+            updates,
+            signing_key: self.signing_key.map(read_key).transpose()?,
+            keep: self.keep,
+        })
+    }
+}
+
+impl Build {
+    /// Makes a portal sign its releases with the key that the build trusts.
+    pub(crate) fn sign_releases(&self, settings: &mut Settings) {
+        if let Some(key) = &self.signing_key {
+            settings.release_key = SigningKey::from_seed(*key.seed());
+        }
+    }
+}
+
+fn read(option: &str, path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
+    let error = |cause: &dyn std::fmt::Display| format!("{option} {}: {cause}", path.display());
+    let metadata = fs::metadata(path).map_err(|it| error(&it))?;
+    if !metadata.is_file() || metadata.len() > bytes_max {
+        return Err(error(&format!(
+            "expected a regular file of at most {bytes_max} bytes"
+        )));
+    }
+    fs::read(path).map_err(|it| error(&it))
+}
+
+pub(super) fn setting_names(protocol: Protocol) -> &'static [&'static str] {
+    match protocol {
+        Protocol::Pbx => PBX,
+        Protocol::CheckIn => CHECK_IN,
+    }
+}
+
+/// The environment variable of a setting.
+pub(super) fn variable(setting: &str) -> String {
+    format!("LAB_{}", setting.to_uppercase())
+}
+
+/// Replaces each `{name}` by its quoted value. The shell's own `${name}` stays.
+pub(super) fn expand<'a, E>(
+    command: &str,
+    value: impl Fn(&str) -> Result<&'a str, E>,
+) -> Result<String, E> {
+    let is_name = |name: &str| {
+        !name.is_empty()
+            && name
+                .chars()
+                .all(|it| it.is_ascii_alphabetic() || "_-".contains(it))
+    };
+    let mut parts = command.split('{');
+    let mut script = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match part.split_once('}') {
+            Some((name, rest)) if is_name(name) && !script.ends_with('$') => {
+                script.extend([&quoted(value(name)?), rest]);
+            }
+            _ => script.extend(["{", part]),
+        }
+    }
+    Ok(script)
+}
+
+/// Quotes an argument for the shell, if necessary.
+pub fn quoted(argument: &str) -> String {
+    let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-+:,@%".contains(char);
+    // Base64 padding cannot make an argument an assignment with a value.
+    let unpadded = argument.trim_end_matches('=');
+    match !unpadded.is_empty() && unpadded.chars().all(is_plain) {
+        true => argument.to_owned(),
+        false => format!("'{}'", argument.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_stay_text_and_shell_syntax_is_kept() {
+        let script = expand("{ a {dir}/x ${dir} {1,2} {}; }", |_| {
+            Ok::<_, ()>("it's $(b) {dir}")
+        });
+        assert_eq!(
+            script.unwrap(),
+            r"{ a 'it'\''s $(b) {dir}'/x ${dir} {1,2} {}; }"
+        );
+    }
+}

@@ -1,0 +1,239 @@
+//! The surroundings of an agent process: its port at the portal, its settings, and a scratch directory laid out like a node's root.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, Write as _};
+use std::net::SocketAddr;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use mock_portal::RunningServer;
+use mock_portal::internal::kubernetes::Kubernetes;
+use mock_portal::internal::node_services::{METADATA_PATH, metadata};
+use mock_portal::internal::tap::{Capture, Tap};
+use protocol::checkin::SiteId;
+use protocol::dialect::Dialect;
+use protocol::id::{ClusterId, NodeName, ServerId};
+use protocol::sign::VerifyingKey;
+use protocol::verified::ReleaseKeys;
+use record::result::Protocol;
+use serde_json::json;
+use tempfile::TempDir;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+use super::command::{Build, expand, setting_names, variable};
+use crate::plan::secrets::redact;
+
+const CONFIG: &str = "etc/pbx-agent/config.yaml";
+const CA: &str = "ca.pem";
+const BINARY: &str = "var/lib/pbx-agent/bin/pbx-agent";
+/// Stands in for nginx and dnsmasq, and accepts every configuration.
+const DAEMON: &str =
+    "#!/bin/sh\n[ \"$1\" != -V ] || echo 'nginx version: nginx/1.26.3 --with-stream' >&2\n";
+
+/// The variables in which our agents, the original ones and TLS libraries expect a setting.
+const ALIASES: [(&str, &str); 9] = [
+    ("SSL_CERT_FILE", "ca_file"),
+    ("NODE_EXTRA_CA_CERTS", "ca_file"),
+    ("PBX_AGENT_ROOT", "dir"),
+    ("PBX_AGENT_TEMPO", "tempo"),
+    ("PBX_RELEASE_KEYS", "release_key"),
+    ("MANAGER_URL", "url"),
+    ("SITE_ID", "site_id"),
+    ("API_KEY", "api_key"),
+    ("STATE_DIRECTORY", "dir"),
+];
+
+pub(crate) struct NodeSpec {
+    pub(crate) protocol: Protocol,
+    pub(crate) name: NodeName,
+    pub(crate) cluster: ClusterId,
+    pub(crate) server_id: ServerId,
+    pub(crate) site: SiteId,
+    /// The enrollment token or the API key.
+    pub(crate) credential: String,
+    pub(crate) tempo: f64,
+    pub(crate) listen: SocketAddr,
+    /// Shared by the servers of a cluster.
+    pub(crate) kubernetes: Kubernetes,
+}
+
+pub(crate) struct Node {
+    pub(crate) spec: NodeSpec,
+    pub(super) script: Option<String>,
+    pub(super) captures: UnboundedReceiver<Capture>,
+    pub(super) dialect: Dialect,
+    pub(super) release_keys: ReleaseKeys,
+    settings: BTreeMap<&'static str, String>,
+    directory: TempDir,
+}
+
+impl Node {
+    pub(crate) fn create(
+        spec: NodeSpec,
+        build: &Build,
+        portal: &mut RunningServer,
+        clock_offset_ms: Box<dyn Fn() -> i64 + Send + Sync>,
+    ) -> io::Result<Self> {
+        let directory = scratch_directory(&spec.name, build.keep.as_deref())?;
+        let (observer, captures) = unbounded_channel();
+        let address = portal
+            .open_tap(
+                spec.listen,
+                Tap {
+                    observer,
+                    clock_offset_ms,
+                },
+            )
+            .map_err(io::Error::other)?;
+        spec.kubernetes.add_server(spec.name.as_str());
+        let services = metadata(spec.server_id).merge(spec.kubernetes.router());
+        let services = portal
+            .serve_router(address.ip(), services, false)
+            .map_err(io::Error::other)?;
+        let (dialect, key) = (
+            portal.portal.settings().dialect.clone(),
+            portal.release_keys[0].public,
+        );
+        let release_keys = ReleaseKeys::new([VerifyingKey::parse(&key).map_err(io::Error::other)?])
+            .map_err(io::Error::other)?;
+
+        let path = |name| directory.path().join(name).display().to_string();
+        let mut settings = BTreeMap::from([
+            ("url", format!("https://{address}")),
+            ("token", spec.credential.clone()),
+            ("api_key", spec.credential.clone()),
+            ("cluster", spec.cluster.to_string()),
+            ("node", spec.name.to_string()),
+            ("site_id", spec.site.to_string()),
+            ("metadata_url", format!("{services}{METADATA_PATH}")),
+            ("release_key", key.to_string()),
+            ("tempo", spec.tempo.to_string()),
+            ("dir", directory.path().display().to_string()),
+            ("ca_file", path(CA)),
+            ("config", path(CONFIG)),
+            ("binary", path(BINARY)),
+        ]);
+        settings.retain(|name, _| setting_names(spec.protocol).contains(name));
+        let value = |name: &str| io::Result::Ok(settings[name].as_str());
+        let node = Self {
+            script: build
+                .command
+                .as_ref()
+                .map(|it| expand(it, value))
+                .transpose()?,
+            release_keys: release_keys.with_dialect(&dialect),
+            spec,
+            captures,
+            dialect,
+            settings,
+            directory,
+        };
+        node.write(CA, 0o644, portal.ca_pem.as_deref().unwrap_or_default())?;
+        if let Some(binary) = &build.binary {
+            node.write(BINARY, 0o755, binary)?;
+        }
+        node.write_host_files(&services)?;
+        Ok(node)
+    }
+
+    fn write_host_files(&self, kubernetes_url: &str) -> io::Result<()> {
+        self.write("etc/hostname", 0o644, format!("{}\n", self.spec.name))?;
+        if self.spec.protocol == Protocol::CheckIn {
+            self.write("usr/sbin/nginx", 0o755, DAEMON)?;
+            return self.write("usr/sbin/dnsmasq", 0o755, DAEMON);
+        }
+        let keys = [
+            ("portal", "url"),
+            ("cluster_id", "cluster"),
+            ("node_name", "node"),
+            ("enrollment_token", "token"),
+            ("metadata_url", "metadata_url"),
+        ];
+        let lines =
+            keys.map(|(key, setting)| format!("{key}: {}\n", json!(self.settings[setting])));
+        self.write(CONFIG, 0o600, lines.concat())?;
+        let kubeconfig = json!({
+            "apiVersion": "v1",
+            "kind": "Config",
+            "current-context": "lab",
+            "clusters": [{"name": "lab", "cluster": {"server": kubernetes_url}}],
+            "contexts": [{"name": "lab", "context": {"cluster": "lab", "user": "lab"}}],
+            "users": [{"name": "lab", "user": {}}],
+        });
+        self.write("etc/rancher/k3s/k3s.yaml", 0o600, kubeconfig.to_string())
+    }
+
+    fn write(&self, name: &str, mode: u32, content: impl AsRef<[u8]>) -> io::Result<()> {
+        let path = self.directory().join(name);
+        path.parent().map(fs::create_dir_all).transpose()?;
+        File::options()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(path)?
+            .write_all(content.as_ref())
+    }
+
+    pub(crate) fn has_command(&self) -> bool {
+        self.script.is_some()
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    pub(super) fn log(&self) -> PathBuf {
+        self.directory().join("agent.log")
+    }
+
+    /// The settings, by the names of their own variables.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = (String, &String)> {
+        self.settings
+            .iter()
+            .map(|(name, value)| (variable(name), value))
+    }
+
+    pub(super) fn environment(&self) -> impl Iterator<Item = (String, &String)> {
+        let aliases = ALIASES
+            .iter()
+            .filter_map(|(alias, name)| Some(((*alias).to_owned(), self.settings.get(name)?)));
+        self.variables().chain(aliases)
+    }
+
+    /// Quotes the last line that the agent printed.
+    pub(crate) fn last_output(&self) -> io::Result<String> {
+        const TAIL_BYTES: u64 = 400;
+        let (mut log, mut tail) = (File::open(self.log())?, Vec::new());
+        log.seek(io::SeekFrom::Start(
+            log.metadata()?.len().saturating_sub(TAIL_BYTES),
+        ))?;
+        log.take(TAIL_BYTES).read_to_end(&mut tail)?;
+        Ok(
+            match String::from_utf8_lossy(&tail).trim_end().lines().last() {
+                Some(line) => format!(
+                    "its last output: {}",
+                    redact(line.trim(), [self.spec.credential.as_str()])
+                ),
+                None => "it printed nothing".to_owned(),
+            },
+        )
+    }
+}
+
+fn scratch_directory(name: &NodeName, keep: Option<&Path>) -> io::Result<TempDir> {
+    let parent = keep.map_or_else(std::env::temp_dir, Path::to_owned);
+    let created = fs::create_dir_all(&parent).and_then(|()| {
+        tempfile::Builder::new()
+            .prefix(&format!("{name}."))
+            .permissions(fs::Permissions::from_mode(0o700))
+            .disable_cleanup(keep.is_some())
+            .tempdir_in(&parent)
+    });
+    created.map_err(|error| {
+        io::Error::other(format!(
+            "cannot create a directory in {}: {error}; choose another with --keep",
+            parent.display()
+        ))
+    })
+}

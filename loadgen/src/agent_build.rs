@@ -1,0 +1,51 @@
+//! The options that describe an agent build. They have no environment variables, because they run programs.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use fleet::internal::BuildOptions;
+use protocol::id::AgentVersion;
+
+pub(crate) const HEADING: &str = "Agent process";
+
+#[derive(Debug, Args)]
+pub(crate) struct BuildArgs {
+    /// Shell command that runs one agent in the foreground. It gets {url}, {token}, {node}, {dir} and other settings as
+    /// placeholders and LAB_ variables (docs/own-agent.md).
+    #[arg(long, value_name = "COMMAND", help_heading = HEADING)]
+    pub command: Option<String>,
+    /// Copy FILE to {binary} in each agent's directory, where it can update itself.
+    #[arg(long, value_name = "FILE", requires = "command", help_heading = HEADING)]
+    install: Option<PathBuf>,
+    /// Serve FILE as the binary of this agent version. Repeatable.
+    #[arg(long, value_name = "VERSION=FILE", value_parser = parse_update, help_heading = HEADING)]
+    update: Vec<(AgentVersion, PathBuf)>,
+    /// Sign releases with this key from `mock-portal keys make`, for a build that has its public half compiled in.
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    signing_key: Option<PathBuf>,
+    /// Create the agents' directories in DIR, and keep them. Each has the agent's output in agent.log.
+    #[arg(long, value_name = "DIR", help_heading = HEADING)]
+    keep: Option<PathBuf>,
+}
+
+impl From<BuildArgs> for BuildOptions {
+    fn from(args: BuildArgs) -> Self {
+        Self {
+            command: args.command,
+            install: args.install,
+            updates: args.update,
+            signing_key: args.signing_key,
+            keep: args.keep,
+        }
+    }
+}
+
+fn parse_update(text: &str) -> Result<(AgentVersion, PathBuf), String> {
+    let (version, path) = text
+        .split_once('=')
+        .ok_or("expected a version and a file, such as 1.5.0=dist/pbx-agent")?;
+    Ok((
+        AgentVersion::new(version).map_err(|it| it.to_string())?,
+        path.into(),
+    ))
+}

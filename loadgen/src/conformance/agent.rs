@@ -1,0 +1,162 @@
+//! `loadgen conformance agent`.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use agent_drive::client::read_dialect;
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use console::Usage;
+use console::output::print_diagnostic;
+use console::run::{create_listener, interrupted, not_started};
+use fleet::internal::{AgentSuite, SuiteEvent, SuiteOptions, agent_cases, not_covered};
+use fleet::run::NotStarted;
+use record::Exit;
+use record::result::Protocol;
+
+use super::table::{OutputArgs, Row, Table};
+use crate::agent_build::BuildArgs;
+use crate::text::pluralize;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  loadgen conformance agent --list
+  loadgen conformance agent --command 'pbx-agent --root {dir} run'
+  loadgen conformance agent --protocol check-in --tempo 0.05 \\
+      --command 'opensource-agent --root {dir}'
+  loadgen conformance agent --listen 192.168.122.1   wait for an agent on a VM";
+
+#[derive(Debug, Args)]
+pub(super) struct Options {
+    /// The agent's protocol.
+    #[arg(long, default_value = "pbx", env = "LOADGEN_PROTOCOL", value_parser = PossibleValuesParser::new(["pbx", "check-in"]).try_map(|it| serde_json::from_value::<Protocol>(it.into())))]
+    protocol: Protocol,
+    /// The factor by which the agent shortens its waits, from 0.02 to 1. For check-in, it shortens the timer.
+    #[arg(long, value_name = "FACTOR", default_value = "1", env = "LOADGEN_TEMPO", value_parser = parse_tempo)]
+    tempo: f64,
+    /// The address at which the agent reaches this machine.
+    #[arg(long, value_name = "IP[:PORT]", default_value = "127.0.0.1", env = "LOADGEN_LISTEN", value_parser = parse_address)]
+    listen: SocketAddr,
+    /// TOML file that describes how the agent's wire format differs from the default (docs/dialect.md).
+    #[arg(long, value_name = "FILE", env = "LOADGEN_DIALECT")]
+    dialect: Option<PathBuf>,
+    /// Number of cases that run at once [default: all].
+    #[arg(long, value_name = "N", requires = "command", env = "LOADGEN_JOBS", value_parser = clap::value_parser!(u16).range(1..))]
+    jobs: Option<u16>,
+    /// Run only these cases, separated by commas.
+    #[arg(
+        long,
+        value_name = "ID",
+        value_delimiter = ',',
+        env = "LOADGEN_AGENT_CASE"
+    )]
+    case: Vec<String>,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    build: BuildArgs,
+}
+
+pub(super) fn check(options: Options) -> Result<Exit, Usage> {
+    let Options {
+        protocol,
+        tempo,
+        listen,
+        ..
+    } = options;
+    let (mut cases, json, has_command) = (
+        agent_cases(protocol),
+        options.output.json,
+        options.build.command.is_some(),
+    );
+    if let Some(id) = options
+        .case
+        .iter()
+        .find(|id| cases.iter().all(|it| it.id != *id))
+    {
+        return Err(Usage(format!(
+            "--case: the {protocol} protocol has no case {id:?}; see --list"
+        )));
+    }
+    let Some(mut table) = Table::select(&mut cases, &options.case, options.output, |it| Row {
+        id: it.id,
+        basis: it.basis,
+        rule: it.rule,
+        summary: it.summary,
+    }) else {
+        return Ok(Exit::Held);
+    };
+    if has_command && cases.len() > 1 && listen.port() != 0 {
+        return Err(Usage(
+            "--listen: with --command, each case has a port of its own; omit the port".to_owned(),
+        ));
+    }
+    let settings = SuiteOptions {
+        protocol,
+        tempo,
+        listen,
+        dialect: options
+            .dialect
+            .as_deref()
+            .map(read_dialect)
+            .transpose()
+            .map_err(Usage)?
+            .unwrap_or_default(),
+        jobs: options.jobs.unwrap_or(u16::MAX).into(),
+    };
+    let (mut interrupts, runtime) = match create_listener() {
+        Ok(listener) => listener,
+        Err(error) => return Ok(not_started(vec![error], json)),
+    };
+    let mut suite = match AgentSuite::start(options.build.into(), &settings, &cases) {
+        Ok(suite) => suite,
+        Err(NotStarted::Usage(errors)) => return Err(Usage(errors.join("\n"))),
+        Err(NotStarted::Preflight(errors)) => return Ok(not_started(errors, json)),
+    };
+    let (order, minutes) = match (has_command && settings.jobs > 1, protocol) {
+        (true, Protocol::Pbx) => ("side by side", 17.0),
+        (true, Protocol::CheckIn) => ("side by side", 4.0),
+        (false, Protocol::Pbx) => ("in turn", 160.0),
+        (false, Protocol::CheckIn) => ("in turn", 15.0),
+    };
+    print_diagnostic(&format!(
+        "running {} {order}; a whole check takes about {}",
+        pluralize(cases.len() as u64, "case"),
+        pluralize((minutes * tempo).ceil() as u64, "minute")
+    ));
+    let is_complete = runtime.block_on(async {
+        loop {
+            tokio::select! {
+                biased;
+                _ = interrupts.next() => return false,
+                event = suite.events.recv() => match event {
+                    Some(SuiteEvent::Message(line)) => print_diagnostic(&line),
+                    Some(SuiteEvent::Ended(index, outcome)) => table.record(index, outcome),
+                    None => return true,
+                },
+            }
+        }
+    });
+    drop(suite);
+    Ok(match is_complete {
+        true => table.conclude(not_covered(protocol)),
+        false => interrupted("interrupted before the last case ended", json),
+    })
+}
+
+fn parse_tempo(text: &str) -> Result<f64, &'static str> {
+    text.parse()
+        .ok()
+        .filter(|it| (0.02..=1.0).contains(it))
+        .ok_or("expected a number from 0.02 to 1")
+}
+
+fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
+    let address = text
+        .parse()
+        .or_else(|_| text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, 0)));
+    address
+        .ok()
+        .filter(|it| !it.ip().is_unspecified())
+        .ok_or("expected one IP address of this machine, which goes into the agent's URL")
+}

@@ -1,0 +1,8 @@
+//! Items that only this workspace's crates share.
+//!
+//! Not offered to other programs: anything here may change in any release.
+
+pub mod check_in;
+pub mod kubernetes;
+pub mod node_services;
+pub mod tap;

@@ -1,0 +1,51 @@
+//! The servers other than the portal that a real agent needs: the provider's metadata and the downloads of releases.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use axum::Router;
+use axum::routing::get;
+use bytes::Bytes;
+use http::{StatusCode, Uri};
+use protocol::id::ServerId;
+
+pub const METADATA_PATH: &str = "/hetzner/v1/metadata/instance-id";
+
+pub fn metadata(server: ServerId) -> Router {
+    Router::new().route(
+        METADATA_PATH,
+        get(move || async move { server.0.to_string() }),
+    )
+}
+
+/// Files by path, each with its number of downloads.
+#[derive(Clone, Default)]
+pub struct Files(Arc<Mutex<BTreeMap<String, (Bytes, u64)>>>);
+
+impl Files {
+    pub fn add(&self, path: String, content: Arc<[u8]>) {
+        self.lock().insert(path, (Bytes::from_owner(content), 0));
+    }
+
+    pub fn downloads(&self, path: &str) -> u64 {
+        self.lock().get(path).map_or(0, |(_, count)| *count)
+    }
+
+    pub fn router(&self) -> Router {
+        let files = self.clone();
+        Router::new().fallback(move |uri: Uri| async move {
+            files.download(uri.path()).ok_or(StatusCode::NOT_FOUND)
+        })
+    }
+
+    fn download(&self, path: &str) -> Option<Bytes> {
+        let mut files = self.lock();
+        let (content, count) = files.get_mut(path)?;
+        *count += 1;
+        Some(content.clone())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, (Bytes, u64)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,37 @@
+//! A listener for a single agent, which copies every exchange to an observer. The port identifies the agent, whatever it sends.
+
+use bytes::Bytes;
+use http::HeaderMap;
+use portal_core::EncodedResponse;
+use protocol::pbx::call::ResponseBody;
+use scenario::internal::Fault;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::Instant;
+
+use crate::journal::Entry;
+
+pub struct Tap {
+    pub observer: UnboundedSender<Capture>,
+    /// How far the agent's clock is to appear ahead, in milliseconds. The portal shifts its own clock the other way, which is the
+    /// same on the wire.
+    pub clock_offset_ms: Box<dyn Fn() -> i64 + Send + Sync>,
+}
+
+/// A request that has ended. Unlike the journal, it contains secrets.
+pub struct Capture {
+    pub began: Instant,
+    /// Taken before the first byte of the response is sent.
+    pub ended: Instant,
+    pub entry: Entry,
+    pub messages: Messages,
+}
+
+#[derive(Default)]
+pub struct Messages {
+    pub headers: HeaderMap,
+    pub body: Bytes,
+    pub response: Option<EncodedResponse>,
+    /// The content of a successful response, before faults changed its bytes.
+    pub content: Option<ResponseBody>,
+    pub faults: Vec<Fault>,
+}
