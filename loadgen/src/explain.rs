@@ -8,7 +8,7 @@ use console::Usage;
 use console::output::print_line;
 use console::read::scenario_internal;
 use fleet::forecast::Forecast;
-use fleet::preflight::{Requirements, ResourcePlan, Split, available_resources, fit};
+use fleet::preflight::{Requirements, ResourcePlan, Split, available_resources, fit_scenario};
 use record::evaluation::{Quantity, grouped};
 use record::{Exit, Micros};
 use scenario::internal::Scenario;
@@ -36,7 +36,7 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
         loopback: true,
         split: Split::AsNeeded,
     };
-    let fit = fit(need, available_resources());
+    let fit = fit_scenario(&scenario, need, available_resources());
     match options.json {
         true => print_line(&to_json(&scenario, &forecast, &fit).to_string()),
         false => to_lines(&scenario, &forecast, &fit)

@@ -18,7 +18,8 @@ use agent_drive::files::{Durability, replace};
 use console::output::{self, print_diagnostic};
 use console::run::raise_interrupt;
 use fleet::run::{DashboardRequest, Interrupt, Run};
-use record::{RunResult, Snapshot, replay};
+use record::internal::{Dashboard, RunResult};
+use record::{Snapshot, replay};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use top::{Replay, Screen, Terminal, Theme, UserCommand};
@@ -92,6 +93,7 @@ pub(crate) fn spawn_live(
     let screen = Screen::new(config.style);
     let live = LiveSource {
         snapshots: run.snapshots(),
+        details: run.dashboard(),
         faults: FaultTracker::new(run.scenario_internal()),
         controls: run.dashboard_requests(),
         interrupt: run.interrupt(),
@@ -145,6 +147,10 @@ pub(crate) fn replay_result(
 fn load_replay(style: Theme, result: &RunResult) -> (Screen, Replay) {
     let mut screen = Screen::for_replay(style);
     screen.set_faults(faults::of_result(result));
+    screen.set_details(Dashboard::new(
+        &result.samples,
+        result.details.traffic.clone(),
+    ));
     (screen, Replay::new(replay::snapshots(result)))
 }
 
@@ -215,6 +221,7 @@ fn event_loop(
 /// The source for a run in progress.
 struct LiveSource {
     snapshots: watch::Receiver<Snapshot>,
+    details: watch::Receiver<Dashboard>,
     faults: FaultTracker,
     controls: watch::Sender<DashboardRequest>,
     interrupt: watch::Sender<Interrupt>,
@@ -255,6 +262,7 @@ impl Source for LiveSource {
                 if let Some(faults) = self.faults.update(&snapshot.timeline) {
                     screen.set_faults(faults);
                 }
+                screen.set_details(self.details.borrow().clone());
                 screen.update(snapshot);
             }
         }

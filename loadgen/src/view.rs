@@ -11,8 +11,8 @@ use console::Usage;
 use console::output::{print_diagnostic, print_line};
 use console::run::{Interrupts, evaluation_lines};
 use fleet::usage::check_thread_capacity;
-use record::RunResult;
 use record::evaluation::grouped;
+use record::internal::RunResult;
 use record::statistics::Distribution;
 use record::{Exit, replay};
 use tokio::runtime::{Builder, Runtime};
@@ -24,7 +24,7 @@ use crate::screen::{ScreenConfig, replay_result};
 
 pub(crate) fn view(options: ViewOptions, terminal: &TerminalOptions) -> Result<Exit, Usage> {
     let config = ScreenConfig::new(&options.screen, terminal);
-    let result = Arc::new(read(&options.result)?.released);
+    let result = Arc::new(read(&options.result)?);
     match show_dashboard(config, &result) {
         Ok(Some(exit)) => return Ok(exit),
         Ok(None) => {}

@@ -462,10 +462,19 @@ impl Convergence {
             return (self.owed > 0)
                 .then(|| self.reached.count_within(limit) as f64 / self.owed as f64);
         }
+        self.worst_document(limit).map(|(_, share)| share)
+    }
+
+    /// The number of the first document with the lowest share within `limit`, and that share.
+    #[doc(hidden)]
+    pub fn worst_document(&self, limit: Micros) -> Option<(usize, f64)> {
         let shares = self.documents.iter().enumerate().filter_map(|(index, it)| {
-            it.share_within(limit, if index == 0 { self.without_document } else { 0 })
+            Some((
+                index,
+                it.share_within(limit, if index == 0 { self.without_document } else { 0 })?,
+            ))
         });
-        shares.reduce(f64::min)
+        shares.min_by(|a, b| a.1.total_cmp(&b.1))
     }
 
     /// The time until the share `quantile` (0 to 1) of the expected applications was complete.

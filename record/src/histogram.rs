@@ -2,7 +2,7 @@
 //! significant digits.
 //!
 //! All histograms have the same layout, so merging adds their counters and is exact in any order.
-//! The first sample allocates all counters, and an empty histogram allocates nothing. There is no
+//! Counters are allocated in pages, because a run can have thousands of histograms with few samples. There is no
 //! correction for coordinated omission: requests that a stalled agent did not send appear as
 //! lateness and as a sync deficit.
 //!
@@ -30,10 +30,12 @@ use crate::micros::Micros;
 /// language.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Histogram {
-    /// `None` until the first sample, because a sharded run creates and merges many empty
-    /// histograms.
-    counters: Option<Box<[u64; COUNTER_COUNT]>>,
+    /// The counters in order, up to the last page that has a sample.
+    pages: Vec<Option<Box<Page>>>,
 }
+
+const PAGE_COUNTERS: usize = 128;
+type Page = [u64; PAGE_COUNTERS];
 
 /// The longest duration that can be recorded, equal to the maximum length of a run.
 pub const LONGEST: Micros = Micros::from_seconds(31 * 86_400);
@@ -83,58 +85,64 @@ impl Histogram {
     /// Creates an empty histogram. The first sample allocates about 260 KiB, and it never grows
     /// after that.
     pub const fn new() -> Self {
-        Self { counters: None }
+        Self { pages: Vec::new() }
     }
 
     /// Records one duration, capped at [`LONGEST`].
     #[inline]
     pub fn record(&mut self, value: Micros) {
         // Overflowing a counter by single increments would take centuries.
-        self.counters_mut()[counter_index(value)] += 1;
+        *self.counter_mut(counter_index(value)) += 1;
     }
 
     /// Merges `other` into this histogram without loss.
     pub fn add(&mut self, other: &Histogram) {
-        let Some(theirs) = &other.counters else {
-            return;
-        };
-        match &mut self.counters {
-            None => self.counters = Some(theirs.clone()),
-            Some(ours) => {
-                for (ours, theirs) in ours.iter_mut().zip(&theirs[..]) {
-                    *ours = ours.saturating_add(*theirs);
-                }
+        for (number, theirs) in other.allocated_pages() {
+            for (ours, theirs) in self.page_mut(number).iter_mut().zip(theirs) {
+                *ours = ours.saturating_add(*theirs);
             }
         }
     }
 
-    /// Returns the counters, allocating them if necessary.
     #[inline]
-    fn counters_mut(&mut self) -> &mut [u64; COUNTER_COUNT] {
-        self.counters.get_or_insert_with(|| {
-            let counters = vec![0; COUNTER_COUNT].into_boxed_slice();
-            counters
-                .try_into()
-                .expect("the vector has exactly this length")
-        })
+    fn counter_mut(&mut self, index: usize) -> &mut u64 {
+        &mut self.page_mut(index / PAGE_COUNTERS)[index % PAGE_COUNTERS]
     }
 
-    /// The counters below `index`.
-    fn counters_below(&self, index: usize) -> &[u64] {
-        (self.counters.as_ref()).map_or(&[], |counters| &counters[..index])
+    #[inline]
+    fn page_mut(&mut self, number: usize) -> &mut Page {
+        if self.pages.len() <= number {
+            self.pages.resize(number + 1, None);
+        }
+        self.pages[number].get_or_insert_with(|| Box::new([0; PAGE_COUNTERS]))
+    }
+
+    fn allocated_pages(&self) -> impl Iterator<Item = (usize, &Page)> {
+        self.pages
+            .iter()
+            .enumerate()
+            .filter_map(|(number, page)| Some((number, page.as_deref()?)))
+    }
+
+    fn sum_below(&self, end: usize) -> u64 {
+        self.nonzero_counters()
+            .take_while(|(index, _)| *index < end)
+            .fold(0, |sum, (_, count)| sum.saturating_add(count))
     }
 
     /// The index and count of each non-zero counter, in ascending order.
     fn nonzero_counters(&self) -> impl Iterator<Item = (usize, u64)> {
-        nonzero_entries(self.counters_below(COUNTER_COUNT))
+        self.allocated_pages().flat_map(|(number, page)| {
+            nonzero_entries(page).map(move |(index, count)| (number * PAGE_COUNTERS + index, count))
+        })
     }
 
     pub fn count(&self) -> u64 {
-        sum(self.counters_below(COUNTER_COUNT))
+        self.sum_below(COUNTER_COUNT)
     }
 
     pub fn is_empty(&self) -> bool {
-        self.counters.is_none()
+        self.pages.is_empty()
     }
 
     /// The duration at `quantile` (0 to 1). Returns `None` if the histogram is empty.
@@ -166,12 +174,12 @@ impl Histogram {
 
     /// The number of samples of at most `limit`, to three significant digits.
     pub fn count_within(&self, limit: Micros) -> u64 {
-        sum(self.counters_below(counter_index(limit) + 1))
+        self.sum_below(counter_index(limit) + 1)
     }
 
     /// The number of samples below `limit`, to three significant digits.
     pub fn count_below(&self, limit: Micros) -> u64 {
-        sum(self.counters_below(counter_index(limit)))
+        self.sum_below(counter_index(limit))
     }
 
     /// The longest duration. Returns `None` if the histogram is empty.
@@ -209,14 +217,10 @@ impl Histogram {
         let mut histogram = Histogram::new();
         for step in hdr.iter_recorded() {
             let index = counter_index(Micros(step.value_iterated_to()));
-            histogram.counters_mut()[index] = step.count_at_value();
+            *histogram.counter_mut(index) = step.count_at_value();
         }
         Ok(histogram)
     }
-}
-
-fn sum(counters: &[u64]) -> u64 {
-    (counters.iter()).fold(0, |sum, n| sum.saturating_add(*n))
 }
 
 /// Encodes as the base64 of the deflated HDR V2 format.
@@ -288,6 +292,15 @@ mod tests {
             histogram.record(Micros(*value));
         }
         histogram
+    }
+
+    #[test]
+    fn few_samples_take_few_kilobytes() {
+        let mut histogram = Histogram::new();
+        histogram.record(Micros::from_seconds(45));
+        let bytes = size_of_val(&histogram.pages[..])
+            + histogram.allocated_pages().count() * size_of::<Page>();
+        assert!(bytes < 3_000, "{bytes}");
     }
 
     #[test]

@@ -78,9 +78,9 @@ impl HistoryEvent {
         }
     }
 
-    /// The time of the first occurrence, as `1:02.5` or `3:00:02.5`.
+    /// The time of the first occurrence, as `62.5 s` or `3 min 2.5 s`.
     pub fn time(&self) -> String {
-        clock_time(self.at)
+        self.at.format_precisely()
     }
 
     /// One line: the time, `!` for a problem or `>` for a timeline step, and the description.
@@ -90,7 +90,7 @@ impl HistoryEvent {
             HistoryEventKind::Timeline => '>',
             HistoryEventKind::Routine | HistoryEventKind::State => ' ',
         };
-        format!("{:>9} {marker} {self}", self.time())
+        format!("{:>13} {marker} {self}", self.time())
     }
 }
 
@@ -101,7 +101,7 @@ impl fmt::Display for HistoryEvent {
         let repeats = format!(
             "{} times until {}",
             grouped(self.count),
-            clock_time(self.until)
+            self.until.format_precisely()
         );
         match (self.count, self.longest) {
             (0 | 1, None) => Ok(()),
@@ -109,14 +109,6 @@ impl fmt::Display for HistoryEvent {
             (_, None) => write!(f, " ({repeats})"),
             (_, Some(longest)) => write!(f, " ({repeats}, longest {longest})"),
         }
-    }
-}
-
-fn clock_time(at: Micros) -> String {
-    let (seconds, tenths) = (at.0 / 1_000_000, at.0 / 100_000 % 10);
-    match (seconds / 3_600, seconds / 60 % 60, seconds % 60) {
-        (0, minutes, seconds) => format!("{minutes}:{seconds:02}.{tenths}"),
-        (hours, minutes, seconds) => format!("{hours}:{minutes:02}:{seconds:02}.{tenths}"),
     }
 }
 

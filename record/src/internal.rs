@@ -2,6 +2,8 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
+mod details;
+
 use std::ops::{Deref, DerefMut};
 
 use schemars::Schema;
@@ -9,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::invariant::UNCHECKED;
 use crate::result::{self, MergeError, PopulationPart, ReadError, RunInfo};
+
+pub use self::details::{Dashboard, Details, Traffic};
 
 /// The whole content of `result.json`. Code that only reads released fields can take [`result::RunResult`] instead.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -18,6 +22,8 @@ pub struct RunResult {
     /// Whether some of the portal's content could not be checked.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub unchecked_content: bool,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub details: Details,
 }
 
 impl RunResult {
@@ -25,6 +31,7 @@ impl RunResult {
         Self {
             released: result::RunResult::new(run, populations),
             unchecked_content: false,
+            details: Details::default(),
         }
     }
 
@@ -32,6 +39,7 @@ impl RunResult {
     pub fn merge(&mut self, other: Self) -> Result<(), MergeError> {
         self.released.merge(other.released)?;
         self.unchecked_content |= other.unchecked_content;
+        self.details.add(other.details);
         Ok(())
     }
 
@@ -42,9 +50,13 @@ impl RunResult {
         struct Additions {
             #[serde(default)]
             unchecked_content: bool,
+            #[serde(default)]
+            details: Details,
         }
         let mut result = Self::from(result::RunResult::read(text)?);
-        result.unchecked_content |= serde_json::from_slice::<Additions>(text)?.unchecked_content;
+        let additions: Additions = serde_json::from_slice(text)?;
+        result.unchecked_content |= additions.unchecked_content;
+        result.details = additions.details;
         Ok(result)
     }
 
@@ -58,6 +70,10 @@ impl RunResult {
             "description": "Whether some of the portal's content could not be checked. The notes say which.",
             "type": "boolean",
         });
+        let inlined =
+            schemars::generate::SchemaSettings::default().with(|it| it.inline_subschemas = true);
+        schema.ensure_object()["properties"]["details"] =
+            inlined.into_generator().subschema_for::<Details>().into();
         schema
     }
 }
@@ -68,6 +84,7 @@ impl From<result::RunResult> for RunResult {
     fn from(released: result::RunResult) -> Self {
         Self {
             unchecked_content: released.notes.iter().any(|it| it.contains(UNCHECKED)),
+            details: Details::default(),
             released,
         }
     }

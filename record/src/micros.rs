@@ -136,6 +136,22 @@ impl fmt::Display for Micros {
 }
 
 impl Micros {
+    /// Like [`Self::format_elapsed`], always with tenths of a second: `2 min 5.3 s`.
+    #[doc(hidden)]
+    pub fn format_precisely(self) -> String {
+        let (seconds, tenths) = (self.0 / 1_000_000, self.0 / 100_000 % 10);
+        match seconds {
+            0..120 => format!("{seconds}.{tenths} s"),
+            120..7_200 => format!("{} min {}.{tenths} s", seconds / 60, seconds % 60),
+            _ => format!(
+                "{} h {} min {}.{tenths} s",
+                seconds / 3_600,
+                seconds / 60 % 60,
+                seconds % 60
+            ),
+        }
+    }
+
     /// Formats a time within a run. Unlike `Display`, it includes seconds even with hours:
     /// `2 h 0 min 10 s`.
     pub fn format_elapsed(self) -> String {

@@ -102,6 +102,7 @@ impl Scenario {
             .into_iter()
             .chain(recovery)
             .map(|expected| Expectation {
+                each: Vec::new(),
                 expected,
                 allow_empty: false,
                 agents: 0,
@@ -111,6 +112,7 @@ impl Scenario {
         for expectation in self.expect.iter().cloned().chain(built_in) {
             // A limit applies as written at every size, and the agents that `broke` names may be from an earlier step.
             let expectation = Expectation {
+                each: Vec::new(),
                 agents: 0,
                 ..expectation
             };

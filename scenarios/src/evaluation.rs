@@ -1,7 +1,7 @@
 //! Evaluates a whole run. This module collects the findings, and `record` derives the verdict from
 //! them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use record::counters::EndpointCounters;
 use record::evaluation::{ViolationDetails, grouped};
@@ -23,8 +23,9 @@ impl Scenario {
     /// Evaluates a run of this scenario, writes each expectation's evaluation and the verdict into
     /// `result`, and returns the verdict. Any earlier evaluation is replaced.
     pub fn evaluate(&self, result: &mut record::internal::RunResult) -> Decision {
+        let counts_at_repeats = &result.details.counts_at_repeats;
         let (unchecked_content, result) = (result.unchecked_content, &mut result.released);
-        let audit = self.audit_faults(Some(&*result));
+        let mut audit = self.audit_faults(Some(&*result));
         self.count_injections(result, &audit);
         let unavailable = self.unavailable_in(result);
         let skips = self.skips(&unavailable);
@@ -45,6 +46,9 @@ impl Scenario {
             .filter(|(_, skip)| !skip.is_optional);
         let mut step_problems: Vec<String> = required_steps.map(|(text, _)| text).collect();
         step_problems.extend(self.ineffective_steps(result, &audit));
+        audit
+            .warnings
+            .extend(self.split_repetitions(result, counts_at_repeats));
         let stopped = result
             .stopped
             .as_ref()
@@ -147,7 +151,10 @@ impl Scenario {
                 &step.became,
             ) && execution.refused > 0
             {
-                unavailable.insert(capability, format!("a `{capability}` control call failed"));
+                unavailable.insert(
+                    capability,
+                    format!("a `{capability}` control call failed or was not made"),
+                );
             }
         }
         unavailable
@@ -179,6 +186,37 @@ impl Scenario {
         }
     }
 
+    /// Divides the count of each repeated fault among its steps, and warns of repetitions that never triggered.
+    fn split_repetitions(
+        &self,
+        result: &mut RunResult,
+        counts_at_repeats: &BTreeMap<String, Vec<u64>>,
+    ) -> Vec<String> {
+        // The steps so far, and those among them that triggered.
+        let mut repetitions = BTreeMap::<&str, (usize, usize)>::new();
+        for (entry, step) in self.timeline.iter().zip(&mut result.timeline) {
+            if let (Action::Inject(injection), StepStatus::Done(outcome)) =
+                (&entry.action, &mut step.became)
+                && let (Some(counts), Some(total @ 1..)) =
+                    (counts_at_repeats.get(&injection.rule.name), outcome.struck)
+            {
+                let (number, triggered) = repetitions.entry(&injection.rule.name).or_default();
+                let after = |repetition: usize| counts.get(repetition).copied().unwrap_or(total);
+                let count = after(*number).saturating_sub(number.checked_sub(1).map_or(0, after));
+                outcome.struck = Some(count);
+                (*number, *triggered) = (*number + 1, *triggered + usize::from(count > 0));
+            }
+        }
+        let partial = repetitions
+            .into_iter()
+            .filter(|(_, (all, triggered))| triggered < all);
+        partial
+            .map(|(name, (all, triggered))| {
+                format!("fault `{name}` triggered in only {triggered} of its {all} repetitions")
+            })
+            .collect()
+    }
+
     /// The most likely reason why a rule never triggered.
     fn no_trigger_reason(&self, rule: &FaultRule, audit: &Audit) -> String {
         if let Some(reason) = audit.never_active.get(&rule.name) {
@@ -197,9 +235,10 @@ impl Scenario {
     /// rejected, or their fault never triggered.
     fn ineffective_steps(&self, result: &RunResult, audit: &Audit) -> Vec<String> {
         let steps = self.timeline.iter().zip(&result.timeline);
-        let ineffective = steps.filter(|(_, step)| {
-            // A control adapter that rejects some of its calls leaves part of the fleet untested.
-            let is_partial = result.run.portal.is_some()
+        let ineffective = steps.filter(|(entry, step)| {
+            // Rejected control calls and agents that are not there yet leave part of the fleet untested.
+            let is_partial = (result.run.portal.is_some()
+                || matches!(entry.action, Action::Crash { .. } | Action::Revoke { .. }))
                 && matches!(&step.became, StepStatus::Done(execution) if execution.refused > 0);
             let ended_early = result.interrupted || result.stopped.is_some();
             (step.became.had_no_effect() || is_partial) && !ended_early

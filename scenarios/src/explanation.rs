@@ -8,6 +8,8 @@ use record::evaluation::{ViolationDetails, grouped};
 use record::history::{
     AgentHistory, HISTORIES_MAX, HistoryEvent, HistoryEventKind, visit_rankings,
 };
+use record::result::Protocol;
+use record::timeline::Capability;
 use record::{Evaluation, Fleet, Micros, RunResult, Verdict};
 
 use crate::internal::expect::Expected;
@@ -64,9 +66,47 @@ impl Scenario {
                 Expected::Updated { to, .. } => {
                     details.map(|it| it.with_cause(self.update_cause(to, fleet, result)))
                 }
+                Expected::Convergence { within, .. } => {
+                    let worst = fleet.convergence.worst_document((*within).into());
+                    details.map(|it| {
+                        it.with_cause(
+                            worst.and_then(|(number, _)| self.document_name(number, result)),
+                        )
+                    })
+                }
                 _ => details,
             };
         }
+    }
+
+    /// Names a document by the time at which it was set. Each protocol numbers its own, from 0.
+    fn document_name(&self, number: usize, result: &RunResult) -> Option<String> {
+        let has = |protocol| self.populations.iter().any(|it| it.protocol == protocol);
+        let kinds = [
+            (
+                Capability::Document,
+                has(Protocol::Pbx) && self.portal.document.is_some(),
+            ),
+            (Capability::Site, has(Protocol::CheckIn)),
+        ];
+        let names = kinds.into_iter().filter_map(|(kind, has_initial)| {
+            let steps = self
+                .timeline
+                .iter()
+                .zip(&result.timeline)
+                .filter(|(entry, _)| entry.action.capability() == Some(kind));
+            let mut times: Vec<_> = steps
+                .filter_map(|(_, step)| Some(step.outcome_at(result.run.window.until)?.at))
+                .collect();
+            times.sort_unstable();
+            Some(match number.checked_sub(has_initial.into()) {
+                None => format!("the initial {kind}, whose time includes the node's boot"),
+                Some(index) => format!("the {kind} set at {}", times.get(index)?),
+            })
+        });
+        names
+            .reduce(|a, b| format!("{a} or {b}"))
+            .map(|it| format!("the slowest was {it}"))
     }
 
     /// Why agents did not update to `version`, as far as the scenario shows it, and the versions that they run.

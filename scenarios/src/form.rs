@@ -57,6 +57,7 @@ pub(crate) struct Reader {
     pub(crate) spans: BTreeMap<String, Range<usize>>,
     /// The spans of secrets, which are redacted from the stored copy of the text.
     pub(crate) secrets: Vec<Range<usize>>,
+    pub(crate) resolved_times: BTreeMap<time::Relative, std::time::Duration>,
 }
 
 /// A value with its key path and origin.

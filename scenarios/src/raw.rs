@@ -653,6 +653,8 @@ form! {
     pub(crate) struct Recovery {
         /// The point in time, such as "90s" or "outage.end". Agents that start later, or that the scenario stopped, are excluded.
         after: StartTime, required;
+/// Whether to evaluate after every repetition of the step that `after` names. Default false.
+each: bool, optional;
         /// The share of agents that must sync in time. Default 1.
         share: Share, optional;
         /// The time limit after that point.

@@ -6,9 +6,10 @@
 //! An invariant holds in any scenario, so any edit is allowed. An expectation can be made to fail
 //! trivially, for example by removing the step that it waits for or by ending the run early. For
 //! those, deadlines stay as they are, faults never get stronger or longer, and a scenario that
-//! passed without its faults must still do so.
+//! passed without its faults, or without the defects of its releases, must still do so.
 
 mod edit;
+mod names;
 mod time;
 
 use std::collections::BTreeSet;
@@ -81,12 +82,12 @@ pub fn shrink(case: Case, runner: &impl Runner) -> Case {
         return case;
     };
     let has_deadline = has_deadline(&check);
-    let needs_faults =
-        has_deadline && fails_without_faults(runner, &isolated, &check) == Some(false);
+    let mut controls: Vec<Control> = vec![edit::without_faults, edit::without_defects];
+    controls.retain(|control| has_deadline && passes(runner, &control(&isolated), &check));
     let mut shrinker = Shrinker {
         runner,
         has_deadline,
-        needs_faults,
+        controls,
         best: Case::new(isolated, failure),
         rejected: BTreeSet::new(),
     };
@@ -129,6 +130,7 @@ fn has_deadline(check: &Check) -> bool {
 /// Removes the other checks from a scenario. Returns it with the check's new identity.
 fn isolate(case: &Case) -> (Draft, Check) {
     let (mut draft, mut check) = (case.draft.clone(), case.failure.check.clone());
+    time::make_absolute(&mut draft);
     let mut required: Vec<Value> = Vec::new();
     if let Check::Expectation(failed) = check {
         draft.retain("expect", |index, _| index == failed);
@@ -155,17 +157,20 @@ fn failure_of(runner: &impl Runner, draft: &Draft, check: &Check) -> Option<Fail
     runner.run(draft)?.into_iter().find(|it| it.check == *check)
 }
 
-/// `None` if the scenario is invalid without its faults, because a time refers to one of them.
-fn fails_without_faults(runner: &impl Runner, draft: &Draft, check: &Check) -> Option<bool> {
-    let failures = runner.run(&edit::without_faults(draft))?;
-    Some(failures.iter().any(|it| it.check == *check))
+/// Removes a possible cause from a scenario.
+type Control = fn(&Draft) -> Draft;
+
+fn passes(runner: &impl Runner, draft: &Draft, check: &Check) -> bool {
+    runner
+        .run(draft)
+        .is_some_and(|failures| failures.iter().all(|it| it.check != *check))
 }
 
 struct Shrinker<'a, R> {
     runner: &'a R,
     has_deadline: bool,
-    /// Whether the original scenario passes the check without its faults.
-    needs_faults: bool,
+    /// The controls with which the original scenario passes the check.
+    controls: Vec<Control>,
     best: Case,
     /// The edits that were tried in vain on the current scenario.
     rejected: BTreeSet<Edit>,
@@ -201,7 +206,11 @@ impl<R: Runner> Shrinker<'_, R> {
             return None;
         }
         let failure = failure_of(self.runner, &draft, check)?;
-        if self.needs_faults && fails_without_faults(self.runner, &draft, check) == Some(true) {
+        if !self
+            .controls
+            .iter()
+            .all(|control| passes(self.runner, &control(&draft), check))
+        {
             return None;
         }
         Some(Case::new(draft, failure))

@@ -139,6 +139,7 @@ where
             patience: TimeoutMode::Whole,
         };
         let mut in_flight = InFlightCall::start(&mut self.meter, Endpoint::CheckIn, intended);
+        let sent = exchange.body.len();
         let call = Intercepted {
             connection: &mut self.connection,
             exchange,
@@ -152,6 +153,7 @@ where
                     .map(|(name, value)| (name.as_str(), value.as_bytes()))
                     .collect();
                 let reply = read_reply(raw.status, &headers, &raw.body);
+                in_flight.transferred(sent, raw.body.len());
                 in_flight.end(Outcome::of_check_in(&reply));
                 Ok(reply)
             }

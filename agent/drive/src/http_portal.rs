@@ -191,6 +191,7 @@ where
             return Err(error);
         }
         let mut in_flight = InFlightCall::start(&mut self.meter, endpoint, intended);
+        let sent = exchange.body.len();
         let call = Intercepted {
             connection: &mut self.connection,
             exchange,
@@ -209,6 +210,7 @@ where
                     None => read_reply(dialect, endpoint, raw.status, &headers, &raw.body),
                 };
                 explain_unreadable_response(&mut reply, &raw);
+                in_flight.transferred(sent, raw.body.len());
                 in_flight.end(Outcome::of(&reply));
                 Ok(reply)
             }

@@ -33,6 +33,10 @@ pub trait Meter: Send {
     fn ended(&mut self, call: &CallRecord) {
         let _ = call;
     }
+
+    /// The sizes of both bodies, just before the end of a request that got a response.
+    #[doc(hidden)]
+    fn transferred(&mut self, _sent: usize, _received: usize) {}
 }
 
 impl Meter for () {}
@@ -107,6 +111,10 @@ impl<'a, M: Meter> InFlightCall<'a, M> {
         self.call.outcome = outcome;
         self.ended = true;
         self.report();
+    }
+
+    pub(crate) fn transferred(&mut self, sent: usize, received: usize) {
+        self.meter.transferred(sent, received);
     }
 
     fn report(&mut self) {

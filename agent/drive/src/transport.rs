@@ -170,6 +170,7 @@ impl RawResponse {
 pub struct Transport {
     shared: Arc<Shared>,
     source: Option<IpAddr>,
+    may_go_stale: bool,
 }
 
 struct Shared {
@@ -248,6 +249,7 @@ impl Transport {
         Ok(Self {
             shared: Arc::new(shared),
             source: None,
+            may_go_stale: true,
         })
     }
 
@@ -256,8 +258,18 @@ impl Transport {
     #[must_use]
     pub fn with_source_address(&self, source: Ipv4Addr) -> Self {
         Self {
-            shared: Arc::clone(&self.shared),
             source: Some(source.into()),
+            ..self.clone()
+        }
+    }
+
+    /// For a server that never closes an idle connection unannounced. A broken connection is then reported as what it is.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_stale_connections(self) -> Self {
+        Self {
+            may_go_stale: false,
+            ..self
         }
     }
 
@@ -279,6 +291,7 @@ impl Transport {
             tls: session.map(TlsConnector::from),
             idle_stream: None,
             idle_timeout: None,
+            may_go_stale: self.may_go_stale,
         }
     }
 }
@@ -300,6 +313,7 @@ pub struct Connection {
     idle_stream: Option<TimedStream>,
     /// The timeout that the server announced on the latest connection.
     idle_timeout: Option<IdleTimeout>,
+    may_go_stale: bool,
 }
 
 impl Connection {
@@ -386,9 +400,11 @@ impl Connection {
                 }
                 Err(ExchangeError::Unsent(_)) if reused => Failure::StaleConnection,
                 Err(ExchangeError::Unsent(_)) => Failure::ClosedEarly,
-                Err(ExchangeError::Hyper(error)) => {
-                    Failure::from_hyper(error, reused, io_times.last_in().is_none())
-                }
+                Err(ExchangeError::Hyper(error)) => Failure::from_hyper(
+                    error,
+                    reused && self.may_go_stale,
+                    io_times.last_in().is_none(),
+                ),
                 Err(ExchangeError::TooLarge) => Failure::AnswerTooLarge,
                 Err(ExchangeError::TimedOut) => Failure::TimedOutAnswer,
             };

@@ -4,11 +4,6 @@
 //! k3s.yaml`. The output is the node's `/etc/rancher/k3s/k3s.yaml`, and the server ID is served at `http://ADDRESS:PORT/number`.
 //! All state is in memory.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "includes a module of the node tests, which unwrap"
-)]
-
 use std::io::Write as _;
 
 use anyhow::Context as _;

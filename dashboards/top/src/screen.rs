@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use ratatui::Frame;
 use record::Snapshot;
 use record::agents::AgentQuery;
+use record::internal::Dashboard;
 use record::snapshot::Arrivals;
 
 use crate::fault::Fault;
@@ -70,6 +71,7 @@ pub(crate) struct RunData {
     pub(crate) now: Snapshot,
     pub(crate) history: History,
     trend: Trend,
+    details: Dashboard,
     faults: Vec<Fault>,
 }
 
@@ -128,6 +130,11 @@ impl Screen {
         self.data.faults = faults;
     }
 
+    #[doc(hidden)]
+    pub fn set_details(&mut self, details: Dashboard) {
+        self.data.details = details;
+    }
+
     /// Appends a log line, without its control characters and escape sequences.
     pub fn log(&mut self, line: &str) {
         if self.log.len() == LOG_LINES_MAX {
@@ -140,6 +147,7 @@ impl Screen {
     pub fn clear(&mut self) {
         self.data = RunData {
             faults: std::mem::take(&mut self.data.faults),
+            details: std::mem::take(&mut self.data.details),
             ..RunData::default()
         };
     }
@@ -261,6 +269,7 @@ impl Screen {
             now: &displayed.now,
             history: &displayed.history,
             trend: &displayed.trend,
+            details: &displayed.details,
             faults: &displayed.faults,
             log: if is_log_hidden { &EMPTY_LOG } else { &self.log },
         }

@@ -135,8 +135,8 @@ def test_injected_content_is_not_blamed_on_the_portal(lab, kind):
         ("{ page = 429 }", 429, "too_many_requests", False),
         ('{ problem = { code = "protocol_too_old" } }', 426, "protocol_too_old", False),
         ('"revoke"', 401, "revoked", False),
-        ('{ reset = "before" }', None, "stale_connection", False),
-        ('{ reset = "after" }', None, "stale_connection", True),
+        ('{ reset = "before" }', None, "reset", False),
+        ('{ reset = "after" }', None, "reset", True),
     ],
 )
 def test_injected_errors_are_counted_apart(lab, kind, status, outcome, reaches_portal):

@@ -398,7 +398,13 @@ pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
                 true => execution.at,
                 false => step.due,
             };
-            new.push((at, format!("{}: {execution}", step.what)));
+            // "Done" would be wrong for a fault that has only begun.
+            new.push(
+                match (execution.meant, execution.refused, execution.struck) {
+                    (1, 0, None) => (at, step.what.clone()),
+                    _ => (at, format!("{}: {execution}", step.what)),
+                },
+            );
         }
     }
     new.sort_by_key(|(at, _)| *at);

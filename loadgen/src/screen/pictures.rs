@@ -11,7 +11,7 @@
 use std::fs;
 use std::path::Path;
 
-use record::RunResult;
+use record::internal::RunResult;
 use top::{Key, Theme, screenshot};
 
 use super::load_replay;
@@ -23,7 +23,7 @@ const REGENERATE_VARIABLE: &str = "DRAW_PICTURES";
 const PICTURES: [(&str, char, usize, u16, u16); 3] = [
     ("overview", '1', 140, 136, 38),
     ("overview-80x24", '1', 140, 80, 24),
-    ("endpoints", '2', 140, 80, 18),
+    ("endpoints", '2', 140, 80, 36),
 ];
 
 #[test]

@@ -59,3 +59,4 @@ mod sim;
 mod statistics;
 mod trace;
 mod verdicts;
+mod wrong_verdicts;

@@ -128,6 +128,7 @@ impl From<Expectation> for internal::Expectation {
             allow_empty: released.allow_empty,
             agents: released.agents,
             population: released.population,
+            each: Vec::new(),
         }
     }
 }
@@ -137,6 +138,9 @@ impl TryFrom<internal::Expectation> for Expectation {
     type Error = Unrepresentable;
 
     fn try_from(successor: internal::Expectation) -> Result<Self, Unrepresentable> {
+        if !successor.each.is_empty() {
+            return Err(Unrepresentable::new("Expectation", &format_args!("each")));
+        }
         Ok(Self {
             expected: successor.expected.try_into()?,
             allow_empty: successor.allow_empty,

@@ -120,6 +120,7 @@ impl Scenario {
             expect: released.expect.into_iter().map(Into::into).collect(),
             referees: released.referees,
             processes: Default::default(),
+            resolved_times: Default::default(),
             optional: released.optional,
             generator: released.generator,
             text: released.text,

@@ -25,7 +25,7 @@ pub(crate) type StartTime = TimePoint<Span>;
 pub(crate) type EndTime = TimePoint<Positive>;
 
 /// A time relative to a named step or fault.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Relative {
     pub(crate) name: String,
     pub(crate) edge: Edge,
@@ -41,7 +41,7 @@ pub(crate) enum Edge {
 }
 
 impl Relative {
-    fn parse(text: &str) -> Result<Self, &'static str> {
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         const EDGE: &str = "expected a duration, or a step's name with `.start` or `.end`";
         let (name, rest) = text.split_once('.').ok_or(EDGE)?;
         let name = Name::new(name.to_owned()).map_err(|_| "a name has only a-z 0-9 -")?;

@@ -25,6 +25,7 @@ mod limit;
 mod measure;
 mod parse;
 mod parse_limit;
+mod repeated;
 mod significance;
 #[cfg(test)]
 mod tests;
@@ -54,6 +55,8 @@ pub struct Expectation {
     pub agents: u64,
     /// The population to evaluate. `None` means the whole fleet.
     pub population: Option<String>,
+    /// For `recovery` with `each`, the value of `after` in every repetition.
+    pub each: Vec<Duration>,
 }
 
 /// The kind of an expectation, with its parameters.

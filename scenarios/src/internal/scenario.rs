@@ -13,6 +13,7 @@ use record::result::{Protocol, RunInfo};
 use record::timeline::Capability;
 
 use crate::form::leaf::{Count, DURATION_MAX, Positive, Span, duration_text, read_duration};
+use crate::form::time::Relative;
 use crate::form::{FromToml, Located, Reader, Slot, syntax};
 use crate::internal::Processes;
 use crate::internal::expect::{Expectation, Expected};
@@ -55,6 +56,8 @@ pub struct Scenario {
     pub referees: InvariantSet,
     /// Set from the command line, never from the file.
     pub processes: Processes,
+    /// The value of each relative time in the file.
+    pub(crate) resolved_times: BTreeMap<Relative, Duration>,
     /// Capabilities that an external target may lack without preventing a PASS.
     pub optional: BTreeSet<Capability>,
     /// Limits on the generator's own performance.
@@ -249,6 +252,25 @@ impl Scenario {
         }
     }
 
+    /// The time from which `convergence` counts in a [scope](Self::metrics_scope). The warm-up is left out, unless it contains all
+    /// documents: then they are what the expectation is about.
+    pub fn convergence_from(&self, scope: Option<&str>) -> Micros {
+        let is_later_document = |step: &TimelineEntry| match step.action {
+            Action::SetDocument { population, .. } | Action::SetSite { population, .. } => {
+                (step.at >= self.warm_up || step.once.is_some())
+                    && population
+                        .zip(scope)
+                        .is_none_or(|(index, name)| self.populations[index].name == name)
+            }
+            _ => false,
+        };
+        if self.timeline.iter().any(is_later_document) {
+            self.warm_up.into()
+        } else {
+            Micros::ZERO
+        }
+    }
+
     /// The time ranges for which expectations need separate samples.
     pub fn excerpts(&self) -> BTreeSet<Window> {
         let expected = self.expect.iter().map(|expectation| &expectation.expected);
@@ -259,10 +281,11 @@ impl Scenario {
 
     /// The points in time from which recovery is measured.
     pub fn recoveries(&self) -> BTreeSet<Micros> {
-        let expected = self.expect.iter().map(|expectation| &expectation.expected);
-        expected
-            .filter_map(|expected| match expected {
-                Expected::Recovery { after, .. } => Some(Micros::from(*after)),
+        self.expect
+            .iter()
+            .flat_map(Expectation::repetitions)
+            .filter_map(|it| match it.expected {
+                Expected::Recovery { after, .. } => Some(Micros::from(after)),
                 _ => None,
             })
             .collect()
@@ -367,6 +390,7 @@ impl Scenario {
             expect: expect?,
             referees: invariants?,
             processes: Processes::default(),
+            resolved_times: std::mem::take(&mut reader.resolved_times),
             optional: raw
                 .optional
                 .or(Vec::new())?

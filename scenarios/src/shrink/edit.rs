@@ -38,7 +38,10 @@ impl Edit {
             Self::RemovePopulation(removed) => {
                 draft.retain("population", |index, _| index != *removed);
             }
-            Self::SetCount { population, count } => draft.set_count(*population, *count),
+            Self::SetCount { population, count } => {
+                draft.set_count(*population, *count);
+                super::names::renumber(&mut draft, *population);
+            }
             Self::RemoveSteps { first, count } => {
                 remove_steps(&mut draft, |index, _| {
                     (*first..first + count).contains(&index)
@@ -140,6 +143,12 @@ pub(super) fn without_faults(draft: &Draft) -> Draft {
         let faults = ["inject", "crash", "revoke", "restart_portal"];
         step["do"] == "reset_portal" || faults.iter().any(|it| step["do"].get(it).is_some())
     });
+    without_defects(&draft)
+}
+
+/// The scenario with working releases, as a control.
+pub(super) fn without_defects(draft: &Draft) -> Draft {
+    let mut draft = draft.clone();
     for index in 0..draft.steps() {
         draft.remove(&format!("/timeline/{index}/do/release/defect"));
     }
@@ -169,11 +178,33 @@ pub(super) fn keeps_goal_reachable(before: &Draft, after: &Draft) -> bool {
         let releases = values(draft, "/do/release");
         (releases.iter()).any(|it| it.get("defect").is_some() && it.get("version") == last.as_ref())
     };
-    let mut releases = values(after, "/do/set_document/release");
-    releases.extend(values(after, "/do/operation/params/release"));
+    let releases_in_use = |draft| {
+        [
+            "/do/set_document/release",
+            "/do/operation/params/release",
+            "/do/inject/fault/problem/release",
+        ]
+        .map(|pointer| values(draft, pointer))
+        .concat()
+    };
+    let releases = releases_in_use(after);
+    let has_426 =
+        |draft| values(draft, "/do/inject/fault/problem/code").contains(&json!("protocol_too_old"));
+    // An expected update needs its release as it is, and a step that leads to it.
+    let loses_update = values(before, "/do/release").iter().any(|release| {
+        let leads_to_it =
+            |draft| releases_in_use(draft).contains(&release["version"]) || has_426(draft);
+        after.get("/expect/0/updated/to") == release.get("agent_version")
+            && (is_lost("/do/release", release) || leads_to_it(before) && !leads_to_it(after))
+    });
+    let loses_operation = after.get("/expect/0/operations/kind").is_some_and(|kind| {
+        is_lost("/do/operation/kind", kind) && !values(after, "/do/operation/kind").contains(kind)
+    });
     let faults = values(after, "/do/inject/name");
     let has_faults = !faults.is_empty() || after.get("/portal/profile").is_some();
-    let is_blocked = faults.iter().any(|name| is_lost("/do/clear", name))
+    let is_blocked = loses_update
+        || loses_operation
+        || faults.iter().any(|name| is_lost("/do/clear", name))
         || has_faults && is_lost("/do", &json!("clear_faults"))
         || releases.iter().any(|it| is_lost("/do/release/version", it))
         || ends_on_defect(after) && !ends_on_defect(before);

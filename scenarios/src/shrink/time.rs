@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::edit::Edit;
 use crate::draft::{Draft, duration_of, duration_value};
+use crate::form::time::Relative;
 
 /// Shortens each period between two events, the last one first. With a deadline, only the periods
 /// before both the last step and the first evaluated time.
@@ -50,7 +51,10 @@ pub(super) fn shorter(draft: &Draft, has_deadline: bool) -> Vec<Edit> {
 pub(super) fn remove(draft: &mut Draft, end: Duration, length: Duration) {
     let mut pointers = expectation_times(draft);
     pointers.extend(["/duration", "/warm_up"].map(str::to_owned));
-    pointers.extend((0..draft.steps()).map(|index| format!("/timeline/{index}/at")));
+    pointers
+        .extend((0..draft.steps()).flat_map(|index| {
+            ["at", "repeat/until"].map(|key| format!("/timeline/{index}/{key}"))
+        }));
     pointers.retain(|it| draft.get(it).and_then(duration_of) >= Some(end));
     for (index, step) in draft.list("timeline").iter().enumerate() {
         if duration_of(&step["at"]) < Some(end) && fault_end(step) >= Some(end) {
@@ -80,4 +84,27 @@ fn expectation_times(draft: &Draft) -> Vec<String> {
         }
     }
     pointers
+}
+
+/// Replaces relative times by their values, so that the steps that they name can be moved and removed.
+pub(super) fn make_absolute(draft: &mut Draft) {
+    let Ok(scenario) = draft.parse_internal() else {
+        return;
+    };
+    let mut pointers = expectation_times(draft);
+    // With `each`, one time stands for several.
+    pointers.retain(|it| draft.get(&it.replace("/after", "/each")) != Some(&Value::Bool(true)));
+    pointers.push("/warm_up".to_owned());
+    pointers
+        .extend((0..draft.steps()).flat_map(|index| {
+            ["at", "repeat/until"].map(|key| format!("/timeline/{index}/{key}"))
+        }));
+    for pointer in pointers {
+        if let Some(value) = draft.0.pointer_mut(&pointer)
+            && let Some(Ok(relative)) = value.as_str().map(Relative::parse)
+            && let Some(time) = scenario.resolved_times.get(&relative)
+        {
+            *value = duration_value(*time);
+        }
+    }
 }

@@ -12,6 +12,7 @@ use crate::tools;
 
 const REFERENCE_PORTAL: &str = "e2e/reference_portal";
 
+const REFERENCE_AGENT: &str = "e2e/reference_agent";
 const FIRMWARE: &str = "e2e/firmware";
 const DASHBOARDS: &str = "e2e/dashboards";
 const CLUSTER: &str = "e2e/cluster";
@@ -19,6 +20,7 @@ const CLUSTER: &str = "e2e/cluster";
 pub(super) fn lint(project: &Project) -> Result<Outcome> {
     let packages = [
         (REFERENCE_PORTAL, &tools::REFERENCE_PORTAL),
+        (REFERENCE_AGENT, &tools::REFERENCE_PORTAL),
         (CLUSTER, &tools::CLUSTER),
         (DASHBOARDS, &tools::DASHBOARDS),
         (FIRMWARE, &tools::CLUSTER),
@@ -62,6 +64,28 @@ pub(super) fn own_portal(project: &Project) -> Result<Outcome> {
         &["nginx", "openssl"],
         &tools::REFERENCE_PORTAL,
         &["--numprocesses=5", "--dist=worksteal", REFERENCE_PORTAL],
+    )
+}
+
+/// These tests mostly wait, so many run at once.
+pub(super) fn own_agent(project: &Project) -> Result<Outcome> {
+    Build::Plain.binary(project, "pbx-agent")?;
+    Build::Plain.binary(project, "opensource-agent")?;
+    let agent = format!(
+        "--lab-agent={}",
+        Build::Lab.binary(project, "pbx-agent")?.display()
+    );
+    with_loadgen(
+        project,
+        "own-agent",
+        &["setsid"],
+        &tools::REFERENCE_PORTAL,
+        &[
+            "--numprocesses=12",
+            "--dist=worksteal",
+            &agent,
+            REFERENCE_AGENT,
+        ],
     )
 }
 

@@ -29,6 +29,9 @@ pub(super) const CARGO_TEST: &str = "unit+behaviour";
 /// The tier that compiles the code of earlier releases. It runs only when it is named.
 pub(super) const RELEASED: &str = "released";
 
+/// The tier that tests agent processes. It does not fit the time limit of CI, so it runs only when it is named.
+pub(super) const OWN_AGENT: &str = "own-agent";
+
 /// Tiers that only compute. They run at a low priority, beside those of [`WAITING`].
 pub(super) const BACKGROUND: [&str; 8] = [
     "format", "tidy", "lint", "deny", "doc", "api", RELEASED, "mutants",
@@ -130,6 +133,12 @@ pub(super) const TIERS: &[Tier] = &[
         description: "loadgen passes an independent portal behind nginx and fails its wrong variants",
         min_count: 190,
         run: pytest::own_portal,
+    },
+    Tier {
+        name: OWN_AGENT,
+        description: "loadgen passes both real agents and independent ones as processes, and fails their defects (runs only when named)",
+        min_count: 80,
+        run: pytest::own_agent,
     },
     Tier {
         name: "dashboards",

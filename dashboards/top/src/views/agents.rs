@@ -2,11 +2,11 @@
 
 use ratatui::layout::Rect;
 use ratatui::text::Line;
+use record::agents::AgentName;
 use record::agents::{AgentPage, AgentQuery, AgentRow, IdleWhy};
 use record::evaluation::grouped;
 use record::label::Label as _;
 use record::series::Gauge;
-use record::{Micros, agents::AgentName};
 
 use super::Scene;
 use crate::key::Key;
@@ -17,7 +17,7 @@ use crate::theme::Tone;
 /// The number of rows that Page Up and Page Down move.
 const PAGE: u64 = 10;
 /// The width of an event's timestamp column.
-const TIME_WIDTH: usize = 11;
+const TIME_WIDTH: usize = 15;
 /// The number of rows requested on each side of the selection. It exceeds the height of a screen.
 const PREFETCH_ROWS: u64 = 100;
 
@@ -137,7 +137,7 @@ pub(super) fn lines(scene: &Scene<'_>, body: Rect) -> Vec<Line<'static>> {
         let last = log.events.iter().skip(first);
         let rows: Vec<String> = last
             .flat_map(|event| {
-                let text = format!(" {:>9} {}", format_time(event.at), event.what);
+                let text = format!(" {:>13} {}", event.at.format_precisely(), event.what);
                 wrapped(&scene.theme.text(&text), usize::from(width), TIME_WIDTH)
             })
             .collect();
@@ -188,7 +188,7 @@ fn list(scene: &Scene<'_>, page: &AgentPage, width: u16, height: u16) -> Vec<Lin
             Gauge::Waiting => Tone::Muted,
             _ => Tone::Pending,
         };
-        let cells = columns.row(scene, |column| column.cell(row));
+        let cells = columns.row(scene, |column| column.cell(scene, row));
         lines.push(line(scene.theme, tone, format!(" {mark} {cells}")));
     }
     if page.matching == 0 {
@@ -206,6 +206,7 @@ fn list(scene: &Scene<'_>, page: &AgentPage, width: u16, height: u16) -> Vec<Lin
 enum Column {
     Node,
     State,
+    Version,
     Synced,
     Document,
     Clock,
@@ -219,9 +220,10 @@ struct Columns(Vec<(Column, usize)>);
 
 impl Column {
     /// Each column with its minimum and maximum width.
-    const ALL: [(Column, usize, usize); 7] = [
+    const ALL: [(Column, usize, usize); 8] = [
         (Column::Node, 11, 30),
         (Column::State, 16, 18),
+        (Column::Version, 8, 12),
         (Column::Synced, 9, 9),
         (Column::Document, 6, 6),
         (Column::Clock, 10, 10),
@@ -233,6 +235,7 @@ impl Column {
         match self {
             Column::Node => "node",
             Column::State => "state",
+            Column::Version => "version",
             Column::Synced => "last sync",
             Column::Document => "doc",
             Column::Clock => "skew",
@@ -246,7 +249,7 @@ impl Column {
         matches!(self, Column::Synced | Column::Document | Column::Clock)
     }
 
-    fn cell(self, row: &AgentRow) -> String {
+    fn cell(self, scene: &Scene<'_>, row: &AgentRow) -> String {
         match self {
             Column::Node => row.name.node.clone(),
             Column::Cluster => row.name.cluster.clone(),
@@ -263,6 +266,12 @@ impl Column {
                 (None, true) => format!("{} +op", labels::state(row.state)),
                 (None, false) => labels::state(row.state),
             },
+            Column::Version => scene
+                .details
+                .versions
+                .get(&row.name)
+                .map_or("-", String::as_str)
+                .to_owned(),
             Column::Synced => or_none(row.synced_ago),
             Column::Document => match row.generation {
                 0 => "-".to_owned(),
@@ -315,9 +324,4 @@ impl Columns {
         });
         cells.collect()
     }
-}
-
-/// Formats a time since the start of the run, to a tenth of a second.
-fn format_time(at: Micros) -> String {
-    format!("{:.1}s", at.as_seconds())
 }

@@ -237,9 +237,9 @@ impl TimeAxis {
         for tick in (self.from / step as f64).ceil() as u64..=(self.until / step as f64) as u64 {
             let seconds = tick * step;
             let label = match step {
-                0..120 => format!("{seconds}s"),
-                120..3_600 => format!("{}min", seconds / 60),
-                _ => format!("{}h", seconds / 3_600),
+                0..120 => format!("{seconds} s"),
+                120..3_600 => format!("{} min", seconds / 60),
+                _ => format!("{} h", seconds / 3_600),
             };
             let (x, width) = (self.column(seconds as f64), label.len() as u16);
             let left = x.saturating_sub(width / 2);

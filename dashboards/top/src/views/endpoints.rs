@@ -26,6 +26,7 @@ pub(super) fn lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     let endpoints = active_endpoints(scene);
     if !endpoints.is_empty() {
         lines.extend(latency::table(scene, &endpoints, usize::from(width)));
+        lines.extend(super::totals::lines(scene, &endpoints, width));
     }
     lines
 }

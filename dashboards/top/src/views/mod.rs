@@ -12,6 +12,7 @@ mod latency;
 mod log;
 mod overview;
 mod timeline;
+mod totals;
 
 use std::collections::VecDeque;
 
@@ -21,6 +22,7 @@ pub(crate) use self::histories::has_histories;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
+use record::internal::Dashboard;
 use record::snapshot::Arrivals;
 use record::{Micros, Snapshot, progress_line};
 
@@ -90,6 +92,7 @@ pub(crate) struct Scene<'a> {
     pub(crate) now: &'a Snapshot,
     pub(crate) history: &'a History,
     pub(crate) trend: &'a Trend,
+    pub(crate) details: &'a Dashboard,
     /// Sorted by start.
     pub(crate) faults: &'a [Fault],
     pub(crate) log: &'a VecDeque<String>,
@@ -144,7 +147,11 @@ pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
         (View::Timeline, _) => page(timeline::lines(scene, body.width)),
         (View::Agents, _) if has_histories(scene.now) => page(histories::lines(scene, body.width)),
         (View::Agents, _) => agents::lines(scene, body),
-        (View::Generator, _) => page(generator::lines(scene, body)),
+        (View::Generator, Layout::Full) => {
+            generator::draw(scene, buffer, body);
+            Vec::new()
+        }
+        (View::Generator, _) => page(generator::lines(scene, body.width)),
         (View::Log, _) => log::lines(scene, body.width, body.height),
     };
     draw_lines(scene.theme, buffer, body, &lines);
@@ -165,15 +172,14 @@ pub(crate) fn text_summary(scene: &Scene<'_>) -> Vec<String> {
     lines.map(|line| line.trim_end().to_owned()).collect()
 }
 
-/// Formats a time in whole seconds, such as `30s`.
+/// Formats a time in whole seconds, such as `30 s`.
 fn format_seconds(at: Micros) -> String {
-    format!("{:.0}s", at.as_seconds().floor())
+    Micros::from_seconds(at.0 / 1_000_000).format_elapsed()
 }
 
-/// Formats the run's progress, such as `30s/120s`.
+/// Formats the run's progress, such as `30 s/2 min`.
 fn progress(now: &Snapshot) -> String {
-    let duration = now.duration.as_seconds();
-    format!("{}/{duration:.0}s", format_seconds(now.at))
+    format!("{}/{}", format_seconds(now.at), now.duration)
 }
 
 /// The right side of the title bar: the progress, preceded by as many status labels as fit beside

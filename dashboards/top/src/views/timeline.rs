@@ -72,7 +72,7 @@ fn progress_labels(scene: &Scene<'_>) -> [String; 2] {
     }
     let is_done = |step: &&Step| step.outcome_at(scene.now.at).is_some();
     let completed = steps.iter().filter(is_done).count();
-    let progress = format!("{completed} of {} done", steps.len());
+    let progress = format!("{completed} of {} begun", steps.len());
     match next_step(scene.now).filter(|next| next.due > scene.now.at) {
         Some(next) => {
             let wait = countdown(next.due, scene.now.at);

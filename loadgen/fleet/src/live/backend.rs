@@ -12,8 +12,8 @@ use record::Micros;
 use scenario::internal::Injection;
 
 use super::shard::{
-    ClearAtNodes, CutPower, DocumentsSet, ExpectContent, ExpectRevocation, Identify, InjectAtNodes,
-    Shard, SitesDescribed, SkipDocument, UpdateRelay,
+    ClearAtNodes, CountInjections, CutPower, DocumentsSet, ExpectContent, ExpectRevocation,
+    Identify, InjectAtNodes, Shard, SitesDescribed, SkipDocument, UpdateRelay,
 };
 use crate::content::Template;
 use crate::target::control::{
@@ -21,7 +21,7 @@ use crate::target::control::{
     SetClusterDocuments,
 };
 use crate::target::embedded::{
-    Clear, EmbeddedPortal, Inject, InspectOperations, PostOperations, Reset, Restart, Revoke,
+    Clear, Count, EmbeddedPortal, Inject, InspectOperations, PostOperations, Reset, Restart, Revoke,
 };
 use crate::target::external::calls::ControlClient;
 use crate::timeline::interpreter::FleetControl;
@@ -132,6 +132,17 @@ impl<P> FleetControl for Backend<'_, P> {
 }
 
 impl PortalControl for Backend<'_, WorkerHandle<EmbeddedPortal>> {
+    async fn injection_count(&mut self, name: &str) -> Result<u64, WorkerLost> {
+        let at_portal = self
+            .portal
+            .request(Count)
+            .await?
+            .struck
+            .remove(name)
+            .unwrap_or(0);
+        Ok(at_portal + self.agents.run(CountInjections(name.to_owned())).await?)
+    }
+
     async fn set_documents(
         &mut self,
         request: SetClusterDocuments,
@@ -187,6 +198,10 @@ impl PortalControl for Backend<'_, WorkerHandle<EmbeddedPortal>> {
 }
 
 impl PortalControl for Backend<'_, External> {
+    async fn injection_count(&mut self, name: &str) -> Result<u64, WorkerLost> {
+        self.agents.run(CountInjections(name.to_owned())).await
+    }
+
     async fn set_documents(
         &mut self,
         request: SetClusterDocuments,

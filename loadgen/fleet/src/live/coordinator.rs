@@ -17,7 +17,7 @@ use agent_drive::SystemClock;
 use futures_util::future::join_all;
 use protocol::time::Timestamp;
 use record::exposition::Exposition;
-use record::internal::RunResult;
+use record::internal::{Dashboard, RunResult};
 use record::timeline::{Step, StepOutcome, StepStatus, Unavailable};
 use record::{Decision, Micros, Snapshot};
 use scenario::internal::{Action, Scenario};
@@ -71,6 +71,7 @@ pub(super) struct Coordinator {
     last_cpu_sample: (Micros, u64),
     /// Updated every second while it has a subscriber.
     pub(super) metrics: watch::Sender<Exposition>,
+    pub(super) dashboard: watch::Sender<Dashboard>,
     /// Present if this is one shard of a distributed run.
     pub(super) membership: Option<Membership>,
     /// Whether to stop once the run can no longer pass.
@@ -100,6 +101,7 @@ impl Coordinator {
             shards,
             lost_shards: 0,
             metrics: watch::Sender::default(),
+            dashboard: watch::Sender::default(),
             membership: None,
             aborts_on_failure: false,
             interim: ReportSum::default(),

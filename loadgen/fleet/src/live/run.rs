@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use record::exposition::Exposition;
-use record::internal::RunResult;
+use record::internal::{Dashboard, RunResult};
 use record::shard::ShardId;
 use record::timeline::{Capability, Unavailable};
 use record::{Decision, Snapshot};
@@ -29,7 +29,7 @@ pub use super::options::{
 };
 pub use crate::plan::NotStarted;
 use crate::plan::population::split;
-use crate::plan::preflight::{self, Requirements, Split, fit};
+use crate::plan::preflight::{self, Requirements, Split, fit_scenario};
 use crate::plan::preflight_failed;
 use crate::plan::secrets::canaries;
 pub use crate::target::external::adapter::ControlSource;
@@ -80,7 +80,7 @@ pub(super) fn prepare_part(
         },
         ..Requirements::for_ranges(&scenario.populations, &ranges)
     };
-    let resources = fit(requirements, preflight::available_resources());
+    let resources = fit_scenario(&scenario, requirements, preflight::available_resources());
     if !resources.missing.is_empty() {
         return Err(NotStarted::Preflight(resources.missing));
     }
@@ -157,6 +157,7 @@ pub struct Run {
     scenario: Arc<Scenario>,
     snapshots: watch::Receiver<Snapshot>,
     metrics: watch::Sender<Exposition>,
+    dashboard: watch::Sender<Dashboard>,
     dashboard_requests: watch::Sender<DashboardRequest>,
     interrupt: watch::Sender<Interrupt>,
     thread: JoinHandle<(RunResult, Decision)>,
@@ -172,6 +173,12 @@ impl Run {
     /// The metrics for Prometheus, updated every second.
     pub fn metrics(&self) -> watch::Receiver<Exposition> {
         self.metrics.subscribe()
+    }
+
+    /// What the dashboard shows besides the snapshots.
+    #[doc(hidden)]
+    pub fn dashboard(&self) -> watch::Receiver<Dashboard> {
+        self.dashboard.subscribe()
     }
 
     /// The latest snapshot, updated every second.
@@ -253,7 +260,7 @@ impl PreparedRun {
             search,
             ..
         } = self;
-        let metrics = coordinator.metrics.clone();
+        let (metrics, dashboard) = (coordinator.metrics.clone(), coordinator.dashboard.clone());
         let thread = std::thread::Builder::new()
             .name(ThreadGroup::Agents.thread_name().to_owned())
             .spawn(move || {
@@ -269,6 +276,7 @@ impl PreparedRun {
         Ok(Run {
             scenario,
             metrics,
+            dashboard,
             snapshots,
             dashboard_requests,
             interrupt,

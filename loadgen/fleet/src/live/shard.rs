@@ -35,9 +35,10 @@ pub use self::capacity::{CloseWindow, OpenWindow, Resize, StartPaused, Unfinishe
 pub(super) use self::content::{CollectContent, ExpectContent};
 pub use self::external::{UpdateRelay, UseExternal};
 pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
+pub(super) use self::progress::ShowWithVersions;
 pub use self::progress::{Look, Scrape, ShardSample, ShardTotals, Show, Violations, Weigh};
-pub(super) use self::results::AttachHistories;
 pub use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
+pub(super) use self::results::{AttachHistories, CollectDetails, CountInjections};
 pub(super) use self::steps::SkipDocument;
 pub use self::steps::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
@@ -136,6 +137,9 @@ impl Worker for Shard {
             CollectContent::NAME => CollectContent::run_json(arguments, self).await,
             SkipDocument::NAME => SkipDocument::run_json(arguments, self).await,
             AttachHistories::NAME => AttachHistories::run_json(arguments, self).await,
+            CollectDetails::NAME => CollectDetails::run_json(arguments, self).await,
+            CountInjections::NAME => CountInjections::run_json(arguments, self).await,
+            ShowWithVersions::NAME => ShowWithVersions::run_json(arguments, self).await,
             _ => Err(unknown_command(name)),
         }
     }
@@ -269,7 +273,10 @@ impl Shard {
                     &self.faults,
                 ),
                 transport: match (population.protocol, &self.external) {
-                    (Protocol::CheckIn, None) => self.check_in_transport.clone(),
+                    (Protocol::CheckIn, None) => {
+                        self.check_in_transport.clone().without_stale_connections()
+                    }
+                    (Protocol::Pbx, None) => self.transport.clone().without_stale_connections(),
                     _ => self.transport.clone(),
                 },
                 spoken: self

@@ -2,12 +2,14 @@
 
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
+use record::internal::Details;
 use record::{Micros, PortalCounters};
 use scenario::internal::{Action, Scenario};
 
 use super::backend::{Backend, External};
 use super::shard::{
-    ActiveOperations, AttachHistories, CollectContent, CountOperations, Report, Shard, Taken,
+    ActiveOperations, AttachHistories, CollectContent, CollectDetails, CountOperations, Report,
+    Shard, Taken,
 };
 use crate::content::{Invariant, violated_by_faults};
 use crate::metrics::report::PartReport;
@@ -155,6 +157,10 @@ impl ShardHandle {
             timeline: Vec::new(),
             notes: Vec::new(),
             unchecked_content: false,
+            details: Details {
+                counts_at_repeats: std::mem::take(&mut interpreter.counts_at_repeats),
+                ..agents.run(CollectDetails).await?
+            },
         };
         if let Target::Embedded(portal) = target {
             let counters = stable_counters(portal, clock).await?;

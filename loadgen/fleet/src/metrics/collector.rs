@@ -34,6 +34,7 @@ use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId};
 use protocol::pbx::operation::OperationKind;
 use record::agents::{AgentLog, AgentName};
 use record::fleet::{Fleet, OperationEnd, Recovery};
+use record::internal::Traffic;
 use record::label::ByLabel;
 use record::micros::Window;
 use record::offenders::{Offenders, ViolationRule};
@@ -70,6 +71,9 @@ pub struct MetricsCollector {
     /// Each agent's handle to the invariant checkers.
     checker_handles: Vec<AgentMonitor>,
     window: Window,
+    /// The time before which no wait for a document counts.
+    convergence_from: Micros,
+    pub(crate) traffic: Traffic,
     /// Shared, so that the copy for the final report does not double their memory.
     histories: Arc<Histories>,
     /// The index and the formatted history of the agent that the dashboard follows.
@@ -130,6 +134,8 @@ impl MetricsCollector {
             agents: Vec::new(),
             checker_handles: Vec::new(),
             window,
+            convergence_from: Micros::ZERO,
+            traffic: Traffic::default(),
             histories: Arc::default(),
             followed: None,
         }
@@ -141,6 +147,7 @@ impl MetricsCollector {
             scope: scope.map(str::to_owned),
             intent: Intent::from_scenario(scenario),
             content: Checker::new(scenario),
+            convergence_from: scenario.convergence_from(scope),
             ..Self::new(
                 scenario.window(),
                 scenario.excerpts(),
@@ -197,6 +204,8 @@ impl MetricsCollector {
             agents: self.agents.clone(),
             checker_handles: Vec::new(),
             window: self.window,
+            convergence_from: self.convergence_from,
+            traffic: self.traffic.clone(),
             histories: Arc::default(),
             followed: None,
             scope: self.scope.clone(),
@@ -271,6 +280,7 @@ impl MetricsCollector {
             site: None,
             rejection_expected: false,
             converged: false,
+            reports_failure: false,
             newest: None,
             received_document: false,
             secrets_altered: false,

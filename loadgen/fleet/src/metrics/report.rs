@@ -9,7 +9,7 @@ use protocol::id::AgentId;
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
 use record::evaluation::Quantity;
-use record::internal::RunResult;
+use record::internal::{Details, RunResult};
 use record::micros::Window;
 use record::outcome::Class;
 use record::responses::Responses;
@@ -38,6 +38,7 @@ pub(crate) struct PartReport {
     pub(crate) timeline: Vec<Step>,
     pub(crate) notes: Vec<String>,
     pub(crate) unchecked_content: bool,
+    pub(crate) details: Details,
 }
 
 /// How often to check whether all agents have stopped.
@@ -122,6 +123,7 @@ impl ResultMerger {
             timeline,
             notes,
             unchecked_content,
+            details,
         } = part;
         let mut part = RunResult::new(self.result.run.clone(), shard.populations);
         let mut fleet = shard.fleet;
@@ -137,7 +139,7 @@ impl ResultMerger {
         part.portal = portal;
         part.timeline = timeline;
         part.notes.extend(notes);
-        part.unchecked_content = unchecked_content;
+        (part.unchecked_content, part.details) = (unchecked_content, details);
         self.problems.add(shard.complaints);
         self.result
             .merge(part)

@@ -7,6 +7,7 @@
 
 use record::result::IndexRange;
 use scenario::Population;
+use scenario::internal::{Action, Scenario};
 
 use crate::plan::forecast::sync_rate;
 use crate::usage;
@@ -19,6 +20,8 @@ const FILES_SPARE: u64 = 200;
 const AGENT_BYTES: u64 = 45 * 1024;
 /// Memory of a connection at the embedded portal, its agent's records included.
 const PORTAL_BYTES: u64 = 45 * 1024;
+/// Memory of a timeline step with a small document.
+const STEP_BYTES: u64 = 8 * 1024;
 /// Base memory of a process: histograms, series, code.
 const PROCESS_BYTES: u64 = 96 * 1024 * 1024;
 /// The minimum CPU time of a sync on an otherwise idle generator, and below on the portal
@@ -99,10 +102,46 @@ pub fn available_resources() -> HostResources {
 
 /// Decides whether a run can start, and how many shards it uses.
 pub fn fit(requirements: Requirements, available: HostResources) -> ResourcePlan {
+    fit_with(requirements, 0, available)
+}
+
+/// Like [`fit`], including the memory for a scenario's steps and expectations.
+#[doc(hidden)]
+pub fn fit_scenario(
+    scenario: &Scenario,
+    requirements: Requirements,
+    available: HostResources,
+) -> ResourcePlan {
+    // A histogram grows by a page for each sample, until their usual range is covered.
+    let histogram = |samples: u64| (2 + samples.min(64)) * 1024;
+    // Each thread collects its own. An evaluation copies one of those, and sums them twice.
+    let copies = available.cpus + 3;
+    let documents = scenario.timeline.iter().filter(|it| {
+        matches!(
+            it.action,
+            Action::SetDocument { .. } | Action::SetSite { .. }
+        )
+    });
+    let per_agent_times =
+        (documents.count() + scenario.recoveries().len()) as u64 * histogram(requirements.agents);
+    let windows = scenario.excerpts().into_iter().map(|it| {
+        5 * histogram((it.until.since(it.from).as_seconds() * requirements.syncs_a_second) as u64)
+            + 16 * requirements.agents
+    });
+    let bytes = copies * (per_agent_times + windows.sum::<u64>())
+        + scenario.timeline.len() as u64 * STEP_BYTES;
+    fit_with(requirements, bytes, available)
+}
+
+fn fit_with(
+    requirements: Requirements,
+    scenario_bytes: u64,
+    available: HostResources,
+) -> ResourcePlan {
     let mut plan = ResourcePlan::default();
     plan.choose_shards(requirements, available);
     plan.check_ports(requirements);
-    plan.check_memory(requirements, available);
+    plan.check_memory(requirements, scenario_bytes, available);
     plan.check_cpu(requirements, available);
     plan
 }
@@ -219,8 +258,13 @@ impl ResourcePlan {
         }
     }
 
-    fn check_memory(&mut self, requirements: Requirements, available: HostResources) {
-        let bytes = requirements.memory_bytes(self.shards);
+    fn check_memory(
+        &mut self,
+        requirements: Requirements,
+        scenario_bytes: u64,
+        available: HostResources,
+    ) {
+        let bytes = requirements.memory_bytes(self.shards) + scenario_bytes * (1 + self.shards);
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);
         let Some(free) = available.memory_bytes else {
             self.told

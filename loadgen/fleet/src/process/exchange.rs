@@ -24,7 +24,7 @@ pub(crate) struct Exchange {
     pub(crate) began: Duration,
     pub(crate) ended: Duration,
     pub(crate) entry: Entry,
-    pub(super) messages: Messages,
+    pub(crate) messages: Messages,
     /// `None` for a check-in or an invalid request.
     pub(crate) request: Option<Request>,
     /// Equal for requests with the same path and body.

@@ -11,6 +11,7 @@ use mock_portal::RunningServer;
 use mock_portal::internal::kubernetes::Kubernetes;
 use mock_portal::internal::node_services::{METADATA_PATH, metadata};
 use mock_portal::internal::tap::{Capture, Tap};
+use mock_portal::tls::Certificate;
 use protocol::checkin::SiteId;
 use protocol::dialect::Dialect;
 use protocol::id::{ClusterId, NodeName, ServerId};
@@ -140,6 +141,13 @@ impl Node {
     fn write_host_files(&self, kubernetes_url: &str) -> io::Result<()> {
         self.write("etc/hostname", 0o644, format!("{}\n", self.spec.name))?;
         if self.spec.protocol == Protocol::CheckIn {
+            // Without a certificate for the domain of the scenarios' sites, an apply fails.
+            let certificate = Certificate::self_signed(None).map_err(io::Error::other)?;
+            let (chain, key) = certificate
+                .pem()
+                .expect("a generated certificate has its PEM form");
+            self.write("etc/ssl/certs/apps.example.crt", 0o644, chain)?;
+            self.write("etc/ssl/private/apps.example.key", 0o600, key)?;
             self.write("usr/sbin/nginx", 0o755, DAEMON)?;
             return self.write("usr/sbin/dnsmasq", 0o755, DAEMON);
         }

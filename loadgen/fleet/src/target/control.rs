@@ -49,6 +49,9 @@ pub(crate) trait PortalControl {
     async fn reset(&mut self) -> Result<ControlResult, WorkerLost>;
     async fn restart(&mut self, with_data: bool) -> Result<ControlResult, WorkerLost>;
     async fn inject(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost>;
+    /// How often the rules of this name have triggered, at the portal or at nodes.
+    async fn injection_count(&mut self, name: &str) -> Result<u64, WorkerLost>;
+
     /// Clears the named fault rule, or all rules.
     async fn clear(&mut self, name: Option<&str>) -> Result<ControlResult, WorkerLost>;
 }
@@ -59,6 +62,12 @@ pub(crate) trait PortalControl {
 pub struct ControlError(String);
 
 impl ControlError {
+    pub(crate) fn too_early(state: &str) -> Self {
+        Self(format!(
+            "the agent had not {state} yet; move the step to a later time"
+        ))
+    }
+
     pub(crate) fn embedded(reason: impl ToString) -> Self {
         Self(format!("the embedded portal: {}", reason.to_string()))
     }

@@ -2,6 +2,7 @@
 //!
 //! A backend implements [`PortalControl`] and [`FleetControl`]. The futures of the virtual backend are always ready.
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation};
 use protocol::time::Timestamp;
 use record::Micros;
+use record::result::Protocol;
 use record::timeline::StepOutcome;
 use scenario::OperationSpec;
 use scenario::internal::{Action, Injection, Scenario};
@@ -61,6 +63,8 @@ pub(crate) trait FleetControl {
 pub(crate) struct Interpreter {
     selection: Selection,
     ledger: Ledger,
+    /// See [`record::internal::Details::counts_at_repeats`].
+    pub(crate) counts_at_repeats: BTreeMap<String, Vec<u64>>,
     documents_set: u64,
     /// Whether this part counts the steps that all parts perform alike, such as adding a fault rule.
     is_first_part: bool,
@@ -74,6 +78,12 @@ pub(crate) struct StepResult {
 }
 
 impl StepResult {
+    /// Records that only `count` targets were in the state that the step needs.
+    fn reached(&mut self, count: u64, state: &str) {
+        self.failures
+            .extend((count..self.targets).map(|_| ControlError::too_early(state)));
+    }
+
     /// Combines the results of several parts.
     pub(crate) fn combine(at: Micros, parts: &[Self]) -> StepOutcome {
         let failures = parts.iter().flat_map(|part| &part.failures);
@@ -125,6 +135,7 @@ impl Interpreter {
             selection,
             ledger: Ledger::default(),
             documents_set: 0,
+            counts_at_repeats: BTreeMap::new(),
             is_first_part: part == 0,
         }
     }
@@ -195,19 +206,23 @@ impl Interpreter {
             }
             Action::Operation(operation) => step = self.queue(scenario, operation, backend).await?,
             Action::Revoke { share } => {
-                let identities = backend
-                    .expect_revocation(self.selection.next_share(populations, *share))
-                    .await?;
-                step.targets = identities.len() as u64;
-                step.failures = backend.revoke(identities).await?;
+                let agents = self.selection.next_share(populations, *share);
+                let pbx = populations
+                    .iter()
+                    .zip(&agents)
+                    .filter(|(it, _)| it.protocol == Protocol::Pbx);
+                step.targets = pbx.map(|(_, it)| it.len() as u64).sum();
+                let identities = backend.expect_revocation(agents).await?;
+                step.reached(identities.len() as u64, "enrolled");
+                step.failures.extend(backend.revoke(identities).await?);
             }
             Action::Crash {
                 share,
                 lasts: duration,
             } => {
-                step.targets = backend
-                    .cut_power(self.selection.next_share(populations, *share), *duration)
-                    .await?;
+                let agents = self.selection.next_share(populations, *share);
+                step.targets = agents.iter().map(|it| it.len() as u64).sum();
+                step.reached(backend.cut_power(agents, *duration).await?, "started");
             }
             Action::ResetPortal => {
                 self.ledger.expect_loss();
@@ -227,6 +242,12 @@ impl Interpreter {
             Action::Inject(injection) => {
                 let injection = resolve_names(injection, populations);
                 // A rule replaces any rule of its name, including one on the other side.
+                match self.counts_at_repeats.entry(injection.rule.name.clone()) {
+                    Entry::Vacant(first) => _ = first.insert(Vec::new()),
+                    Entry::Occupied(counts) => counts
+                        .into_mut()
+                        .push(backend.injection_count(&injection.rule.name).await?),
+                }
                 let name = Some(injection.rule.name.as_str());
                 count_once(if injection.rule.fault.site().is_at_node() {
                     let _unknown_name = backend.clear(name).await?;

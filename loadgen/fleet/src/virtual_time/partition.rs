@@ -20,6 +20,7 @@ use portal_core::Portal;
 use protocol::id::Generation;
 use protocol::pbx::operation::{EventState, OperationKind};
 use record::PortalCounters;
+use record::internal::Details;
 use record::result::{IndexRange, InvariantReport, Protocol};
 use record::timeline::{Step, StepStatus, Unavailable};
 use scenario::internal::{Action, Scenario};
@@ -349,7 +350,10 @@ impl<'a> Partition<'a> {
             at,
             content,
         };
-        immediately(std::mem::take(&mut self.interpreter).settle(self.scenario, view, self))
+        let interpreter = std::mem::take(&mut self.interpreter);
+        let summary = immediately(interpreter.settle(self.scenario, view, self));
+        self.interpreter = interpreter;
+        summary
     }
 
     /// Records this second's gauge values.
@@ -409,6 +413,10 @@ impl<'a> Partition<'a> {
                 timeline: self.timeline,
                 notes: self.notes,
                 unchecked_content: content.has_unchecked(),
+                details: Details {
+                    counts_at_repeats: self.interpreter.counts_at_repeats,
+                    ..Details::default()
+                },
             },
             digest,
             ended_at,

@@ -117,14 +117,24 @@ impl SimHost {
     /// Whether a request reaches the portal. Call it once per request. A defective agent binary can
     /// also block requests.
     pub fn reaches_portal(&self, endpoint: Endpoint, now: Monotonic) -> bool {
+        self.route_to_portal(endpoint, now).is_ok()
+    }
+
+    /// Like [`Self::reaches_portal`]. The error has the name of the `partition` rule, if that is the cause.
+    pub(crate) fn route_to_portal(
+        &self,
+        endpoint: Endpoint,
+        now: Monotonic,
+    ) -> Result<(), Option<String>> {
         let activity = Activity {
             endpoint: Some(endpoint),
             step: None,
         };
-        self.defect() != Some(Defect::NeverSyncs)
-            && self
-                .trigger_fault(FaultSite::Departure, activity, now)
-                .is_none()
+        if self.defect() == Some(Defect::NeverSyncs) {
+            return Err(None);
+        }
+        self.trigger_fault(FaultSite::Departure, activity, now)
+            .map_or(Ok(()), |it| Err(Some(it.rule.name.clone())))
     }
 
     /// The injected extra delay of a boot, in milliseconds. Call it once per boot.

@@ -15,7 +15,6 @@ use record::{Label as _, Outcome};
 use scenario::fault::rules::ClearedFlag;
 use scenario::internal::Fault;
 
-use super::delivery::no_response_outcome;
 use super::events::{EventKind, Scheduled};
 use super::link::HeldRequest;
 use super::manager::{CheckInRequest, read_response};
@@ -134,7 +133,10 @@ impl<O: Observer> Simulation<O> {
             request_ms,
             response_ms,
         } = latency;
-        if !self.nodes[agent].host.reaches_portal(endpoint, now) {
+        if let Err(rule) = self.nodes[agent].host.route_to_portal(endpoint, now) {
+            if let Some(rule) = rule {
+                self.observer.fault(agent, now, &rule);
+            }
             self.link(agent).has_connection = false;
             self.mark_faulted(agent);
             let timeout_ms = CONNECT_SECONDS_MAX * 1_000;
@@ -293,7 +295,6 @@ impl<O: Observer> Simulation<O> {
         if is_alive && request.response_fate != ResponseFate::Abandoned {
             self.link(agent).held = Some(HeldRequest {
                 ticket: request.ticket,
-                reused: request.reused,
                 hang_faults: None,
             });
         }
@@ -318,12 +319,7 @@ impl<O: Observer> Simulation<O> {
         held.take_if(|held| is_alive && held.ticket == ticket);
         if portal_restarts != self.portal_restarts {
             if is_alive {
-                self.fail_call(
-                    agent,
-                    ticket,
-                    response_ms,
-                    no_response_outcome(reused, Outcome::Reset),
-                );
+                self.fail_call(agent, ticket, response_ms, Outcome::Reset);
             }
             return;
         }
@@ -352,7 +348,7 @@ impl<O: Observer> Simulation<O> {
                     Err(Outcome::TimedOutAnswer)
                         if faults.removal_flags().any(ClearedFlag::is_set) =>
                     {
-                        let outcome = no_response_outcome(reused, Outcome::ClosedEarly);
+                        let outcome = Outcome::ClosedEarly;
                         return self.fail_call(agent, ticket, latency_ms, outcome);
                     }
                     Err(outcome)
@@ -361,7 +357,6 @@ impl<O: Observer> Simulation<O> {
                     {
                         self.link(agent).held = Some(HeldRequest {
                             ticket,
-                            reused,
                             hang_faults: Some(faults),
                         });
                         let after_ms = REQUEST_SECONDS_MAX * 1_000;
@@ -480,16 +475,9 @@ impl<O: Observer> Simulation<O> {
         let one_way_ms = self.settings.one_way_ms;
         for agent in 0..self.agent_count() {
             let link = self.link(agent);
-            if let Some(HeldRequest { ticket, reused, .. }) =
-                link.held.take_if(|held| predicate(held))
-            {
+            if let Some(HeldRequest { ticket, .. }) = link.held.take_if(|held| predicate(held)) {
                 let response_ms = link.latency_rng.within(one_way_ms);
-                self.fail_call(
-                    agent,
-                    ticket,
-                    response_ms,
-                    no_response_outcome(reused, outcome),
-                );
+                self.fail_call(agent, ticket, response_ms, outcome);
             }
         }
     }

@@ -24,18 +24,10 @@ pub struct Delivery {
     pub later: Duration,
 }
 
-/// The outcome of a connection that ends before the first response byte. On a reused connection,
-/// this looks like a stale connection.
-pub(super) fn no_response_outcome(reused: bool, outcome: Outcome) -> Outcome {
-    match reused {
-        true => Outcome::StaleConnection,
-        false => outcome,
-    }
-}
-
 impl Delivery {
-    /// Applies a fault script to a response. Without a script, the response arrives unchanged.
-    pub fn of(script: Option<Script>, response: EncodedResponse, reused: bool) -> Self {
+    /// Applies a fault script to a response. Without a script, the response arrives unchanged. An injected cut has the
+    /// same outcome on a new and on a reused connection.
+    pub fn of(script: Option<Script>, response: EncodedResponse, _reused: bool) -> Self {
         let Some(script) = script else {
             return Self {
                 heard: Ok(response),
@@ -57,8 +49,8 @@ impl Delivery {
         let received = parse_response(&sent, &response).and_then(|received| {
             received.ok_or(match end {
                 End::Hang => Outcome::TimedOutAnswer,
-                End::Reset => no_response_outcome(reused && sent.is_empty(), Outcome::Reset),
-                End::Close => no_response_outcome(reused && sent.is_empty(), Outcome::ClosedEarly),
+                End::Reset => Outcome::Reset,
+                End::Close => Outcome::ClosedEarly,
             })
         });
         Self {
@@ -213,7 +205,7 @@ mod tests {
             sample_response(),
             true,
         );
-        assert_eq!(reused.heard, Err(Outcome::StaleConnection));
+        assert_eq!(reused.heard, Err(Outcome::Reset));
         assert_eq!(
             received(Fault::Reset(Cut::Byte(1_000))),
             Ok(sample_response())

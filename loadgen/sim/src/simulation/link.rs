@@ -24,8 +24,6 @@ pub(super) struct Link {
 #[derive(Debug)]
 pub(super) struct HeldRequest {
     pub(super) ticket: Ticket,
-    /// Whether the request used an existing connection.
-    pub(super) reused: bool,
     /// The faults that hold the request indefinitely. `None` if it is only delayed.
     pub(super) hang_faults: Option<Box<RequestFaults>>,
 }

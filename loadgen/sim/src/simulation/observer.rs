@@ -73,7 +73,7 @@ pub trait Observer {
         let _ = (agent, endpoint, intended);
     }
 
-    /// The portal applies the fault rule `name` to the call in flight.
+    /// The fault rule `name` applies to the call in flight.
     fn fault(&mut self, agent: usize, at: Monotonic, name: &str) {
         let _ = (agent, at, name);
     }

@@ -11,9 +11,16 @@ use crate::share::Share;
 impl Expectation {
     /// Describes the expectation, including its population.
     pub fn text(&self) -> String {
+        let text = match self.each.len() {
+            0 => self.expected.text(),
+            count => format!(
+                "{}, and likewise in all {count} repetitions",
+                self.expected.text()
+            ),
+        };
         match &self.population {
-            None => self.expected.text(),
-            Some(name) => format!("population `{name}`: {}", self.expected.text()),
+            None => text,
+            Some(name) => format!("population `{name}`: {text}"),
         }
     }
 
@@ -21,6 +28,9 @@ impl Expectation {
     /// random variation explains it in a reduced fleet, or if operations cut off by the end of the
     /// run could have prevented it.
     pub fn evaluate(&self, evidence: &Evidence<'_>) -> Evaluation {
+        if let Some(worst) = self.worst_repetition(|it| it.evaluate(evidence)) {
+            return worst;
+        }
         self.within_population(evidence, |evidence| self.evaluate_in_scope(evidence))
     }
 
@@ -81,6 +91,9 @@ impl Expectation {
     /// Evaluates a run that ended early. A failure is `no_data` if the rest of the run could have
     /// turned it into a pass.
     pub fn evaluate_cut_short(&self, evidence: &Evidence<'_>) -> Evaluation {
+        if let Some(worst) = self.worst_repetition(|it| it.evaluate_cut_short(evidence)) {
+            return worst;
+        }
         let evaluation = self.evaluate(evidence);
         let now = evidence.window.until;
         let is_pending =
@@ -100,10 +113,16 @@ impl Expectation {
     /// Evaluates a running test. The verdict is `fail` only once the expectation can no longer
     /// pass.
     pub fn evaluate_so_far(&self, evidence: &Evidence<'_>) -> Evaluation {
+        if let Some(worst) = self.worst_repetition(|it| it.evaluate_so_far(evidence)) {
+            return worst;
+        }
         let mut evaluation = self.evaluate(evidence);
         let now = evidence.window.until;
         let is_pending = match evaluation.verdict {
             Verdict::Fail => !self.expected.is_failure_final(&evaluation, now),
+            Verdict::Pass if !matches!(self.expected, Expected::Recovery { .. }) => {
+                self.expected.during().to.is_none_or(|to| now < to.into())
+            }
             _ => self.expected.is_pending(now),
         };
         if is_pending {

@@ -58,7 +58,21 @@ impl Expectation {
             .as_ref()
             .and_then(|name| counts.by_population.get(name));
         let agents = named.copied().unwrap_or(counts.total);
+        let each = match &raw {
+            Raw::Recovery(spec) if spec.each.clone().or(false)? => {
+                let after = spec.after.valid()?;
+                let times = schedule.each_time(after, reader)?;
+                let last = spec
+                    .after
+                    .clone()
+                    .and_then(|_| times.last().copied().map(Span));
+                check_recovery(&last, &spec.within, schedule.duration, reader);
+                times
+            }
+            _ => Vec::new(),
+        };
         Some(Expectation {
+            each,
             expected: Expected::from_raw(raw, location, schedule, reader)?,
             allow_empty: allow_empty?,
             population,

@@ -116,6 +116,7 @@ impl Run {
             fleet: &self.fleet,
         };
         let expectation = Expectation {
+            each: Vec::new(),
             population: None,
             expected,
             allow_empty: false,

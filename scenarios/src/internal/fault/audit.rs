@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::problem::ProblemCode;
 use record::micros::Window;
 use record::{Micros, Outcome, RunResult};
 
 use super::lifetime::{Ending, Lifetime, lifetimes};
 use super::names::FleetNames;
 use super::{DEFAULT_DURATION, overlap};
+use super::{Fault, FaultRule};
 use crate::form::leaf::duration_text;
 use crate::internal::scenario::Scenario;
 use crate::internal::timeline::Action;
@@ -77,8 +79,9 @@ impl Scenario {
             let name = &lifetime.rule().name;
             if !active.contains(name.as_str()) {
                 (audit.never_active.entry(name.clone())).or_insert_with(|| late_start(lifetime));
-            } else if let Some(warning) =
-                early_end(lifetime).or_else(|| names.as_ref()?.unknown_in(lifetime.rule()))
+            } else if let Some(warning) = early_end(lifetime)
+                .or_else(|| blocks_update(lifetime.rule()))
+                .or_else(|| names.as_ref()?.unknown_in(lifetime.rule()))
                 && warned.insert(name)
             {
                 audit.warnings.push(format!("fault `{name}` {warning}"));
@@ -152,9 +155,27 @@ fn early_end(lifetime: &Lifetime<'_>) -> Option<String> {
             "expires at {until}, after the default of {}; set `lasts`, or clear it in a later step",
             duration_text(DEFAULT_DURATION)
         )),
+        (Ending::Replaced, _)
+            if lifetime.injection.has_default_duration()
+                && lifetime.rule().times.is_none()
+                && lifetime.rule().when.to.is_none()
+                && lifetime.rule().when.after.is_zero() =>
+        {
+            Some(
+                "repeats without `lasts`, so it never stops between its repetitions; set `lasts`"
+                    .to_owned(),
+            )
+        }
         (Ending::PortalReset, _) => Some(format!(
             "ends at {until}, because `reset_portal` removes the portal's rules"
         )),
         _ => None,
     }
+}
+
+/// Warns of a 426 that agents cannot follow.
+fn blocks_update(rule: &FaultRule) -> Option<String> {
+    let is_too_old =
+        matches!(&rule.fault, Fault::Problem(it) if it.code == ProblemCode::ProtocolTooOld);
+    (is_too_old && rule.when.endpoint.is_none() && rule.times != Some(1)).then(|| "also rejects the request for the manifest, so agents cannot update while it is active; set `when = { endpoint = \"sync\" }`".to_owned())
 }

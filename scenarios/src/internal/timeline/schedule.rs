@@ -136,6 +136,43 @@ impl<'a> Schedule<'a> {
         })
     }
 
+    /// The value of a relative time in each repetition of its step.
+    pub(crate) fn each_time(
+        &self,
+        at: &Located<StartTime>,
+        reader: &mut Reader,
+    ) -> Option<Vec<Duration>> {
+        let TimePoint::Relative(relative) = &at.value else {
+            let fix = Suggestion::Write("it like \"outage.end\"".to_owned());
+            reader.report_at(
+                at,
+                "`each` needs the start or the end of a repeated step",
+                Some(fix),
+            );
+            return None;
+        };
+        let (index, delay) = self.look_up(relative, at, reader)?;
+        if self.times(index).len() > FAULT_ENDS_MAX {
+            reader.report_at(
+                at,
+                format!("`each` is limited to {FAULT_ENDS_MAX} repetitions"),
+                None,
+            );
+            return None;
+        }
+        let time = |start: &Duration| {
+            let base = match relative.edge {
+                Edge::Start => *start + delay,
+                Edge::End => self
+                    .end_from(index, *start)?
+                    .map_err(|reason| report_no_end(relative, reason, at, reader))
+                    .ok()?,
+            };
+            shift(base, relative, at, reader)
+        };
+        self.times(index).iter().map(time).collect()
+    }
+
     fn resolve<T: Copy + Into<Duration>>(
         &self,
         at: &Located<TimePoint<T>>,
@@ -232,8 +269,12 @@ impl<'a> Schedule<'a> {
 
     /// The end of a step's last repetition, given the removals that are scheduled so far. `None` if the step has no time yet.
     fn end_of(&self, index: usize) -> Option<Result<Duration, &'static str>> {
+        self.end_from(index, *self.steps[index].times.last()?)
+    }
+
+    /// Like [`Self::end_of`], for the repetition that starts at `last`.
+    fn end_from(&self, index: usize, last: Duration) -> Option<Result<Duration, &'static str>> {
         let entry = &self.entries[index].value;
-        let last = *self.steps[index].times.last()?;
         let rule = match action_of(entry)? {
             raw::Action::Inject(inject) => &inject.injection.rule,
             raw::Action::Crash(crash) => {
@@ -248,7 +289,7 @@ impl<'a> Schedule<'a> {
             RuleDuration::For(lasts) => Some(last + lasts),
             RuleDuration::UntilCleared => None,
         };
-        let cleared = self.cleared_at(index);
+        let cleared = self.cleared_from(index, last);
         // A rule without `lasts` that a later step clears lasts until that step.
         let expiry = expiry.filter(|_| !(is_open_ended && cleared.is_some()));
         let at_portal = (!rule.fault.site().is_at_node()).then_some(Removal::AtPortal);
@@ -278,9 +319,13 @@ impl<'a> Schedule<'a> {
 
     /// The time of the first step that clears the last repetition of a fault.
     fn cleared_at(&self, index: usize) -> Option<Duration> {
+        self.cleared_from(index, *self.steps[index].times.last()?)
+    }
+
+    fn cleared_from(&self, index: usize, start: Duration) -> Option<Duration> {
         let entries = self.entries;
         let name = &injection_of(&entries[index].value)?.rule.name;
-        let after = (*self.steps[index].times.last()?, index);
+        let after = (start, index);
         let removals = [Removal::Named(name), Removal::All].into_iter();
         removals
             .filter_map(|removal| self.next_removal(removal, after))
@@ -588,15 +633,17 @@ fn shift<T>(
     at: &Located<T>,
     reader: &mut Reader,
 ) -> Option<Duration> {
-    if !relative.is_before {
-        return Some(base + relative.offset);
-    }
-    if relative.offset > base {
+    if relative.is_before && relative.offset > base {
         let message = format!(
             "is {} before the start of the run",
             duration_text(relative.offset - base)
         );
         reader.report_at(at, message, None);
     }
-    base.checked_sub(relative.offset)
+    let time = match relative.is_before {
+        true => base.checked_sub(relative.offset)?,
+        false => base + relative.offset,
+    };
+    reader.resolved_times.insert(relative.clone(), time);
+    Some(time)
 }

@@ -189,7 +189,7 @@ fn below(area: Rect, rows: usize) -> Rect {
     }
 }
 
-fn draw_chart(
+pub(super) fn draw_chart(
     scene: &Scene<'_>,
     buffer: &mut Buffer,
     area: Rect,

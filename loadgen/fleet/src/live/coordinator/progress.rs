@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use record::agents::AgentPage;
 use record::exposition::Exposition;
+use record::internal::{Dashboard, Traffic};
 use record::result::Protocol;
 use record::snapshot::{Arrivals, GeneratorUsage, LastSync, LastSyncs};
 use record::{Fleet, Micros, RequestMetrics, Snapshot};
@@ -13,7 +14,9 @@ use tokio::sync::watch;
 
 use super::Coordinator;
 use crate::live::options::DashboardRequest;
-use crate::live::shard::{Hold, Look, Scrape, ShardSample, ShardTotals, Show, Weigh};
+use crate::live::shard::{
+    CollectDetails, Hold, Look, Scrape, ShardSample, ShardTotals, Show, ShowWithVersions, Weigh,
+};
 use crate::usage::{self, ProcessUsage};
 
 /// How often expectations are evaluated during a run. Each time copies every histogram and every agent's record.
@@ -136,17 +139,21 @@ impl Coordinator {
             filter: query.filter.clone(),
             ..AgentPage::default()
         };
+        let mut versions = Vec::new();
         for shard in &mut self.shards {
             let show = Show {
                 asked: query.clone(),
                 at,
             };
             // The next sample reports a lost shard.
-            if let Ok(next) = shard.agents.request(show).await {
+            if let Ok((next, more)) = shard.agents.run(ShowWithVersions(show)).await {
+                versions.extend(more);
                 query = query.remaining_after(&next);
                 page.add(next);
             }
         }
+        self.dashboard
+            .send_modify(|it| it.versions = versions.into_iter().collect());
         Some(page)
     }
 
@@ -226,6 +233,17 @@ impl Coordinator {
     /// longer pass.
     async fn evaluate_so_far(&mut self, at: Micros) -> (Vec<record::Evaluation>, Option<LastSync>) {
         let totals = self.totals(at).await;
+        if self.dashboard.receiver_count() > 0 {
+            let mut traffic = Traffic::default();
+            for part in self
+                .broadcast(async |shard| shard.agents.run(CollectDetails).await)
+                .await
+            {
+                traffic.add(&part.traffic);
+            }
+            self.dashboard
+                .send_replace(Dashboard::new(&totals.recorded.samples, traffic));
+        }
         let evidence = self.evidence(&totals, at, self.scenario.agents());
         let scenario = Arc::clone(&self.scenario);
         let skips = scenario.skips(&self.unavailable);

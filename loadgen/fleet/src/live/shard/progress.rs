@@ -1,6 +1,6 @@
 //! Queries for the progress line and the dashboard.
 
-use record::agents::{AgentPage, AgentQuery};
+use record::agents::{AgentName, AgentPage, AgentQuery};
 use record::exposition::Exposition;
 use record::label::ByLabel;
 use record::series::Gauge;
@@ -13,7 +13,7 @@ use crate::metrics::collector::lock;
 use crate::metrics::sum::CollectorTotals;
 use crate::plan::population::clock_offset_ms;
 use crate::usage::{self};
-use crate::worker::WorkerRequest;
+use crate::worker::{InternalCommand, WorkerRequest};
 
 /// Samples the shard's gauges and counters. The coordinator sends it once a second.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -53,7 +53,20 @@ impl WorkerRequest<Shard> for Show {
     type Answer = AgentPage;
 
     async fn done_by(self, shard: &mut Shard) -> AgentPage {
-        let Self { asked: query, at } = self;
+        ShowWithVersions(self).run(shard).await.0
+    }
+}
+
+/// Like [`Show`], with the versions of the listed agents.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ShowWithVersions(pub(crate) Show);
+
+impl InternalCommand<Shard> for ShowWithVersions {
+    const NAME: &'static str = "show_with_versions";
+    type Response = (AgentPage, Vec<(AgentName, String)>);
+
+    async fn run(self, shard: &mut Shard) -> Self::Response {
+        let (Show { asked: query, at }, mut versions) = (self.0, Vec::new());
         let mut page = AgentPage {
             filter: query.filter.clone(),
             ..AgentPage::default()
@@ -78,6 +91,7 @@ impl WorkerRequest<Shard> for Show {
                     let offset_ms = clock_offset_ms(shard.scenario.seed, population, index);
                     let row = collector.row(slot.index, offset_ms, at);
                     page.rows.push(row);
+                    versions.extend(collector.version(slot.index).map(|it| (name, it)));
                 }
             }
         }
@@ -89,7 +103,7 @@ impl WorkerRequest<Shard> for Show {
             collector.follow(followed_here.map(|(slot, name)| (slot.index, name.clone())));
             page.followed = page.followed.or_else(|| collector.followed().cloned());
         }
-        page
+        (page, versions)
     }
 }
 

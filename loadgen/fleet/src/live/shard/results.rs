@@ -1,11 +1,12 @@
 //! Queries for the final result.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use agent_core::port::Clock as _;
 use protocol::id::OperationId;
 use protocol::pbx::operation::OperationKind;
 use record::fleet::OperationEnd;
+use record::internal::Details;
 use record::result::Generator;
 use record::{Fleet, Micros};
 use serde::{Deserialize, Serialize};
@@ -59,13 +60,6 @@ impl WorkerRequest<Shard> for Report {
             .iter()
             .map(|collector| lock(collector).for_report());
         let populations = populations(&shard.scenario, &shard.rosters);
-        let mut injection_counts = shard.faults.injection_counts();
-        injection_counts.extend(
-            shard
-                .relay_rules()
-                .into_iter()
-                .flat_map(|rules| rules.injection_counts()),
-        );
         let mut report = self.build(collectors.collect(), shard.clock.now(), populations);
         // Read last, so that the peak includes building the report.
         report.generator = Generator {
@@ -74,7 +68,7 @@ impl WorkerRequest<Shard> for Report {
             rss_bytes_peak: usage::rss_bytes_peak(),
             files_peak: shard.files_peak.max(usage::open_files()),
         };
-        report.fleet.struck = injection_counts;
+        report.fleet.struck = shard.injection_counts();
         report
     }
 }
@@ -124,5 +118,47 @@ impl InternalCommand<Shard> for AttachHistories {
             lock(collector).attach_histories_to(&mut self.0);
         }
         self.0
+    }
+}
+
+/// Returns how often the named rule has triggered in the shard.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CountInjections(pub(crate) String);
+
+impl InternalCommand<Shard> for CountInjections {
+    const NAME: &'static str = "count_injections";
+    type Response = u64;
+
+    async fn run(self, shard: &mut Shard) -> u64 {
+        shard.injection_counts().remove(&self.0).unwrap_or(0)
+    }
+}
+
+/// Returns the shard's part of the result's details.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CollectDetails;
+
+impl InternalCommand<Shard> for CollectDetails {
+    const NAME: &'static str = "collect_details";
+    type Response = Details;
+
+    async fn run(self, shard: &mut Shard) -> Details {
+        let mut details = Details::default();
+        for collector in &shard.collectors {
+            details.traffic.add(&lock(collector).traffic);
+        }
+        details
+    }
+}
+
+impl Shard {
+    fn injection_counts(&self) -> BTreeMap<String, u64> {
+        let mut counts = self.faults.injection_counts();
+        counts.extend(
+            self.relay_rules()
+                .into_iter()
+                .flat_map(|rules| rules.injection_counts()),
+        );
+        counts
     }
 }

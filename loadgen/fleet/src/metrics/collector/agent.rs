@@ -101,6 +101,8 @@ pub(super) struct AgentState {
     /// Whether the scenario intends the agent to be rejected.
     pub(super) rejection_expected: bool,
     pub(super) converged: bool,
+    /// Whether its latest report has a failed or rejected document, or a failed add-on.
+    pub(super) reports_failure: bool,
     /// The newest generation that was set for it or that it received.
     pub(super) newest: Option<Generation>,
     pub(super) received_document: bool,

@@ -27,6 +27,8 @@ pub struct AgentRecorder {
     clock: SystemClock,
     /// How late this boot started, which adds to the lateness of its first request.
     start_delay: Micros,
+    /// Held until the request ends, to lock the collector only once.
+    body_bytes: (usize, usize),
 }
 
 impl AgentRecorder {
@@ -37,6 +39,7 @@ impl AgentRecorder {
             index,
             clock,
             start_delay: Micros::ZERO,
+            body_bytes: (0, 0),
         }
     }
 
@@ -114,6 +117,10 @@ impl Meter for AgentRecorder {
         self.collector().started(self.index, endpoint, at);
     }
 
+    fn transferred(&mut self, sent: usize, received: usize) {
+        self.body_bytes = (sent, received);
+    }
+
     fn ended(&mut self, call: &CallRecord) {
         let started = self.micros(call.started);
         // The wait for a timer tick is planned, so it is neither lateness nor part of the response time.
@@ -138,7 +145,9 @@ impl Meter for AgentRecorder {
             }),
         };
         self.start_delay = Micros::ZERO;
+        let (sent, received) = std::mem::take(&mut self.body_bytes);
         let mut collector = self.collector();
+        collector.traffic.record(call.endpoint, sent, received);
         collector.ended(self.index, &sample);
         collector.set_connected(self.index, sample.outcome.class() == Class::Answered);
     }

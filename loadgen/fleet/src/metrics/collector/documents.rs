@@ -21,7 +21,7 @@ impl MetricsCollector {
     /// now.
     pub fn agent_started(&mut self, index: usize, at: Micros) {
         for document in &mut self.agents[index].documents {
-            document.since = at;
+            document.since = at.max(self.convergence_from);
         }
     }
 
@@ -42,7 +42,7 @@ impl MetricsCollector {
         agent.documents.push(PendingDocument {
             generation,
             number,
-            since: at,
+            since: at.max(self.convergence_from),
         });
         agent.has_document = true;
         self.update_converged(index);

@@ -8,7 +8,7 @@ use agent_core::time::{Monotonic, Now};
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
 use protocol::pbx::call::{Reply, Request, ResponseBody};
-use protocol::pbx::sync::{DocumentResult, OperationState};
+use protocol::pbx::sync::{AddonState, DocumentResult, OperationState};
 use record::Micros;
 use record::agents::IdleWhy;
 use record::fleet::OperationEnd;
@@ -96,6 +96,14 @@ impl MetricsCollector {
             if report.document.result == DocumentResult::Applied {
                 agent.reported_generation = report.document.applied_generation;
             }
+            // A node that rejects an older document still has the newest.
+            agent.reports_failure = !matches!(
+                report.document.result,
+                DocumentResult::Applied | DocumentResult::Pending | DocumentResult::StaleDocument
+            ) || report
+                .addons
+                .iter()
+                .any(|it| it.state == AddonState::Failed);
             agent.document_failure = match report.document.result {
                 DocumentResult::Applied | DocumentResult::Pending => None,
                 _ => Some(Box::new(report.document.clone())),

@@ -61,6 +61,10 @@ impl MetricsCollector {
             );
             self.process_sent_events(index, request, started);
         }
+        if let Some(response) = &exchange.messages.response {
+            self.traffic
+                .record(endpoint, exchange.messages.body.len(), response.body.len());
+        }
         self.recorder.planned(endpoint, started);
         self.started(index, endpoint, started);
         self.ended(

@@ -116,8 +116,10 @@ impl MetricsCollector {
 
     pub(super) fn update_converged(&mut self, index: usize) {
         let agent = &mut self.agents[index];
-        let converged =
-            agent.has_document && agent.documents.is_empty() && agent.state != Gauge::Idle;
+        let converged = agent.has_document
+            && agent.documents.is_empty()
+            && !agent.reports_failure
+            && agent.state != Gauge::Idle;
         let previous = std::mem::replace(&mut agent.converged, converged);
         adjust_gauge(&mut self.gauges[Gauge::Converged], previous, converged);
     }

@@ -95,7 +95,11 @@ impl MetricsCollector {
 
         agent.documents.retain(|document| {
             let is_applied = document.generation <= applied;
-            if is_applied {
+            if is_applied && at < self.convergence_from {
+                self.fleet
+                    .convergence
+                    .record_exempt(document.number, Micros::ZERO);
+            } else if is_applied {
                 let duration = at.since(document.since);
                 self.fleet
                     .convergence

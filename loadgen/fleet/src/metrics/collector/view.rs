@@ -9,6 +9,11 @@ use record::series::Gauge;
 use super::MetricsCollector;
 
 impl MetricsCollector {
+    /// The version in the agent's latest request.
+    pub(crate) fn version(&self, index: usize) -> Option<String> {
+        self.histories.version(index).map(ToString::to_string)
+    }
+
     /// Formats the history of the followed agent again, if that is the agent at `index`.
     pub(super) fn refresh_followed(&mut self, index: usize) {
         if self.followed.as_ref().is_some_and(|it| it.0 == index) {

@@ -24,6 +24,8 @@ pub(super) struct CheckIns {
     received: Recent<String, ()>,
     /// The tag that the agent certainly has.
     current: Option<String>,
+    content: Option<serde_json::Value>,
+    /// Whether it has just received a changed snapshot.
     must_report: bool,
 }
 
@@ -36,6 +38,7 @@ impl CheckIns {
             last_at: Duration::ZERO,
             received: Recent::default(),
             current: None,
+            content: None,
             must_report: false,
         }
     }
@@ -83,8 +86,15 @@ impl CheckIns {
                         | Fault::ContentType(_)
                 )
             };
+            let content = exchange
+                .messages
+                .response
+                .as_ref()
+                .and_then(|it| serde_json::from_slice(&it.body).ok());
+            let has_changed = std::mem::replace(&mut self.content, content) != self.content;
             // The response to the closing check-in is discarded.
-            self.must_report = self.count < PER_RUN_MAX
+            self.must_report = has_changed
+                && self.count < PER_RUN_MAX
                 && !exchange.messages.faults.iter().any(is_unusable)
                 && matches!(&exchange.manager_reply, Some(Reply::Snapshot { snapshot, .. }) if matches!(snapshot.site(), Ok(Some(_))));
             self.current = self.must_report.then(|| tag.to_owned());

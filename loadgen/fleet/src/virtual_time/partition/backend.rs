@@ -220,6 +220,17 @@ impl PortalControl for Partition<'_> {
         Ok(Ok(()))
     }
 
+    async fn injection_count(&mut self, name: &str) -> Result<u64, WorkerLost> {
+        let (at_portal, at_nodes) = (
+            self.simulation.control().injection_counts(),
+            self.simulation.settings().node_faults.injection_counts(),
+        );
+        Ok([&self.counters_before_reset.struck, &at_portal, &at_nodes]
+            .iter()
+            .filter_map(|it| it.get(name))
+            .sum())
+    }
+
     async fn inject(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
         Ok(Inject(injection.written).apply(self.simulation.control()))
     }

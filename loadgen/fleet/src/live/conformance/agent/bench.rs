@@ -123,6 +123,15 @@ impl Bench {
         }
     }
 
+    pub(super) fn needs_command(&self) -> Check {
+        match self.agent.node.has_command() {
+            true => Ok(()),
+            false => Err(untested(
+                "it has to restart the agent itself: pass --command",
+            )),
+        }
+    }
+
     /// Replaces the active fault.
     pub(super) fn inject(&self, endpoint: Endpoint, fault: Value) -> Check {
         self.add_rule(json!({"fault": fault, "when": {"endpoint": endpoint}}))

@@ -22,6 +22,7 @@ super::cases! {
     "too-old", Public, "ANS-6", "downloads the agent of the release that a 426 names" => too_old();
     "update-hash", Public, "UPD-1", "does not run a binary with another hash" => wrong_hash();
     "update", Public, "UPD-1", "updates itself to the document's version" => updates();
+    "too-old-rejected", Project, "ANS-6", "does not fetch a rejected release again after each 426" => too_old_rejected();
     "manifest-release", Project, "UPD-6", "rejects the manifest of another release" => rejects_manifest("other_version");
     "foreign-secret", Project, "SEAL-3", "rejects a secret sealed to another key"
         => rejects(Sync, json!({"document": "other_key"}), UnopenableSecret);
@@ -189,6 +190,31 @@ async fn too_old(bench: &mut Bench) -> Check {
     // The download does not match its hash, so the running version has to continue.
     bench.clear();
     bench.synced().await.map(drop)
+}
+
+async fn too_old_rejected(bench: &mut Bench) -> Check {
+    let version = bench.with_document().await?.agent_version;
+    // A release with the running version is of no use.
+    let manifest = bench.new_release(&version)?;
+    bench.publish(&manifest)?;
+    bench.inject(
+        Sync,
+        json!({"problem": {"code": "protocol_too_old", "release": manifest.version}}),
+    )?;
+    let mut fetches = 0;
+    for _ in 0..4 {
+        bench
+            .expect("another sync after a 426", |_, it| {
+                fetches += u32::from(it.is(Endpoint::Manifest));
+                it.is_injected()
+            })
+            .await?;
+    }
+    ensure(
+        fetches <= 1,
+        "one request for the manifest",
+        format!("{fetches} requests"),
+    )
 }
 
 async fn wrong_hash(bench: &mut Bench) -> Check {

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::bench::{Bench, REACTION_SECONDS, lost_response, problem};
 use super::responses::too_many_requests;
-use crate::live::conformance::{Check, untested};
+use crate::live::conformance::Check;
 
 super::cases! {
     "enroll-retry-after", Public, "ENR-9", "waits as long as a 429 says" => waits();
@@ -30,11 +30,7 @@ async fn waits(bench: &mut Bench) -> Check {
 }
 
 async fn keeps_keys(bench: &mut Bench) -> Check {
-    if !bench.agent.node.has_command() {
-        return Err(untested(
-            "requests do not show a restart before enrollment: pass --command",
-        ));
-    }
+    bench.needs_command()?;
     bench.inject(Enroll, lost_response())?;
     bench.faulted(1).await?;
     bench.restart().await?;

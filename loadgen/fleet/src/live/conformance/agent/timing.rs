@@ -5,6 +5,7 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint::Sync;
 use record::Micros;
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::bench::{Bench, problem};
 use crate::live::conformance::{Check, ensure};
@@ -16,6 +17,7 @@ super::cases! {
     "backoff-jitter", Public, "ANS-8", "varies its backoff, and resets it after a success" => jitter();
     "backoff-network", Public, "ANS-8", "backs off while connections are reset" => network();
     "retry-after-jitter", Project, "ANS-7", "adds jitter to Retry-After" => retry_after_jitter();
+    "start-jitter", Project, "SYNC-10", "delays its first sync after a start at random" => start_jitter();
 }
 
 /// The usual scheduling error of a wait.
@@ -126,6 +128,25 @@ async fn retry_after_jitter(bench: &mut Bench) -> Check {
     ensure(
         has_jitter(&waits, bench.scaled(0.6)),
         "jitter after Retry-After",
+        list(&waits),
+    )
+}
+
+async fn start_jitter(bench: &mut Bench) -> Check {
+    bench.needs_command()?;
+    bench.running().await?;
+    let mut waits = Vec::new();
+    for _ in 0..12 {
+        bench.restart().await?;
+        let started = Instant::now();
+        bench
+            .expect("a sync after a restart", |_, it| it.is(Sync))
+            .await?;
+        waits.push(started.elapsed());
+    }
+    ensure(
+        has_jitter(&waits, bench.scaled(2.0)),
+        "jitter before the first sync",
         list(&waits),
     )
 }

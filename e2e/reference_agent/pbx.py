@@ -1,0 +1,212 @@
+"""A pbx agent without a node: `pbx.py [DEFECT]`.
+
+It makes other choices than `pbx-agent` where the public description allows them. Its "binary" is a file with a version number.
+"""
+
+import json
+import os
+import random
+import sys
+import time
+from base64 import b64decode, b64encode
+from datetime import UTC, datetime
+from hashlib import sha256
+from typing import NoReturn
+from urllib.request import ProxyHandler, build_opener
+
+from nacl.exceptions import BadSignatureError
+from nacl.public import PrivateKey
+from nacl.signing import SigningKey, VerifyKey
+
+from common import Json, Response, load, planted, save, send
+
+TEMPO = float(os.environ["LAB_TEMPO"])
+IMAGE = sha256(b"").hexdigest()
+
+
+def text(value: bytes) -> str:
+    return b64encode(value).decode()
+
+
+def now() -> str:
+    return datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def download(url: str) -> bytes:
+    with build_opener(ProxyHandler({})).open(url, timeout=30) as response:
+        return bytes(response.read())
+
+
+def signing_key(seed: str) -> SigningKey:
+    return SigningKey(bytes.fromhex(seed))
+
+
+def public_keys(seed: str) -> Json:
+    sealing = PrivateKey(sha256(seed.encode()).digest())
+    return {"signing_key": text(bytes(signing_key(seed).verify_key)), "sealing_key": text(bytes(sealing.public_key))}
+
+
+def idle() -> NoReturn:
+    while not planted("exits-when-idle"):
+        time.sleep(60)
+    sys.exit("revoked")
+
+
+class Agent:
+    def __init__(self) -> None:
+        self.state = load() or {"seed": os.urandom(32).hex(), "version": "1.4.0", "applied": 0, "events": {}}
+        if not planted("volatile-keys"):
+            save(self.state)
+        self.offset = 0.0
+        self.failures = 0
+        self.sequence = 0
+        self.seen, self.result = self.state["applied"], "applied"
+
+    def headers(self, method: str, path: str, body: bytes) -> dict[str, str]:
+        if "id" not in self.state:
+            return {}
+        stamp = str(int(time.time() + self.offset))
+        signed = "\n".join([method, path, stamp, sha256(body).hexdigest()]) + ("\n" if planted("signs-newline") else "")
+        signature = signing_key(self.state["seed"]).sign(signed.encode()).signature
+        return {"Pbx-Agent-Id": self.state["id"], "Pbx-Timestamp": stamp, "Pbx-Signature": text(signature)}
+
+    def back_off(self) -> None:
+        seconds = 5 if planted("constant-backoff") else min(5 * 2**self.failures, 590 if planted("no-backoff-limit") else 300)
+        self.failures += 1
+        time.sleep(seconds * TEMPO * (1 if planted("no-backoff-jitter") else random.uniform(0.85, 1.15)))
+
+    def call(self, path: str, message: Json | None = None) -> Response:
+        """Retries until the request succeeds or is rejected for good."""
+        method, body = ("GET", b"") if message is None else ("POST", json.dumps(message).encode())
+        path, rejections = f"/agent/v1/{path}", 0
+        while True:
+            response = send(method, path, body, self.headers(method, path, body))
+            code = response.body.get("code")
+            rejections += response.status in (400, 401) and not planted("no-attempt-limit")
+            if response.status == 200:
+                self.failures = 0
+                return response
+            is_revoked = "id" in self.state and not planted("ignores-401")
+            if code == "image_mismatch" or (response.status == 401 and (is_revoked or rejections == 3)):
+                idle()
+            if rejections == 3 or response.status in (404, 426):
+                return response
+            if code == "replayed":
+                time.sleep(1)
+            elif code == "clock_skew" and not planted("ignores-skew"):
+                self.offset = datetime.fromisoformat(response.body["portal_time"]).timestamp() - time.time()
+            elif response.status == 429 and not planted("ignores-retry-after"):
+                time.sleep(int(response.headers["retry-after"]))
+            else:
+                self.back_off()
+
+    def node(self) -> Json:
+        return {"protocol": 1, "node_name": os.environ["LAB_NODE"], "agent_version": self.state["version"], "arch": "amd64"}
+
+    def enroll(self) -> None:
+        request = {
+            **self.node(),
+            **public_keys(self.state["seed"]),
+            "token": os.environ["LAB_TOKEN"],
+            "cluster_id": os.environ["LAB_CLUSTER"],
+            "server_id": int(download(os.environ["LAB_METADATA_URL"])),
+            "boot_image_sha256": IMAGE,
+        }
+        self.state["id"] = self.call("enroll", request).body["agent_id"]
+        save(self.state)
+
+    def follow(self, release: str) -> str:
+        """Verifies a release and installs its agent. Returns a document result."""
+        envelope = self.call(f"releases/{release}/manifest")
+        if envelope.status != 200:
+            return "manifest_rejected"
+        kind, payload = envelope.body["payloadType"].encode(), b64decode(envelope.body["payload"])
+        try:
+            signed = b"DSSEv1 %d %s %d %s" % (len(kind), kind, len(payload), payload)
+            VerifyKey(b64decode(os.environ["LAB_RELEASE_KEY"])).verify(signed, b64decode(envelope.body["signatures"][0]["sig"]))
+        except BadSignatureError:
+            if not planted("trusts-any-manifest"):
+                return "manifest_rejected"
+        agent = json.loads(payload)["agent"]
+        if agent["version"] == self.state["version"]:
+            return "applied"
+        binary = download(agent["artifacts"][0]["url"])
+        if sha256(binary).hexdigest() != agent["artifacts"][0]["sha256"] and not planted("trusts-any-binary"):
+            return "failed"
+        self.state["version"] = binary.decode()
+        save(self.state)
+        sys.exit()
+
+    def apply(self, document: Json) -> None:
+        secrets = document["secrets"]
+        values = [secrets["hcloud_token"], secrets["s3"]["access_key"], secrets["s3"]["secret_key"]]
+        is_sealed = all(isinstance(value, dict) for value in values) or planted("accepts-clear-secrets")
+        self.seen, self.result = document["generation"], self.follow(document["release"]) if is_sealed else "unsealed_secret"
+        if self.result == "applied":
+            self.state["applied"] = self.seen
+            save(self.state)
+
+    def rotate(self) -> None:
+        seed = self.state.setdefault("next_seed", os.urandom(32).hex())
+        save(self.state)
+        old, new = signing_key(self.state["seed"]), signing_key(seed)
+        request = {**public_keys(seed), "proof": text(new.sign(bytes(old.verify_key) + bytes(new.verify_key)).signature)}
+        if planted("rotates-once"):
+            body, path = json.dumps(request).encode(), "/agent/v1/rotate-key"
+            if send("POST", path, body, self.headers("POST", path, body)).status != 200:
+                return
+        else:
+            self.call("rotate-key", request)
+        self.state["seed"] = self.state.pop("next_seed")
+
+    def operate(self, operation: Json) -> None:
+        if operation["id"] in self.state["events"] and not planted("runs-twice"):
+            return
+        events: list[Json] = [{"state": "unsupported"}]
+        if operation["kind"] == "agent.rotate_key":
+            self.rotate()
+            steps = ["register", "generate", "confirm"] if planted("step-order") else ["generate", "register", "confirm"]
+            events = [{"step": step, "state": state} for step in steps for state in ("started", "succeeded")]
+            events.append({"state": "succeeded"})
+        first = 2 if planted("event-gap") else 1
+        events = [{**event, "sequence": sequence, "at": now()} for sequence, event in enumerate(events, first)]
+        self.state["events"][operation["id"]] = events
+        save(self.state)
+        self.call(f"operations/{operation['id']}/events", {"events": events})
+
+    def report(self) -> Json:
+        self.sequence += 1
+        return {
+            **self.node(),
+            "sequence": self.sequence,
+            "boot": {"image_sha256": IMAGE, "entry": "none"},
+            "k3s": {"unit": "active", "api": "up"},
+            "leader": True,
+            "document": {"applied_generation": self.state["applied"], "seen_generation": self.seen, "result": self.result},
+            "addons": [],
+            "update": {"running": self.state["version"]},
+            "restart_pending": False,
+            "clock_offset_ms": int(self.offset * 1000),
+            "keys_created_at": now(),
+            "problems": [],
+        }
+
+    def run(self) -> NoReturn:
+        if "id" not in self.state:
+            self.enroll()
+        elif planted("stalls-after-restart"):
+            idle()
+        while True:
+            due = time.monotonic() + TEMPO * (30 if planted("no-sync-jitter") else random.uniform(25, 35))
+            response = self.call("sync", self.report())
+            if response.status == 426 and not planted("ignores-426"):
+                self.follow(response.body["release"])
+            if (document := response.body.get("desired")) and document["generation"] > self.state["applied"]:
+                self.apply(document)
+            if operation := response.body.get("operation"):
+                self.operate(operation)
+            time.sleep(max(due - time.monotonic(), 20 * TEMPO))
+
+
+if __name__ == "__main__":
+    Agent().run()

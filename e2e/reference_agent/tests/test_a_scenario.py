@@ -1,0 +1,60 @@
+"""Scenarios whose agents are processes. The file's name makes these long tests start first."""
+
+import pytest
+
+MIXED = """
+name = "mixed"
+duration = "30s"
+generator.lateness_p99_at_most = "10s"
+portal.document = { release = "2026.11.1", agent_version = "1.4.0" }
+population = [{ name = "real", count = 2, tempo = 0.05 }, { name = "engines", count = 5, tempo = 0.05 }]
+timeline = [
+    { at = "10s", do.inject = { name = "down", fault = { problem = { code = "internal" } }, lasts = "3s" } },
+    { at = "15s", do.crash = { share = 1, lasts = "1s" } },
+    { at = "17s", do.operation = { kind = "agent.rotate_key" } },
+]
+expect = [
+    { operations = { kind = "agent.rotate_key", state = "succeeded", exactly = 7 } },
+    { agents = { population = "real", state = "converged", at_least = 1, from = "25s" } },
+]
+"""
+
+
+@pytest.mark.parametrize("scenario", ["clock-skew", "storm-426"])
+def test_shipped(lab, scenario):
+    output, _ = lab.call("run", scenario, "--agents=12", "--out=out", *lab.pbx_agent(), exits=0)
+    assert "untested for processes: steps-recorded" in output
+    lab.call("view", "out", exits=0)
+
+
+def test_check_in(lab):
+    lab.call("run", "bad-config", "--agents=3", "--command=opensource-agent --root {dir}", exits=0)
+
+
+def run(lab, text, *arguments, exits):
+    (lab.directory / "s.toml").write_text(text)
+    return "".join(lab.call("run", "s.toml", "--population=real", *arguments, exits=exits))
+
+
+def test_processes_beside_engines(lab):
+    assert "valid-requests" in run(lab, MIXED, *lab.pbx_agent(), exits=0)
+
+
+def test_defect_violates_an_invariant(lab):
+    assert "as a backoff after" in run(lab, MIXED, *lab.python("pbx.py", "constant-backoff"), exits=6)
+
+
+def test_preflight_names_what_needs_a_simulated_node(lab):
+    lines = run(
+        lab,
+        MIXED.replace("agent.rotate_key", "node.forget").replace('"node.forget" }', '"node.forget", node = "first" }'),
+        *lab.pbx_agent(),
+        exits=5,
+    ).splitlines()
+    for kind in ("skipped step", "skipped expectation"):
+        assert any(line.startswith(kind) and "needs a simulated node" in line for line in lines)
+
+
+def test_command_comes_only_from_the_command_line(lab):
+    assert "command" in run(lab, MIXED.replace("count = 2", 'count = 2, command = "true"'), "--command=true", exits=2)
+    assert "at most 100" in lab.call("run", "steady", "--command=true", exits=2)[1]

@@ -1,0 +1,190 @@
+"""`loadgen conformance agent` passes correct agents, and fails each defect with its cause."""
+
+import json
+import os
+import shlex
+import signal
+import subprocess
+import time
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+CHECK_IN = "--protocol=check-in"
+PBX_DEFECTS = [
+    ("no-backoff-limit", "backoff", "no wait above"),
+    ("no-sync-jitter", "sync-interval", "jitter in the interval"),
+    ("no-backoff-jitter", "backoff-jitter", "jitter in the backoff"),
+    ("constant-backoff", "backoff", "as a backoff after"),
+    ("ignores-retry-after", "retry-after", "as set by Retry-After"),
+    ("ignores-401", "revoked", "no request after a 401"),
+    ("exits-when-idle", "revoked", "exit status: 1; its last output: revoked"),
+    ("ignores-skew", "clock-skew", "the portal's time in the signature"),
+    ("ignores-426", "too-old", "a download of the agent"),
+    ("no-attempt-limit", "bad-request", "attempt 4 of the same sync request"),
+    ("no-attempt-limit", "token-expired", "at most three attempts with a rejected token"),
+    ("volatile-keys", "enroll-restart", "ENR-10"),
+    ("signs-newline", "sync", "newline"),
+    ("accepts-clear-secrets", "clear-secret", "is a secret that is not sealed"),
+    ("trusts-any-manifest", "manifest-key", "no valid manifest"),
+    ("trusts-any-binary", "update-hash", "a report of version 1.5.0"),
+    ("runs-twice", "operation-twice", "a second key rotation"),
+    ("step-order", "event-order", "[register, generate, confirm]"),
+    ("event-gap", "event-order", "event 2 before event 1"),
+    ("rotates-once", "rotation-lost", "the old key"),
+    ("stalls-after-restart", "restart", "the operation's final event"),
+]
+CHECK_IN_DEFECTS = [
+    ("misspelled", "fields", "servcies"),
+    ("site-as-text", "fields", "siteId"),
+    ("milliseconds", "fields", "currentTime in Unix seconds"),
+    ("no-key", "fields", "with the API key"),
+    ("forgets-etag", "etag", "no If-None-Match"),
+    ("strips-weak", "etag-weak", "a tag that no 200 had"),
+    ("no-report", "apply-report", "to report the apply"),
+    ("no-result", "apply-report", "no service with a result"),
+    ("ignores-304", "unchanged", "one check-in in each run"),
+    ("no-run-limit", "run-limit", "check-in 7"),
+]
+MUTANTS = [
+    ("ignores-retry-after", "retry-after"),
+    ("comes-back-with-the-herd", "retry-after-jitter"),
+    ("waits-no-longer-each-time", "backoff"),
+    ("begins-its-backoff-anew", "backoff"),
+    ("gives-up-in-an-outage", "backoff"),
+    ("comes-back-on-the-minute", "backoff-jitter"),
+    ("never-forgets-a-failure", "backoff-jitter"),
+    ("goes-on-when-revoked", "revoked"),
+    ("believes-a-proxy", "proxy-401"),
+    ("insists-on-a-refused-token", "token-invalid"),
+    ("insists-on-a-wrong-image", "image-mismatch"),
+    ("asks-a-fourth-time", "bad-request"),
+    ("uses-a-signature-again", "replayed"),
+    ("keeps-its-wrong-clock", "clock-skew"),
+    ("corrects-a-corrected-clock", "clock-skew"),
+    ("syncs-too-often", "sync-interval"),
+    ("syncs-at-once-after-a-start", "start-jitter"),
+    ("signs-before-it-has-registered", "event-order"),
+    ("never-signs-with-its-new-keys", "event-order"),
+    ("takes-an-older-document", "stale-document"),
+    ("believes-any-release", "manifest-release"),
+    ("runs-again-what-has-ended", "operation-twice"),
+    ("reports-an-end-twice", "event-order"),
+    ("keeps-results-to-itself", "event-order"),
+    ("drops-events-in-an-outage", "events-outage"),
+    ("skips-a-step", "event-order"),
+    ("asks-again-for-a-refused-release", "too-old-rejected"),
+    ("never-keeps-a-new-program", "update"),
+    ("forgets-what-it-was-doing", "restart"),
+]
+
+
+def test_pbx_agent_passes(lab):
+    cases = lab.check(*lab.pbx_agent(), "--junit=junit.xml", exits=0)
+    assert len(cases) == len(ElementTree.parse(lab.directory / "junit.xml").findall(".//testcase")) == 44
+
+
+def test_independent_agent_passes(lab):
+    assert len(lab.check(*lab.python("pbx.py"), "--public-only", "--jobs=12", exits=0)) == 33
+
+
+@pytest.mark.parametrize("is_ours", [True, False])
+def test_check_in_agents_pass(lab, is_ours):
+    command = ["--command", "opensource-agent --root {dir}"] if is_ours else lab.python("check_in.py")
+    assert len(lab.check(CHECK_IN, *command, exits=0)) == 8
+
+
+def test_dialect(lab):
+    dialect = Path(__file__).parents[2] / "reference_portal/all-different.toml"
+    options = ["--dialect", dialect, "--case=sync,clock-skew,clear-secret,manifest-key,rotation-lost"]
+    lab.check(*options, *lab.pbx_agent(f"PBX_AGENT_DIALECT={shlex.quote(str(dialect))}"), exits=0)
+
+
+@pytest.mark.parametrize(("defect", "case", "cause"), PBX_DEFECTS)
+def test_pbx_defect(lab, defect, case, cause):
+    assert cause in lab.finding(case, *lab.python("pbx.py", defect), tempo=0.15 if "jitter" in defect else 0.03)
+
+
+@pytest.mark.parametrize(("defect", "case", "cause"), CHECK_IN_DEFECTS)
+def test_check_in_defect(lab, defect, case, cause):
+    assert cause in lab.finding(case, CHECK_IN, *lab.python("check_in.py", defect), tempo=0.1)
+
+
+@pytest.mark.parametrize(("mutant", "case"), MUTANTS)
+def test_mutant(lab, mutant, case):
+    tempo = 0.15 if case in ("retry-after-jitter", "start-jitter", "sync-interval") else 0.03
+    assert lab.finding(case, *lab.pbx_agent(f"PBX_AGENT_MUTANT={mutant}"), tempo=tempo)
+
+
+def test_what_cannot_be_shown_is_untested(lab):
+    def reason(*arguments):
+        return lab.check("--case=manifest-key", *arguments, exits=5)[0]["finding"]["reason"]
+
+    assert "--signing-key" in reason(*lab.pbx_agent("PBX_RELEASE_KEYS="))
+    assert "not found" in reason("--command=no-such-agent")
+    assert "omit --tempo" in reason(*lab.pbx_agent("PBX_AGENT_TEMPO=1"))
+
+
+def test_compiled_in_key(lab):
+    made = subprocess.check_output(["mock-portal", "keys", "make", lab.directory / "keys"], env=lab.environment)
+    key = json.loads(made)["release_keys"][0]["public"]
+    lab.check("--case=document", "--signing-key=keys/release.key", *lab.pbx_agent(f"PBX_RELEASE_KEYS={key}"), exits=0)
+
+
+def test_agent_that_the_user_starts(lab):
+    cases = "--case=enroll-conflict,enroll-lost,token-used,document,event-order,restart,revoked,proxy-401"
+    check = lab.start("conformance", "agent", "--json", "--tempo=0.03", cases)
+    settings, agent = {}, None
+    try:
+        for line in check.stderr:
+            if "LAB_" in line:
+                name, value = shlex.split(line)[0].split("=", 1)
+                settings[name] = value
+            if "SIGKILL" in line:
+                agent.kill()
+                agent.wait()
+            if "LAB_URL" in line or "SIGKILL" in line:
+                names = {
+                    "PBX_AGENT_ROOT": "DIR",
+                    "PBX_AGENT_TEMPO": "TEMPO",
+                    "PBX_RELEASE_KEYS": "RELEASE_KEY",
+                    "SSL_CERT_FILE": "CA_FILE",
+                }
+                variables = {name: settings[f"LAB_{setting}"] for name, setting in names.items()}
+                agent = subprocess.Popen(["/bin/sh", lab.directory / "1.4.0", "run"], env=variables)
+        rows = json.load(check.stdout)["cases"]
+    finally:
+        for process in filter(None, [check, agent]):
+            process.kill()
+            process.wait()
+    assert [(row["id"], row["status"]) for row in rows if row["finding"]] == [("token-used", "untested")], rows
+
+
+@pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])
+@pytest.mark.parametrize("arguments", [["conformance", "agent", "--case=sync"], ["run", "steady", "--agents=1"]])
+def test_no_child_outlives_loadgen(lab, arguments, ending):
+    os.mkfifo(lab.directory / "held")
+    loadgen = lab.start(*arguments, "--command=trap '' TERM; exec >held; setsid sleep 90 & env -i sleep 90 & echo up; wait")
+    with open(lab.directory / "held") as held:
+        assert held.readline() == "up\n"
+        loadgen.send_signal(ending)
+        since = time.monotonic()
+        assert held.read() == ""
+    assert time.monotonic() - since < 60, "the children ended by themselves"
+    loadgen.communicate()
+
+
+@pytest.mark.parametrize(
+    ("option", "message"),
+    [
+        ("--command=a {tokn}", "unknown placeholder {tokn}"),
+        ("--command={binary}", "needs --install"),
+        ("--update=1.5.0=missing", "--update missing"),
+        ("--signing-key=next", "line 1 is not a key"),
+        ("--case=etag", "has no case"),
+        ("--tempo=0", "from 0.02 to 1"),
+    ],
+)
+def test_bad_options(lab, option, message):
+    assert message in lab.call("conformance", "agent", option, exits=2)[1]

@@ -1,0 +1,206 @@
+//! Scenarios whose verdict, warning or shrunk form is easy to get wrong.
+
+use std::fs;
+
+use serde_json::Value;
+
+use super::program::TestDir;
+
+const DOCUMENT: &str = r#"{ release = "2026.11.1", agent_version = "1.4.0" }"#;
+const ENROLLED: &str = r#"enrolled = { exactly = "all" }"#;
+
+fn text(steps: &[&str], expect: &str) -> String {
+    let steps: String = steps.iter().map(|it| format!("{{ {it} }},")).collect();
+    format!(
+        r#"
+        name = "s"
+        duration = "20m"
+        warm_up = "3m"
+        invariants = []
+        generator.lateness_p99_at_most = "10s"
+        population = [{{ name = "n", count = 10 }}]
+        portal.document = {DOCUMENT}
+        timeline = [{steps}]
+        expect = [{{ {expect} }}]
+        "#
+    )
+}
+
+#[track_caller]
+fn run(text: &str, command: &[&str], code: i32, expected: &str) -> TestDir {
+    let dir = TestDir::with_scenario(text);
+    let output = dir.call(&[command, &["s.toml"]].concat());
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    assert!(
+        output.stdout.contains(expected) || output.stderr.contains(expected),
+        "{output:?}"
+    );
+    dir
+}
+
+#[test]
+fn injected_cuts_are_not_stale_connections() {
+    for (fault, outcome) in [("reset", "reset"), ("close", "closed_early")] {
+        let step = format!(
+            r#"at = "4m", do.inject = {{ name = "cut", fault = {{ {fault} = "after" }}, times = 1 }}"#
+        );
+        let text = text(
+            &[&step],
+            &format!(r#"count = {{ outcome = "{outcome}", exactly = 10 }}"#),
+        );
+        run(&text, &["sim"], 0, "PASS");
+        let short = text
+            .replace("20m", "5s")
+            .replace("3m", "0s")
+            .replace("4m", "2s")
+            .replace("count = 10", "count = 10, tempo = 0.01");
+        run(&short, &["run"], 0, "PASS");
+    }
+}
+
+#[test]
+fn agent_that_reports_failed_is_not_converged() {
+    let expect = r#"agents = { state = "converged", at_least = 1 }"#;
+    run(&text(&[], expect), &["sim"], 0, "PASS");
+    let step =
+        r#"at = "4m", do.inject = { name = "f", fault = { task = "fails" }, lasts = "15m" }"#;
+    run(&text(&[step], expect), &["sim"], 1, "`converged`");
+}
+
+#[test]
+fn step_that_misses_agents_during_the_ramp_does_not_pass() {
+    for (action, cause) in [("crash", "had not started"), ("revoke", "had not enrolled")] {
+        let step = format!(r#"at = "1m", do.{action} = {{ share = 1 }}"#);
+        let text = text(&[&step], "duplicate_identities = { at_most = 0 }");
+        run(
+            &text.replace("count = 10", r#"count = 10, arrival.ramp.over = "10m""#),
+            &["sim"],
+            5,
+            &format!("1 of 10, 9 rejected: the agent {cause}"),
+        );
+    }
+}
+
+#[test]
+fn convergence_leaves_out_the_warm_up_and_names_its_document() {
+    let step = format!(r#"at = "5m", do.set_document = {DOCUMENT}"#);
+    let text = text(&[&step], r#"convergence = { share = 1, within = "75s" }"#)
+        .replace("count = 10", r#"count = 10, node.boot_time = "60s""#);
+    run(&text, &["sim"], 0, "PASS");
+    run(
+        &text.replace("75s", "20s"),
+        &["sim"],
+        1,
+        "the document set at 5 min",
+    );
+    run(
+        &text.replace("3m", "0s"),
+        &["sim"],
+        1,
+        "the initial document",
+    );
+}
+
+const FLAP: &str = r#"at = "4m", repeat = { every = "4m", times = 3 }, do.inject = { name = "flap", fault = { page = 503 }, times = 1, lasts = "1m" }"#;
+const CUT: &str = r#"at = "7m", do.inject = { name = "cut", fault = "partition", lasts = "3m" }"#;
+
+#[test]
+fn each_repetition_has_its_own_count() {
+    let dir = run(
+        &text(&[FLAP, CUT], ENROLLED),
+        &["sim", "--out=."],
+        0,
+        "only 2 of its 3 repetitions",
+    );
+    let result: Value =
+        serde_json::from_slice(&fs::read(dir.path("result.json")).unwrap()).unwrap();
+    let count = |step: usize| {
+        result["timeline"][step]["became"]["done"]["struck"]
+            .as_u64()
+            .unwrap()
+    };
+    assert_eq!([count(0), count(2)], [10, 0]);
+    assert!((1..=10).contains(&count(3)));
+}
+
+#[test]
+fn recovery_can_be_required_after_each_repetition() {
+    let expect = r#"recovery = { after = "flap.end", each = true, within = "50s" }"#;
+    run(
+        &text(&[FLAP], expect),
+        &["sim"],
+        0,
+        "the worst of 3 repetitions",
+    );
+    run(&text(&[FLAP, CUT], expect), &["sim"], 1, "9m");
+    run(
+        &text(&[FLAP], &expect.replace("flap.end", "5m")),
+        &["check"],
+        2,
+        "`each` needs",
+    );
+}
+
+#[test]
+fn check_warns_of_faults_that_do_more_than_they_seem_to() {
+    let endless = FLAP.replace(r#", times = 1, lasts = "1m""#, "");
+    run(
+        &text(&[&endless], ENROLLED),
+        &["check"],
+        0,
+        "repeats without `lasts`",
+    );
+    let too_old = CUT.replace(r#""partition""#, r#"{ problem.code = "protocol_too_old" }"#);
+    run(
+        &text(&[&too_old], ENROLLED),
+        &["check"],
+        0,
+        "the request for the manifest",
+    );
+}
+
+#[test]
+fn trace_names_a_partition() {
+    run(
+        &text(&[CUT], ENROLLED),
+        &["sim", "--trace=n-1"],
+        0,
+        "fault `cut` applies",
+    );
+}
+
+#[test]
+fn shrink_keeps_a_bad_release_and_the_way_to_it() {
+    let steps = [
+        r#"name = "publish", at = "1m", do.release = { version = "2026.12.1", agent_version = "1.5.0", defect = "dies_at_start" }"#,
+        r#"at = "publish.start + 1m", do.inject = { name = "storm", fault.problem.code = "protocol_too_old", when.endpoint = "sync", lasts = "2m" }"#,
+        CUT,
+    ];
+    let dir = run(
+        &text(&steps, r#"updated = { to = "1.5.0", exactly = "all" }"#),
+        &["shrink", "--out=."],
+        1,
+        "to 1 agent, 2 steps",
+    );
+    let shrunk = fs::read_to_string(dir.path("updated.toml")).unwrap();
+    assert!(
+        shrunk.contains("dies_at_start") && shrunk.contains("protocol_too_old"),
+        "{shrunk}"
+    );
+}
+
+#[test]
+fn shrink_sees_through_node_names_and_relative_times() {
+    let cut = CUT
+        .replace("7m", "flap.start + 3m")
+        .replace("lasts", r#"when.node = "n-9", lasts"#);
+    run(
+        &text(
+            &[FLAP, &cut],
+            r#"recovery = { after = "cut.start + 1s", within = "2m" }"#,
+        ),
+        &["shrink", "--out=."],
+        1,
+        "to 1 agent, 1 step",
+    );
+}
