@@ -82,8 +82,7 @@ const fn lower_bound(index: usize) -> u64 {
 }
 
 impl Histogram {
-    /// Creates an empty histogram. The first sample allocates about 260 KiB, and it never grows
-    /// after that.
+    /// Creates an empty histogram. It grows with the range of its samples, to at most about 260 KiB.
     pub const fn new() -> Self {
         Self { pages: Vec::new() }
     }

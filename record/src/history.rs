@@ -199,12 +199,12 @@ mod tests {
     #[test]
     fn line_shows_time_marker_and_repeats() {
         let mut event = HistoryEvent::new(Micros(62_590_000), Problem, "sync: reset".to_owned());
-        assert_eq!(event.line(), "   1:02.5 ! sync: reset");
+        assert_eq!(event.line(), "       62.5 s ! sync: reset");
         (event.count, event.until) = (1_200, Micros::from_seconds(3_605));
         event.longest = Some(Micros::from_ms(40));
         assert_eq!(
             event.to_string(),
-            "sync: reset (1,200 times until 1:00:05.0, longest 40 ms)"
+            "sync: reset (1,200 times until 60 min 5.0 s, longest 40 ms)"
         );
     }
 

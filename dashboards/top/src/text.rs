@@ -274,12 +274,14 @@ pub(crate) fn flow(items: Vec<Span<'static>>, width: u16) -> Vec<Line<'static>> 
     rows
 }
 
-/// Formats a size in MiB or GiB.
-pub(crate) fn format_bytes(format_bytes: u64) -> String {
-    match format_bytes >> 20 {
-        0..10_240 => format!("{:.1} MiB", format_bytes as f64 / f64::from(1 << 20)),
-        _ => format!("{:.1} GiB", format_bytes as f64 / f64::from(1 << 30)),
-    }
+/// Formats a size in KiB, MiB or GiB.
+pub(crate) fn format_bytes(bytes: u64) -> String {
+    let (shift, unit) = match bytes >> 20 {
+        0 => (10, "KiB"),
+        1..10_240 => (20, "MiB"),
+        _ => (30, "GiB"),
+    };
+    format!("{:.1} {unit}", bytes as f64 / f64::from(1 << shift))
 }
 
 /// Formats a resource limit, where `u64::MAX` means unlimited.

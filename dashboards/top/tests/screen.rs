@@ -596,7 +596,7 @@ fn arrivals_can_be_paused_until_all_started() {
     let mut held = snapshot_at(10);
     held.arrivals = Arrivals::Held;
     screen.update(held);
-    for (width, banner) in [(80, "RAMP-UP PAUSED 10s/120s"), (40, "PAUSED 10s/120s")] {
+    for (width, banner) in [(80, "RAMP-UP PAUSED 10 s/2 min"), (40, "PAUSED 10 s/2 min")] {
         let output = render(&screen, width, 12);
         assert!(output.contains(banner), "{output}");
     }
@@ -647,14 +647,24 @@ fn idle_endpoint_shows_dashes() {
     idle.lateness = None;
     screen.update(idle);
     let output = render(&press_keys(screen, "5"), 80, 24);
-    let p99 = output.lines().find(|row| row.starts_with(" p99 ")).unwrap();
-    assert_eq!(p99.split_whitespace().nth(1), Some("-"), "{output}");
-    assert!(output.contains("max 1.52 ms"), "{output}");
+    assert!(output.contains("•p50 -  •p95 -  •p99 -"), "{output}");
+}
+
+#[test]
+fn endpoints_show_whole_run_times_and_bytes() {
+    let mut details = record::internal::Dashboard::default();
+    for us in [400, 800, 800, 1_500] {
+        details.responses[Endpoint::Sync].record(Micros(us));
+        details.traffic.record(Endpoint::Sync, 2_048, 512);
+    }
+    let mut screen = press_keys(after_one_minute(COLORS), "2");
+    screen.set_details(details);
+    insta::assert_snapshot!(render(&screen, 80, 34));
 }
 
 /// Splits a rendered screen into words and numbers.
 fn words_of(output: &str) -> Vec<&str> {
-    output.split([' ', '\n', ',']).collect()
+    output.split([' ', '\n', ',', '•']).collect()
 }
 
 // A column is either shown in full or omitted.
@@ -761,7 +771,10 @@ fn timeline_shows_completed_and_pending_steps() {
     );
     // A step is pending before its time, in a replay too.
     let before = render_with(&|next| next.at = Micros::from_seconds(30));
-    assert!(before.contains("1 of 3 done, the next in 15 s"), "{before}");
+    assert!(
+        before.contains("1 of 3 begun, the next in 15 s"),
+        "{before}"
+    );
     let skipped = render_with(&|next| {
         let steps = timeline().into_iter();
         let skipped_steps = steps.map(|step| Step {
@@ -843,7 +856,7 @@ fn filters_revoked_agents_and_shows_clusters_when_wide() {
     let revoked = press_and_respond(after_one_minute(COLORS), &char_keys("4/revoked"));
     let output = render(&revoked, 80, 24);
     assert!(output.contains("Agents: 30 with /revoked_"), "{output}");
-    assert!(output.contains("nodes-8              revoked"), "{output}");
+    assert!(output.contains("nodes-8      revoked"), "{output}");
     assert!(!output.contains("clu_nodes-8"), "{output}");
     let wide = render(&revoked, 120, 24);
     assert!(wide.contains("clu_nodes-8"), "{wide}");
@@ -872,14 +885,14 @@ fn follow_waits_for_filtered_list() {
 fn frozen_screen_ignores_updates_until_unfrozen() {
     let mut screen = press_keys(after_one_minute(COLORS), "f");
     let frozen = render(&screen, 80, 24);
-    assert!(frozen.contains("FROZEN 60s/120s"), "{frozen}");
+    assert!(frozen.contains("FROZEN 60 s/2 min"), "{frozen}");
     screen.update(snapshot_at(61));
     assert_eq!(render(&screen, 80, 24), frozen);
     // Other views show the same frozen snapshot.
     let endpoints = render(&press_keys(screen.clone(), "2"), 80, 24);
-    assert!(endpoints.contains("[2 Endpoints]") && endpoints.contains(" 60s/120s"));
+    assert!(endpoints.contains("[2 Endpoints]") && endpoints.contains(" 60 s/2 min"));
     let thawed = render(&press_keys(screen, "f"), 80, 24);
-    assert!(thawed.contains(" 61s/120s") && !thawed.contains("FROZEN"));
+    assert!(thawed.contains(" 61 s/2 min") && !thawed.contains("FROZEN"));
 }
 
 #[test]
@@ -898,7 +911,7 @@ fn next_key_closes_help() {
 fn ending_run_shows_status() {
     let mut screen = after_one_minute(COLORS);
     screen.set_ending();
-    assert!(render(&screen, 80, 24).contains("ENDING 60s/120s"));
+    assert!(render(&screen, 80, 24).contains("ENDING 60 s/2 min"));
 }
 
 #[test]

@@ -132,7 +132,7 @@ fn recovery_can_be_required_after_each_repetition() {
         0,
         "the worst of 3 repetitions",
     );
-    run(&text(&[FLAP, CUT], expect), &["sim"], 1, "9m");
+    run(&text(&[FLAP, CUT], expect), &["sim"], 1, "after 9 min");
     run(
         &text(&[FLAP], &expect.replace("flap.end", "5m")),
         &["check"],
@@ -161,11 +161,17 @@ fn check_warns_of_faults_that_do_more_than_they_seem_to() {
 
 #[test]
 fn trace_names_a_partition() {
-    run(
+    let dir = run(
         &text(&[CUT], ENROLLED),
-        &["sim", "--trace=n-1"],
+        &["sim", "--trace=trace.jsonl"],
         0,
-        "fault `cut` applies",
+        "PASS",
+    );
+    let trace = fs::read_to_string(dir.path("trace.jsonl")).unwrap();
+    assert!(
+        trace
+            .lines()
+            .any(|line| line.contains(r#""cut""#) && line.contains("n-10"))
     );
 }
 

@@ -350,10 +350,10 @@ fn final_state_expectations_are_pending_during_run() {
         .iter()
         .map(|expected| expected.evaluate_so_far(&evidence).verdict)
         .collect();
-    use Verdict::{Fail, NoData, Pass, SoFar};
+    use Verdict::{Fail, NoData, SoFar};
     assert_eq!(
         so_far,
-        [SoFar, SoFar, SoFar, SoFar, Fail, NoData, Pass, Pass]
+        [SoFar, SoFar, SoFar, SoFar, Fail, NoData, SoFar, SoFar]
     );
     let enrolled = scenario.expect[0].evaluate_so_far(&evidence);
     assert_eq!(

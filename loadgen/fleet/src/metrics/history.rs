@@ -417,14 +417,14 @@ mod tests {
         assert_eq!(
             agent.lines(),
             [
-                "failed (3 times until 0:05.0)",
-                "backing off (3 times until 0:06.0)",
+                "failed (3 times until 5.0 s)",
+                "backing off (3 times until 6.0 s)",
                 "healthy",
-                "sync: ok (3 times until 0:10.0, longest 42 ms)",
-                "failed (3 times until 0:15.0)",
-                "backing off (3 times until 0:16.0)",
+                "sync: ok (3 times until 10.0 s, longest 42 ms)",
+                "failed (3 times until 15.0 s)",
+                "backing off (3 times until 16.0 s)",
                 "healthy",
-                "sync: ok (3 times until 0:20.0, longest 42 ms)",
+                "sync: ok (3 times until 20.0 s, longest 42 ms)",
                 "sync: ok (2 s)",
             ]
         );
