@@ -504,7 +504,12 @@ fn mutants(project: &Project) -> Result<Outcome> {
 const LAB_MARKERS: [(&str, &[&str]); 2] = [
     (
         "pbx-agent",
-        &["PBX_CRASH_ONCE", "PBX_AGENT_TEMPO", "enroll.answer.kept"],
+        // The variable's name alone is also in `fleet`, which sets it for agent processes.
+        &[
+            "PBX_CRASH_ONCE",
+            "PBX_AGENT_TEMPO is a number",
+            "enroll.answer.kept",
+        ],
     ),
     ("opensource-agent", &["PBX_CRASH_ONCE", "site.replaced"]),
 ];
