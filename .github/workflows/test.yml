@@ -26,6 +26,17 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: cargo test --workspace --locked --no-fail-fast
 
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo build --locked -p loadgen -p mock-portal
+      - run: target/debug/loadgen sim steady
+      - run: target/debug/loadgen run steady --agents 100 --shards 2
+
   # The tiers that need no privileges. Their system packages are Debian's.
   tiers:
     runs-on: ubuntu-24.04

@@ -13,12 +13,15 @@ from typing import Any
 
 import store
 
+# Add "clean_up" to have each run delete its clusters.
+CAPABILITIES = ["document", "operation", "release", "revoke", "report"]
+
 
 def handle(db: sqlite3.Connection, method: str, path: str, body: Any) -> tuple[int, Any]:
     """Performs one control call and returns its status and body."""
     match method, path.strip("/").split("/"):
         case "GET", ["capabilities"]:
-            return 200, {"capabilities": ["document", "operation", "release", "revoke"]}
+            return 200, {"capabilities": CAPABILITIES}
 
         case "POST", ["tokens"]:
             token = {**body, "token": secrets.token_urlsafe(24)}
@@ -55,12 +58,22 @@ def handle(db: sqlite3.Connection, method: str, path: str, body: Any) -> tuple[i
             }
 
         case "POST", ["releases"]:
-            db.execute("REPLACE INTO releases VALUES (?, ?)", (body["version"], json.dumps(body)))
-            return 200, {}
+            added = db.execute("INSERT OR IGNORE INTO releases VALUES (?, ?)", (body["version"], json.dumps(body))).rowcount
+            return (200, {}) if added else (409, {"detail": "the release exists"})
 
         case "POST", ["agents", agent, "revoke"]:
             changed = db.execute("UPDATE agents SET revoked = 1 WHERE id = ?", (agent,)).rowcount
             return (200, {}) if changed else (404, {"detail": "no such agent"})
+
+        case "GET", ["agents", agent]:
+            row = db.execute("SELECT report FROM reports WHERE agent = ?", (agent,)).fetchone()
+            return 200, {"last_report": row and json.loads(row["report"])}
+
+        case "DELETE", ["clusters", cluster]:
+            db.execute("DELETE FROM events WHERE operation IN (SELECT id FROM operations WHERE cluster = ?)", (cluster,))
+            for table in ("tokens", "agents", "reports", "documents", "operations", "clusters"):
+                db.execute(f"DELETE FROM {table} WHERE cluster = ?", (cluster,))
+            return 200, {}
 
     return 404, {"detail": "no such call"}
 

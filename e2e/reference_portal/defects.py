@@ -1,6 +1,7 @@
 """Variants of the reference portal with one deliberate defect each. The load generator must fail every one."""
 
 import json
+import secrets
 import sqlite3
 import time
 from typing import Any
@@ -188,6 +189,102 @@ class ForgetsOperations(Portal):
         self.db.execute("DELETE FROM operations WHERE result IS NOT NULL")
 
 
+class SharedJoinToken(Portal):
+    def cluster_secret(self, cluster: str) -> str:
+        return super().cluster_secret("all")
+
+
+class JoinTokenPerServer(Portal):
+    def cluster_secret(self, cluster: str) -> str:
+        return secrets.token_hex(16)
+
+
+class OtherTenantsAddon(Portal):
+    """Adds an add-on of a tenant that the run does not know."""
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        if response["desired"]:
+            addon = {"name": "dns", "enabled": False, "options": {}, "secret_options": {"key": "made-up-dns-key"}}
+            response["desired"]["addons"].append(seal(addon, agent["sealing_key"]))
+        return response
+
+
+class LeaksInExtraField(Portal):
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        other = self.one("SELECT * FROM tokens WHERE cluster != ?", agent["cluster"])
+        command = other and f"k3s server --token={self.bootstrap(other)['k3s']['token']} --debug"
+        return {**super().sync(agent, report), "debug": {"join": command}}
+
+
+class MergesOptions(Portal):
+    """Updates an add-on's options instead of replacing them."""
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        self.db.execute("CREATE TABLE IF NOT EXISTS options (owner PRIMARY KEY, options)")
+        for addon in (response["desired"] or {}).get("addons", []):
+            owner = f"{agent['cluster']}/{addon['name']}"
+            self.db.execute("INSERT OR IGNORE INTO options VALUES (?, ?)", (owner, json.dumps(addon["options"])))
+            addon["options"] = json.loads(self.one("SELECT options FROM options WHERE owner = ?", owner)[0]) | addon["options"]
+        return response
+
+
+class AddsForce(Portal):
+    def operation(self, agent: sqlite3.Row, leads: bool) -> Json | None:
+        offer = super().operation(agent, leads)
+        if offer:
+            offer["params"].setdefault("force", True)
+        return offer
+
+
+class CachesRevocation(Portal):
+    """Each worker caches agents, and only the first one to notice a revocation drops its entry."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        super().__init__(db)
+        self.cached: dict[str, sqlite3.Row] = {}
+
+    def check_revocation(self, agent: sqlite3.Row) -> None:
+        if self.db.execute("UPDATE agents SET revoked = 2 WHERE id = ? AND revoked = 1", (agent["id"],)).rowcount:
+            self.db.commit()
+            self.cached[agent["id"]] = agent
+        super().check_revocation(self.cached.setdefault(agent["id"], agent))
+
+
+class RevokesOnlySyncs(Portal):
+    def check_revocation(self, agent: sqlite3.Row) -> None:
+        pass
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        super().check_revocation(agent)
+        return super().sync(agent, report)
+
+
+class KeepsFirstReport(Portal):
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        first = self.one("SELECT report FROM reports WHERE agent = ?", agent["id"])
+        return super().sync(agent, json.loads(first[0]) if first else report)
+
+
+class StoresLatin1(Portal):
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        stored = json.dumps(report, ensure_ascii=False).encode("latin-1", "replace")
+        return super().sync(agent, json.loads(stored.decode("latin-1")))
+
+
+class TruncatesEventText(Portal):
+    def store_event(self, operation: str, event: Json) -> None:
+        super().store_event(operation, {**event, "message": (event.get("message") or "")[:8]})
+
+
+class LocalPortalTime(Portal):
+    """Labels its local time as UTC."""
+
+    def enroll(self, request: Json) -> Json:
+        return {**super().enroll(request), "portal_time": time.strftime("%FT%TZ", time.gmtime(time.time() + 3600))}
+
+
 def let_others_run(seconds: float = 0.3) -> None:
     """Waits as for a remote database, without a transaction."""
     store.LOCK.release()
@@ -213,12 +310,11 @@ class RacesOnIdentities(RacesOnTokens):
 
 
 class RacesOnSignatures(Portal):
-    def check_replay(self, signature: str) -> None:
-        is_known = self.seen.get(signature)
-        let_others_run()
-        if not is_known:
-            self.seen.pop(signature, None)
-        super().check_replay(signature)
+    def one(self, query: str, *parameters: Any) -> Any:
+        row = super().one(query, *parameters)
+        if "FROM signatures" in query:
+            let_others_run()
+        return row
 
 
 class SyncUndoesRotation(Portal):

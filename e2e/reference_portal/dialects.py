@@ -300,4 +300,22 @@ class AllDifferent(Variant):
         return {"error": {ours: self.write(problem[name], name) for name, ours in names.items() if name in problem}}
 
 
-VARIANTS = {"camel-hex": Variant(), "all-different": AllDifferent()}
+class Rfc9421(Variant):
+    """The default bodies, with HTTP message signatures and a rotation proof in hex."""
+
+    def create(self, portal_type: type[Portal], db: sqlite3.Connection) -> Portal:
+        # Only this variant needs the library.
+        from rfc9421 import MessageSignatures
+
+        bases = (MessageSignatures,) if portal_type is Portal else (portal_type, MessageSignatures)
+        portal: Portal = type("VariantPortal", bases, {})(db)
+        return portal
+
+    def respond(self, portal: Portal, method: str, path: str, received: Message, body: bytes) -> tuple[int, Json]:
+        return 200, portal.handle(method, path, received, body)
+
+    def write_error(self, problem: Json) -> Any:
+        return problem
+
+
+VARIANTS = {"camel-hex": Variant(), "all-different": AllDifferent(), "rfc9421": Rfc9421()}

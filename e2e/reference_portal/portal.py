@@ -10,7 +10,6 @@ import secrets
 import sqlite3
 import time
 from base64 import b64decode
-from collections import OrderedDict
 from email.message import Message
 from functools import cache
 from typing import Any
@@ -27,19 +26,7 @@ Json = dict[str, Any]
 PAYLOAD_TYPE = "application/vnd.pbx.release+json"
 SECRET_FIELDS = {"hcloud_token", "access_key", "secret_key", "token", "agent_token"}
 BUCKET = {"endpoint": "https://s3.example", "region": "fsn1", "bucket": "snapshots", "folder": "reference"}
-BOOTSTRAP = {
-    "release": "2026.11.1",
-    "k3s": {
-        "config": {"cluster-init": True, "etcd-s3": True, "etcd-s3-config-secret": "pbx-etcd-s3"},
-        "token": "made-up-server-token",
-        "agent_token": "made-up-agent-token",
-    },
-    "secrets": {
-        "hcloud_token": "made-up-hcloud-token",
-        "s3": {**BUCKET, "access_key": "made-up-access-key", "secret_key": "made-up-secret-key"},
-    },
-    "manifests": [],
-}
+RELEASE = "2026.11.1"
 
 
 class Problem(Exception):
@@ -101,7 +88,7 @@ def parse(body: bytes, has_version: bool = False) -> Json:
     if not isinstance(request, dict) or depth(request) > 32:
         raise ValueError("expected an object that nests at most 32 levels")
     if has_version and request["protocol"] < 1:
-        raise Problem(426, "protocol_too_old", "update the agent", release=BOOTSTRAP["release"])
+        raise Problem(426, "protocol_too_old", "update the agent", release=RELEASE)
     return request
 
 
@@ -119,7 +106,6 @@ class Portal:
 
     def __init__(self, db: sqlite3.Connection) -> None:
         self.db = db
-        self.seen: OrderedDict[str, float] = OrderedDict()
 
     def handle(self, method: str, path: str, headers: Message, body: bytes) -> Json:
         route = path.partition("?")[0].removeprefix("/agent/v1/")
@@ -177,11 +163,10 @@ class Portal:
             raise Problem(409, "clock_skew", "the timestamp is off by more than 60 s", portal_time=timestamp())
 
     def check_replay(self, signature: str) -> None:
-        while self.seen and next(iter(self.seen.values())) < time.monotonic() - 122:
-            self.seen.popitem(last=False)
-        if signature in self.seen:
+        self.db.execute("DELETE FROM signatures WHERE at < ?", (time.time() - 122,))
+        if self.one("SELECT 1 FROM signatures WHERE signature = ?", signature):
             raise Problem(400, "replayed", "the signature was used before")
-        self.seen[signature] = time.monotonic()
+        self.db.execute("REPLACE INTO signatures VALUES (?, ?)", (signature, time.time()))
 
     def promote_key(self, agent: sqlite3.Row) -> sqlite3.Row:
         self.db.execute(
@@ -202,6 +187,8 @@ class Portal:
         used_with = json.dumps([request[name] for name in ("signing_key", "sealing_key", "server_id")])
         if token["used_with"] not in (None, used_with):
             raise Problem(401, "token_used", "the token was already used")
+        if self.one("SELECT 1 FROM agents WHERE id = ? AND revoked", token["agent"]):
+            raise Problem(401, "token_used", "the token's agent was revoked")
         if token["image"] not in (None, request["boot_image_sha256"]):
             raise Problem(409, "image_mismatch", "the node booted another image")
         agent = token["agent"] or f"agt_{secrets.token_hex(8)}"
@@ -213,9 +200,31 @@ class Portal:
                 (agent, token["cluster"], token["node"], request["signing_key"], request["sealing_key"]),
             )
             self.db.execute("UPDATE tokens SET agent = ?, used_with = ? WHERE token = ?", (agent, used_with, token[0]))
-        return {"agent_id": agent, "portal_time": timestamp(), **seal(BOOTSTRAP, request["sealing_key"])}
+        return {"agent_id": agent, "portal_time": timestamp(), **seal(self.bootstrap(token), request["sealing_key"])}
+
+    def cluster_secret(self, cluster: str) -> str:
+        self.db.execute("INSERT OR IGNORE INTO clusters (cluster) VALUES (?)", (cluster,))
+        return str(self.one("SELECT secret FROM clusters WHERE cluster = ?", cluster)[0])
+
+    def bootstrap(self, token: sqlite3.Row) -> Json:
+        """The settings with which a server starts k3s. They do not depend on a document."""
+        secret = self.cluster_secret(token["cluster"])
+        return {
+            "release": RELEASE,
+            "k3s": {
+                "config": {"cluster-init": True, "etcd-s3": True, "etcd-s3-config-secret": "pbx-etcd-s3"},
+                "token": f"made-up-server-{secret}",
+                "agent_token": f"made-up-agent-{secret}",
+            },
+            "secrets": {
+                "hcloud_token": f"made-up-hcloud-{secret}",
+                "s3": {**BUCKET, "access_key": f"made-up-access-{secret}", "secret_key": f"made-up-secret-{secret}"},
+            },
+            "manifests": [],
+        }
 
     def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        self.db.execute("REPLACE INTO reports VALUES (?, ?, ?)", (agent["id"], agent["cluster"], json.dumps(report)))
         row = self.one("SELECT * FROM documents WHERE cluster = ?", agent["cluster"])
         desired = row and {"generation": row["generation"], **seal(json.loads(row["document"]), agent["sealing_key"])}
         return {"portal_time": timestamp(), "desired": desired, "operation": self.operation(agent, report["leader"])}

@@ -5,6 +5,7 @@ It writes cert.pem and release.pub to DIRECTORY, and prints its URLs as one JSON
 
 import argparse
 import json
+import multiprocessing
 import os
 import resource
 import selectors
@@ -17,6 +18,8 @@ import threading
 from collections.abc import Callable
 from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from multiprocessing.process import BaseProcess
+from multiprocessing.synchronize import Event
 from pathlib import Path
 from typing import Any
 
@@ -31,10 +34,11 @@ daemon off;
 pid nginx.pid;
 events {{ worker_connections 4096; }}
 http {{
-    log_format agents '$remote_addr $status $uri "$http_user_agent"';
+    log_format agents '$remote_addr $status $uri "$http_user_agent" $request_id $http_traceparent';
+    add_header X-Request-Id $request_id always;
     access_log access.log agents;
     client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; scgi_temp_path tmp; uwsgi_temp_path tmp;
-    upstream portal {{ server 127.0.0.1:{upstream}; keepalive 1024; }}
+    upstream portal {{ {upstream} keepalive 1024; }}
     server {{
         listen 127.0.0.1:{port} ssl backlog=4096;
         ssl_protocols TLSv1.2 TLSv1.3;
@@ -52,8 +56,6 @@ http {{
 
 class Server(ThreadingHTTPServer):
     """A thread for each connection, which lets the defects with races show."""
-
-    request_queue_size = 4096
 
 
 class SerialServer(Server):
@@ -83,12 +85,12 @@ class SerialServer(Server):
 
 
 def serve_json(
-    port: int,
+    listener: socket.socket,
     respond: Callable[[str, str, Message, bytes], tuple[int, Any]],
     variant: Variant | None = None,
     threads: bool = False,
-) -> int:
-    """Serves `respond` on a background thread and returns the port."""
+) -> None:
+    """Serves `respond` forever."""
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
@@ -119,15 +121,62 @@ def serve_json(
             self.end_headers()
             self.wfile.write(data)
 
-        do_GET = do_POST = do_PUT = reply
+        do_GET = do_POST = do_PUT = do_DELETE = reply
 
-    server = (Server if threads else SerialServer)(("127.0.0.1", port), Handler)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    return server.server_port
+    server = (Server if threads else SerialServer)(listener.getsockname(), Handler, bind_and_activate=False)
+    server.socket = listener
+    server.serve_forever()
+
+
+def listen(port: int) -> socket.socket:
+    return socket.create_server(("127.0.0.1", port), backlog=4096)
+
+
+def address(listener: socket.socket) -> str:
+    return f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+def serve_agents(options: argparse.Namespace, listener: socket.socket, ready: Event) -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    db = store.connect(options.directory)
+    variant, portal_type = VARIANTS.get(options.variant), DEFECTS.get(options.defect, Portal)
+    portal = variant.create(portal_type, db) if variant else portal_type(db)
+
+    def agent_api(method: str, path: str, headers: Message, body: bytes) -> tuple[int, Any]:
+        with store.transaction(options.directory, db):
+            if variant:
+                return variant.respond(portal, method, path, headers, body)
+            return 200, portal.handle(method, path, headers, body)
+
+    ready.set()
+    serve_json(listener, agent_api, variant, threads=options.defect is not None)
+
+
+class Worker:
+    """A process that serves the agent API. Its socket outlives a restart."""
+
+    def __init__(self, options: argparse.Namespace) -> None:
+        self.options = options
+        self.listener = listen(0)
+        self.process = self.start()
+
+    def start(self) -> BaseProcess:
+        context = multiprocessing.get_context("spawn")
+        ready = context.Event()
+        process = context.Process(target=serve_agents, args=(self.options, self.listener, ready), daemon=True)
+        process.start()
+        if not ready.wait(60):
+            sys.exit("a worker did not start")
+        return process
+
+    def restart(self) -> None:
+        self.process.terminate()
+        self.process.join()
+        self.process = self.start()
 
 
 def start_nginx(
-    directory: Path, listener: socket.socket, upstream: int, extra: str, variant: Variant | None
+    directory: Path, listener: socket.socket, workers: list[Worker], extra: str, variant: Variant | None
 ) -> subprocess.Popen[bytes]:
     """Starts nginx on a socket that already listens, so that the port is known and usable at once."""
     nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin") or sys.exit("nginx is not installed")
@@ -137,7 +186,7 @@ def start_nginx(
     too_large = {"status": 413, "code": "body_too_large"}
     config = NGINX_CONFIG.format(
         port=listener.getsockname()[1],
-        upstream=upstream,
+        upstream=" ".join(f"server {address(worker.listener)} max_fails=0;" for worker in workers),
         extra=extra,
         error_type=(variant or Variant).error_type,
         too_large=json.dumps(variant.write_error(too_large) if variant else too_large),
@@ -153,6 +202,8 @@ def main() -> None:
     parser.add_argument("directory", type=Path, help="directory for the database, keys and logs")
     parser.add_argument("--port", type=int, default=8443, help="HTTPS port for agents; 0 picks a free one")
     parser.add_argument("--control-port", type=int, default=8444, help="HTTP port of the control adapter")
+    parser.add_argument("--workers", type=int, default=1, help="number of processes behind nginx")
+    parser.add_argument("--clean-up", action="store_true", help="let each run delete its clusters")
     parser.add_argument("--defect", choices=DEFECTS, help="run a deliberately wrong variant")
     parser.add_argument("--variant", choices=VARIANTS, help="use another wire format; NAME.toml is its dialect file")
     parser.add_argument("--nginx-directives", default="", help="extra directives for nginx's server block")
@@ -163,26 +214,23 @@ def main() -> None:
     options.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     db = store.connect(options.directory)
     (options.directory / "release.pub").write_text(store.encode(bytes(store.release_key(db).verify_key)) + "\n")
-    variant, portal_type = VARIANTS.get(options.variant), DEFECTS.get(options.defect, Portal)
-    portal = variant.create(portal_type, db) if variant else portal_type(db)
-
-    def agent_api(method: str, path: str, headers: Message, body: bytes) -> tuple[int, Any]:
-        with store.LOCK, db:
-            if variant:
-                return variant.respond(portal, method, path, headers, body)
-            return 200, portal.handle(method, path, headers, body)
+    workers = [Worker(options) for _ in range(options.workers)]
+    adapter.CAPABILITIES += ["restart", "clean_up"] if options.clean_up else ["restart"]
 
     def control_api(method: str, path: str, _: Message, body: bytes) -> tuple[int, Any]:
-        with store.LOCK, db:
+        if (method, path) == ("POST", "/restart"):
+            for worker in workers:
+                worker.restart()
+            return 200, {}
+        with store.transaction(options.directory, db):
             return adapter.handle(db, method, path, json.loads(body or b"null"))
 
-    control = f"http://127.0.0.1:{serve_json(options.control_port, control_api)}"
-    listener = socket.create_server(("127.0.0.1", options.port), backlog=4096)
-    upstream = serve_json(0, agent_api, variant, threads=options.defect is not None)
-    nginx = start_nginx(options.directory, listener, upstream, options.nginx_directives, variant)
+    control, listener = listen(options.control_port), listen(options.port)
+    threading.Thread(target=serve_json, args=(control, control_api), daemon=True).start()
+    nginx = start_nginx(options.directory, listener, workers, options.nginx_directives, VARIANTS.get(options.variant))
     for stop in (signal.SIGTERM, signal.SIGINT):
         signal.signal(stop, lambda *_: nginx.terminate())
-    print(json.dumps({"portal": f"https://127.0.0.1:{listener.getsockname()[1]}", "control": control}), flush=True)
+    print(json.dumps({"portal": f"https://{address(listener)}", "control": f"http://{address(control)}"}), flush=True)
     sys.exit(nginx.wait())
 
 

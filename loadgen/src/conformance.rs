@@ -101,5 +101,10 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
         ((outcome, session), listener) = result;
         table.record(index, outcome);
     }
+    if let Some((Some(note), _)) =
+        unless_interrupted(listener, &token_command, move || session.clean_up())
+    {
+        print_diagnostic(&note);
+    }
     Ok(table.conclude(NOT_COVERED))
 }

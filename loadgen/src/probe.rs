@@ -13,7 +13,7 @@ use console::run::{
     unless_interrupted,
 };
 use fleet::credentials::TokenCommand;
-use fleet::live::conformance::probe::{Probe, Report};
+use fleet::live::conformance::probe::{Probe, Report, Status};
 use fleet::run::NotStarted;
 use record::Exit;
 use serde_json::json;
@@ -114,7 +114,10 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
             text.lines()
                 .for_each(|line| print_line(&format!("  {line}")));
         }
-        print_verdict(&decision);
+        match report.proposal.is_some() && report.steps.iter().all(|it| it.status != Status::Fail) {
+            true => print_line(&format!("FOUND {}", decision.reason)),
+            false => print_verdict(&decision),
+        }
     }
     Ok(decision.exit)
 }

@@ -17,6 +17,7 @@
 mod endpoints;
 mod file;
 mod format;
+pub(crate) mod headers;
 pub(crate) mod invalid_part;
 mod messages;
 mod plan;
@@ -30,14 +31,16 @@ use serde::{Deserialize, Serialize};
 
 pub use self::file::{DialectError, DialectFile};
 use self::format::{Encoding, TimeFormat};
+use self::headers::{HeaderField, HeaderTemplate, SignatureExtras};
 pub use self::messages::Message;
 pub use self::signed::SignedRequest;
 use self::signed::SignedString;
 use self::translate::{Mode, translate};
 use crate::endpoint::Endpoint;
+use crate::hash::Sha256Hex;
 use crate::json::{self, JsonError};
 use crate::limits::BODY_BYTES_MAX;
-use crate::sign::Signature;
+use crate::sign::{Signature, SigningPublicKey};
 use crate::time::{Timestamp, UnixSeconds};
 
 pub use crate::deprecated::in_dialect::*;
@@ -52,6 +55,7 @@ pub struct Dialect(Arc<Compiled>);
 struct Compiled {
     file: DialectFile,
     signed_string: SignedString,
+    headers: Vec<HeaderTemplate>,
     /// Indexed by [`Message`].
     plans: Vec<Option<plan::Scope>>,
 }
@@ -76,17 +80,17 @@ impl Dialect {
 
     /// The header with the agent's ID: `Pbx-Agent-Id` (SIGN-3). Header names are compared without case.
     pub fn header_agent_id(&self) -> &str {
-        &self.0.file.header_agent_id
+        self.required_header(HeaderField::AgentId)
     }
 
     /// The header with the signature's timestamp: `Pbx-Timestamp` (SIGN-3).
     pub fn header_timestamp(&self) -> &str {
-        &self.0.file.header_timestamp
+        self.required_header(HeaderField::Timestamp)
     }
 
     /// The header with the signature: `Pbx-Signature` (SIGN-3).
     pub fn header_signature(&self) -> &str {
-        &self.0.file.header_signature
+        self.required_header(HeaderField::Signature)
     }
 
     /// The literal prefix of the signed bytes, empty by default (SIGN-2).
@@ -142,9 +146,73 @@ impl Dialect {
         &self.0.file.signed_string
     }
 
-    /// The bytes that a request's signature covers (SIGN-2).
+    /// The bytes that a request's signature covers (SIGN-2). `{nonce}` and `{key_id}` are left empty.
     pub fn signed_bytes(&self, request: &SignedRequest<'_>) -> Vec<u8> {
-        self.0.signed_string.render(&self.0.file, request)
+        self.signed_bytes_with(request, &SignatureExtras::default())
+    }
+
+    #[doc(hidden)]
+    pub fn signed_bytes_with(
+        &self,
+        request: &SignedRequest<'_>,
+        extras: &SignatureExtras,
+    ) -> Vec<u8> {
+        self.0.signed_string.render(&self.0.file, request, extras)
+    }
+
+    /// The extra values with which an agent signs a request.
+    #[doc(hidden)]
+    pub fn signature_extras(
+        &self,
+        request: &SignedRequest<'_>,
+        key: &SigningPublicKey,
+    ) -> SignatureExtras {
+        let mut extras = SignatureExtras::default();
+        if self.header_with(HeaderField::KeyId).is_some() {
+            extras.key_id = key.key_id().to_string();
+        }
+        if self.header_with(HeaderField::BodyHash).is_some() {
+            extras.body_hash = self
+                .0
+                .file
+                .body_hash_encoding
+                .encode(Sha256Hex::of(request.body).as_bytes());
+        }
+        if self.header_with(HeaderField::Nonce).is_some() {
+            // An agent never signs the same request twice (SIGN-5), so this is unique without a random source.
+            extras.nonce =
+                Sha256Hex::of(&[key.to_string().into_bytes(), self.signed_bytes(request)].concat())
+                    .to_string();
+            extras.nonce.truncate(32);
+        }
+        extras
+    }
+
+    #[doc(hidden)]
+    pub fn signature_headers(&self) -> &[HeaderTemplate] {
+        &self.0.headers
+    }
+
+    #[doc(hidden)]
+    pub fn header_with(&self, field: HeaderField) -> Option<&HeaderTemplate> {
+        self.0.headers.iter().find(|it| it.has(field))
+    }
+
+    /// Extracts a field from the header that `line` finds by its name.
+    #[doc(hidden)]
+    pub fn header_field<'a>(
+        &self,
+        field: HeaderField,
+        line: impl FnOnce(&str) -> Option<&'a str>,
+    ) -> Option<&'a str> {
+        let header = self.header_with(field)?;
+        header.read(field, line(header.name())?)
+    }
+
+    fn required_header(&self, field: HeaderField) -> &str {
+        self.header_with(field)
+            .expect("the field has a default header")
+            .name()
     }
 
     /// The name of the timestamp header's format, as in a dialect file.
@@ -339,6 +407,7 @@ impl TryFrom<DialectFile> for Dialect {
             .map_err(|reason| DialectError::new(&["signed_string"], reason))?;
         Ok(Self(Arc::new(Compiled {
             plans: plan::compile(&file)?,
+            headers: headers::compile(&file)?,
             signed_string,
             file,
         })))
@@ -351,6 +420,7 @@ impl Default for Dialect {
             let file = DialectFile::default();
             Dialect(Arc::new(Compiled {
                 signed_string: SignedString::parse(&file).expect("the default template is valid"),
+                headers: headers::compile(&file).expect("the default headers are valid"),
                 plans: Message::ALL.iter().map(|_| None).collect(),
                 file,
             }))

@@ -9,4 +9,5 @@ mod report;
 pub use self::facade::Unrepresentable;
 pub use self::operation::{DrainParams, Kind, OperationResult, Params};
 pub use self::report::{Daemon, Report};
+pub use crate::dialect::headers::{HeaderField, HeaderTemplate, HeaderValues, SignatureExtras};
 pub use crate::released_enum;

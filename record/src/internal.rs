@@ -3,6 +3,7 @@
 //! Not offered to other programs: anything here may change in any release.
 
 mod details;
+mod request_log;
 
 use std::ops::{Deref, DerefMut};
 
@@ -13,6 +14,7 @@ use crate::invariant::UNCHECKED;
 use crate::result::{self, MergeError, PopulationPart, ReadError, RunInfo};
 
 pub use self::details::{Dashboard, Details, Traffic};
+pub use self::request_log::{LoggedRequest, RequestLog, RequestTrace};
 
 /// The whole content of `result.json`. Code that only reads released fields can take [`result::RunResult`] instead.
 #[derive(Debug, Clone, PartialEq, Serialize)]

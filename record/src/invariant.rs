@@ -18,12 +18,14 @@ pub const NAMES: [&str; 13] = [
 ];
 
 /// The names of the invariants of a portal's content and of agent processes, whose numbers follow those of [`NAMES`]. A scenario cannot require them.
-const OTHER_NAMES: [&str; 5] = [
+const OTHER_NAMES: [&str; 7] = [
     "document-content",
     "generation-order",
     "operation-content",
     "acknowledged-stored",
     "valid-requests",
+    "secret-owners",
+    "revocation",
 ];
 
 /// The start of a note about content that a run could not check.

@@ -129,6 +129,10 @@ pub const SHIPPED: &[Shipped] = &[
         name: "large-fleet",
         text: include_str!("../large-fleet.toml"),
     },
+    Shipped {
+        name: "rolling-deploy",
+        text: include_str!("../rolling-deploy.toml"),
+    },
 ];
 
 /// All shipped scenarios.
@@ -186,6 +190,26 @@ mod tests {
         }
     }
 
+    /// A portal keeps its releases from one run to the next.
+    #[test]
+    fn release_version_means_the_same_in_all_scenarios() {
+        let mut releases = std::collections::BTreeMap::new();
+        for shipped in shipped() {
+            for step in Scenario::parse(shipped.name, shipped.text)
+                .unwrap()
+                .timeline
+            {
+                if let crate::internal::Action::Release(release) = step.action {
+                    let first = releases
+                        .entry(release.version.clone())
+                        .or_insert_with(|| release.clone());
+                    assert_eq!(*first, release, "{}", shipped.name);
+                }
+            }
+        }
+        assert!(releases.len() > 1);
+    }
+
     #[test]
     fn unknown_name_gets_suggestion() {
         let rows = [
@@ -200,7 +224,7 @@ mod tests {
                  operations-mix, two-servers, portal-outage, lost-answers, slow-portal, clock-skew, \
                  wave-429, storm-426, revocation-wave, hostile-portal, operations-under-faults, \
                  restore-and-upgrade, release-rollout, api-down, replay-after-restart, soak, \
-                 muddled-portal, refused-tokens, large-fleet",
+                 muddled-portal, refused-tokens, large-fleet, rolling-deploy",
             ),
         ];
         for (name, error) in rows {

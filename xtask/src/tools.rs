@@ -145,6 +145,25 @@ pub(crate) fn kubelet(project: &Project) -> Result<String> {
     Ok(path)
 }
 
+/// Installs zig and a Rust toolchain with the macOS target, and returns their directory.
+pub(crate) fn macos(project: &Project) -> Result<PathBuf> {
+    let home = project.tools.join("macos-1.96");
+    let directory = home.join("bin");
+    let packages = [
+        "rust=1.96",
+        "rust-std-aarch64-apple-darwin=1.96",
+        "zig=0.15.2",
+    ];
+    conda(
+        project,
+        &home,
+        &packages,
+        &format!("'{}'", directory.join("zig").display()),
+        "",
+    )?;
+    Ok(directory)
+}
+
 /// Installs packages of conda-forge into `home`, unless `path` already has all of `binaries`.
 fn conda(
     project: &Project,

@@ -20,6 +20,13 @@ use crate::transport::{Settings, Transport};
 /// The size limit of a certificate, key, header or dialect file.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
+/// In the value of a `--header`, stands for a new ID for each request.
+#[doc(hidden)]
+pub const REQUEST_ID: &str = "{request_id}";
+/// Stands for a W3C trace context with that ID.
+#[doc(hidden)]
+pub const TRACEPARENT: &str = "{traceparent}";
+
 /// Client options as given on the command line.
 #[derive(Debug, Clone, Default)]
 pub struct ClientOptions {
@@ -169,19 +176,32 @@ impl Client {
         .map_err(|error| error.to_string())
     }
 
+    /// The headers with a placeholder, which the transport does not send itself.
+    #[doc(hidden)]
+    pub fn id_headers(&self) -> Result<Vec<(HeaderName, String)>, String> {
+        let headers = parse_headers("--header", &self.headers)?;
+        let headers = headers.iter().map(|(name, value)| {
+            (
+                name.clone(),
+                String::from_utf8_lossy(value.as_bytes()).into_owned(),
+            )
+        });
+        Ok(headers
+            .filter(|(_, value)| value.contains(REQUEST_ID) || value.contains(TRACEPARENT))
+            .collect())
+    }
+
     fn headers(&self) -> Result<HeaderMap, String> {
         let mut headers = parse_headers("--header", &self.headers)?;
-        let dialect = &self.dialect;
-        for name in [
-            dialect.header_agent_id(),
-            dialect.header_timestamp(),
-            dialect.header_signature(),
-        ] {
+        for name in self.dialect.signature_headers().iter().map(|it| it.name()) {
             if headers.contains_key(name) {
                 return Err(format!(
                     "--header: each agent sets {name} itself; remove it"
                 ));
             }
+        }
+        for (name, _) in self.id_headers()? {
+            headers.remove(name);
         }
         if let Some(text) = &self.user_agent {
             let value = text

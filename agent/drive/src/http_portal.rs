@@ -12,6 +12,7 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
+use protocol::internal::HeaderValues;
 use protocol::json::JsonError;
 use protocol::pbx::cache::ReplyReader;
 use protocol::pbx::call::{BrokenBody, Reply, Request, read_reply};
@@ -37,9 +38,8 @@ pub struct DialectHeaders(Arc<HeaderNames>);
 #[derive(Debug)]
 struct HeaderNames {
     dialect: Dialect,
-    agent_id: HeaderName,
-    timestamp: HeaderName,
-    signature: HeaderName,
+    /// In the order of the dialect's templates.
+    names: Vec<HeaderName>,
 }
 
 impl DialectHeaders {
@@ -49,9 +49,11 @@ impl DialectHeaders {
                 .expect("header names are validated when the dialect is parsed")
         };
         Self(Arc::new(HeaderNames {
-            agent_id: name(dialect.header_agent_id()),
-            timestamp: name(dialect.header_timestamp()),
-            signature: name(dialect.header_signature()),
+            names: dialect
+                .signature_headers()
+                .iter()
+                .map(|it| name(it.name()))
+                .collect(),
             dialect,
         }))
     }
@@ -60,7 +62,7 @@ impl DialectHeaders {
         &self.0.dialect
     }
 
-    /// Sets the three signature headers of a request.
+    /// Sets the signature headers of a request.
     ///
     /// # Errors
     /// If `signer` does not hold the stamp's key.
@@ -72,23 +74,29 @@ impl DialectHeaders {
     ) -> Result<(), Unreachable> {
         let names = &*self.0;
         let timestamp = names.dialect.format_timestamp(stamp.at);
-        let signed = names.dialect.signed_bytes(&SignedRequest {
+        let request = SignedRequest {
             method: exchange.method.as_str(),
             path: exchange.path,
             agent_id: stamp.agent.as_str(),
             timestamp: &timestamp,
             body: &exchange.body,
-        });
+        };
+        let extras = &names.dialect.signature_extras(&request, &stamp.key.signing);
+        let signed = names.dialect.signed_bytes_with(&request, extras);
         let signature = signer.sign(&stamp.key, &signed).ok_or(Unreachable {
             why: "the signing key is missing on this node".into(),
         })?;
-        let headers = &mut exchange.headers;
-        headers.insert(&names.agent_id, header_value(stamp.agent.as_str()));
-        headers.insert(&names.timestamp, header_value(&timestamp));
-        headers.insert(
-            &names.signature,
-            header_value(&names.dialect.format_signature(&signature)),
-        );
+        let values = HeaderValues {
+            agent_id: stamp.agent.as_str(),
+            timestamp: &timestamp,
+            signature: &names.dialect.format_signature(&signature),
+            extras,
+        };
+        for (name, template) in names.names.iter().zip(names.dialect.signature_headers()) {
+            exchange
+                .headers
+                .insert(name, header_value(&template.write(values)));
+        }
         Ok(())
     }
 }
@@ -140,7 +148,8 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
     pub async fn call_while_partitioned(&mut self, call: &Call<Request>) -> Unreachable {
         let endpoint = call.request.endpoint();
         self.meter.planned(endpoint, call.intended);
-        let in_flight = InFlightCall::start(&mut self.meter, endpoint, call.intended);
+        let mut in_flight = InFlightCall::start(&mut self.meter, endpoint, call.intended);
+        in_flight.blocked();
         let failure = self.connection.simulate_connect_timeout().await;
         in_flight.end(failure.outcome());
         Unreachable {

@@ -13,6 +13,7 @@ pub mod dns;
 pub mod driver;
 pub mod failure;
 pub mod files;
+mod http2;
 pub mod http_manager;
 pub mod http_portal;
 pub mod intercept;
@@ -23,6 +24,7 @@ mod race;
 mod tcp;
 pub mod tls;
 pub mod transport;
+mod tunnel;
 pub mod unmeasured;
 
 pub use base_url::{BaseUrl, InvalidUrl};

@@ -37,6 +37,10 @@ pub trait Meter: Send {
     /// The sizes of both bodies, just before the end of a request that got a response.
     #[doc(hidden)]
     fn transferred(&mut self, _sent: usize, _received: usize) {}
+
+    /// A simulated fault of the node keeps the request in flight from being sent.
+    #[doc(hidden)]
+    fn blocked(&mut self) {}
 }
 
 impl Meter for () {}
@@ -111,6 +115,10 @@ impl<'a, M: Meter> InFlightCall<'a, M> {
         self.call.outcome = outcome;
         self.ended = true;
         self.report();
+    }
+
+    pub(crate) fn blocked(&mut self) {
+        self.meter.blocked();
     }
 
     pub(crate) fn transferred(&mut self, sent: usize, received: usize) {

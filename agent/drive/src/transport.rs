@@ -12,7 +12,7 @@
 //! not reused.
 
 use std::fmt;
-use std::future::{Future, poll_fn, ready};
+use std::future::{Future, poll_fn};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::{Pin, pin};
@@ -28,7 +28,6 @@ use http::{HeaderMap, HeaderValue, Method, Request, Uri};
 use http_body_util::Full;
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
-use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
 use protocol::limits;
 use protocol::text::{describe_compression, describe_redirect};
@@ -39,14 +38,13 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tower::Service as _;
 
 use crate::base_url::{BaseUrl, Host};
 use crate::failure::Failure;
 use crate::intercept::NoResponse;
 use crate::keep_alive::IdleTimeout;
 use crate::observe::Observer;
-use crate::{dns, tcp, tls};
+use crate::{dns, http2, tcp, tls, tunnel};
 
 pub use crate::deprecated::in_transport::*;
 
@@ -490,7 +488,7 @@ impl Connection {
         let stream = tls
             .connect(secure.name.clone(), tcp)
             .await
-            .map_err(Failure::Tls)?;
+            .map_err(|error| Failure::Tls(http2::explain_handshake_error(error)))?;
         let resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
         observer.tls(started.elapsed(), resumed);
         Ok(Stream::Tls(Box::new(stream)))
@@ -553,14 +551,15 @@ impl Shared {
         let addresses = self.addresses.lookup(host, port).await;
         let addresses = addresses.map_err(|error| failed(&error))?;
         let mut stream = match tcp::connect(source, &addresses).await {
-            Ok(stream) => Some(TokioIo::new(stream)),
+            Ok(stream) => stream,
             Err(limit @ (Failure::ClientPorts | Failure::ClientFiles)) => return Err(limit),
             Err(failure) => return Err(failed(&failure)),
         };
-        let connector =
-            tower::service_fn(move |_| ready(stream.take().ok_or("the tunnel connects only once")));
-        let open = Tunnel::new(proxy.clone(), connector).call(portal);
-        Ok(open.await.map_err(|error| failed(&error))?.into_inner())
+        let authority = format!("{}:{}", portal.host().unwrap_or_default(), self.base.port());
+        tunnel::open(&mut stream, &authority)
+            .await
+            .map_err(|error| failed(&error))?;
+        Ok(stream)
     }
 }
 
@@ -815,7 +814,10 @@ impl AsyncRead for TimedStream {
             Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
         };
         if buffer.filled().len() > before {
-            self.io_times.last_in.store(self.io_times.nanos(), Relaxed);
+            let previous = self.io_times.last_in.swap(self.io_times.nanos(), Relaxed);
+            if previous == NEVER {
+                http2::check_first_bytes(&buffer.filled()[before..])?;
+            }
         }
         polled
     }

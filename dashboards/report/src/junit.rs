@@ -1,6 +1,7 @@
 //! JUnit XML for CI systems.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use record::{RunResult, Verdict};
 use serde_json::json;
@@ -15,8 +16,9 @@ pub fn of_run(result: &RunResult) -> String {
             (Verdict::NoData, Verdict::Pass) => (it.name, Verdict::Skipped, it.detail),
             _ => (it.name, it.verdict, it.detail),
         });
-    suite(
+    timed_suite(
         &result.run.scenario,
+        &[result.run.window.until.into()],
         std::iter::once(("verdict".to_owned(), result.verdict, result.reason.clone()))
             .chain(checks),
     )
@@ -24,9 +26,23 @@ pub fn of_run(result: &RunResult) -> String {
 
 /// A suite of tests, each with a name, a verdict and a message.
 pub fn suite(name: &str, tests: impl Iterator<Item = (String, Verdict, String)>) -> String {
+    timed_suite(name, &[], tests)
+}
+
+/// Like [`suite`], with the durations of the first tests.
+#[doc(hidden)]
+pub fn timed_suite(
+    name: &str,
+    durations: &[Duration],
+    tests: impl Iterator<Item = (String, Verdict, String)>,
+) -> String {
+    let seconds = |it: Duration| format!("{:.3}", it.as_secs_f64());
     let mut name_counts = BTreeMap::<String, usize>::new();
     let tests: Vec<_> = tests
-        .map(|(name, verdict, message)| {
+        .enumerate()
+        .map(|(index, (name, verdict, message))| {
+            let time = seconds(durations.get(index).copied().unwrap_or_default());
+
             // Some CI systems drop tests with a duplicate name.
             let count = name_counts.entry(name.clone()).or_default();
             *count += 1;
@@ -41,11 +57,11 @@ pub fn suite(name: &str, tests: impl Iterator<Item = (String, Verdict, String)>)
                 Verdict::Skipped => "skipped",
                 _ => "error",
             };
-            json!({"name": name, "element": element, "message": message})
+            json!({"name": name, "element": element, "message": message, "time": time})
         })
         .collect();
     text::markup(
         include_str!("junit.xml"),
-        &json!({"name": name, "tests": tests}),
+        &json!({"name": name, "tests": tests, "time": seconds(durations.iter().sum())}),
     )
 }

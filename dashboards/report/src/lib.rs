@@ -13,6 +13,7 @@ mod text;
 use std::collections::BTreeMap;
 
 use record::RunResult;
+use record::internal::Details;
 use record::micros::Window;
 use serde_json::json;
 
@@ -38,6 +39,16 @@ pub fn html_with_descriptions(
     faults: &[FaultBand],
     descriptions: &BTreeMap<String, String>,
 ) -> String {
+    html_internal(result, &Details::default(), faults, descriptions)
+}
+
+#[doc(hidden)]
+pub fn html_internal(
+    result: &RunResult,
+    details: &Details,
+    faults: &[FaultBand],
+    descriptions: &BTreeMap<String, String>,
+) -> String {
     text::markup(
         include_str!("report.html"),
         &json!({
@@ -56,13 +67,18 @@ pub fn html_with_descriptions(
             "bins": distribution::bins(&distribution::successes(result, None)),
             "percentiles": charts::by_percentile(result),
             "window": tables::window(result),
-            "tables": tables::details(result),
+            "tables": tables::details(result, details),
         }),
     )
 }
 
 /// The report's tables, for a pull request or a CI summary.
 pub fn markdown(result: &RunResult) -> String {
+    markdown_internal(result, &Details::default())
+}
+
+#[doc(hidden)]
+pub fn markdown_internal(result: &RunResult, details: &Details) -> String {
     let [scenario, reason, about] =
         [&result.run.scenario, &result.reason, &tables::about(result)].map(|it| text::markdown(it));
     let mut page = format!(
@@ -71,7 +87,7 @@ pub fn markdown(result: &RunResult) -> String {
     );
     for table in [tables::problems(result), tables::capacity(result)]
         .into_iter()
-        .chain(tables::details(result))
+        .chain(tables::details(result, details))
         .filter(|it| !it.rows.is_empty())
     {
         page += &format!(

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use record::capacity::Measurement;
 use record::evaluation::grouped;
 use record::fleet::OperationEnd;
+use record::internal::{Details, LoggedRequest};
 use record::responses::ErrorKind;
 use record::series::Gauge;
 use record::timeline::StepStatus;
@@ -195,7 +196,7 @@ pub(crate) fn about(result: &RunResult) -> String {
     )
 }
 
-pub(crate) fn details(result: &RunResult) -> Vec<Table> {
+pub(crate) fn details(result: &RunResult, details: &Details) -> Vec<Table> {
     let steps = result.timeline.iter().map(|step| {
         let (at, status) = match &step.became {
             StepStatus::Done(execution) => (execution.at, execution.to_string()),
@@ -212,6 +213,8 @@ pub(crate) fn details(result: &RunResult) -> Vec<Table> {
         whole_run(result),
         operations(result),
         Table::new("Errors", ["Count", "Error", "Example"], errors),
+        request_log("Failed requests", &details.requests.failed),
+        request_log("Slowest requests", &details.requests.slowest),
         Table::new("Timeline", ["Time", "Step", "Status"], steps).toned(|row, column, _| {
             let is_complete = matches!(
                 &result.timeline[row].became,
@@ -227,6 +230,41 @@ pub(crate) fn details(result: &RunResult) -> Vec<Table> {
             result.notes.iter().map(|it| [it.clone()]),
         ),
     ]
+}
+
+fn request_log(title: &'static str, requests: &[LoggedRequest]) -> Table {
+    let rows = requests.iter().map(|it| {
+        let status = it
+            .trace
+            .status
+            .map(|it| format!("HTTP {it} "))
+            .unwrap_or_default();
+        let id = it
+            .agent_id
+            .as_ref()
+            .map(|it| format!(" {it}"))
+            .unwrap_or_default();
+        [
+            it.trace.at.to_string(),
+            format!("{}{id}", it.node),
+            format!("{}: {status}{}", it.endpoint, it.outcome),
+            it.duration_us.to_string(),
+            it.trace.request_id.clone(),
+            or_dash(it.trace.portal_request_id.as_ref()),
+        ]
+    });
+    Table::new(
+        title,
+        [
+            "Sent",
+            "Agent",
+            "Outcome",
+            "Duration",
+            "Request ID",
+            "Portal's ID",
+        ],
+        rows,
+    )
 }
 
 /// Operations by kind and final state, with some of the agents on which they did not succeed.

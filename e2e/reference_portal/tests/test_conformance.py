@@ -30,7 +30,7 @@ EDITS = {
     "manifest-unknown": ('404, "not_found", f"release', '500, "internal", f"release'),
     "revoked": ('if agent["revoked"]', "if False"),
     "revoked-order": ('message = "', 'self.check_revocation(agent); message = "'),
-    "revoked-token": ('if token["used_with"] not', 'if False and token["used_with"] not'),
+    "revoked-token": ("AND revoked", "AND 0"),
     "operation": ("IN ('queued', 'running')", "= 'running'"),
     "operation-sealed": ('seal(json.loads(row["request"]), agent["sealing_key"])', 'json.loads(row["request"])'),
     "operation-serial": ("ORDER BY rowid", "ORDER BY rowid DESC"),
@@ -60,7 +60,7 @@ EDITS = {
     "duplicate-field": (", object_pairs_hook=unique_fields", ""),
     "json-depth": ("> 32", "> 33"),
     "report-shape": ('report["leader"]', 'report.get("leader")'),
-    "old-protocol": (', release=BOOTSTRAP["release"]', ""),
+    "old-protocol": (", release=RELEASE", ""),
     "signature-missing": ("self.sync(sender()", "self.sync(self.one('SELECT * FROM agents')"),
     "signature-key": ("if not uses_next_key and", "if False and"),
     "signature-body": ("sha256(body)", "sha256(body.strip())"),
@@ -78,7 +78,7 @@ EDITS = {
     "skew-future": ("abs(at - ", "-(at - "),
     "skew-time": (", portal_time=timestamp()", ""),
     "skew-epoch": ("any(len(value) != 1", "any(len(value) != 1 or len(value[0]) < 10"),
-    "replay": ("if signature in self.seen", "if False"),
+    "replay": ("WHERE signature = ?", "WHERE signature = ? AND 0"),
     "replay-late": ("- 122", "- 60"),
     "replay-spelling": ("b64decode(signature).hex()", "signature"),
 }
@@ -95,6 +95,14 @@ DEFECTS = {
     "operation-cluster": ("OffersToEveryCluster", "/operation/id = null"),
     "events-stored": ("DropsProgress", "events has 1 items instead of 2"),
     "result-stored": ("DropsResults", "result is missing"),
+    "secret-owners": ("SharedJoinToken", "k3s.agent_token was also sent to cluster clu_conformance-"),
+    "join-token": ("JoinTokenPerServer", "other tokens for the second server"),
+    "document-removal": ("MergesOptions", "addons.cert-manager.options.email was removed, but is still set"),
+    "operation-added": ("AddsForce", "params.force was added"),
+    "revoked-endpoints": ("RevokesOnlySyncs", "HTTP 401 for GET /agent/v1/releases/"),
+    "report-text": ("StoresLatin1", "document.message has another value"),
+    "events-text": ("TruncatesEventText", "message has another value"),
+    "portal-time": ("LocalPortalTime", "s from this machine's clock; check its time zone"),
     "token-race": ("RacesOnTokens", "HTTP 200 for one of 6 simultaneous requests"),
     "enroll-race": ("RacesOnIdentities", "expected: one agent_id"),
     "replay-race": ("RacesOnSignatures", "HTTP 200 for one of 6 simultaneous requests"),
@@ -118,7 +126,7 @@ def edited_portal(lab, old, new):
 
 
 def test_the_reference_portal_passes(lab):
-    cases = json.loads(check(lab, *lab.reference().controlled, "--json", exits=0).stdout)["cases"]
+    cases = json.loads(check(lab, *lab.reference("--workers=3").controlled, "--json", exits=0).stdout)["cases"]
     assert {case["id"]: case["status"] for case in cases} == dict.fromkeys(CASES, "pass")
 
 
@@ -149,6 +157,29 @@ def test_a_defect_fails_its_case_with_the_cause(lab, case):
 )
 def test_a_race_passes_the_sequential_cases(lab, defect, sequential):
     check(lab, *lab.reference("--defect", defect).controlled, "--case", sequential, exits=0)
+
+
+@pytest.mark.parametrize(
+    ("defect", "case", "cause"),
+    [
+        ("CachesRevocation", "revoked", "HTTP 200 on connection 2; do all instances share this state?"),
+        ("OtherTenantsAddon", "secret-owners", "secret_options.key was also sent to cluster"),
+        ("LeaksInExtraField", "secret-owners", "sync.debug.join has a secret of cluster"),
+    ],
+)
+def test_a_defect_behind_three_workers_fails(lab, defect, case, cause):
+    output = check(lab, *lab.reference("--workers=3", "--defect", defect).controlled, "--case", case, exits=1).stdout
+    assert cause in output and "made-up" not in output
+
+
+def test_a_replica_may_lag(lab):
+    lag = """seen = self.__dict__.setdefault(agent["id"], [(0, None)])
+        seen.append((time.time(), row))
+        row = [old for at, old in seen if at < time.time() - 1.5][-1]
+        desired = row and"""
+    cases = "--case=document-content,document-update,document-order,document-generation,rotate-sealed"
+    check(lab, *edited_portal(lab, "desired = row and", lag).controlled, cases, "--junit=junit.xml", exits=0)
+    assert all(float(it.get("time")) > 1 for it in ElementTree.fromstring(lab.read("junit.xml")).iter("testcase"))
 
 
 def test_a_forgotten_operation_fails(lab):

@@ -16,7 +16,7 @@ def run(lab, options, steps=(), expect=(ENROLLED,), exits=6, servers=1):
     text = scenario(expect, steps, DOCUMENT, seconds=10) + f"servers_per_cluster = {servers}\n"
     done = lab.run(text, *options, exits=exits)
     output = done.stdout + done.stderr + lab.read("out/result.json") + lab.read("out/report.html")
-    assert "do-not-print-this" not in output and "canary-" not in output
+    assert "do-not-print-this" not in output and "canary-" not in output and "made-up-" not in output
     done.unchecked = [note for note in done.result["notes"] if note.startswith("unchecked: ")]
     done.checked = {it["number"] for it in done.result["referees"] if it["judged"]} & CONTENT_INVARIANTS
     return done
@@ -40,6 +40,32 @@ def run(lab, options, steps=(), expect=(ENROLLED,), exits=6, servers=1):
 def test_wrong_content_fails_with_agent_and_cause(lab, defect, steps, cause):
     verdict = run(lab, lab.reference("--defect", defect).controlled, steps).verdict
     assert verdict.startswith("FAIL") and cause in verdict and " of cluster clu_nodes-" in verdict
+
+
+def with_options(at, options):
+    addons = f'addons = [{{ name = "cert-manager", options = {{ {options} }} }}]'
+    return UPDATE.replace("3s", at).replace(" }", f", {addons} }}")
+
+
+DRAIN = 'at = "2s", do.operation = { kind = "node.drain", params = { node = "absent" } }'
+
+
+@pytest.mark.parametrize(
+    ("defect", "steps", "cause"),
+    [
+        ("SharedJoinToken", [], "enrollment: k3s.token was also sent to cluster clu_nodes-"),
+        ("JoinTokenPerServer", [], "the k3s join tokens differ from those for nodes-"),
+        ("OtherTenantsAddon", [], "secret_options.key was also sent to cluster clu_nodes-"),
+        ("LeaksInExtraField", [], "sync.debug.join has a secret of cluster clu_nodes-"),
+        ("MergesOptions", [with_options("0s", "replicas = 3"), with_options("6s", "")], "options.replicas was removed"),
+        ("AddsForce", [DRAIN], "params.force was added, which changes its effect"),
+        ("IgnoresRevocation", ['at = "4s", do.revoke = { share = 0.5 }'], "the portal accepted its sync request"),
+        ("KeepsFirstReport", [], "the portal acknowledged a sync report, but its stored"),
+        ("TruncatesEventText", [DRAIN], "but stored another message"),
+    ],
+)
+def test_a_defect_behind_three_workers_fails_with_its_cause(lab, defect, steps, cause):
+    assert cause in run(lab, lab.reference("--workers=3", "--defect", defect).controlled, steps, servers=2).verdict
 
 
 def test_another_clusters_secret_is_recognized_across_shards(lab):

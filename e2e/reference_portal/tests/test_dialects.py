@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from test_conformance import check
+from test_conformance import CASES, check
 from test_external import ALL_OK, CONVERGED, ENROLLED, RESULTS, SAVE, SAVED, SKEW, SKEWED, control, fault, scenario
 
 SOURCES = Path(__file__).parent.parent
@@ -19,9 +19,9 @@ def variant(lab, *options):
     return [*lab.reference("--variant=all-different", *options).controlled, DIALECT]
 
 
-def mock(lab):
-    ready = lab.mock("serve", DIALECT)
-    return ["--portal", ready.agents_url, "--control", ready.lab_url, "--release-key=ready.json", DIALECT]
+def mock(lab, dialect=DIALECT):
+    ready = lab.mock("serve", dialect)
+    return ["--portal", ready.agents_url, "--control", ready.lab_url, "--release-key=ready.json", dialect]
 
 
 def camel_hex(lab):
@@ -32,6 +32,15 @@ def camel_hex(lab):
 def test_conformance_passes(lab, target):
     cases = json.loads(check(lab, *target(lab), "--json", exits=0).stdout)["cases"]
     assert {case["status"] for case in cases} == {"pass"}
+
+
+@pytest.mark.parametrize("is_mock", [False, True])
+def test_rfc_9421_signatures_pass(lab, is_mock):
+    dialect = f"--dialect={SOURCES / 'rfc9421.toml'}"
+    target = mock(lab, dialect) if is_mock else [*lab.reference("--variant=rfc9421").controlled, dialect]
+    cases = [it for it in CASES if it.startswith(("sign", "skew", "replay", "rotate", "manifest")) and it != "replay-late"]
+    check(lab, *target, "--case", ",".join(cases), exits=0)
+    assert lab.run(scenario([CONVERGED, SAVED, SKEWED], [SAVE, SKEW]), *target).verdict.startswith("PASS")
 
 
 def test_conformance_fails_without_the_dialect(lab):

@@ -100,7 +100,6 @@ def test_state_changes_go_through_the_adapter(lab, adapter):
         ("WrongReleaseKey", ALL_OK, [], 6, "release 2026.11.1: no signature matches --release-key"),
         ("MisnamedDocument", CONVERGED, [], 1, "unknown response fields: sync.desired_state"),
         ("AcceptsAnyClock", SKEWED, [SKEW], 1, "end `clock_skew`: 0"),
-        ("IgnoresRevocation", REVOKED, [REVOKE], 1, "end `revoked`: 0"),
         ("WithholdsOperations", SAVED, [SAVE], 1, "end as `succeeded`: 0 of 4"),
         ("StoresEventsTwice", RESULTS, [SAVE], 6, "reach the portal exactly once: 0 of 4"),
         ("RejectsRepeatedEnrollment", ENROLLED, [LOST_ENROLLMENT], 1, "HTTP 401 token_used: token [redacted] was already"),

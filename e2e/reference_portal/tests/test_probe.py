@@ -16,7 +16,7 @@ except ModuleNotFoundError:  # On Python 3.10, pytest depends on tomli.
 SOURCES = Path(__file__).parent.parent
 PROPOSAL = "proposed-dialect.toml"
 PASSED = "PASS enroll, sync, manifest passed"
-FOUND = "FAIL the portal has another dialect; with the proposed one, enroll, sync, manifest passed"
+FOUND = "FOUND the portal has another dialect; with the proposed one, enroll, sync, manifest passed"
 
 
 def probe(lab, *options, exits):
@@ -156,8 +156,8 @@ def test_a_defect_is_not_taken_for_a_dialect(lab, defect, cause):
 
 @pytest.mark.parametrize("options", [[], ["--json"]])
 def test_no_secret_is_printed(lab, options):
-    leak = r'"join": "do-not-print", "detail": request["token"] + " hunter22 \x1b[2J\x9b", "\x1b[31m": 1, **BOOTSTRAP'
-    portal = edited_portal(lab, '**seal(BOOTSTRAP, request["sealing_key"])', leak)
+    leak = r'"join": "do-not-print", "detail": request["token"] + " hunter22 \x1b[2J\x9b", "\x1b[31m": 1, '
+    portal = edited_portal(lab, '**seal(self.bootstrap(token), request["sealing_key"])', leak + "**self.bootstrap(token)")
     secret = token(lab, portal)
     done = probe(lab, *portal.target, "--tokens=tokens", "--header=X-Key: hunter22", *options, exits=1)
     output = done.stdout + done.stderr

@@ -1,20 +1,25 @@
-"""The shipped portal scenarios pass against the reference portal."""
+"""The shipped portal scenarios pass in a row against one instance of the reference portal."""
 
 import json
-import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 
-def pytest_generate_tests(metafunc):
-    names = ["enrollment-storm"]
-    if metafunc.config.getoption("shipped"):
-        loadgen = metafunc.config.getoption("binaries") / "loadgen"
-        names = [it["name"] for it in json.loads(subprocess.check_output([loadgen, "list", "--json"])) if it["name"] != "soak"]
-        # Check-in scenarios need a Manager.
-        names = [name for name in names if b'protocol = "check-in"' not in subprocess.check_output([loadgen, "show", name])]
-    metafunc.parametrize("name", names)
+def portal_scenarios(lab):
+    names = [it["name"] for it in json.loads(lab.call("loadgen", "list", "--json").stdout) if it["name"] != "soak"]
+    return [name for name in names if 'protocol = "check-in"' not in lab.call("loadgen", "show", name).stdout]
 
 
-def test_shipped_scenario_passes(lab, name, pytestconfig):
-    run = lab.run(name, "--agents", pytestconfig.getoption("agents"), *lab.reference().controlled)
-    assert set(run.verdicts) == {"pass"}
-    assert "ERROR" not in run.stderr
+def test_shipped_scenarios_pass(lab, pytestconfig):
+    names = portal_scenarios(lab) if pytestconfig.getoption("shipped") else ["enrollment-storm"]
+    target = [*lab.reference("--workers=3").controlled, "--agents", pytestconfig.getoption("agents")]
+
+    def problem(name):
+        done = lab.call("loadgen", "run", name, f"--out={name}", *target)
+        verdicts = {it["verdict"] for it in json.loads(lab.read(f"{name}/result.json"))["expectations"]}
+        if done.returncode or verdicts != {"pass"} or "ERROR" in done.stderr:
+            return f"{name}: {done.stdout.splitlines()[-1]}"
+
+    # The last one restarts the portal, which would disturb the others.
+    with ThreadPoolExecutor(pytestconfig.getoption("together")) as pool:
+        problems = [*pool.map(problem, names[:-1]), problem(names[-1])]
+    assert [it for it in problems if it] == []

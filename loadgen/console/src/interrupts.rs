@@ -31,11 +31,12 @@ impl Interrupts {
     /// Installs the signal handlers.
     pub fn listen(runtime: &Runtime) -> io::Result<Self> {
         let _guard = runtime.enter();
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let status = fs::read_to_string("/proc/self/status");
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            hangup: match ignores_hangup(&status) {
+            hangup: match status.map_or_else(|_| child_survives_hangup(), |it| ignores_hangup(&it))
+            {
                 true => None,
                 false => Some(signal(SignalKind::hangup())?),
             },
@@ -77,6 +78,14 @@ fn ignores_hangup(status: &str) -> bool {
     ignored
         .and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
         .is_some_and(|ignored| ignored & 1 == 1)
+}
+
+/// The same without procfs: a child inherits an ignored signal.
+fn child_survives_hangup() -> bool {
+    std::process::Command::new("sh")
+        .args(["-c", "kill -s HUP $$"])
+        .status()
+        .is_ok_and(|it| it.success())
 }
 
 fn escalate(interrupt: &watch::Sender<Interrupt>) {

@@ -205,7 +205,8 @@ pub struct ExternalArgs {
     /// Header for requests to --control, or @FILE with one header per line. Repeatable.
     #[arg(long, value_name = "NAME: VALUE", requires = "control", env = "LOADGEN_CONTROL_HEADER", help_heading = EXTERNAL, hide_env_values = true)]
     control_header: Vec<String>,
-    /// Header for every agent request, or @FILE with one header per line. Repeatable.
+    /// Header for every agent request, or @FILE with one header per line. Repeatable. In a run, {request_id} or {traceparent} in
+    /// a value gives each request an ID, and the report lists the failed and slowest ones.
     #[arg(long, value_name = "NAME: VALUE", requires = "target", env = "LOADGEN_HEADER", help_heading = EXTERNAL, hide_env_values = true)]
     header: Vec<String>,
     /// User-Agent of agent requests. The default is this program's name and version.

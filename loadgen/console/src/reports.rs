@@ -6,6 +6,7 @@ use std::path::Path;
 
 use agent_drive::files::{Durability, replace};
 use record::RunResult;
+use record::internal::Details;
 use report::FaultBand;
 use scenario::internal::Scenario;
 
@@ -16,18 +17,22 @@ pub const JUNIT: &str = "junit.xml";
 
 /// The HTML report, with the scenario's faults as bands.
 pub fn html(result: &RunResult) -> String {
-    match Scenario::of_run(&result.run) {
-        Ok(scenario) => report::html_with_descriptions(
-            result,
-            &fault_bands(&scenario, result),
-            &descriptions(&scenario),
-        ),
-        Err(_) => report::html(result, &[]),
-    }
+    html_internal(result, &Details::default())
 }
 
-pub(crate) fn write(result: &RunResult, directory: &Path) -> io::Result<()> {
-    for (name, text) in [(JUNIT, report::junit::of_run(result)), (HTML, html(result))] {
+#[doc(hidden)]
+pub fn html_internal(result: &RunResult, details: &Details) -> String {
+    let (bands, descriptions) = Scenario::of_run(&result.run)
+        .map(|it| (fault_bands(&it, result), descriptions(&it)))
+        .unwrap_or_default();
+    report::html_internal(result, details, &bands, &descriptions)
+}
+
+pub(crate) fn write(result: &record::internal::RunResult, directory: &Path) -> io::Result<()> {
+    for (name, text) in [
+        (JUNIT, report::junit::of_run(result)),
+        (HTML, html_internal(result, &result.details)),
+    ] {
         replace(
             &directory.join(name),
             0o666,

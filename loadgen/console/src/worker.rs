@@ -15,11 +15,20 @@ use crate::output::print_diagnostic;
 /// mode.
 pub fn program(name: &str, arguments: &[&str]) -> Program {
     Program {
-        // This is the running binary even if its file has since been replaced.
-        path: PathBuf::from("/proc/self/exe"),
+        path: own_binary(),
         name: name.to_owned(),
         arguments: arguments.iter().copied().map(str::to_owned).collect(),
         tell: print_diagnostic,
+    }
+}
+
+fn own_binary() -> PathBuf {
+    // This is the running binary even if its file has since been replaced.
+    let link = PathBuf::from("/proc/self/exe");
+    match link.exists() {
+        true => link,
+        false => std::env::current_exe()
+            .unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into()),
     }
 }
 

@@ -3,34 +3,49 @@
 //!
 //! A [`Checker`] sees the responses to a part of the fleet. It checks documents as they arrive, and keeps a [`Receipt`] for each
 //! operation, which [`audit`] compares with the timeline and the portal at the end of the run. Memory is fixed per agent and per
-//! operation. A portal may add fields and defaults; only a missing or changed value is a violation.
+//! operation. A portal may add fields and defaults.
 
 pub(crate) mod audit;
 mod compare;
 mod documents;
 mod findings;
 mod operations;
+mod owners;
+mod removals;
+mod reports;
+mod revocation;
 mod secrets;
 mod template;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use protocol::id::{ClusterId, Generation, NodeName};
+use protocol::id::{AgentId, ClusterId, Generation, NodeName, ReleaseVersion};
 use protocol::pbx::call::{Request, ResponseBody};
+use protocol::pbx::release::Manifest;
+use record::Micros;
 use scenario::fault::kind::Bit;
 use scenario::internal::{Action, Fault, Scenario};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 pub(crate) use self::compare::difference;
 use self::documents::DocumentHistory;
 pub(crate) use self::findings::{Findings, Invariant, Unchecked};
 use self::operations::OperationHistory;
-pub(crate) use self::operations::Receipt;
-pub(crate) use self::secrets::{DecryptedContent, foreign_canary, unseal};
+pub(crate) use self::operations::{Receipt, TEXT_FIELDS, added_parameter, text_fingerprint};
+pub(crate) use self::owners::{Owners, is_join_token, join_tokens};
+pub(crate) use self::removals::leftover;
+use self::reports::RecentReports;
+pub(crate) use self::reports::{SentReports, report_difference};
+pub(crate) use self::revocation::REVOCATION_SECONDS;
+pub(crate) use self::secrets::{DecryptedContent, Secrets, foreign_canary, unseal};
 pub(crate) use self::template::Template;
+
+const RELEASES_MAX: usize = 1_000;
 
 /// The agent that a finding is about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +69,14 @@ pub(crate) struct Checker {
     /// Whether a step may set a document while agents run, so that an agent can receive it before the control call returns.
     expects_documents: bool,
     has_several_clusters: bool,
+    owners: Owners,
+    /// By agent, a response to search for secrets once its own sealed values are known.
+    unsearched: BTreeMap<usize, Value>,
+    /// When the portal confirmed each revocation, by agent.
+    revoked_at: BTreeMap<usize, Micros>,
+    /// For the first agents, if the portal is external.
+    reports: Vec<RecentReports>,
+    releases: BTreeMap<ReleaseVersion, Value>,
     findings: Findings,
 }
 
@@ -62,6 +85,7 @@ struct AgentHistory {
     name: Recipient,
     documents: DocumentHistory,
     operations: OperationHistory,
+    join_tokens: Option<u64>,
 }
 
 /// The parts of a response that were not checked before. Most syncs have none.
@@ -76,6 +100,9 @@ pub(crate) struct NewContent {
 pub(crate) struct CheckResults {
     pub(crate) findings: Findings,
     pub(crate) receipts: Vec<Receipt>,
+    pub(crate) reports: Vec<SentReports>,
+    /// The [`release_summary`] of each manifest that an external portal served.
+    pub(crate) releases: BTreeMap<ReleaseVersion, Value>,
 }
 
 impl Checker {
@@ -84,6 +111,7 @@ impl Checker {
         let clusters = scenario.populations.iter().map(|it| it.clusters());
         Self {
             has_several_clusters: clusters.sum::<u64>() > 1,
+            owners: Owners::of_scenario(scenario),
             expects_documents: actions.any(|action| matches!(action, Action::SetDocument { .. })),
             ..Self::default()
         }
@@ -94,7 +122,42 @@ impl Checker {
             name: Recipient { cluster, node },
             documents: DocumentHistory::default(),
             operations: OperationHistory::default(),
+            join_tokens: None,
         });
+    }
+
+    /// Prepares for an external portal. All checkers of a process share `owners`.
+    pub(crate) fn use_external(&mut self, owners: &Owners) {
+        self.owners = owners.clone();
+        self.reports = vec![RecentReports::default(); reports::SAMPLE];
+    }
+
+    /// Takes parts of an external portal's response, including fields that agents ignore.
+    pub(crate) fn search_later(&mut self, agent: usize, parts: Value) {
+        self.search(agent);
+        self.unsearched.insert(agent, parts);
+    }
+
+    fn search(&mut self, agent: usize) {
+        if let Some(parts) = self.unsearched.remove(&agent) {
+            let violation = self
+                .owners
+                .find_in_clear(&parts)
+                .map(|text| format!("{}: {text}", self.agents[agent].name));
+            self.findings.check(Invariant::SecretOwners, violation);
+        }
+    }
+
+    pub(crate) fn release_served(&mut self, version: ReleaseVersion, summary: Value) {
+        if self.releases.len() < RELEASES_MAX {
+            self.releases.insert(version, summary);
+        }
+    }
+
+    pub(crate) fn sent_reports(&self, agent: usize, id: &AgentId) -> Option<SentReports> {
+        self.reports
+            .get(agent)?
+            .finish(&self.agents[agent].name, id)
     }
 
     pub(crate) fn findings(&self) -> &Findings {
@@ -123,6 +186,10 @@ impl Checker {
     }
 
     pub(crate) fn request(&mut self, agent: usize, request: &Request) {
+        self.search(agent);
+        if let (Request::Sync(report), Some(recent)) = (request, self.reports.get_mut(agent)) {
+            recent.sent(report);
+        }
         if let Request::Events { operation, body } = request {
             let history = &mut self.agents[agent];
             history
@@ -142,6 +209,9 @@ impl Checker {
         match body {
             ResponseBody::Enroll(_) => Some(new(false, false)),
             ResponseBody::Sync(sync) => {
+                if let Some(recent) = self.reports.get_mut(agent) {
+                    recent.acknowledged();
+                }
                 let document = sync.desired.as_ref();
                 let document = document.is_some_and(|raw| history.documents.is_new(raw));
                 let operation = history.operations.is_new(sync.operation.as_ref());
@@ -163,19 +233,45 @@ impl Checker {
             return;
         };
         let (name, findings) = (&history.name, &mut self.findings);
-        if let Some((field, owner)) = decrypted
-            .enrollment
-            .and_then(|secrets| foreign_canary(&secrets, &name.cluster))
-        {
-            let text = format!("{name}: {field} in its enrollment belongs to cluster {owner}");
-            findings.check(Invariant::DocumentContent, Some(text));
+        // The servers of a cluster are registered consecutively.
+        let is_peer = |other: &&AgentHistory| other.name.cluster == name.cluster;
+        let peers =
+            (before.iter().rev().take_while(is_peer)).chain(after.iter().take_while(is_peer));
+        if let Some(secrets) = decrypted.enrollment {
+            if let Some((field, owner)) = foreign_canary(&secrets, &name.cluster) {
+                let text = format!("{name}: {field} in its enrollment belongs to cluster {owner}");
+                findings.check(Invariant::DocumentContent, Some(text));
+            }
+            history.join_tokens = join_tokens(&secrets);
+            let violation = self
+                .owners
+                .claim(&name.cluster, &secrets, is_join_token, findings)
+                .or_else(|| {
+                    let own = history.join_tokens?;
+                    let peer = peers
+                        .clone()
+                        .find(|it| it.join_tokens.is_some_and(|it| it != own))?;
+                    Some(format!(
+                        "the k3s join tokens differ from those for {}",
+                        peer.name.node
+                    ))
+                });
+            findings.check(
+                Invariant::SecretOwners,
+                violation.map(|text| format!("{name}: enrollment: {text}")),
+            );
         }
         if let Some(document) = decrypted.document {
-            // The servers of a cluster are registered consecutively.
-            let is_peer = |other: &&AgentHistory| other.name.cluster == name.cluster;
-            let peers = (before.iter().rev().take_while(is_peer))
-                .chain(after.iter().take_while(is_peer))
-                .map(|peer| (&peer.name, &peer.documents));
+            let is_set = history.documents.is_set_by_run(document.generation);
+            let secrets = [&document.secrets[..], &document.extra_secrets].concat();
+            let violation = self
+                .owners
+                .claim(&name.cluster, &secrets, |_| is_set, findings);
+            findings.check(
+                Invariant::SecretOwners,
+                violation.map(|text| format!("{name}: generation {}: {text}", document.generation)),
+            );
+            let peers = peers.map(|peer| (&peer.name, &peer.documents));
             let context = documents::Context {
                 name,
                 templates: &self.templates,
@@ -186,12 +282,22 @@ impl Checker {
                 .check_received(&context, peers, document, findings);
         }
         if let Some(offer) = decrypted.operation {
+            let violation = self
+                .owners
+                .claim(&name.cluster, &offer.secrets, |_| false, findings);
+            findings.check(
+                Invariant::SecretOwners,
+                violation.map(|text| format!("{name}: operation {}: {text}", offer.id)),
+            );
             history.operations.record_offer(name, offer, findings);
         }
+        self.search(agent);
     }
 
-    /// Ends the checks, and moves their results into `collected`.
+    /// Ends the checks, and moves their results into `results`.
     pub(crate) fn finish(&mut self, results: &mut CheckResults) {
+        (0..self.agents.len()).for_each(|agent| self.search(agent));
+        results.releases.append(&mut self.releases);
         for history in &mut self.agents {
             let findings = &mut self.findings;
             history
@@ -203,14 +309,28 @@ impl Checker {
     }
 }
 
+/// The parts of a release that a scenario sets.
+pub(crate) fn release_summary(manifest: &Manifest) -> Value {
+    let addons: Value = manifest
+        .addons
+        .iter()
+        .map(|it| json!({"name": it.name}))
+        .collect();
+    json!({"agent_version": manifest.agent.version, "floor": manifest.floor, "addons": addons})
+}
+
 /// The invariants that the embedded portal violates on purpose in this scenario. Its responses do not show whether a fault
 /// changed them.
 pub(crate) fn violated_by_faults(scenario: &Scenario) -> Vec<Invariant> {
     let affected = |fault: &Fault| match fault {
-        Fault::Document(_) => &[Invariant::DocumentContent, Invariant::GenerationOrder][..],
+        Fault::Document(_) => &[
+            Invariant::DocumentContent,
+            Invariant::GenerationOrder,
+            Invariant::SecretOwners,
+        ][..],
         Fault::Operation(_) => &[Invariant::OperationContent, Invariant::Stored],
         // Unlike a flipped high bit, a flipped low bit can leave valid JSON.
-        Fault::FlipBit(Bit::OfByte(_)) => &Invariant::ALL,
+        Fault::FlipBit(Bit::OfByte(_)) => &Invariant::OF_RESPONSES,
         _ => &[],
     };
     let rules = scenario.fault_rules();

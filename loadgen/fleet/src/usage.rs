@@ -4,9 +4,12 @@
 //! Values are read from procfs on demand, so they cost nothing between samples. An unreadable value
 //! counts as zero, because a missing measurement must not end a run.
 
+mod portable;
+
 use std::fs;
 use std::io;
-use std::sync::Mutex;
+use std::net::UdpSocket;
+use std::sync::{LazyLock, Mutex};
 
 use record::result::HostInfo;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -34,10 +37,14 @@ impl ThreadGroup {
     }
 }
 
-/// The CPU time of a thread group in microseconds. Threads that have exited do not count.
+/// The CPU time of a thread group in microseconds. Threads that have exited do not count. Without procfs, the whole
+/// process counts as the agents.
 pub fn cpu_us(group: ThreadGroup) -> u64 {
     let Ok(threads) = fs::read_dir("/proc/self/task") else {
-        return 0;
+        return match group {
+            ThreadGroup::Agents => process_cpu_us(),
+            ThreadGroup::Portal => 0,
+        };
     };
     threads
         .flatten()
@@ -60,8 +67,10 @@ fn nanoseconds_on_cpu(schedstat: &str) -> u64 {
 
 /// The highest resident memory of this process so far.
 pub fn rss_bytes_peak() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    kilobytes(&status, "VmHWM:") * 1024
+    fs::read_to_string("/proc/self/status").map_or_else(
+        |_| portable::rss_bytes_peak(),
+        |status| kilobytes(&status, "VmHWM:") * 1024,
+    )
 }
 
 /// The CPU time of this process in microseconds, including threads that have exited.
@@ -124,10 +133,12 @@ pub fn process(count_files: bool) -> ProcessUsage {
     }
 }
 
-/// The current resident memory of this process.
+/// The current resident memory of this process, or its peak without procfs.
 pub fn rss_bytes() -> u64 {
-    let pages = resident_pages(&fs::read_to_string("/proc/self/statm").unwrap_or_default());
-    pages * rustix::param::page_size() as u64
+    fs::read_to_string("/proc/self/statm").map_or_else(
+        |_| portable::rss_bytes_peak(),
+        |statm| resident_pages(&statm) * rustix::param::page_size() as u64,
+    )
 }
 
 /// The second field of `statm`.
@@ -140,8 +151,7 @@ fn resident_pages(statm: &str) -> u64 {
 pub fn open_files() -> u64 {
     // Since Linux 6.2, the directory's size is the count. Listing it takes time in proportion to the connections.
     match fs::metadata("/proc/self/fd").map_or(0, |it| it.len()) {
-        // The listing includes its own descriptor.
-        0 => fs::read_dir("/proc/self/fd").map_or(0, |files| files.skip(1).count() as u64),
+        0 => portable::open_files(),
         count => count,
     }
 }
@@ -165,14 +175,27 @@ fn kilobytes(text: &str, name: &str) -> u64 {
 /// Raises the limit on open files as far as is possible without privileges, and returns the new
 /// limit.
 pub fn raise_files_limit() -> u64 {
-    let limit = getrlimit(Resource::Nofile);
-    let highest = Rlimit {
-        current: limit.maximum,
-        maximum: limit.maximum,
-    };
-    // If this fails, the old limit still applies.
-    let _ = setrlimit(Resource::Nofile, highest);
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    portable::search_limit(files_limit(), maximum.unwrap_or(1 << 20), |limit| {
+        setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: Some(limit),
+                maximum,
+            },
+        )
+        .is_ok()
+    });
     files_limit()
+}
+
+/// Whether all of 127.0.0.0/8 can be a source address. macOS has only 127.0.0.1.
+pub(crate) fn has_loopback_range() -> bool {
+    static HAS_RANGE: LazyLock<bool> = LazyLock::new(|| {
+        !UdpSocket::bind("127.1.2.3:0")
+            .is_err_and(|it| it.kind() == io::ErrorKind::AddrNotAvailable)
+    });
+    *HAS_RANGE
 }
 
 /// How many files this process may have open.
@@ -185,11 +208,14 @@ pub fn files_limit() -> u64 {
 pub fn host_info() -> HostInfo {
     let system = rustix::system::uname();
     let text = |bytes: &std::ffi::CStr| bytes.to_string_lossy().into_owned();
-    let memory = rustix::system::sysinfo();
+
     HostInfo {
         cpus: std::thread::available_parallelism()
             .map_or(1, |cpus| u32::try_from(cpus.get()).unwrap_or(u32::MAX)),
-        memory_bytes: memory.totalram.saturating_mul(memory.mem_unit.into()),
+        memory_bytes: fs::read_to_string("/proc/meminfo").map_or_else(
+            |_| portable::memory_bytes(),
+            |it| kilobytes(&it, "MemTotal:") * 1024,
+        ),
         files_limit: files_limit(),
         kernel: format!("{} {}", text(system.sysname()), text(system.release())),
     }

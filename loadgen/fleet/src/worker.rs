@@ -5,7 +5,6 @@
 //! line from standard input, and writes one response line for each. It exits when its input closes,
 //! so it never outlives the run.
 
-use std::ffi::CString;
 use std::fmt::Display;
 use std::io::{self, BufRead as _, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
@@ -406,7 +405,8 @@ fn describe_exit(status: ExitStatus) -> String {
 /// If threads cannot be started, an input line is not a command, or a response cannot be written.
 pub fn serve<W: Worker>() -> io::Result<()> {
     // Sets the name that `ps` shows, because the process was not started under its own name.
-    if let Ok(name) = CString::new(format!("loadgen-{}", W::NAME)) {
+    #[cfg(target_os = "linux")]
+    if let Ok(name) = std::ffi::CString::new(format!("loadgen-{}", W::NAME)) {
         let _ = rustix::thread::set_name(&name);
     }
     usage::check_thread_capacity(usage::runtime_threads() + 1)?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use console::options::yes_or_no;
@@ -11,6 +12,7 @@ use fleet::live::conformance::{Basis, Check, Finding, decide};
 use record::{Exit, Verdict};
 use serde::Serialize;
 use serde_json::json;
+use tokio::time::Instant;
 
 #[derive(Debug, Args)]
 pub(super) struct OutputArgs {
@@ -40,6 +42,9 @@ pub(super) struct Table {
     options: OutputArgs,
     cases: Vec<Row>,
     outcomes: Vec<Check>,
+    /// The time from each outcome to the one before, so that they add up even if cases overlap.
+    durations: Vec<Duration>,
+    started: Instant,
     /// Outcomes that wait for those of earlier cases.
     waiting: BTreeMap<usize, Check>,
 }
@@ -66,6 +71,8 @@ impl Table {
                     options,
                     cases,
                     outcomes: Vec::new(),
+                    durations: Vec::new(),
+                    started: Instant::now(),
                     waiting: BTreeMap::new(),
                 });
             }
@@ -84,6 +91,11 @@ impl Table {
                 }
             }
             self.outcomes.push(outcome);
+            self.durations.push(
+                self.started
+                    .elapsed()
+                    .saturating_sub(self.durations.iter().sum()),
+            );
         }
     }
 
@@ -107,7 +119,10 @@ impl Table {
                     details(case, outcome).join("\n"),
                 )
             });
-            if let Err(error) = std::fs::write(path, report::junit::suite("conformance", tests)) {
+            if let Err(error) = std::fs::write(
+                path,
+                report::junit::timed_suite("conformance", &self.durations, tests),
+            ) {
                 decision = report_write_failure("JUnit report", path, &error, decision);
             }
         }

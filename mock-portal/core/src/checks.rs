@@ -11,6 +11,7 @@ use std::sync::Arc;
 use protocol::dialect::Dialect;
 use protocol::endpoint::{Endpoint, Route, RouteError, route};
 use protocol::id::AgentId;
+use protocol::internal::{HeaderField, SignatureExtras};
 use protocol::json::{JsonError, nuls, parse, scan};
 use protocol::limits::{BODY_BYTES_MAX, CLOCK_SKEW_SECONDS_MAX};
 use protocol::mutant;
@@ -126,24 +127,38 @@ fn is_json(line: &[u8]) -> bool {
     media_type.eq_ignore_ascii_case("application/json") && parts.all(is_utf8)
 }
 
-/// The values of the three signature headers (SIGN-3).
+/// The values of the signature headers (SIGN-3).
 pub(crate) struct SignatureHeaders<'a> {
     pub(crate) agent: AgentId,
     /// The timestamp as it was sent and signed.
     pub(crate) timestamp: &'a str,
     pub(crate) at: UnixSeconds,
     pub(crate) signature: Signature,
+    pub(crate) extras: SignatureExtras,
 }
 
-/// Parses the three signature headers. Each must be well-formed and occur exactly once (SIGN-3,
+/// Parses the signature headers. Each must be well-formed and occur exactly once (SIGN-3,
 /// KEY-2).
 pub(crate) fn parse_signature_headers<'a>(
     dialect: &Dialect,
     request: &RawRequest<'a>,
 ) -> Result<SignatureHeaders<'a>, Box<Rejection>> {
-    let agent = single_header(request, dialect.header_agent_id())?;
-    let at = single_header(request, dialect.header_timestamp())?;
-    let signature = single_header(request, dialect.header_signature())?;
+    let field = |field| match dialect.header_with(field) {
+        None => Ok(""),
+        Some(header) => header
+            .read(field, single_header(request, header.name())?)
+            .ok_or_else(|| malformed(header.name(), header.template(), "another form".to_owned())),
+    };
+    let (agent, at, signature) = (
+        field(HeaderField::AgentId)?,
+        field(HeaderField::Timestamp)?,
+        field(HeaderField::Signature)?,
+    );
+    let extras = SignatureExtras {
+        nonce: field(HeaderField::Nonce)?.to_owned(),
+        key_id: field(HeaderField::KeyId)?.to_owned(),
+        body_hash: field(HeaderField::BodyHash)?.to_owned(),
+    };
     let agent = AgentId::new(agent).map_err(|_| {
         malformed(
             dialect.header_agent_id(),
@@ -194,7 +209,24 @@ pub(crate) fn parse_signature_headers<'a>(
         timestamp,
         at,
         signature,
+        extras,
     })
+}
+
+/// Checks the key ID and the digest that a dialect's headers state.
+pub(crate) fn check_extras(
+    expected: &SignatureExtras,
+    sent: &SignatureExtras,
+) -> Result<(), Box<Rejection>> {
+    for (name, expected, sent) in [
+        ("the key ID", &expected.key_id, &sent.key_id),
+        ("the body's digest", &expected.body_hash, &sent.body_hash),
+    ] {
+        if expected != sent {
+            return Err(malformed(name, expected, quote_truncated(sent)));
+        }
+    }
+    Ok(())
 }
 
 fn single_header<'a>(request: &RawRequest<'a>, name: &str) -> Result<&'a str, Box<Rejection>> {

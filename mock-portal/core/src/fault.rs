@@ -25,6 +25,7 @@ pub mod script;
 mod tamper;
 
 use core::net::IpAddr;
+use protocol::internal::HeaderField;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
@@ -211,7 +212,8 @@ impl Sender {
                     .unwrap_or_default(),
             ),
             (Some(Endpoint::CheckIn), Body::Complete(body)) => check_in_sender(body),
-            _ => header(request, dialect.header_agent_id())
+            _ => dialect
+                .header_field(HeaderField::AgentId, |name| header(request, name))
                 .and_then(|agent| agent.parse().ok())
                 .map_or_else(Self::default, look_up),
         }

@@ -6,6 +6,7 @@
 
 use protocol::dialect::{Dialect, SignedRequest};
 use protocol::hash::Sha256Hex;
+use protocol::internal::SignatureExtras;
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::sign::{Signature, SigningPublicKey, VerifyingKey};
 use protocol::time::UnixSeconds;
@@ -45,6 +46,7 @@ impl SearchBudget {
 pub(crate) struct WrongSignature<'a> {
     pub(crate) dialect: &'a Dialect,
     pub(crate) request: SignedRequest<'a>,
+    pub(crate) extras: &'a SignatureExtras,
     pub(crate) host: Option<&'a str>,
     pub(crate) at: UnixSeconds,
     pub(crate) signature: &'a Signature,
@@ -55,7 +57,7 @@ pub(crate) struct WrongSignature<'a> {
 impl WrongSignature<'_> {
     /// Reports the expected signed bytes and, if `search` is set, the likely mistake.
     pub(crate) fn explain(&self, search: bool) -> SignatureExplanation {
-        let canonical = self.dialect.signed_bytes(&self.request);
+        let canonical = self.signed_bytes(&self.request);
         let near_miss = if search {
             self.search(&canonical)
         } else {
@@ -68,6 +70,10 @@ impl WrongSignature<'_> {
             },
             near_miss,
         }
+    }
+
+    fn signed_bytes(&self, request: &SignedRequest<'_>) -> Vec<u8> {
+        self.dialect.signed_bytes_with(request, self.extras)
     }
 
     fn search(&self, canonical: &[u8]) -> NearMiss {
@@ -130,7 +136,7 @@ impl WrongSignature<'_> {
             body,
         } = self.request;
         let signed_with = |method: &str, path: &str, body: &[u8]| {
-            self.dialect.signed_bytes(&SignedRequest {
+            self.signed_bytes(&SignedRequest {
                 method,
                 path,
                 body,
@@ -198,7 +204,7 @@ impl WrongSignature<'_> {
             let timestamp = &self.at.0.saturating_mul(factor).to_string();
             add(
                 mistake,
-                self.dialect.signed_bytes(&SignedRequest {
+                self.signed_bytes(&SignedRequest {
                     timestamp,
                     ..self.request
                 }),

@@ -383,6 +383,7 @@ impl Portal {
             timestamp,
             at,
             signature,
+            extras,
         } = checks::parse_signature_headers(dialect, request)?;
         let keys = {
             let shard = self.shard(self.settings.shards.of_agent(&agent));
@@ -400,12 +401,13 @@ impl Portal {
             timestamp,
             body: routed.body,
         };
-        let signed = dialect.signed_bytes(&parts);
+        let signed = dialect.signed_bytes_with(&parts, &extras);
         if let Some(pair) = keys
             .active(instant)
             .find(|pair| pair.signing.verify(&signed, &signature))
         {
             let key = pair.signing.public();
+            checks::check_extras(&dialect.signature_extras(&parts, &key), &extras)?;
             return Ok(VerifiedRequest {
                 agent,
                 key,
@@ -420,6 +422,7 @@ impl Portal {
         let wrong_signature = WrongSignature {
             dialect,
             request: parts,
+            extras: &extras,
             host: host.and_then(|(_, value)| std::str::from_utf8(value).ok()),
             at,
             signature: &signature,

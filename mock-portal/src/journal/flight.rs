@@ -13,6 +13,7 @@ use portal_core::{EncodedResponse, Explanation, PortalNow, PortalResponse, Reque
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
+use protocol::internal::HeaderField;
 use protocol::pbx::call::ResponseBody;
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
@@ -165,9 +166,12 @@ impl Journal {
             endpoint,
             dialect,
         } = arrival;
-        let agent: Option<AgentId> = (head.headers.get(dialect.header_agent_id()))
+        let agent: Option<AgentId> = dialect
+            .header_field(HeaderField::AgentId, |name| {
+                head.headers.get(name)?.to_str().ok()
+            })
             .filter(|_| endpoint != Some(Endpoint::CheckIn))
-            .and_then(|id| id.to_str().ok()?.parse().ok());
+            .and_then(|id| id.parse().ok());
         let entry = Entry {
             at: clock.now().wall,
             node: agent.as_ref().and_then(node_of),

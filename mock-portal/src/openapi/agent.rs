@@ -219,7 +219,7 @@ fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenera
     operation
 }
 
-/// Describes the three signature headers (SIGN-3).
+/// Describes the signature headers (SIGN-3).
 fn signature_headers(dialect: &Dialect, generator: &mut SchemaGenerator) -> Vec<Value> {
     let timestamp_schema = json_schema!({"type": "string", "pattern": "^(0|[1-9][0-9]{0,9})$"});
     let mut headers = [
@@ -259,7 +259,19 @@ fn signature_headers(dialect: &Dialect, generator: &mut SchemaGenerator) -> Vec<
         headers[2].2 = json_schema!({"type": "string"});
     }
     let header = |(name, description, schema): (&str, String, Schema)| json!({"name": name, "in": "header", "required": true, "description": description, "schema": schema});
-    headers.into_iter().map(header).collect()
+    let described = dialect.signature_headers().iter().map(|template| {
+        let plain = headers
+            .iter()
+            .find(|it| template.is_plain() && it.0 == template.name());
+        plain.cloned().unwrap_or_else(|| {
+            (
+                template.name(),
+                format!("`{}`", template.template()),
+                json_schema!({"type": "string"}),
+            )
+        })
+    });
+    described.map(header).collect()
 }
 
 /// Describes the error response for a status: its possible codes, and the fields and headers that

@@ -6,6 +6,7 @@
 //! `docs/openapi/`, and `e2e/python/hostile.py` sends generated requests to find undocumented
 //! responses.
 
+mod adapter;
 mod agent;
 mod lab;
 
@@ -15,6 +16,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+#[doc(hidden)]
+pub use adapter::document as adapter;
 pub use agent::document as agent;
 pub use lab::document as lab;
 
@@ -59,7 +62,7 @@ fn add_integer_bounds(schema: &mut Schema) {
     transform_subschemas(&mut add_integer_bounds, schema);
 }
 
-/// Returns the top-level fields that both documents share.
+/// Returns the top-level fields that all documents share.
 fn document_header(title: &str, description: &str, server: &str) -> Map<String, Value> {
     let header = json!({
         "openapi": "3.1.0",

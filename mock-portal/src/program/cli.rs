@@ -326,13 +326,15 @@ Examples:
   mock-portal openapi lab | jq '.paths | keys'
   curl -s \"$lab/openapi.json?api=agent\"     the same from a running portal";
 
-/// The command-line form of [`mock_portal::openapi::Api`].
+/// The API to describe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum ApiName {
     /// The agent API.
     Agent,
     /// The control API.
     Lab,
+    /// The calls of a control adapter for `loadgen --control`.
+    Adapter,
 }
 
 /// Options of `journal`.

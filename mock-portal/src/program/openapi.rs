@@ -1,4 +1,4 @@
-//! `mock-portal openapi`: prints the OpenAPI document of either API.
+//! `mock-portal openapi`: prints the OpenAPI document of an API.
 
 use anyhow::Context as _;
 use mock_portal::openapi;
@@ -18,6 +18,7 @@ pub(super) fn run(options: &Openapi) -> Result<(), Failure> {
             openapi::agent(&dialect.unwrap_or_default())
         }
         ApiName::Lab => openapi::lab(),
+        ApiName::Adapter => openapi::adapter(),
     };
     let mut text = serde_json::to_vec_pretty(&document).context("cannot serialize the document")?;
     text.push(b'\n');

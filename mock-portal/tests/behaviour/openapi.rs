@@ -16,6 +16,7 @@ fn committed_openapi_documents_are_current() {
     for (api, generated) in [
         ("agent", openapi::agent(&Dialect::default())),
         ("lab", openapi::lab()),
+        ("adapter", openapi::adapter()),
     ] {
         let path = directory.join(format!("{api}.json"));
         let committed: Map<String, Value> =
@@ -58,7 +59,11 @@ fn collect_references<'a>(value: &'a Value, refs: &mut Vec<&'a str>) {
 
 #[test]
 fn references_resolve_and_component_names_are_valid() {
-    for document in [openapi::agent(&Dialect::default()), openapi::lab()] {
+    for document in [
+        openapi::agent(&Dialect::default()),
+        openapi::lab(),
+        openapi::adapter(),
+    ] {
         let document = Value::Object(document);
         let mut refs = vec![];
         collect_references(&document, &mut refs);

@@ -34,13 +34,16 @@ pub struct DialectFile {
     /// The field of an error with the seconds to wait.
     pub(super) member_retry_after_seconds: String,
     /// The template of the signed string. It needs {method}, {path} or {endpoint_path}, {timestamp}, and {body_sha256} or
-    /// {body}. It may have {agent_id}.
+    /// {body}. It may have {agent_id}, {nonce} and {key_id}.
     pub(super) signed_string: String,
     /// The naming of every protocol field that `fields` does not rename.
     pub(super) field_naming: FieldNaming,
-    /// The signature header and the proof of a key rotation.
+    /// The signature of a request.
     pub(super) signature_encoding: Encoding,
-    /// {body_sha256} in the signed string.
+    /// The proof of a key rotation. The default is `signature_encoding`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) proof_encoding: Option<Encoding>,
+    /// {body_sha256} in the signed string and in headers.
     pub(super) body_hash_encoding: Encoding,
     /// Public keys.
     pub(super) key_encoding: Encoding,
@@ -61,6 +64,10 @@ pub struct DialectFile {
     pub(super) error_content_type: String,
     /// The form of a sealed value.
     pub(super) sealed_form: SealedForm,
+    /// Templates for the headers of a signed request, with {agent_id}, {timestamp}, {signature}, {nonce}, {key_id} and
+    /// {body_sha256}. A field that is placed here is not sent in its `header_…` header.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) headers: BTreeMap<String, String>,
     /// Each endpoint's path after the base path. `events` needs {id}, and `manifest` needs {version}.
     pub(super) paths: PerEndpoint<String>,
     /// The statuses that mean success at each endpoint. The mock portal sends the first.
@@ -99,6 +106,8 @@ impl Default for DialectFile {
             body_time_format: TimeFormat::Rfc3339,
             error_content_type: Problem::CONTENT_TYPE.to_owned(),
             sealed_form: SealedForm::default(),
+            proof_encoding: None,
+            headers: BTreeMap::new(),
             paths: PerEndpoint::default(),
             success_statuses: PerEndpoint::default(),
             fields: Renames::new(),
@@ -296,7 +305,7 @@ pub(super) fn is_path(path: &str) -> bool {
 }
 
 /// Whether `name` is a token as defined in RFC 9110, section 5.6.2.
-fn is_header_name(name: &str) -> bool {
+pub(super) fn is_header_name(name: &str) -> bool {
     !name.is_empty()
         && name
             .bytes()

@@ -370,7 +370,7 @@ impl Compiler<'_> {
             Kind::Enum(name) => Conversion::Enum(values(file, name)),
             Kind::Time => Conversion::Time(Pair([TimeFormat::Rfc3339, file.body_time_format])),
             Kind::Key => base64(file.key_encoding),
-            Kind::Signature => base64(file.signature_encoding),
+            Kind::Signature => base64(file.proof_encoding.unwrap_or(file.signature_encoding)),
             Kind::Envelope => base64(file.envelope_encoding),
             Kind::Bundle => base64(file.bundle_encoding),
             Kind::Hash => Conversion::Bytes(Pair([Encoding::Hex, file.hash_encoding])),

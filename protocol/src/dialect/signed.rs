@@ -4,6 +4,7 @@
 
 use super::file::DialectFile;
 use super::format::{Encoding, TimeFormat};
+use super::headers::{SignatureExtras, is_token_byte};
 use crate::endpoint::Endpoint;
 use crate::hash::Sha256Hex;
 
@@ -34,9 +35,11 @@ enum Segment {
     Timestamp,
     BodyHash,
     Body,
+    Nonce,
+    KeyId,
 }
 
-const PLACEHOLDERS: [(&str, Segment); 7] = [
+const PLACEHOLDERS: [(&str, Segment); 9] = [
     ("{method}", Segment::Method),
     ("{path}", Segment::Path),
     ("{endpoint_path}", Segment::EndpointPath),
@@ -44,6 +47,8 @@ const PLACEHOLDERS: [(&str, Segment); 7] = [
     ("{body_sha256}", Segment::BodyHash),
     ("{body}", Segment::Body),
     ("{agent_id}", Segment::AgentId),
+    ("{nonce}", Segment::Nonce),
+    ("{key_id}", Segment::KeyId),
 ];
 
 #[derive(Debug)]
@@ -99,7 +104,12 @@ impl SignedString {
         Ok(Self(parts))
     }
 
-    pub(super) fn render(&self, file: &DialectFile, request: &SignedRequest<'_>) -> Vec<u8> {
+    pub(super) fn render(
+        &self,
+        file: &DialectFile,
+        request: &SignedRequest<'_>,
+        extras: &SignatureExtras,
+    ) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(file.signed_prefix.len() + request.path.len() + 96);
         bytes.extend_from_slice(file.signed_prefix.as_bytes());
         for part in &self.0 {
@@ -115,6 +125,8 @@ impl SignedString {
                 Segment::AgentId => put(request.agent_id.as_bytes()),
                 Segment::Timestamp => put(request.timestamp.as_bytes()),
                 Segment::Body => put(request.body),
+                Segment::Nonce => put(extras.nonce.as_bytes()),
+                Segment::KeyId => put(extras.key_id.as_bytes()),
                 Segment::BodyHash => {
                     let hash = Sha256Hex::of(request.body);
                     match file.body_hash_encoding {
@@ -138,7 +150,7 @@ fn check_unambiguous(parts: &[Segment], file: &DialectFile) -> Result<(), String
         }
         Segment::Timestamp => b"0123456789-:.+TZ".contains(&byte),
         Segment::AgentId => byte.is_ascii_alphanumeric() || b"_-".contains(&byte),
-        Segment::BodyHash => byte.is_ascii_alphanumeric() || b"+/_-=".contains(&byte),
+        Segment::BodyHash | Segment::Nonce | Segment::KeyId => is_token_byte(byte),
         // A request with a query is rejected, so only the characters of valid paths count.
         Segment::Path | Segment::EndpointPath => {
             let paths = Endpoint::ALL.iter().map(|endpoint| file.path(*endpoint));
@@ -160,7 +172,14 @@ fn check_unambiguous(parts: &[Segment], file: &DialectFile) -> Result<(), String
         _ => (0..=u8::MAX).all(|byte| !can_contain(part, byte) || !can_contain(next, byte)),
     };
     let starts_after = |part: &Segment, previous: &Segment| {
-        !matches!(previous, Segment::Path | Segment::EndpointPath) && ends_before(part, previous)
+        match previous {
+            // A path that ends in its parameter can end in any character.
+            Segment::Path | Segment::EndpointPath => Endpoint::ALL
+                .iter()
+                .filter_map(|it| file.path(*it).bytes().last())
+                .all(|last| last != b'}' && !can_contain(part, last)),
+            _ => ends_before(part, previous),
+        }
     };
     let mut rest = parts;
     loop {

@@ -440,6 +440,18 @@ fn timestamp_headers_have_one_range_in_every_format() {
     }
 }
 
+const JOINED: &str = "{method}{path}{timestamp}{body_sha256}";
+
+#[test]
+fn timestamp_may_follow_paths_that_end_in_no_digit() {
+    let mut expected = Dialect::default().signed_bytes(&REQUEST);
+    expected.retain(|it| *it != b'\n');
+    assert_eq!(
+        dialect(json!({"signed_string": JOINED})).signed_bytes(&REQUEST),
+        expected
+    );
+}
+
 #[test]
 fn unsafe_and_contradictory_settings_are_rejected() {
     let with_template = |template: &str| json!({"signed_string": template});
@@ -453,15 +465,42 @@ fn unsafe_and_contradictory_settings_are_rejected() {
             "add {body_sha256}",
         ),
         (
-            with_template("{method}{path}{timestamp}{body_sha256}"),
+            json!({"signed_string": JOINED, "paths": {"sync": "/sync2"}}),
             "ambiguous",
+        ),
+        (
+            json!({"signed_string": JOINED, "paths": {"events": "/events/{id}"}}),
+            "ambiguous",
+        ),
+        (
+            json!({"header_signature": "Content-Length"}),
+            "belongs to the HTTP client",
+        ),
+        (
+            json!({"headers": {"host": "{key_id}"}}),
+            "belongs to the HTTP client",
+        ),
+        (
+            json!({"headers": {"A": "{agent_id}-{signature}"}}),
+            "ambiguous",
+        ),
+        (
+            json!({"headers": {"A": "{key_id}", "B": "{key_id}"}}),
+            "twice",
+        ),
+        (json!({"headers": {"A": "{key}"}}), "unknown placeholder"),
+        (json!({"headers": {"A": "a\r\nB: b"}}), "one line"),
+        (json!({"headers": {"A": "{nonce}"}}), "unsigned nonce"),
+        (
+            with_template("{method} {path} {timestamp} {body} {nonce}"),
+            "no header sends",
         ),
         (
             with_template("{timestamp}.{method}.{path}.{body}"),
             "ambiguous",
         ),
         (
-            with_template("{method} {path} {timestamp} {body} {nonce}"),
+            with_template("{method} {path} {timestamp} {body} {host}"),
             "not a placeholder",
         ),
         (

@@ -6,6 +6,7 @@ use protocol::endpoint::Endpoint;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::RequestLog;
 use crate::agents::AgentName;
 use crate::histogram::Histogram;
 use crate::label::ByLabel;
@@ -20,6 +21,8 @@ pub struct Details {
     pub counts_at_repeats: BTreeMap<String, Vec<u64>>,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub traffic: Traffic,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub requests: RequestLog,
 }
 
 /// The body bytes of the requests that got a response, in a live run.
@@ -34,6 +37,7 @@ pub struct Traffic {
 impl Details {
     pub fn add(&mut self, other: Self) {
         self.traffic.add(&other.traffic);
+        self.requests.add(other.requests);
         for (name, theirs) in other
             .counts_at_repeats
             .into_iter()

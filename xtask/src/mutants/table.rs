@@ -364,8 +364,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "lets-revoked-agents-in",
         scenario: "revocation-wave",
-        detected_by: SYNCS,
-        also_allowed: &[STILL_ENROLLED],
+        detected_by: Invariant(20),
+        also_allowed: &[STILL_ENROLLED, SYNCS],
         allowed_elsewhere: &[],
     },
     Mutant {

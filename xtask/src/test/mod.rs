@@ -21,7 +21,7 @@ use clap::builder::FalseyValueParser;
 use crate::project::{Project, Stopwatch};
 use count::Count;
 pub(crate) use tiers::PRODUCT_PATHS;
-use tiers::{BACKGROUND, CARGO_TEST, OWN_AGENT, PRIVILEGED, RELEASED, TIERS, Tier, WAITING};
+use tiers::{BACKGROUND, CARGO_TEST, MACOS, OWN_AGENT, PRIVILEGED, RELEASED, TIERS, Tier, WAITING};
 
 /// Options of `cargo xtask test`.
 #[derive(Debug, Args)]
@@ -69,7 +69,8 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     }
     let is_selected = |name: &str| match options.tiers.is_empty() {
         true => {
-            !([CARGO_TEST, OWN_AGENT, RELEASED].contains(&name) || PRIVILEGED.contains(&name))
+            !([CARGO_TEST, MACOS, OWN_AGENT, RELEASED].contains(&name)
+                || PRIVILEGED.contains(&name))
                 || options.with.iter().any(|t| t == name)
         }
         false => options.tiers.iter().any(|t| t == name),

@@ -32,6 +32,9 @@ pub(super) const RELEASED: &str = "released";
 /// The tier that tests agent processes. It does not fit the time limit of CI, so it runs only when it is named.
 pub(super) const OWN_AGENT: &str = "own-agent";
 
+/// The tier that checks the build for macOS. It needs a second toolchain, so it runs only when it is named.
+pub(super) const MACOS: &str = "macos";
+
 /// Tiers that only compute. They run at a low priority, beside those of [`WAITING`].
 pub(super) const BACKGROUND: [&str; 8] = [
     "format", "tidy", "lint", "deny", "doc", "api", RELEASED, "mutants",
@@ -103,6 +106,12 @@ pub(super) const TIERS: &[Tier] = &[
         description: "the programs, tests and examples of earlier releases compile with today's libraries (runs only when named)",
         min_count: 2,
         run: released::check,
+    },
+    Tier {
+        name: MACOS,
+        description: "loadgen and mock-portal pass `cargo check` for macOS (runs only when named)",
+        min_count: 15,
+        run: macos,
     },
     Tier {
         name: CARGO_TEST,
@@ -275,6 +284,37 @@ fn lint(project: &Project) -> Result<Outcome> {
     ensure_compiled(
         project.run("lint pbx-agent", &mut agent)?,
         "pbx-agent does not build on its own",
+    )?;
+    Ok(artifacts(project, &output, "", "targets"))
+}
+
+fn macos(project: &Project) -> Result<Outcome> {
+    let toolchain = match tools::macos(project) {
+        Ok(directory) => directory,
+        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
+    };
+    let mut check = Command::new("sh");
+    check
+        .args(["-c", r#"PATH=$0:$PATH exec cargo check "$@""#])
+        .arg(toolchain)
+        .args([
+            "--quiet",
+            "--keep-going",
+            "--message-format=json",
+            "--target=aarch64-apple-darwin",
+            "--package=loadgen",
+            "--package=mock-portal",
+        ])
+        .env_remove("LD_LIBRARY_PATH")
+        .env("CARGO_TARGET_DIR", project.target.join("macos"))
+        .env(
+            "CC_aarch64_apple_darwin",
+            project.root.join("xtask/rustc/macos-cc"),
+        )
+        .env("AR_aarch64_apple_darwin", "zig ar");
+    let output = ensure_compiled(
+        project.run(MACOS, &mut check)?,
+        "the code does not compile for macOS",
     )?;
     Ok(artifacts(project, &output, "", "targets"))
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::compare::difference;
-use super::operations::{SentEvent, condense};
+use super::operations::{SentEvent, TEXT_FIELDS, added_parameter, condense, text_fingerprint};
 use super::{CheckResults, Findings, Invariant, Receipt, Unchecked};
 
 /// An operation's events and result, as the portal reports them.
@@ -26,6 +26,8 @@ struct StoredEvent {
     sequence: Option<u64>,
     step: Option<String>,
     state: Option<String>,
+    /// None for a field that the adapter does not show.
+    texts: [Option<u64>; 2],
 }
 
 impl StoredOperation {
@@ -37,6 +39,7 @@ impl StoredOperation {
             sequence: event["sequence"].as_u64(),
             step: text(&event["step"]),
             state: text(&event["state"]),
+            texts: TEXT_FIELDS.map(|name| event.get(name).map(text_fingerprint)),
         };
         let in_events = || {
             let mut finals = events?.iter().filter(|event| event["step"].is_null());
@@ -137,7 +140,8 @@ impl OperationAudit<'_> {
                 Some(format!("was queued for the target {target}"))
             } else {
                 misdelivery(receipt, &offer, first.get_or_insert(&agent.node)).or_else(|| {
-                    let change = difference(request, &offer)?;
+                    let change =
+                        difference(request, &offer).or_else(|| added_parameter(request, &offer))?;
                     Some(format!("differs from the queued operation: {change}"))
                 })
             };
@@ -255,7 +259,11 @@ fn check_event(sent: &SentEvent, events: &[StoredEvent]) -> Option<String> {
         Some((_, it)) if it.step.as_deref() != sent.step.map(|step| step.as_str()) => {
             "stored another step"
         }
-        Some(_) => return None,
+        Some((_, it)) => {
+            let mut texts = sent.texts?.into_iter().zip(it.texts);
+            let changed = texts.position(|(sent, stored)| stored.is_some_and(|it| it != sent))?;
+            &format!("stored another {}", TEXT_FIELDS[changed])
+        }
     };
     Some(format!(
         "the portal acknowledged event {}, but {problem}",

@@ -1,5 +1,7 @@
 //! Finds the first value that a portal dropped or changed. Descriptions quote no string, because any string may be a secret.
 
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+
 use protocol::time::Timestamp;
 use serde_json::{Map, Value};
 
@@ -20,6 +22,13 @@ pub(super) fn field_path(path: &str, name: &str) -> String {
         "" => name,
         _ => format!("{path}.{name}"),
     }
+}
+
+/// A hash for comparisons within one run.
+pub(super) fn fingerprint(value: &(impl Hash + ?Sized)) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
 }
 
 fn compare(path: &str, expected: &Value, actual: &Value) -> Option<String> {
@@ -61,6 +70,9 @@ fn compare_items(path: &str, expected: &[Value], actual: &[Value]) -> Option<Str
     match path {
         "addons" => expected.iter().find_map(|addon| {
             let matching = actual.iter().find(|it| it["name"] == addon["name"]);
+            if matching.is_none() && addon["enabled"] == false {
+                return None;
+            }
             let path = field_path(path, addon["name"].as_str().unwrap_or_default());
             compare(&path, addon, matching.unwrap_or(&Value::Null))
         }),

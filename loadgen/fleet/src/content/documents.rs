@@ -1,6 +1,5 @@
 //! Invariants 14 and 15: each document has the content that was set for its cluster and generation, and generations only increase.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -10,7 +9,8 @@ use protocol::pbx::sync::DesiredState;
 use protocol::seal::Sealed;
 use serde_json::{Value, json};
 
-use super::compare::{difference, field_path};
+use super::compare::{difference, fingerprint};
+use super::removals::{leftover, secret_options};
 use super::secrets::{DecryptedDocument, Secrets, foreign_canary, unseal};
 use super::{Findings, Invariant, Recipient, Template, Unchecked};
 
@@ -118,6 +118,7 @@ impl DocumentHistory {
         let changed = |history: &Self| history.last.as_ref()?.change_within_generation(&new);
         let mut peers = peers.filter(|_| !is_repeated);
         let violation = foreign_canary(&document.secrets, &name.cluster)
+            .or_else(|| foreign_canary(&document.extra_secrets, &name.cluster))
             .map(|(field, owner)| format!("{field} belongs to cluster {owner}"))
             .or_else(|| {
                 Some(format!(
@@ -157,6 +158,35 @@ impl DocumentHistory {
         }
     }
 
+    /// Whether the run has set the content of this generation or of an earlier one.
+    pub(super) fn is_set_by_run(&self, generation: Generation) -> bool {
+        self.set
+            .first()
+            .is_some_and(|(first, _)| *first <= generation)
+    }
+
+    /// A secret option that the run set, but not for this cluster. That is certain only if the run knows the document's generation
+    /// and remembers all earlier ones.
+    fn foreign_secret(
+        &self,
+        content: &Value,
+        templates: &[Arc<Template>],
+        is_known: bool,
+    ) -> Option<String> {
+        if !is_known || self.set.len() == GENERATIONS_MAX {
+            return None;
+        }
+        let is_own = |secret| {
+            self.set
+                .iter()
+                .any(|(_, it)| templates[*it].has_secret_option(secret))
+        };
+        let (field, _) = secret_options(content).find(|(_, secret)| {
+            !is_own(*secret) && templates.iter().any(|it| it.has_secret_option(secret))
+        })?;
+        Some(field)
+    }
+
     pub(super) fn check_pending(
         &mut self,
         name: &Recipient,
@@ -185,13 +215,17 @@ impl DocumentHistory {
             return findings.unchecked(Unchecked::DocumentNotSet);
         };
         let (set, index) = self.set[at];
+        if let Some(field) = self.foreign_secret(content, templates, set == generation) {
+            let text =
+                format!("{name}: generation {generation}: {field} was set only for other clusters");
+            findings.check(Invariant::SecretOwners, Some(text));
+        }
         let expected = |index: usize| templates[index].for_cluster(&name.cluster);
         let mismatch = |index: usize| {
             let current = expected(index);
             difference(&current, content).or_else(|| {
                 let mut earlier = self.set.iter().filter(|(_, earlier)| *earlier < index);
-                earlier
-                    .find_map(|(_, earlier)| leftover_addon(&expected(*earlier), &current, content))
+                earlier.find_map(|(_, earlier)| leftover(&expected(*earlier), &current, content))
             })
         };
         let Some(change) = mismatch(index) else {
@@ -243,21 +277,7 @@ fn without_secrets(raw: &RawJson) -> Option<Value> {
 /// Hashes the secrets, independently of the order of the add-ons.
 fn hash(secrets: &Secrets) -> Option<NonZeroU64> {
     let sum = secrets.iter().try_fold(0_u64, |sum, (path, text)| {
-        let mut hasher = DefaultHasher::new();
-        (path.rsplit(']').next(), text.as_ref()?).hash(&mut hasher);
-        Some(sum.wrapping_add(hasher.finish()))
+        Some(sum.wrapping_add(fingerprint(&(path.rsplit(']').next(), text.as_ref()?))))
     });
     NonZeroU64::new(sum?)
-}
-
-/// An add-on that is still enabled although `current` has dropped it. Other extra add-ons are the portal's defaults.
-fn leftover_addon(earlier: &Value, current: &Value, received: &Value) -> Option<String> {
-    let addons = |document: &Value| document["addons"].as_array().cloned().unwrap_or_default();
-    let has =
-        |document: &Value, name: &Value| addons(document).iter().any(|it| it["name"] == *name);
-    let leftover = addons(received).into_iter().find(|addon| {
-        addon["enabled"] == true && has(earlier, &addon["name"]) && !has(current, &addon["name"])
-    })?;
-    let path = field_path("addons", leftover["name"].as_str()?);
-    Some(format!("{path} was removed, but is still enabled"))
 }

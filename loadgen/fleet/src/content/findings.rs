@@ -13,14 +13,18 @@ pub(crate) enum Invariant {
     GenerationOrder = 15,
     OperationContent = 16,
     Stored = 17,
+    SecretOwners = 19,
+    Revocation = 20,
 }
 
 impl Invariant {
-    pub(crate) const ALL: [Self; 4] = [
+    /// Those that a changed response can violate.
+    pub(crate) const OF_RESPONSES: [Self; 5] = [
         Self::DocumentContent,
         Self::GenerationOrder,
         Self::OperationContent,
         Self::Stored,
+        Self::SecretOwners,
     ];
 
     fn description(self) -> &'static str {
@@ -29,6 +33,8 @@ impl Invariant {
             Self::GenerationOrder => "generations only increase",
             Self::OperationContent => "an operation reaches only its target, unchanged",
             Self::Stored => "the portal stores the events that it acknowledged",
+            Self::SecretOwners => "a secret reaches only its own cluster, and only sealed",
+            Self::Revocation => "the portal rejects a revoked agent",
         }
     }
 }
@@ -44,6 +50,9 @@ pub(crate) enum Unchecked {
     ResultNotShown,
     AlteredResponses,
     FaultsInPortal,
+    SharedCredentials,
+    TooManySecrets,
+    ReportsNotShown,
 }
 
 impl Unchecked {
@@ -68,6 +77,15 @@ impl Unchecked {
             }
             Self::ResultNotShown => {
                 "whether results are stored, because the adapter's GET /operations/{id} has no `result`"
+            }
+            Self::SharedCredentials => {
+                "the owner of credentials that several clusters received, because this run did not set them"
+            }
+            Self::TooManySecrets => {
+                "the owners of some secrets, because there are too many to track"
+            }
+            Self::ReportsNotShown => {
+                "whether sync reports are stored, because the adapter's GET /agents/{id} failed or has no `last_report`"
             }
             Self::AlteredResponses => "the content of responses that a fault changed",
             Self::FaultsInPortal => {
@@ -136,6 +154,7 @@ impl Findings {
         if !invariants.is_empty() {
             self.unchecked.remove(&Unchecked::GenerationNotSet);
             self.unchecked.remove(&Unchecked::DocumentNotSet);
+            self.unchecked.remove(&Unchecked::SharedCredentials);
             self.unchecked.remove(&Unchecked::OperationNotQueued);
         }
     }

@@ -3,11 +3,12 @@
 use portal_core::fault::relay::INJECTED_OPERATION;
 use protocol::hash::Sha256Hex;
 use protocol::id::OperationId;
+use protocol::internal::Params;
 use protocol::pbx::operation::{EventState, OperationEvents, OperationOffer, Step};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 
-use super::compare::difference;
+use super::compare::{difference, fingerprint};
 use super::secrets::{DecryptedOffer, foreign_canary};
 use super::{Findings, Invariant, Recipient};
 
@@ -35,6 +36,8 @@ pub(super) struct SentEvent {
     pub(super) sequence: u64,
     pub(super) step: Option<Step>,
     pub(super) state: EventState,
+    /// The [`text_fingerprint`]s of [`TEXT_FIELDS`]; none if the agent sent the event with different texts.
+    pub(super) texts: Option<[u64; 2]>,
 }
 
 impl Receipt {
@@ -143,18 +146,22 @@ impl OperationHistory {
                 sequence: event.sequence,
                 step: event.step,
                 state: event.state,
+                texts: Some(
+                    [json!(event.message), json!(event.log_tail)].map(|it| text_fingerprint(&it)),
+                ),
             };
             let result = event.result.as_ref().filter(|_| event.is_final());
             let result = result.and_then(|raw| serde_json::from_str(raw.get()).ok());
             let result = result.map(|result| condense(result).to_string());
             match receipt
                 .events
-                .iter()
+                .iter_mut()
                 .find(|it| it.sequence == sent.sequence)
             {
                 Some(first) => {
-                    receipt.is_ambiguous |=
-                        *first != sent || (event.is_final() && receipt.result != result);
+                    first.texts.take_if(|it| Some(*it) != sent.texts);
+                    receipt.is_ambiguous |= (first.step, first.state) != (sent.step, sent.state)
+                        || (event.is_final() && receipt.result != result);
                 }
                 None => {
                     receipt.events.push(sent);
@@ -203,4 +210,36 @@ pub(super) fn condense(value: Value) -> Value {
         }
         other => other,
     }
+}
+
+/// The fields of an event that hold free text.
+pub(crate) const TEXT_FIELDS: [&str; 2] = ["message", "log_tail"];
+
+/// The fingerprint of a string or of a list of lines. Null counts as empty.
+pub(crate) fn text_fingerprint(value: &Value) -> u64 {
+    let lines = value
+        .as_array()
+        .map_or(std::slice::from_ref(value), Vec::as_slice);
+    let lines: Vec<_> = lines.iter().filter_map(Value::as_str).collect();
+    fingerprint(&lines.join("\n").replace('\0', "\u{fffd}"))
+}
+
+/// A parameter that `offer` adds to `request`, and that makes an agent act differently.
+pub(crate) fn added_parameter(request: &Value, offer: &Value) -> Option<String> {
+    let parse = |params: &Map<String, Value>| {
+        let offer =
+            json!({"id": "op", "kind": offer["kind"], "target": offer["target"], "params": params});
+        Params::of(&serde_json::from_str(&offer.to_string()).ok()?).ok()
+    };
+    let params = offer["params"].as_object()?;
+    // Only the portal knows the token's hash, which adds a safeguard to a restore.
+    let mut added = params
+        .keys()
+        .filter(|name| request["params"][name].is_null() && *name != "token_hash");
+    let name = added.find(|name| {
+        let mut without = params.clone();
+        without.remove(*name);
+        parse(&without).is_some_and(|it| Some(it) != parse(params))
+    })?;
+    Some(format!("params.{name} was added, which changes its effect"))
 }

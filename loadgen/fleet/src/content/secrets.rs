@@ -35,6 +35,8 @@ pub(super) struct DecryptedDocument {
     /// The fields that the protocol defines, with secrets as plain text.
     pub(super) content: Value,
     pub(super) secrets: Secrets,
+    /// The secrets in fields that the protocol does not define.
+    pub(super) extra_secrets: Secrets,
 }
 
 pub(super) struct DecryptedOffer {
@@ -83,8 +85,15 @@ impl DecryptedContent {
 fn document(raw: &RawJson, opener: Opener<'_>) -> Option<DecryptedDocument> {
     let desired = DesiredState::read(raw).ok()?;
     let mut content = json!(desired);
+    let secrets = unseal(&mut content, opener);
+    let mut extra_secrets = Secrets::new();
+    if raw.get().matches("\"sealed\"").count() > secrets.len() {
+        extra_secrets = unseal(&mut serde_json::from_str(raw.get()).ok()?, opener);
+        extra_secrets.retain(|it| !secrets.contains(it));
+    }
     Some(DecryptedDocument {
-        secrets: unseal(&mut content, opener),
+        secrets,
+        extra_secrets,
         raw: raw.clone(),
         generation: desired.generation,
         content,

@@ -5,6 +5,8 @@ use scenario::DocumentSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::removals::secret_options;
+
 /// The secrets that differ between clusters, unless the scenario spells them out.
 const CANARIES: [&str; 3] = [
     "/secrets/hcloud_token",
@@ -30,6 +32,10 @@ impl Template {
             document: serde_json::to_value(document).expect("a document has only string keys"),
             number: document.has_default_secrets().then_some(number),
         }
+    }
+
+    pub(super) fn has_secret_option(&self, secret: &Value) -> bool {
+        secret_options(&self.document).any(|(_, it)| it == secret)
     }
 
     pub(super) fn is_per_cluster(&self) -> bool {
@@ -66,4 +72,14 @@ pub(super) fn canary_owner(secret: &str) -> Option<ClusterId> {
     let (number, cluster) = suffix.split_once('.')?;
     let is_default = ["hcloud-token", "s3-access-key", "s3-secret-key"].contains(&name);
     (is_default && number.parse::<u64>().is_ok()).then(|| cluster.parse().ok())?
+}
+
+/// The owner of the first default secret anywhere in `text`.
+pub(super) fn canary_in(text: &str) -> Option<ClusterId> {
+    text.match_indices(CANARY_PREFIX).find_map(|(start, _)| {
+        let word = text[start..]
+            .split(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c))
+            .next()?;
+        canary_owner(word.trim_end_matches('.'))
+    })
 }

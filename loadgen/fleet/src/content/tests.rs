@@ -488,3 +488,70 @@ fn operation_must_not_be_offered_after_final_acknowledgement() {
         assert_eq!(fleet.violations(), [expected][..accepted as usize - 1]);
     }
 }
+
+#[test]
+fn disabled_addon_may_be_omitted() {
+    let mut fleet = Fleet::new();
+    let mut document = fleet.set(1, "addons = [{ name = 'dns', enabled = false }]");
+    document["addons"] = json!([]);
+    fleet.receive(0, 1, document);
+    assert_eq!(fleet.violations(), [""; 0]);
+}
+
+#[test]
+fn addon_secret_of_another_population_is_a_violation() {
+    let mut fleet = Fleet::new();
+    let mut document = fleet.set(1, "");
+    let other = fleet.template("addons = [{ name = 'dns', secret_options = { key = 'k' } }]");
+    fleet.0.add_template(&other);
+    document["addons"] = other.for_cluster(&"b".parse().unwrap())["addons"].take();
+    fleet.receive(0, 1, document);
+    assert_eq!(
+        fleet.violations(),
+        [
+            "19 a1 of cluster a: generation 1: addons.dns.secret_options.key was set only for other clusters"
+        ]
+    );
+}
+
+#[test]
+fn foreign_secret_in_an_extra_field_is_found_sealed_or_in_clear() {
+    let mut fleet = Fleet::new();
+    let mut document = fleet.set(1, "");
+    document["extra"] = seal(&json!("canary-hcloud-token.1.b"));
+    fleet
+        .0
+        .search_later(0, json!({"debug": ["é canary-hcloud-token.1.b."]}));
+    fleet.receive(0, 1, document);
+    assert_eq!(
+        fleet.violations(),
+        [
+            "14 a1 of cluster a: generation 1: extra belongs to cluster b",
+            "19 a1 of cluster a: debug[0] has a secret of cluster b in clear text"
+        ]
+    );
+}
+
+#[test]
+fn join_token_is_the_same_in_both_formats() {
+    let of = |token: &str| join_tokens(&vec![("k3s.token".to_owned(), Some(token.to_owned()))]);
+    assert_eq!(of("K10abcd::server:password"), of("password"));
+    assert_ne!(of("K10abcd::server:other"), of("password"));
+}
+
+#[test]
+fn added_parameter_counts_only_if_it_changes_the_effect() {
+    let drain = |params| json!({"kind": "node.drain", "target": "n", "params": params});
+    for (name, value, counts) in [
+        ("force", true, true),
+        ("dry_run", true, true),
+        ("force", false, false),
+        ("audited", true, false),
+    ] {
+        let added = added_parameter(
+            &drain(json!({"node": "n"})),
+            &drain(json!({"node": "n", name: value})),
+        );
+        assert_eq!(added.is_some(), counts, "{name} = {value}");
+    }
+}

@@ -162,7 +162,7 @@ impl PopulationContext {
 
     /// The node's transport. For a loopback portal, each node has its own source address.
     fn transport_for(&self, spec: &AgentSpec) -> Transport {
-        match self.transport.base().is_loopback() {
+        match self.transport.base().is_loopback() && crate::usage::has_loopback_range() {
             true => self.transport.with_source_address(self.kind.address(spec)),
             false => self.transport.clone(),
         }

@@ -7,15 +7,16 @@ use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation, OperationId};
+use protocol::pbx::release::Manifest;
 use protocol::time::Timestamp;
 use record::Micros;
 use scenario::internal::Injection;
 
 use super::shard::{
-    ClearAtNodes, CountInjections, CutPower, DocumentsSet, ExpectContent, ExpectRevocation,
-    Identify, InjectAtNodes, Shard, SitesDescribed, SkipDocument, UpdateRelay,
+    ClearAtNodes, ConfirmRevocation, CountInjections, CutPower, DocumentsSet, ExpectContent,
+    ExpectRevocation, Identify, InjectAtNodes, Shard, SitesDescribed, SkipDocument, UpdateRelay,
 };
-use crate::content::Template;
+use crate::content::{CheckResults, Invariant, Template, Unchecked, difference, release_summary};
 use crate::target::control::{
     ControlError, ControlResult, DescribeSites, Lookup, NewOperation, PortalControl, Publish,
     SetClusterDocuments,
@@ -37,19 +38,59 @@ pub(super) struct Backend<'a, P> {
 /// One shard's access to an external target.
 pub(super) struct External {
     control: Option<Arc<ControlClient>>,
-    /// All shards share the target, so only the first one publishes releases.
-    publishes: bool,
+    /// All shards share the target, so only the first one publishes releases and restarts it.
+    is_first: bool,
     /// The highest release floor that this run has published.
     floor: u64,
+    /// The releases of which the portal kept its own version.
+    not_replaced: Vec<Manifest>,
 }
 
 impl External {
     pub(super) fn new(control: Option<Arc<ControlClient>>, shard: usize) -> Self {
         Self {
             control,
-            publishes: shard == 0,
+            is_first: shard == 0,
+            not_replaced: Vec::new(),
             floor: portal_core::first_release().floor,
         }
+    }
+
+    /// Describes each release that agents received in place of the scenario's.
+    pub(super) fn release_conflicts(&self, results: &CheckResults) -> Vec<String> {
+        let conflict = |wanted: &Manifest| {
+            let change = difference(
+                &release_summary(wanted),
+                results.releases.get(&wanted.version)?,
+            )?;
+            Some(format!(
+                "the portal already has a different release {} ({change}); delete it, or use another version",
+                wanted.version
+            ))
+        };
+        self.not_replaced.iter().filter_map(conflict).collect()
+    }
+
+    pub(super) async fn check_reports(&self, results: &mut CheckResults) {
+        let Some(control) = &self.control else {
+            return;
+        };
+        let stored = control
+            .last_reports(results.reports.iter().map(|it| &it.id))
+            .await;
+        for (sent, stored) in results.reports.iter().zip(stored) {
+            match stored {
+                Ok(Some(stored)) => results
+                    .findings
+                    .check(Invariant::Stored, sent.violation(&stored)),
+                Ok(None) => {}
+                Err(_) => results.findings.unchecked(Unchecked::ReportsNotShown),
+            }
+        }
+    }
+
+    pub(super) async fn clean_up(&self) -> Option<String> {
+        self.control.as_ref()?.clean_up().await
     }
 
     fn control(&self) -> &ControlClient {
@@ -100,6 +141,13 @@ impl<P> FleetControl for Backend<'_, P> {
     ) -> Result<Vec<AgentId>, WorkerLost> {
         self.agents
             .request(ExpectRevocation(Identify { agents }))
+            .await
+    }
+
+    async fn confirm_revocation(&mut self, identities: Vec<AgentId>) -> Result<(), WorkerLost> {
+        let (at, _) = self.now();
+        self.agents
+            .run(ConfirmRevocation(identities.into_iter().collect(), at))
             .await
     }
 
@@ -244,8 +292,15 @@ impl PortalControl for Backend<'_, External> {
             .agents
             .request(UpdateRelay::Publish(Box::new(release)))
             .await?;
-        Ok(match self.portal.publishes {
-            true => self.portal.control().publish(&manifest).await,
+        Ok(match self.portal.is_first {
+            true => {
+                let is_new = self.portal.control().publish(&manifest).await;
+                is_new.map(|is_new| {
+                    self.portal
+                        .not_replaced
+                        .extend((!is_new).then_some(manifest));
+                })
+            }
             false => at_relay,
         })
     }
@@ -257,9 +312,10 @@ impl PortalControl for Backend<'_, External> {
     }
 
     async fn restart(&mut self, _: bool) -> Result<ControlResult, WorkerLost> {
-        Ok(Err(ControlError::external(
-            "an external target cannot be restarted",
-        )))
+        Ok(match self.portal.is_first {
+            true => self.portal.control().restart().await,
+            false => Ok(()),
+        })
     }
 
     async fn inject(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {

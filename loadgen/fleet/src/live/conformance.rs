@@ -10,11 +10,14 @@ mod enrollment;
 mod http_rules;
 mod message;
 mod operations;
+mod owners;
 pub mod probe;
+mod revocation;
 mod rotation;
 mod session;
 mod signatures;
 mod state;
+mod text;
 
 use record::{Decision, Exit};
 use serde::Serialize;
@@ -75,9 +78,12 @@ pub fn cases() -> Vec<&'static Case> {
     let mut cases: Vec<_> = [
         enrollment::CASES,
         state::CASES,
+        revocation::CASES,
         operations::CASES,
         rotation::CASES,
         content::CASES,
+        owners::CASES,
+        text::CASES,
         concurrency::CASES,
         http_rules::CASES,
         signatures::CASES,
@@ -127,6 +133,10 @@ fn ensure(condition: bool, expected: impl ToString, received: impl ToString) -> 
     } else {
         Err(failed(expected, received))
     }
+}
+
+fn ensure_none(expected: &str, violation: Option<String>) -> Check {
+    violation.map_or(Ok(()), |it| Err(failed(expected, it)))
 }
 
 /// Marks a step as preparation: its failure is the subject of another case.

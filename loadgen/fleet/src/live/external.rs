@@ -263,12 +263,8 @@ impl ValidatedTarget {
             within,
         )
         .await?;
-        let control = self.open_control(scenario)?;
-        let declared = match &control {
-            Some(control) => control.capabilities().await.map_err(preflight_failed)?,
-            None => None,
-        };
-        let unavailable = unavailable(&self.address, control.is_some(), declared.as_deref());
+        let control = self.open_control(scenario).await?;
+        let unavailable = unavailable(&self.address, control.as_ref(), scenario);
         Ok((control, unavailable))
     }
 
@@ -316,7 +312,10 @@ impl ValidatedTarget {
         })
     }
 
-    fn open_control(&mut self, scenario: &Scenario) -> Result<Option<ControlClient>, NotStarted> {
+    async fn open_control(
+        &mut self,
+        scenario: &Scenario,
+    ) -> Result<Option<ControlClient>, NotStarted> {
         let Some((source, headers)) = self.control.take() else {
             return Ok(None);
         };
@@ -325,23 +324,33 @@ impl ValidatedTarget {
         secrets.extend(values.flat_map(str::split_whitespace).map(str::to_owned));
         let adapter = Adapter::open(&source, headers, &self.client)
             .map_err(|error| preflight_failed(format!("--control: {error}")))?;
-        Ok(Some(ControlClient { adapter, secrets }))
+        ControlClient::connect(adapter, secrets)
+            .await
+            .map(Some)
+            .map_err(preflight_failed)
     }
 }
 
-/// The capabilities that the target lacks. An adapter that declares nothing is assumed to implement every call.
+/// The capabilities that the target lacks.
 fn unavailable(
     address: &TargetAddress,
-    has_control: bool,
-    declared: Option<&[Capability]>,
+    control: Option<&ControlClient>,
+    scenario: &Scenario,
 ) -> Unavailable {
-    let remedy = |capability: Capability| {
-        match capability {
-Capability::Restart => Some("only the embedded portal can be restarted or reset; use the `refuse` fault for an outage".to_owned()),
-Capability::ReleaseKey => (!address.is_manager && address.release_keys.is_empty()).then(|| "needs --release-key".to_owned()),
-_ if !has_control => Some("needs --control".to_owned()),
-_ => declared.filter(|it| !it.contains(&capability)).map(|_| format!("needs the `{capability}` capability in the control adapter")),
-}
+    const NO_RESET: &str = "only the embedded portal can be reset or restarted without its data";
+    let loses_data = scenario.timeline.iter().any(|it| {
+        matches!(
+            it.action,
+            Action::ResetPortal | Action::RestartPortal { with_data: false }
+        )
+    });
+    let remedy = |capability: Capability| match (capability, control) {
+        (Capability::Restart, _) if loses_data => Some(NO_RESET.to_owned()),
+        (Capability::ReleaseKey, _) => (!address.is_manager && address.release_keys.is_empty())
+            .then(|| "needs --release-key".to_owned()),
+        (_, None) => Some("needs --control".to_owned()),
+        (_, Some(control)) => (!control.has(capability))
+            .then(|| format!("needs the `{capability}` capability in the control adapter")),
     };
     Capability::all()
         .iter()
@@ -362,7 +371,7 @@ pub fn run_id() -> String {
 /// Describes a failure, with a hint if it is a TLS error.
 fn describe_failure(failure: &Failure) -> String {
     match failure {
-        Failure::Tls(_) => format!(
+        Failure::Tls(error) if error.kind() != std::io::ErrorKind::Unsupported => format!(
             "{failure}; it must speak TLS with a trusted certificate; name a private CA or a self-signed certificate with \
              --ca-file (SSL_CERT_FILE also takes a CA), and a client certificate with --client-cert"
         ),

@@ -33,7 +33,7 @@ use crate::plan::preflight::{self, Requirements, Split, fit_scenario};
 use crate::plan::preflight_failed;
 use crate::plan::secrets::canaries;
 pub use crate::target::external::adapter::ControlSource;
-use crate::usage::{ThreadGroup, check_thread_capacity, runtime_threads};
+use crate::usage::{ThreadGroup, check_thread_capacity, has_loopback_range, runtime_threads};
 
 pub use crate::deprecated::in_run::*;
 pub use crate::deprecated::scenario::{prepare, prepare_with};
@@ -71,9 +71,10 @@ pub(super) fn prepare_part(
     processes: Option<&dyn ProcessSetup>,
 ) -> Result<PreparedRun, NotStarted> {
     let ranges = split(&scenario.populations, part.index, part.count);
+    let is_loopback = target.as_ref().is_none_or(|target| target.is_loopback);
     let requirements = Requirements {
         embedded: target.is_none(),
-        loopback: target.as_ref().is_none_or(|target| target.is_loopback),
+        loopback: is_loopback && has_loopback_range(),
         split: match &options.shards {
             None => Split::Never,
             Some(Sharding { count, .. }) => count.map_or(Split::AsNeeded, Split::Into),
@@ -91,6 +92,9 @@ pub(super) fn prepare_part(
         .build()
         .map_err(preflight_failed)?;
     let mut messages = resources.told.clone();
+    if is_loopback && !has_loopback_range() {
+        messages.push("all agents connect from 127.0.0.1, so limits and faults by address apply to them together".to_owned());
+    }
     let scenario = Arc::new(scenario);
     let assembly = Assembly {
         part,

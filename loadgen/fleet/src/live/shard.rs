@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use self::capacity::{CloseWindow, OpenWindow, Resize, StartPaused, UnfinishedRequests};
-pub(super) use self::content::{CollectContent, ExpectContent};
+pub(super) use self::content::{CollectContent, ConfirmRevocation, ExpectContent};
 pub use self::external::{UpdateRelay, UseExternal};
 pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
 pub(super) use self::progress::ShowWithVersions;
@@ -134,6 +134,7 @@ impl Worker for Shard {
     async fn run_internal(&mut self, name: &str, arguments: Value) -> serde_json::Result<String> {
         match name {
             ExpectContent::NAME => ExpectContent::run_json(arguments, self).await,
+            ConfirmRevocation::NAME => ConfirmRevocation::run_json(arguments, self).await,
             CollectContent::NAME => CollectContent::run_json(arguments, self).await,
             SkipDocument::NAME => SkipDocument::run_json(arguments, self).await,
             AttachHistories::NAME => AttachHistories::run_json(arguments, self).await,

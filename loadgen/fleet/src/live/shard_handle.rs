@@ -3,6 +3,7 @@
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use record::internal::Details;
+use record::timeline::Capability;
 use record::{Micros, PortalCounters};
 use scenario::internal::{Action, Scenario};
 
@@ -94,24 +95,34 @@ impl ShardHandle {
         Ok(agents.into_iter().chain(portal).collect())
     }
 
-    /// Its final metrics, and the errors of operation lookups that failed.
+    /// Its final metrics, and the control errors that show only at the end.
     pub(super) async fn report(
         &mut self,
         scenario: &Scenario,
         at: Micros,
         clock: SystemClock,
-    ) -> Result<(PartReport, Vec<String>), WorkerLost> {
+    ) -> Result<(PartReport, Vec<(Capability, String)>), WorkerLost> {
         let Self {
             agents,
             target,
             interpreter,
         } = self;
-        let view = AgentView {
+        let mut view = AgentView {
             accepted: agents.request(Taken).await?,
             active: agents.request(ActiveOperations(at)).await?,
             at,
             content: agents.run(CollectContent).await?,
         };
+        let mut late_errors = Vec::new();
+        if let Target::External(portal) = target {
+            portal.check_reports(&mut view.content).await;
+            late_errors.extend(
+                portal
+                    .release_conflicts(&view.content)
+                    .into_iter()
+                    .map(|it| (Capability::Release, it)),
+            );
+        }
         let OperationSummary {
             fleet: mut operations,
             finals,
@@ -169,7 +180,7 @@ impl ShardHandle {
             let is_known = |name: &String| rules.iter().any(|it| it.rule.name == *name);
             content.discard(&match counters.struck.keys().all(is_known) {
                 true => violated_by_faults(scenario),
-                false => Invariant::ALL.to_vec(),
+                false => Invariant::OF_RESPONSES.to_vec(),
             });
             report.portal = Some(counters);
             report.portal_cpu_us = Some(portal.request(CpuTime).await?);
@@ -177,7 +188,8 @@ impl ShardHandle {
         report.shard.referees.extend(content.reports());
         report.notes.extend(content.notes());
         report.unchecked_content = content.has_unchecked();
-        Ok((report, errors))
+        late_errors.extend(errors.into_iter().map(|it| (Capability::Operation, it)));
+        Ok((report, late_errors))
     }
 }
 

@@ -34,7 +34,7 @@ use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId};
 use protocol::pbx::operation::OperationKind;
 use record::agents::{AgentLog, AgentName};
 use record::fleet::{Fleet, OperationEnd, Recovery};
-use record::internal::Traffic;
+use record::internal::{RequestLog, RequestTrace, Traffic};
 use record::label::ByLabel;
 use record::micros::Window;
 use record::offenders::{Offenders, ViolationRule};
@@ -74,6 +74,9 @@ pub struct MetricsCollector {
     /// The time before which no wait for a document counts.
     convergence_from: Micros,
     pub(crate) traffic: Traffic,
+    /// The IDs of the requests in flight, by agent.
+    pub(crate) traces: BTreeMap<usize, RequestTrace>,
+    pub(crate) request_log: RequestLog,
     /// Shared, so that the copy for the final report does not double their memory.
     histories: Arc<Histories>,
     /// The index and the formatted history of the agent that the dashboard follows.
@@ -136,6 +139,8 @@ impl MetricsCollector {
             window,
             convergence_from: Micros::ZERO,
             traffic: Traffic::default(),
+            traces: BTreeMap::new(),
+            request_log: RequestLog::default(),
             histories: Arc::default(),
             followed: None,
         }
@@ -206,6 +211,8 @@ impl MetricsCollector {
             window: self.window,
             convergence_from: self.convergence_from,
             traffic: self.traffic.clone(),
+            traces: BTreeMap::new(),
+            request_log: RequestLog::default(),
             histories: Arc::default(),
             followed: None,
             scope: self.scope.clone(),

@@ -12,6 +12,7 @@ use protocol::checkin;
 use protocol::dialect::Dialect;
 use protocol::endpoint::{self, Endpoint, Route};
 use protocol::hash::Sha256Hex;
+use protocol::internal::HeaderField;
 use protocol::json::{self, JsonError};
 use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody, read_reply};
 use protocol::pbx::sync::SyncReport;
@@ -53,9 +54,12 @@ impl Exchange {
             ended: ended - origin,
             request: route.and_then(|route| read_request(route, &messages.body, dialect)),
             digest: Sha256Hex::of(&[entry.target.as_bytes(), &messages.body].concat()),
-            signed_at: header(dialect.header_timestamp())
+            signed_at: dialect
+                .header_field(HeaderField::Timestamp, header)
                 .and_then(|it| Some(dialect.parse_timestamp(it)?.0)),
-            signature: header(dialect.header_signature()).map(str::to_owned),
+            signature: dialect
+                .header_field(HeaderField::Signature, header)
+                .map(str::to_owned),
             outcome: Outcome::Aborted,
             reply: None,
             manager_reply: None,

@@ -7,3 +7,4 @@ pub(crate) mod adapter;
 pub(crate) mod calls;
 mod inspector;
 pub(crate) mod interceptor;
+pub(crate) mod request_ids;

@@ -47,6 +47,9 @@ pub(crate) trait FleetControl {
         &mut self,
         agents: Vec<Vec<u64>>,
     ) -> Result<Vec<AgentId>, WorkerLost>;
+    /// From now on, the portal must reject these agents.
+    async fn confirm_revocation(&mut self, identities: Vec<AgentId>) -> Result<(), WorkerLost>;
+
     /// Returns how many of the agents had started.
     async fn cut_power(
         &mut self,
@@ -214,7 +217,11 @@ impl Interpreter {
                 step.targets = pbx.map(|(_, it)| it.len() as u64).sum();
                 let identities = backend.expect_revocation(agents).await?;
                 step.reached(identities.len() as u64, "enrolled");
-                step.failures.extend(backend.revoke(identities).await?);
+                let failures = backend.revoke(identities.clone()).await?;
+                if failures.is_empty() {
+                    backend.confirm_revocation(identities).await?;
+                }
+                step.failures.extend(failures);
             }
             Action::Crash {
                 share,

@@ -13,6 +13,7 @@ use portal_core::{
 };
 use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
+use protocol::internal::HeaderValues;
 use protocol::json;
 use protocol::pbx::cache::{LastReport, ReplyReader};
 use protocol::pbx::call::{Reply, Request};
@@ -95,25 +96,28 @@ impl Wire {
             }
             if let Some(stamp) = stamp {
                 let timestamp = dialect.format_timestamp(stamp.at);
-                let signed = dialect.signed_bytes(&SignedRequest {
+                let parts = SignedRequest {
                     method,
                     path: &path,
                     agent_id: stamp.agent.as_str(),
                     timestamp: &timestamp,
                     body: &body,
-                });
+                };
+                let extras = &dialect.signature_extras(&parts, &stamp.key.signing);
+                let signed = dialect.signed_bytes_with(&parts, extras);
                 let signature = host.sign(&stamp.key, &signed).ok_or_else(missing_key)?;
-                headers.extend([
-                    (
-                        dialect.header_agent_id().to_owned(),
-                        stamp.agent.to_string(),
-                    ),
-                    (dialect.header_timestamp().to_owned(), timestamp),
-                    (
-                        dialect.header_signature().to_owned(),
-                        dialect.format_signature(&signature),
-                    ),
-                ]);
+                let values = HeaderValues {
+                    agent_id: parts.agent_id,
+                    timestamp: &timestamp,
+                    signature: &dialect.format_signature(&signature),
+                    extras,
+                };
+                headers.extend(
+                    dialect
+                        .signature_headers()
+                        .iter()
+                        .map(|it| (it.name().to_owned(), it.write(values).into_owned())),
+                );
             }
             return Ok(WireRequest::Signed {
                 method,

@@ -1,21 +1,23 @@
 //! Cases for the content of documents, manifests and operations, and for the events and results
 //! that the portal stores.
 
+use protocol::pbx::operation::OperationKind;
 use protocol::verified::SignedManifest;
 use record::fleet::OperationEnd;
 use record::timeline::Capability;
+use scenario::DocumentSpec;
 use serde_json::{Value, json};
 
 use super::Basis::{Project, Public};
-use super::message::{Keys, Request};
+use super::message::Request;
 use super::operations::{ensure_offer, event, queue, request, start_operation};
 use super::session::Agent;
-use super::state::{manifest_request, put_document, received_document};
-use super::{Case, Check, Session, ensure, failed, precondition, untested};
-use crate::content::{difference, foreign_canary, unseal};
-
-/// Enough syncs to reach each of a few replicas.
-const SYNCS: usize = 6;
+use super::state::{
+    manifest_request, put_document, put_edited_document, received_document, sync_until,
+};
+use super::{Case, Check, Session, ensure, ensure_none, failed, precondition, untested};
+use crate::content::{added_parameter, difference, foreign_canary, leftover};
+use crate::target::control::NewOperation;
 
 pub(super) const CASES: &[Case] = &[
     Case {
@@ -36,7 +38,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "SYNC-4",
         summary: "a new generation has the new content and secrets",
         check: |portal| {
-            let (agent, _) = with_document(portal)?;
+            let agent = with_document(portal)?;
             let sent = put_document(portal, &agent, 8)?;
             ensure_receives(portal, &agent, &sent)
         },
@@ -76,18 +78,79 @@ pub(super) const CASES: &[Case] = &[
         rule: "SYNC-7",
         summary: "an agent never gets a lower generation than before",
         check: |portal| {
-            let (agent, mut highest) = with_document(portal)?;
-            put_document(portal, &agent, 8)?;
-            for _ in 0..SYNCS {
-                let generation = received_document(portal, &agent)?["generation"].take();
+            let agent = with_document(portal)?;
+            let sent = put_document(portal, &agent, 8)?;
+            let mut highest = received_document(portal, &agent, &sent)?["generation"].take();
+            portal.on_every_instance(|portal| {
+                let generation =
+                    sync_until(portal, &agent, &Value::Null)?["desired"]["generation"].take();
                 ensure(
                     generation.as_u64() >= highest.as_u64(),
                     format!("generation {highest} or higher"),
                     format!("generation {generation}"),
                 )?;
                 highest = generation;
+                Ok(())
+            })
+        },
+    },
+    Case {
+        id: "document-removal",
+        basis: Public,
+        rule: "SYNC-4",
+        summary: "a removed option or add-on is gone",
+        check: |portal| {
+            portal.needs(Capability::Document)?;
+            let agent = portal.new_agent()?;
+            let first = put_edited_document(portal, &agent, 7, |it| {
+                it.addons[0]
+                    .options
+                    .insert("email".to_owned(), json!("removed@example.com"));
+            })?;
+            precondition(
+                "the first document",
+                ensure_receives(portal, &agent, &first),
+            )?;
+            let removals: [fn(&mut DocumentSpec); 2] = [
+                |it| it.addons[0].secret_options.clear(),
+                |it| it.addons.clear(),
+            ];
+            for (retention, remove) in (8..).zip(removals) {
+                let sent = put_edited_document(portal, &agent, retention, remove)?;
+                let received = decrypt(&agent, received_document(portal, &agent, &sent)?)?;
+                ensure_none(
+                    "a document without the removed values",
+                    leftover(&first, &sent, &received),
+                )?;
             }
             Ok(())
+        },
+    },
+    Case {
+        id: "operation-added",
+        basis: Project,
+        rule: "OPS-9",
+        summary: "an operation gains no parameter that changes its effect",
+        check: |portal| {
+            portal.needs(Capability::Operation)?;
+            let agent = portal.new_agent()?;
+            let drain = NewOperation {
+                kind: OperationKind::NodeDrain,
+                params: [("node".to_owned(), json!(agent.node.token.node_name))]
+                    .into_iter()
+                    .collect(),
+                ..request(portal, &agent)
+            };
+            let sent = drain.body();
+            let id = portal.control(async |it| it.post_operations(vec![drain]).await.remove(0))?;
+            precondition(
+                "receiving the operation",
+                ensure_offer(portal, &agent, Some(&id)),
+            )?;
+            ensure_none(
+                "the drain as queued",
+                added_parameter(&sent, &portal.sync(&agent)?.json["operation"]),
+            )
         },
     },
     Case {
@@ -180,16 +243,15 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 fn ensure_same(description: &str, expected: &Value, actual: &Value) -> Check {
-    difference(expected, actual).map_or(Ok(()), |change| Err(failed(description, change)))
+    ensure_none(description, difference(expected, actual))
 }
 
 /// `message` with its secrets as plain text. Fails if one of them was set for another cluster.
 fn decrypt(agent: &Agent, mut message: Value) -> Check<Value> {
-    let (keys, cluster): (Keys, _) = (agent.node.keys, &agent.node.token.cluster_id);
-    let secrets = unseal(&mut message, &mut |sealed| {
-        let open = |it| keys.sealing().open(it).ok().map(Into::into);
-        sealed.iter().map(open).collect()
-    });
+    let (secrets, cluster) = (
+        agent.node.keys.unseal(&mut message),
+        &agent.node.token.cluster_id,
+    );
     if let Some((field, _)) = secrets.iter().find(|(_, text)| text.is_none()) {
         return Err(untested(format!(
             "{field} is not sealed to the agent's key"
@@ -205,7 +267,7 @@ fn decrypt(agent: &Agent, mut message: Value) -> Check<Value> {
 }
 
 fn ensure_receives(portal: &mut Session, agent: &Agent, sent: &Value) -> Check {
-    let received = decrypt(agent, received_document(portal, agent)?)?;
+    let received = decrypt(agent, received_document(portal, agent, sent)?)?;
     let cluster = &agent.node.token.cluster_id;
     ensure_same(
         &format!("the document set for cluster {cluster}"),
@@ -214,16 +276,16 @@ fn ensure_receives(portal: &mut Session, agent: &Agent, sent: &Value) -> Check {
     )
 }
 
-/// A new agent that has received a document, and that document's generation.
-fn with_document(portal: &mut Session) -> Check<(Agent, Value)> {
+/// A new agent that has received a document.
+fn with_document(portal: &mut Session) -> Check<Agent> {
     portal.needs(Capability::Document)?;
     let agent = portal.new_agent()?;
-    let mut sent = put_document(portal, &agent, 7)?;
+    let sent = put_document(portal, &agent, 7)?;
     precondition("the first document", ensure_receives(portal, &agent, &sent))?;
-    Ok((agent, sent["generation"].take()))
+    Ok(agent)
 }
 
-fn two_clusters(portal: &mut Session) -> Check<(Agent, Agent)> {
+pub(super) fn two_clusters(portal: &mut Session) -> Check<(Agent, Agent)> {
     let first = portal.new_agent()?;
     let second = in_another_cluster(portal, &first)?;
     Ok((first, second))

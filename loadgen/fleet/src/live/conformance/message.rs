@@ -5,6 +5,7 @@ use http::Method;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Endpoint, Route, route};
 use protocol::hash::Sha256Hex;
+use protocol::internal::SignatureExtras;
 use protocol::pbx::call::{Reply, read_reply};
 use protocol::seal::{Sealed, SealingSecretKey};
 use protocol::sign::SigningKey;
@@ -12,6 +13,7 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{Check, ensure, failed};
+use crate::content::{Secrets, unseal};
 
 /// The seed of a signing key and a sealing key.
 #[derive(Clone, Copy)]
@@ -29,6 +31,16 @@ impl Keys {
     /// An unrelated pair.
     pub(super) fn other(self) -> Self {
         Self(*Sha256Hex::of(&self.0).as_bytes())
+    }
+
+    /// Replaces each sealed value that this pair opens with its plain text.
+    pub(super) fn unseal(self, message: &mut Value) -> Secrets {
+        unseal(message, &mut |sealed| {
+            sealed
+                .iter()
+                .map(|it| self.sealing().open(it).ok().map(Into::into))
+                .collect()
+        })
     }
 
     /// Checks that the secrets at these JSON pointers open with this pair.
@@ -76,6 +88,7 @@ pub(super) struct Request {
     pub(super) agent_id: Option<String>,
     pub(super) timestamp: Option<String>,
     pub(super) signatures: Vec<String>,
+    pub(super) extras: SignatureExtras,
 }
 
 impl Request {
@@ -89,6 +102,7 @@ impl Request {
             agent_id: None,
             timestamp: None,
             signatures: Vec::new(),
+            extras: SignatureExtras::default(),
         }
     }
 
@@ -133,6 +147,10 @@ impl Response {
     /// For requirements that name no particular error.
     pub(super) fn rejected(&self) -> Check {
         self.expect((400..500).contains(&self.raw.status), "HTTP 4xx")
+    }
+
+    pub(super) fn unauthorized(&self) -> Check {
+        self.expect(self.raw.status == 401, "HTTP 401")
     }
 
     pub(super) fn error(&self, status: u16, code: &str) -> Check {

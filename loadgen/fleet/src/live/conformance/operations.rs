@@ -175,7 +175,12 @@ pub(super) fn queue(portal: &Session, agent: &Agent) -> Check<OperationId> {
 }
 
 pub(super) fn ensure_offer(portal: &mut Session, agent: &Agent, id: Option<&OperationId>) -> Check {
-    portal.sync(agent)?.field("/operation/id", &json!(id))
+    portal
+        .allowing_lag(
+            |it| it.sync(agent),
+            |it| id.is_none() || it.accepted().is_err() || it.json["operation"].is_object(),
+        )?
+        .field("/operation/id", &json!(id))
 }
 
 /// A new agent that has received an operation.
@@ -190,7 +195,7 @@ pub(super) fn start_operation(portal: &mut Session) -> Check<(Agent, OperationId
     Ok((agent, id))
 }
 
-fn sibling(portal: &mut Session, agent: &Agent) -> Check<Agent> {
+pub(super) fn sibling(portal: &mut Session, agent: &Agent) -> Check<Agent> {
     let node = portal.sibling()?;
     if node.token.cluster_id != agent.node.token.cluster_id {
         return Err(untested(

@@ -49,7 +49,10 @@ pub(super) const CASES: &[Case] = &[
                 super::state::document(portal, &agent),
             )?;
             let new = rotate(portal, &agent)?;
-            let response = portal.sync(&new)?;
+            let response = portal.allowing_lag(
+                |it| it.sync(&new),
+                |it| it.accepted().is_err() || it.json["desired"].is_object(),
+            )?;
             precondition("a sync with the new key", response.accepted())?;
             new.node.keys.open(&response.json["desired"], &SECRETS)
         },
@@ -72,9 +75,10 @@ pub(super) const CASES: &[Case] = &[
         summary: "the old key stops working once the new one is used",
         check: |portal| {
             let agent = portal.new_agent()?;
+            super::revocation::fill_caches(portal, &agent)?;
             let new = rotate(portal, &agent)?;
             precondition("a sync with the new key", portal.sync(&new)?.accepted())?;
-            portal.sync(&agent)?.error(401, "bad_signature")
+            portal.on_every_instance(|it| it.sync(&agent)?.error(401, "bad_signature"))
         },
     },
     Case {

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 
 use super::message::{Keys, Request, Response, canonical_route};
-use super::{Case, Check, Finding, failed, precondition, untested};
+use super::{Case, Check, Finding, ensure, failed, precondition, untested};
 use crate::live::external::{ValidatedTarget, run_id};
 use crate::live::options::{ExternalOptions, Options};
 use crate::plan::population::{AgentSeed, artifact_hash, first_release};
@@ -31,6 +31,11 @@ use crate::plan::secrets::redact;
 use crate::plan::{NotStarted, preflight_failed};
 use crate::target::control::ControlResult;
 use crate::target::external::calls::ControlClient;
+
+/// With three instances that are chosen at random, the chance to miss one is 1 in 5,600.
+const CONNECTIONS: usize = 24;
+/// How long a replica may lag behind a write.
+const LAG_SECONDS: usize = 15;
 
 /// A portal under test.
 pub struct Session {
@@ -171,6 +176,48 @@ impl Session {
         })
     }
 
+    /// Deletes the session's clusters if the adapter asks for that, and describes the outcome.
+    #[doc(hidden)]
+    pub fn clean_up(self) -> Option<String> {
+        self.runtime.block_on(self.control.as_ref()?.clean_up())
+    }
+
+    /// Repeats a step, so that it reaches each instance behind a load balancer. Every request opens a new connection.
+    pub(super) fn on_every_instance(&mut self, mut step: impl FnMut(&mut Self) -> Check) -> Check {
+        (0..CONNECTIONS).try_for_each(|passed| {
+            step(self).map_err(|finding| match finding {
+                Finding::Failed { expected, received } if passed > 0 => failed(
+                    expected,
+                    format!(
+                        "{received} on connection {}; do all instances share this state?",
+                        passed + 1
+                    ),
+                ),
+                other => other,
+            })
+        })
+    }
+
+    /// Repeats a read until `is_current` accepts it or a replica must have caught up, and returns the last result.
+    pub(super) fn allowing_lag<T>(
+        &mut self,
+        mut read: impl FnMut(&mut Self) -> Check<T>,
+        is_current: impl Fn(&T) -> bool,
+    ) -> Check<T> {
+        for _ in 0..LAG_SECONDS {
+            let value = read(self)?;
+            if is_current(&value) {
+                return Ok(value);
+            }
+            self.wait(1);
+        }
+        read(self)
+    }
+
+    pub(super) fn has_control(&self) -> bool {
+        self.control.is_some()
+    }
+
     pub(super) fn needs(&self, capability: Capability) -> Check {
         self.unavailable
             .get(&capability)
@@ -284,7 +331,11 @@ impl Session {
     /// Checks that the agent can sync. A rejection is meaningful only if the valid request is
     /// accepted.
     fn verify_sync(&mut self, agent: Agent) -> Check<Agent> {
-        precondition("a valid sync", self.sync(&agent)?.accepted()).map(|()| agent)
+        precondition(
+            "a valid sync",
+            self.sync(&agent).and_then(|it| it.accepted()),
+        )
+        .map(|()| agent)
     }
 
     pub(super) fn report(&mut self, agent: &Agent) -> Value {
@@ -316,8 +367,13 @@ impl Session {
 
     /// Signs with a clock that is `skew` seconds ahead. A repeated request gets the next second, so
     /// that it is not a replay.
-    pub(super) fn sign(&mut self, agent: &Agent, request: Request, skew: i64) -> Request {
+    pub(super) fn sign(&mut self, agent: &Agent, mut request: Request, skew: i64) -> Request {
         let at = UnixSeconds((self.now().unix_seconds() + skew).unsigned_abs());
+        let key = agent.node.keys.signing().public();
+        request.extras =
+            wire::with_parts(&self.dialect, &request, agent.id.as_str(), at, |parts| {
+                self.dialect.signature_extras(parts, &key)
+            });
         let bytes = wire::signed_bytes(&self.dialect, &request, agent.id.as_str(), at);
         let signature = agent.node.keys.signing().sign(&bytes).to_string();
         if !self.signatures.insert(signature.clone()) {
@@ -338,7 +394,16 @@ impl Session {
 
     pub(super) fn sync(&mut self, agent: &Agent) -> Check<Response> {
         let request = self.signed_sync(agent, 0);
-        self.send(&request)
+        let response = self.send(&request)?;
+        ensure(
+            response.code != "clock_skew",
+            "portal_time from the clock that checks signatures",
+            format!(
+                "clock_skew for a request signed at the enrollment's portal_time, which is {:+.0} s from this machine's clock; check its time zone",
+                self.offset_ms as f64 / 1e3
+            ),
+        )?;
+        Ok(response)
     }
 
     pub(super) fn call(&mut self, agent: &Agent, request: Request) -> Check<Response> {

@@ -75,6 +75,18 @@ pub(super) const CASES: &[Case] = &[
         },
     },
     Case {
+        id: "portal-time",
+        basis: Public,
+        rule: "SIGN-4",
+        summary: "portal_time is the clock that checks signatures",
+        check: |portal| {
+            let agent = portal.enrolled()?;
+            let response = portal.sync(&agent)?;
+            precondition("a valid sync", response.accepted())?;
+            ensure_portal_time(portal, &response)
+        },
+    },
+    Case {
         id: "skew-allowed",
         basis: Public,
         rule: "SIGN-4",
@@ -106,18 +118,7 @@ pub(super) const CASES: &[Case] = &[
         check: |portal| {
             let response = send_skewed_sync(portal, -3_600)?;
             precondition("provoking clock_skew", response.error(409, "clock_skew"))?;
-            let time = &response.json["portal_time"];
-            let is_close = Timestamp::deserialize(time)
-                .is_ok_and(|it| it.unix_seconds().abs_diff(portal.now().unix_seconds()) < 30);
-            ensure(
-                is_close,
-                format!(
-                    "{} near {}",
-                    portal.dialect.member_portal_time(),
-                    portal.now()
-                ),
-                time,
-            )
+            ensure_portal_time(portal, &response)
         },
     },
     Case {
@@ -245,11 +246,10 @@ fn accepted_sync(portal: &mut Session) -> Check<Request> {
     precondition("the first request", portal.send(&request)?.accepted()).map(|()| request)
 }
 
-/// Replays several times, because a load balancer may pick an instance with a cache of its own.
 fn replay(portal: &mut Session, after_seconds: u64) -> Check {
     let request = accepted_sync(portal)?;
     portal.wait(after_seconds);
-    (0..3).try_for_each(|_| portal.send(&request)?.error(400, "replayed"))
+    portal.on_every_instance(|portal| portal.send(&request)?.error(400, "replayed"))
 }
 
 /// Adds the order of the Ed25519 group to the signature's scalar. Lenient verifiers still accept it.
@@ -263,4 +263,19 @@ fn add_group_order(request: &mut Request) {
         (*byte, carry) = byte.carrying_add(term, carry);
     }
     request.signatures[0] = signature.to_string();
+}
+
+fn ensure_portal_time(portal: &Session, response: &Response) -> Check {
+    let time = &response.json["portal_time"];
+    let is_close = Timestamp::deserialize(time)
+        .is_ok_and(|it| it.unix_seconds().abs_diff(portal.now().unix_seconds()) < 30);
+    ensure(
+        is_close,
+        format!(
+            "{} near {}",
+            portal.dialect.member_portal_time(),
+            portal.now()
+        ),
+        time,
+    )
 }

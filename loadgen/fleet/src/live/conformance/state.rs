@@ -1,4 +1,4 @@
-//! Cases for syncs, documents, manifests and revocation.
+//! Cases for syncs, documents and manifests.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use protocol::id::ReleaseVersion;
 use protocol::pbx::sync::DesiredState;
 use protocol::verified::SignedManifest;
 use record::timeline::Capability;
+use scenario::DocumentSpec;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -92,45 +93,6 @@ pub(super) const CASES: &[Case] = &[
         },
     },
     Case {
-        id: "revoked",
-        basis: Public,
-        rule: "ANS-4",
-        summary: "a revoked agent gets 401",
-        check: |portal| {
-            let agent = revoked_agent(portal)?;
-            let status = portal.sync(&agent)?.raw.status;
-            ensure(status == 401, "HTTP 401", format!("HTTP {status}"))
-        },
-    },
-    Case {
-        id: "revoked-order",
-        basis: Project,
-        rule: "SIGN-6",
-        summary: "only a valid signature reveals a revocation",
-        check: |portal| {
-            let agent = revoked_agent(portal)?;
-            portal
-                .sync(&agent.with_other_keys())?
-                .error(401, "bad_signature")?;
-            portal.sync(&agent)?.error(401, "revoked")
-        },
-    },
-    Case {
-        id: "revoked-token",
-        basis: Project,
-        rule: "SIGN-6",
-        summary: "a revoked agent cannot enroll again",
-        check: |portal| {
-            let agent = revoked_agent(portal)?;
-            portal
-                .send(&Request::post(
-                    "/enroll",
-                    agent.with_other_keys().node.enrollment(),
-                ))?
-                .error(401, "token_used")
-        },
-    },
-    Case {
         id: "document-shape",
         basis: Project,
         rule: "WIRE-6",
@@ -188,16 +150,26 @@ pub(super) fn document(portal: &mut Session, agent: &Agent) -> Check<Value> {
 }
 
 fn set_document(portal: &mut Session, agent: &Agent, retention: u32) -> Check<Value> {
-    put_document(portal, agent, retention)?;
-    received_document(portal, agent)
+    let sent = put_document(portal, agent, retention)?;
+    received_document(portal, agent, &sent)
 }
 
 /// Sets the document of the agent's cluster. Returns it with its generation, and with its secrets as plain text.
 pub(super) fn put_document(portal: &Session, agent: &Agent, retention: u32) -> Check<Value> {
+    put_edited_document(portal, agent, retention, |_| {})
+}
+
+pub(super) fn put_edited_document(
+    portal: &Session,
+    agent: &Agent,
+    retention: u32,
+    edit: impl FnOnce(&mut DocumentSpec),
+) -> Check<Value> {
     let mut document =
         (portal.scenario.portal.document.clone()).expect("the conformance scenario has a document");
     document.release = manifest_request(portal, agent)?.0;
     document.host.snapshot_retention = retention;
+    edit(&mut document);
     let cluster = &agent.node.token.cluster_id;
     let request = SetClusterDocuments {
         clusters: vec![cluster.clone()],
@@ -209,10 +181,19 @@ pub(super) fn put_document(portal: &Session, agent: &Agent, retention: u32) -> C
     Ok(sent)
 }
 
-pub(super) fn received_document(portal: &mut Session, agent: &Agent) -> Check<Value> {
-    let response = portal.sync(agent)?;
-    response.accepted()?;
-    Some(response.json["desired"].clone())
+/// The first sync response that has the generation of `sent`, or the last one if none has it in time.
+pub(super) fn sync_until(portal: &mut Session, agent: &Agent, sent: &Value) -> Check<Value> {
+    let sync = |portal: &mut Session| {
+        let response = portal.sync(agent)?;
+        response.accepted().map(|()| response.json)
+    };
+    portal.allowing_lag(sync, |it| {
+        it["desired"]["generation"].as_u64() >= sent["generation"].as_u64()
+    })
+}
+
+pub(super) fn received_document(portal: &mut Session, agent: &Agent, sent: &Value) -> Check<Value> {
+    Some(sync_until(portal, agent, sent)?["desired"].take())
         .filter(Value::is_object)
         .ok_or_else(|| failed("the document in `desired`", "no document"))
 }
@@ -233,16 +214,4 @@ pub(super) fn manifest_request(
     };
     let request = Request::get(&format!("/releases/{release}/manifest"));
     Ok((release, request))
-}
-
-fn revoked_agent(portal: &mut Session) -> Check<Agent> {
-    portal.needs(Capability::Revoke)?;
-    let agent = portal.new_agent()?;
-    portal.control(async |it| {
-        it.revoke(vec![agent.id.clone()])
-            .await
-            .pop()
-            .map_or(Ok(()), Err)
-    })?;
-    Ok(agent)
 }

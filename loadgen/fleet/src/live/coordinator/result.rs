@@ -7,18 +7,18 @@ use protocol::time::Timestamp;
 use record::internal::RunResult;
 use record::result::{Generator, PopulationPart, RunInfo};
 use record::shard::ShardInfo;
-use record::timeline::StepStatus;
-use scenario::internal::Action;
+use record::timeline::{Capability, StepStatus};
 
 use super::{Coordinator, wall_time};
 use crate::live::options::Interrupt;
-use crate::live::shard_handle::ShardHandle;
+use crate::live::shard_handle::{ShardHandle, Target};
 use crate::metrics::report::{ResultMerger, run_info};
 use crate::usage::{self, ThreadGroup};
 
 impl Coordinator {
-    /// Marks the last operation step as failed, so that operations whose state is unknown neither pass nor fail.
-    fn note_failed_lookups(&mut self, errors: &[String]) {
+    /// Marks the last step that used a capability as failed, so that the expectations which depend on it neither pass nor fail.
+    fn note_late_errors(&mut self, capability: Capability, errors: &[(Capability, String)]) {
+        let errors: Vec<_> = errors.iter().filter(|it| it.0 == capability).collect();
         let steps = self
             .scenario
             .timeline
@@ -26,13 +26,35 @@ impl Coordinator {
             .zip(Arc::make_mut(&mut self.timeline));
         let last = steps
             .rev()
-            .find_map(|(entry, step)| match (&entry.action, &mut step.became) {
-                (Action::Operation(_), StepStatus::Done(outcome)) => Some(outcome),
+            .find_map(|(entry, step)| match &mut step.became {
+                StepStatus::Done(outcome) if entry.action.capability() == Some(capability) => {
+                    Some(outcome)
+                }
                 _ => None,
             });
-        if let (Some(outcome), Some(error)) = (last, errors.first()) {
+        if let (Some(outcome), Some((_, error))) = (last, errors.first()) {
             outcome.refused = (outcome.refused + errors.len() as u64).min(outcome.meant.max(1));
             outcome.why.insert(error.clone());
+        }
+    }
+
+    /// Removes the run's clusters from an external portal, unless `--identities` keeps their agents for another run.
+    async fn clean_up(&mut self) {
+        if self
+            .options
+            .portal
+            .as_ref()
+            .is_some_and(|it| it.identities.is_none())
+            && let Some(ShardHandle {
+                target: Target::External(portal),
+                ..
+            }) = self.shards.first()
+        {
+            self.notes.extend(tokio::select! {
+                biased;
+                Ok(_) = self.interrupted.wait_for(|it| *it == Interrupt::AtOnce) => None,
+                note = portal.clean_up() => note,
+            });
         }
     }
 
@@ -48,7 +70,9 @@ impl Coordinator {
             .broadcast(async |shard| shard.report(&scenario, until, clock).await)
             .await;
         let (parts, errors): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
-        self.note_failed_lookups(&errors.concat());
+        for capability in [Capability::Operation, Capability::Release] {
+            self.note_late_errors(capability, &errors.concat());
+        }
         let mut result = RunResult::new(
             self.run_info(started_at, ended_at),
             self.empty_populations(),
@@ -66,7 +90,10 @@ impl Coordinator {
             };
         }
         let portal_us = parts.iter().filter_map(|part| part.portal_cpu_us);
-        if let Some(cpu_us) = portal_us.reduce(|sum, cpu_us| sum + cpu_us) {
+        if let Some(cpu_us) = portal_us
+            .reduce(|sum, cpu_us| sum + cpu_us)
+            .filter(|it| *it > 0)
+        {
             let seconds = cpu_us as f64 / 1e6;
             self.notes.push(format!(
                 "the embedded portal used {seconds:.1} s of CPU time"
@@ -79,6 +106,7 @@ impl Coordinator {
             let warning = "this is a debug build; --release uses less CPU time";
             self.notes.push(warning.to_owned());
         }
+        self.clean_up().await;
         join_all(self.shards.drain(..).map(ShardHandle::end)).await;
         let shard = self.membership.as_ref().map(|membership| ShardInfo {
             id: membership.id,

@@ -1,8 +1,10 @@
 //! Commands for the content checks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use protocol::id::Generation;
+use protocol::id::{AgentId, Generation};
+use record::Micros;
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
@@ -48,8 +50,25 @@ impl InternalCommand<Shard> for CollectContent {
     async fn run(self, shard: &mut Shard) -> CheckResults {
         let mut results = CheckResults::default();
         for collector in &shard.collectors {
-            lock(collector).content.finish(&mut results);
+            let mut collector = lock(collector);
+            results.reports.extend(collector.sent_reports());
+            collector.content.finish(&mut results);
         }
         results
+    }
+}
+
+/// Announces revocations that the portal had confirmed by this time.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ConfirmRevocation(pub(crate) BTreeSet<AgentId>, pub(crate) Micros);
+
+impl InternalCommand<Shard> for ConfirmRevocation {
+    const NAME: &'static str = "confirm_revocation";
+    type Response = ();
+
+    async fn run(self, shard: &mut Shard) {
+        for collector in &shard.collectors {
+            lock(collector).revoked(&self.0, self.1);
+        }
     }
 }

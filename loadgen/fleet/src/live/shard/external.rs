@@ -12,10 +12,13 @@ use scenario::internal::Scenario;
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
+use crate::content::Owners;
+use crate::live::external::run_id;
 use crate::metrics::collector::lock;
 use crate::plan::names::scenario_names;
 use crate::target::embedded::{Clear, ControlError, Inject, Publish};
 use crate::target::external::interceptor::{Interception, relay_time};
+use crate::target::external::request_ids::RequestIds;
 use crate::worker::WorkerRequest;
 
 /// Prepares a shard for an external target. Must precede [`Begin`](super::Begin).
@@ -34,7 +37,9 @@ impl WorkerRequest<Shard> for UseExternal {
             .chain(shard.address.api_key.clone())
             .collect();
         shard.release_keys = Arc::new(shard.address.release_keys()?.with_dialect(client.dialect()));
+        let owners = Owners::of_scenario(scenario);
         for collector in &shard.collectors {
+            lock(collector).content.use_external(&owners);
             lock(collector).use_release_keys(&shard.release_keys);
             lock(collector).use_external(&credentials);
         }
@@ -60,6 +65,7 @@ impl WorkerRequest<Shard> for UseExternal {
             relay,
             dialect_headers: DialectHeaders::new(client.dialect().clone()),
             release_keys: Arc::clone(&shard.release_keys),
+            request_ids: RequestIds::new(client.id_headers()?, run_id()),
             uses_tls: shard.transport.base().is_secure(),
         }));
         Ok(())

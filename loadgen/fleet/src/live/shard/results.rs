@@ -145,7 +145,9 @@ impl InternalCommand<Shard> for CollectDetails {
     async fn run(self, shard: &mut Shard) -> Details {
         let mut details = Details::default();
         for collector in &shard.collectors {
-            details.traffic.add(&lock(collector).traffic);
+            let collector = lock(collector);
+            details.traffic.add(&collector.traffic);
+            details.requests.add(collector.request_log.clone());
         }
         details
     }

@@ -117,6 +117,10 @@ impl Meter for AgentRecorder {
         self.collector().started(self.index, endpoint, at);
     }
 
+    fn blocked(&mut self) {
+        self.collector().blocked(self.index);
+    }
+
     fn transferred(&mut self, sent: usize, received: usize) {
         self.body_bytes = (sent, received);
     }

@@ -1,9 +1,13 @@
 //! Passes responses to the content checks.
 
+use std::collections::BTreeSet;
+
+use protocol::id::AgentId;
 use protocol::pbx::call::ResponseBody;
+use record::Micros;
 
 use super::{MetricsCollector, Origin};
-use crate::content::{DecryptedContent, NewContent};
+use crate::content::{DecryptedContent, NewContent, SentReports};
 
 impl MetricsCollector {
     /// Returns the parts of a successful response that must be decrypted and passed to [`Self::check_content`].
@@ -21,5 +25,25 @@ impl MetricsCollector {
             self.record_unopenable_secret(index, field);
         }
         self.content.check(index, decrypted);
+    }
+
+    /// Records that the portal has confirmed the revocation of these agents, which may belong to other collectors.
+    pub(crate) fn revoked(&mut self, identities: &BTreeSet<AgentId>, at: Micros) {
+        for (index, agent) in self.agents.iter().enumerate() {
+            if agent
+                .identity
+                .as_ref()
+                .is_some_and(|it| identities.contains(it))
+            {
+                self.content.revoked(index, at);
+            }
+        }
+    }
+
+    /// A portal may delete the report of an agent that it has revoked.
+    pub(crate) fn sent_reports(&self) -> impl Iterator<Item = SentReports> {
+        self.indexed_identities()
+            .filter(|(_, index)| !self.agents[*index].rejection_expected)
+            .filter_map(|(id, index)| self.content.sent_reports(index, id))
     }
 }

@@ -5,11 +5,12 @@ use protocol::endpoint::Endpoint;
 use protocol::id::EnrollmentToken;
 use protocol::pbx::call::Reply;
 use protocol::problem::ProblemCode;
+use record::internal::LoggedRequest;
 use record::offenders::ViolationRule;
 use record::responses::{ErrorKind, Occurrences, Violation};
 use record::{Micros, Outcome, Sample};
 
-use super::{Interference, MetricsCollector};
+use super::{Interference, MetricsCollector, Origin};
 use crate::metrics::GRACE;
 use crate::plan::secrets::redact;
 
@@ -58,6 +59,20 @@ impl MetricsCollector {
             Some((call.ended, duration))
         };
         agent.violations.check(&self.fleet.unwanted, measure);
+        let trace = self.traces.remove(&index);
+        if !is_injected && outcome != Outcome::Aborted {
+            self.content.request_ended(index, call);
+            if let Some(trace) = trace {
+                self.request_log.record(LoggedRequest {
+                    trace,
+                    agent_id: agent.identity.clone(),
+                    node: agent.node.clone(),
+                    endpoint: call.endpoint,
+                    outcome,
+                    duration_us: call.ended.since(call.started),
+                });
+            }
+        }
         self.export_request(call, is_injected);
         // A failure is added together with the details of its response.
         if !self.agents[index].unlisted_error {
@@ -69,6 +84,13 @@ impl MetricsCollector {
     /// Records how faults have affected the request in flight.
     pub(crate) fn interfere(&mut self, index: usize, interference: Interference) {
         self.agents[index].interference = interference;
+    }
+
+    /// Records that the node's own fault keeps the request in flight from reaching the target.
+    pub(super) fn blocked(&mut self, index: usize) {
+        if self.is_external {
+            self.agents[index].interference.origin = Origin::Fault;
+        }
     }
 
     /// Records that a fault may have changed a sealed secret in transit to the agent.

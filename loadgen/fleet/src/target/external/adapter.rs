@@ -15,10 +15,13 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until};
 
 use crate::plan::credentials::kill_group;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The waits before each retry, which together outlast the restart of an instance.
+const RETRY_DELAYS_MS: [u64; 5] = [250, 500, 1_000, 2_000, 4_000];
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// The value of `--control`.
@@ -49,6 +52,9 @@ impl FromStr for ControlSource {
 pub(super) struct Call {
     pub(super) method: &'static str,
     pub(super) path: String,
+    /// Whether it does no harm if the call takes effect twice.
+    #[serde(skip)]
+    pub(super) is_repeatable: bool,
     pub(super) body: Value,
 }
 
@@ -58,6 +64,17 @@ pub(super) struct Response {
     pub(super) status: u16,
     #[serde(default)]
     pub(super) body: Value,
+}
+
+enum AttemptError {
+    Transient(String),
+    Final(String),
+}
+
+impl From<String> for AttemptError {
+    fn from(reason: String) -> Self {
+        Self::Final(reason)
+    }
 }
 
 /// An open adapter.
@@ -95,14 +112,35 @@ impl Adapter {
         })
     }
 
+    /// Retries a transient failure if the call is repeatable or had no effect.
     pub(super) async fn send(&self, call: &Call) -> Result<Response, String> {
+        let mut delays = RETRY_DELAYS_MS.into_iter();
+        loop {
+            let reason = match self.attempt(call).await {
+                Ok(Response { status, .. })
+                    if status == 429 || (call.is_repeatable && matches!(status, 502..=504)) =>
+                {
+                    format!("status {status}")
+                }
+                Ok(response) => return Ok(response),
+                Err(AttemptError::Transient(reason)) => reason,
+                Err(AttemptError::Final(reason)) => return Err(reason),
+            };
+            let delay = delays
+                .next()
+                .ok_or_else(|| format!("{reason} (after {} retries)", RETRY_DELAYS_MS.len()))?;
+            sleep_until(Instant::now() + Duration::from_millis(delay)).await;
+        }
+    }
+
+    async fn attempt(&self, call: &Call) -> Result<Response, AttemptError> {
         match self {
             Self::Http(adapter) => adapter.send(call).await,
             Self::Command(slot) => {
                 let mut slot = slot.lock().await;
                 let mut process = slot
                     .take()
-                    .ok_or("the command was stopped after an earlier failure")?;
+                    .ok_or("the command was stopped after an earlier failure".to_owned())?;
                 let response = tokio::time::timeout(CALL_TIMEOUT, process.exchange(call)).await;
                 let response = response.map_err(|_| {
                     format!(
@@ -134,7 +172,7 @@ impl HttpAdapter {
         })
     }
 
-    async fn send(&self, call: &Call) -> Result<Response, String> {
+    async fn send(&self, call: &Call) -> Result<Response, AttemptError> {
         let json = HeaderValue::from_static("application/json");
         let mut exchange = Exchange {
             method: Method::from_str(call.method).map_err(|error| error.to_string())?,
@@ -149,19 +187,25 @@ impl HttpAdapter {
         }
         let idle = self.idle.lock().await.pop();
         let mut connection = idle.unwrap_or_else(|| self.transport.connection());
-        // A call cannot be repeated safely, so it must not cross the close of an idle connection.
+        // Not every call can be repeated, so none may cross the close of an idle connection.
         if connection.idle_time().is_some_and(|idle| idle >= IDLE_MAX) {
             connection.close();
         }
         let response = connection.exchange(exchange, &mut ()).await;
         self.idle.lock().await.push(connection);
         let response = response.map_err(|failure| match failure {
-            Failure::AnswerTooLarge => format!("{failure}; the limit is 4 MiB"),
-            _ => failure.to_string(),
+            Failure::AnswerTooLarge => format!("{failure}; the limit is 4 MiB").into(),
+            Failure::ConnectRefused => AttemptError::Transient(failure.to_string()),
+            Failure::Reset(_) | Failure::ClosedEarly | Failure::StaleConnection
+                if call.is_repeatable =>
+            {
+                AttemptError::Transient(failure.to_string())
+            }
+            _ => failure.to_string().into(),
         })?;
         let status = response.status;
         let body = match response.describe_obstacle() {
-            Some(obstacle) if (200..300).contains(&status) => return Err(obstacle),
+            Some(obstacle) if (200..300).contains(&status) => return Err(obstacle.into()),
             Some(obstacle) => json!({"detail": obstacle}),
             None => serde_json::from_slice(&response.body).unwrap_or_default(),
         };
@@ -247,6 +291,7 @@ mod tests {
         let adapter = Adapter::open(&url.parse().unwrap(), HeaderMap::new(), &Client::default());
         let adapter = adapter.unwrap();
         let call = Call {
+            is_repeatable: true,
             method: "GET",
             path: "/capabilities".to_owned(),
             body: Value::Null,

@@ -1,17 +1,20 @@
 //! The subset of the mock portal's control API that an adapter implements. `docs/own-portal.md` specifies it.
 
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
 use futures_util::{StreamExt as _, stream};
 use portal_core::control::TokenLine;
 use protocol::checkin::EntityTag;
-use protocol::id::{AgentId, Generation, OperationId};
+use protocol::id::{AgentId, ClusterId, Generation, OperationId};
 use protocol::pbx::release::Manifest;
 use record::fleet::OperationEnd;
 use record::timeline::Capability;
 use scenario::Population;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 
 use super::adapter::{Adapter, Call, Response};
 use crate::content::audit::StoredOperation;
@@ -29,9 +32,23 @@ const CONCURRENCY: usize = 8;
 
 /// Typed control calls.
 pub(crate) struct ControlClient {
-    pub(crate) adapter: Adapter,
+    adapter: Adapter,
     /// Values to remove from the adapter's error messages.
-    pub(crate) secrets: Vec<String>,
+    secrets: Vec<String>,
+    /// None if the adapter has no `GET /capabilities`.
+    declared: Option<Vec<Feature>>,
+    /// The clusters of the tokens that this client created.
+    clusters: Mutex<BTreeSet<ClusterId>>,
+}
+
+/// An item of `GET /capabilities`.
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Feature {
+    Report,
+    CleanUp,
+    #[serde(untagged)]
+    Step(Capability),
 }
 
 fn call(method: &'static str, path: impl Into<String>, body: Value) -> Call {
@@ -39,20 +56,92 @@ fn call(method: &'static str, path: impl Into<String>, body: Value) -> Call {
         method,
         path: path.into(),
         body,
+        is_repeatable: true,
     }
 }
 
 impl ControlClient {
-    /// The capabilities that the adapter declares; none if it has no such call. Also proves that it is reachable.
-    pub(crate) async fn capabilities(&self) -> ControlResult<Option<Vec<Capability>>> {
-        self.send_one(
-            call("GET", "/capabilities", Value::Null),
-            |response| match response.status {
-                404 | 405 | 501 => Ok(None),
-                _ => field(&response.success()?, "capabilities").map(Some),
-            },
-        )
-        .await
+    /// Reads the adapter's capabilities, which also proves that it is reachable.
+    pub(crate) async fn connect(adapter: Adapter, secrets: Vec<String>) -> ControlResult<Self> {
+        let mut client = Self {
+            adapter,
+            secrets,
+            declared: None,
+            clusters: Mutex::default(),
+        };
+        let read = |response: Response| match response.status {
+            404 | 405 | 501 => Ok(None),
+            _ => field(&response.success()?, "capabilities").map(Some),
+        };
+        client.declared = client
+            .send_one(call("GET", "/capabilities", Value::Null), read)
+            .await?;
+        Ok(client)
+    }
+
+    fn declares(&self, feature: Feature) -> Option<bool> {
+        Some(self.declared.as_ref()?.contains(&feature))
+    }
+
+    /// An adapter that declares nothing has every capability except the disruptive one.
+    pub(crate) fn has(&self, capability: Capability) -> bool {
+        self.declares(Feature::Step(capability))
+            .unwrap_or(capability != Capability::Restart)
+    }
+
+    pub(crate) async fn restart(&self) -> ControlResult {
+        let call = Call {
+            is_repeatable: false,
+            ..call("POST", "/restart", Value::Null)
+        };
+        self.send_one(call, Response::success).await.map(drop)
+    }
+
+    /// Each agent's stored sync report, which may be null; none if the adapter does not offer reports.
+    pub(crate) async fn last_reports(
+        &self,
+        agents: impl Iterator<Item = &AgentId>,
+    ) -> Vec<ControlResult<Option<Value>>> {
+        let declared = self.declares(Feature::Report);
+        if declared == Some(false) {
+            return agents.map(|_| Ok(None)).collect();
+        }
+        let calls = agents.map(|id| call("GET", format!("/agents/{id}"), Value::Null));
+        let read = |response: Response| {
+            response
+                .success()?
+                .get("last_report")
+                .cloned()
+                .ok_or_else(|| "`last_report` is missing".to_owned())
+        };
+        let results = self.send_all(calls, read).await.into_iter();
+        results
+            .map(|it| match declared {
+                Some(_) => it.map(Some),
+                None => Ok(it.ok()),
+            })
+            .collect()
+    }
+
+    /// Deletes the clusters that [`Self::make_tokens`] created, if the adapter asks for that, and describes the outcome.
+    pub(crate) async fn clean_up(&self) -> Option<String> {
+        let clusters = std::mem::take(&mut *self.clusters.lock().await);
+        if !self.declares(Feature::CleanUp)? || clusters.is_empty() {
+            return None;
+        }
+        let calls = clusters
+            .iter()
+            .map(|id| call("DELETE", format!("/clusters/{id}"), Value::Null));
+        let results = self.send_all(calls, Response::success).await;
+        let note = format!(
+            "clean-up: deleted {} of {} clusters",
+            results.iter().flatten().count(),
+            clusters.len()
+        );
+        Some(match results.into_iter().find_map(Result::err) {
+            Some(error) => format!("{note}; {error}"),
+            None => note,
+        })
     }
 
     /// Creates a token for each agent. `run_id` keeps the clusters apart from those of earlier runs.
@@ -77,6 +166,10 @@ impl ControlClient {
                 token_file::token(&token)
             })
             .await;
+        self.clusters
+            .lock()
+            .await
+            .extend(results.iter().flatten().map(|it| it.cluster_id.clone()));
         let tokens: Vec<TokenLine> = results.into_iter().collect::<ControlResult<_>>()?;
         token_file::reject_duplicates(&tokens, |at| format!("token {}", at + 1))
             .map_err(ControlError::external)?;
@@ -117,8 +210,9 @@ impl ControlClient {
         &self,
         operations: Vec<NewOperation>,
     ) -> Vec<ControlResult<OperationId>> {
-        let calls = operations.iter().map(|new| {
-            call(
+        let calls = operations.iter().map(|new| Call {
+            is_repeatable: false,
+            ..call(
                 "POST",
                 format!("/clusters/{}/operations", new.cluster),
                 new.body(),
@@ -172,13 +266,13 @@ impl ControlClient {
             .collect()
     }
 
-    /// Publishes a release. A 409 means that the portal keeps its existing release of that version.
-    pub(crate) async fn publish(&self, manifest: &Manifest) -> ControlResult {
+    /// Publishes a release. Returns false if the portal keeps its existing release of that version.
+    pub(crate) async fn publish(&self, manifest: &Manifest) -> ControlResult<bool> {
         self.send_one(
             call("POST", "/releases", json!(manifest)),
             |response| match response.status {
-                409 => Ok(()),
-                _ => response.success().map(drop),
+                409 => Ok(false),
+                _ => response.success().map(|_| true),
             },
         )
         .await

@@ -1,4 +1,4 @@
-//! Checks an external target's successful responses before any fault changes them, so that every finding is the target's.
+//! Checks an external target's responses before any fault changes them, so that every finding is the target's.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use protocol::checkin::EntityTag;
 use protocol::dialect::Dialect;
 use protocol::endpoint::{Endpoint, Route};
 use protocol::hash::Sha256Hex;
-use protocol::id::Generation;
+use protocol::id::{Generation, ReleaseVersion};
 use protocol::json;
 use protocol::pbx::call::{BrokenBody, Reply, read_reply};
 use protocol::pbx::operation::{OperationOffer, ParamsError};
@@ -16,6 +16,9 @@ use protocol::pbx::sync::{DesiredState, DocumentError};
 use protocol::verified::{ReleaseKeys, SignedManifest};
 use record::responses::Violation;
 use serde_json::value::RawValue;
+use serde_json::{Map, Value, json};
+
+use crate::content::release_summary;
 
 /// An observation about a response.
 #[derive(Debug)]
@@ -23,6 +26,9 @@ pub(super) enum Finding {
     Document(Option<Generation>),
     Snapshot(Option<EntityTag>),
     UnknownField(String),
+    /// The new parts of a response, to be searched for secrets.
+    Text(Value),
+    Release(ReleaseVersion, Value),
     Violation(Violation, String),
 }
 
@@ -41,7 +47,16 @@ impl Inspector {
         keys: &ReleaseKeys,
     ) -> Vec<Finding> {
         let known: &[&str] = match route.endpoint {
-            _ if response.status != 200 => return Vec::new(),
+            Endpoint::CheckIn if response.status != 200 => return Vec::new(),
+            _ if response.status != 200 => {
+                let name = format!(
+                    "the HTTP {} response to {}",
+                    response.status, route.endpoint
+                );
+                return vec![Finding::Text(
+                    json!({name: String::from_utf8_lossy(&response.body)}),
+                )];
+            }
             Endpoint::CheckIn => {
                 return vec![Finding::Snapshot(
                     response
@@ -87,6 +102,21 @@ impl Inspector {
             }
             Endpoint::Manifest => findings.extend(manifest(route, &response.body, keys)),
             _ => {}
+        }
+        let has_new_document = findings.iter().any(|it| matches!(it, Finding::Document(_)));
+        let is_searched = |name: &str| match name {
+            "desired" => has_new_document,
+            "portal_time" | "accepted_sequence" | "payload" => false,
+            _ => true,
+        };
+        let parts = fields.iter().filter(|(name, _)| is_searched(name));
+        let parts: Map<_, _> = parts
+            .filter_map(|(name, raw)| {
+                Some((name.clone(), serde_json::from_str((*raw)?.get()).ok()?))
+            })
+            .collect();
+        if !parts.is_empty() {
+            findings.push(Finding::Text(json!({route.endpoint.label(): parts})));
         }
         findings
     }
@@ -140,11 +170,17 @@ fn operation(raw: &RawValue) -> Option<Finding> {
 fn manifest(route: &Route, body: &[u8], keys: &ReleaseKeys) -> Option<Finding> {
     let release = route.release.as_ref().filter(|_| !keys.is_empty())?;
     let reason = match json::parse::<SignedManifest>(body) {
-        Ok(signed) => match keys.verify(&signed, release).err()? {
-            protocol::verified::ManifestRejected::Signature => {
+        Ok(signed) => match keys.verify(&signed, release) {
+            Ok(manifest) => {
+                return Some(Finding::Release(
+                    release.clone(),
+                    release_summary(&manifest),
+                ));
+            }
+            Err(protocol::verified::ManifestRejected::Signature) => {
                 "no signature matches --release-key".to_owned()
             }
-            error => error.to_string(),
+            Err(error) => error.to_string(),
         },
         Err(error) => error.to_string(),
     };

@@ -20,12 +20,14 @@ use protocol::dialect::Dialect;
 use protocol::endpoint::{Endpoint, route};
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
+use record::internal::RequestTrace;
 use record::{Micros, Outcome};
 use scenario::fault::kind::Document;
 use scenario::internal::Fault;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::inspector::{Finding, Inspector};
+use super::request_ids::RequestIds;
 use crate::metrics::collector::{AgentRecorder, Interference, Origin};
 use crate::plan::population::AgentSpec;
 
@@ -37,6 +39,7 @@ pub(crate) struct Interception {
     pub(crate) dialect_headers: DialectHeaders,
     pub(crate) release_keys: Arc<ReleaseKeys>,
     pub(crate) uses_tls: bool,
+    pub(crate) request_ids: Option<RequestIds>,
 }
 
 /// One agent's interceptor.
@@ -302,7 +305,7 @@ impl<S: Signer> AgentInterceptor<S> {
     async fn forward(
         &mut self,
         connection: &mut Connection,
-        exchange: Exchange<'_>,
+        mut exchange: Exchange<'_>,
         observer: &mut (dyn Observer + Send),
     ) -> Result<RawResponse, NoResponse> {
         let route = route(
@@ -310,8 +313,27 @@ impl<S: Signer> AgentInterceptor<S> {
             exchange.method.as_str(),
             exchange.path,
         );
+        let request_ids = self.shared.request_ids.as_ref();
+        if let Some(ids) = request_ids {
+            let trace = RequestTrace {
+                at: relay_time(self.clock).wall,
+                request_id: ids.add(&mut exchange.headers, self.spec.cluster.as_str()),
+                portal_request_id: None,
+                status: None,
+            };
+            self.recorder
+                .with_collector(|it, index| it.traces.insert(index, trace));
+        }
         let response = connection.exchange(exchange, observer).await;
         let response = response.map_err(|failure| connection.describe(failure))?;
+        if let Some(ids) = request_ids {
+            self.recorder.with_collector(|collector, index| {
+                if let Some(trace) = collector.traces.get_mut(&index) {
+                    trace.status = Some(response.status);
+                    trace.portal_request_id = ids.of_portal(&response.headers, &trace.request_id);
+                }
+            });
+        }
         let dialect = self.shared.dialect_headers.dialect();
         for finding in route.iter().flat_map(|route| {
             // A response that cannot be translated is counted as a failed request.
@@ -324,6 +346,10 @@ impl<S: Signer> AgentInterceptor<S> {
             self.recorder.record(|collector, index, at| match finding {
                 Finding::Document(generation) => collector.document_received(index, generation, at),
                 Finding::Snapshot(tag) => collector.snapshot_received(index, tag, at),
+                Finding::Text(parts) => collector.content.search_later(index, parts),
+                Finding::Release(version, summary) => {
+                    collector.content.release_served(version, summary);
+                }
                 Finding::UnknownField(name) => collector.fleet.responses.unknown_field(&name),
                 Finding::Violation(violation, example) => {
                     collector.violation(index, violation, &example);

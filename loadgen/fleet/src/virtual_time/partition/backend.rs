@@ -131,6 +131,14 @@ impl FleetControl for Partition<'_> {
         Ok(identities.collect())
     }
 
+    async fn confirm_revocation(&mut self, identities: Vec<AgentId>) -> Result<(), WorkerLost> {
+        let (identities, (at, _)) = (identities.into_iter().collect(), self.now());
+        for collector in self.collectors_mut() {
+            collector.revoked(&identities, at);
+        }
+        Ok(())
+    }
+
     async fn cut_power(
         &mut self,
         agents: Vec<Vec<u64>>,

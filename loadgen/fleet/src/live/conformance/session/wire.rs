@@ -1,6 +1,7 @@
 //! Translates the canonical requests of the cases into the portal's dialect, keeping the errors that a case put in.
 
 use protocol::dialect::{Dialect, SignedRequest};
+use protocol::internal::{HeaderField, HeaderValues};
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::time::UnixSeconds;
 
@@ -35,24 +36,39 @@ pub(in crate::live::conformance) fn body(dialect: &Dialect, request: &Request) -
     body
 }
 
-/// The values of the three signature headers. A value that is malformed in the canonical form is sent as it is.
+/// The values of the signature headers. A value that is malformed in the canonical form is sent as it is.
 pub(in crate::live::conformance) fn headers<'a>(
     dialect: &'a Dialect,
     request: &Request,
 ) -> Vec<(&'a str, String)> {
-    let agent_id = (request.agent_id.iter()).map(|id| (dialect.header_agent_id(), id.clone()));
-    let timestamp = request.timestamp.iter().map(|text| {
-        let value = UnixSeconds::parse(text)
-            .map_or_else(|| text.clone(), |at| dialect.format_timestamp(at));
-        (dialect.header_timestamp(), value)
-    });
-    let signatures = request.signatures.iter().map(|text| {
-        let value = text
-            .parse()
-            .map_or_else(|_| text.clone(), |it| dialect.format_signature(&it));
-        (dialect.header_signature(), value)
-    });
-    agent_id.chain(timestamp).chain(signatures).collect()
+    let timestamp = request.timestamp.as_deref().unwrap_or_default();
+    let timestamp = UnixSeconds::parse(timestamp)
+        .map_or_else(|| timestamp.to_owned(), |at| dialect.format_timestamp(at));
+    let is_signed = request.agent_id.is_some() || request.timestamp.is_some();
+    let mut lines = Vec::new();
+    for header in dialect.signature_headers().iter().filter(|_| is_signed) {
+        if (header.has(HeaderField::AgentId) && request.agent_id.is_none())
+            || (header.has(HeaderField::Timestamp) && request.timestamp.is_none())
+        {
+            continue;
+        }
+        let signatures = match header.has(HeaderField::Signature) {
+            true => &request.signatures[..],
+            false => &[String::new()],
+        };
+        for text in signatures {
+            let values = HeaderValues {
+                agent_id: request.agent_id.as_deref().unwrap_or_default(),
+                timestamp: &timestamp,
+                signature: &text
+                    .parse()
+                    .map_or_else(|_| text.clone(), |it| dialect.format_signature(&it)),
+                extras: &request.extras,
+            };
+            lines.push((header.name(), header.write(values).into_owned()));
+        }
+    }
+    lines
 }
 
 /// The bytes that an agent signs for this request at the time `at`.
@@ -62,7 +78,19 @@ pub(in crate::live::conformance) fn signed_bytes(
     agent_id: &str,
     at: UnixSeconds,
 ) -> Vec<u8> {
-    dialect.signed_bytes(&SignedRequest {
+    with_parts(dialect, request, agent_id, at, |parts| {
+        dialect.signed_bytes_with(parts, &request.extras)
+    })
+}
+
+pub(super) fn with_parts<T>(
+    dialect: &Dialect,
+    request: &Request,
+    agent_id: &str,
+    at: UnixSeconds,
+    read: impl FnOnce(&SignedRequest<'_>) -> T,
+) -> T {
+    read(&SignedRequest {
         method: request.method.as_str(),
         path: &path(dialect, request),
         agent_id,

@@ -1,0 +1,158 @@
+//! The OpenAPI document of a control adapter: the calls that `loadgen --control` makes, and the fields that it reads.
+
+use portal_core::control::OperationStatus;
+use schemars::{Schema, json_schema};
+use serde_json::{Map, Value, json};
+
+use super::{content, document_header, generator, path_parameter};
+use crate::control_api::calls::{Body, CALLS};
+
+const DESCRIPTION: &str = "The calls that `loadgen --control` makes. Each is tagged with its capability. Any 2xx status is a success, and \
+    the `detail` of an error is printed. Secrets are sent as plain text.";
+
+pub fn document() -> Map<String, Value> {
+    let mut generator = generator();
+    let (text, any) = (json!({"type": "string"}), || json_schema!({}));
+    let list = |items: Schema| json!({"type": "array", "items": items});
+    let node = json!({"cluster_id": text, "node_name": text, "boot_image_sha256": text});
+    let mut token = node.clone();
+    token["token"] = text.clone();
+    let token = object(&token, &["token", "cluster_id", "node_name"]);
+    let event = json!({
+        "sequence": {"type": "integer"}, "step": {"type": ["string", "null"]}, "state": text,
+        "message": {"type": ["string", "null"]}, "log_tail": {"type": ["array", "null"], "items": text},
+    });
+    let operation = json!({
+        "kind": text, "state": generator.subschema_for::<OperationStatus>(), "result": {},
+        "events": list(object(&event, &["state"])),
+    });
+    let names = [
+        "document",
+        "operation",
+        "release",
+        "revoke",
+        "site",
+        "report",
+        "restart",
+        "clean_up",
+    ];
+    let report = json!({"type": ["object", "null"], "description": "The stored fields of the last sync request."});
+    let calls = [
+        (
+            "GET /capabilities",
+            "setup",
+            "lists the capabilities; optional",
+            field("capabilities", &list(json_schema!({"enum": names}))),
+        ),
+        (
+            "POST /tokens",
+            "setup",
+            "creates one token, and its cluster if necessary",
+            field("tokens", &list(token)),
+        ),
+        (
+            "PUT /clusters/{id}/desired",
+            "document",
+            "replaces the cluster's document",
+            field("generation", &json!({"type": "integer"})),
+        ),
+        (
+            "POST /clusters/{id}/operations",
+            "operation",
+            "queues an operation",
+            field("id", &text),
+        ),
+        (
+            "GET /operations/{id}",
+            "operation",
+            "shows a stored operation; 404 if it is unknown",
+            object(&operation, &["kind", "state"]),
+        ),
+        (
+            "POST /releases",
+            "release",
+            "signs and publishes a release; 409 keeps an existing one",
+            any(),
+        ),
+        (
+            "POST /agents/{id}/revoke",
+            "revoke",
+            "revokes an agent",
+            any(),
+        ),
+        (
+            "PUT /sites/{id}",
+            "site",
+            "describes a Manager's site, and returns its ETag",
+            field("tag", &text),
+        ),
+        (
+            "GET /agents/{id}",
+            "report",
+            "shows an agent's stored report",
+            field("last_report", &report),
+        ),
+        (
+            "POST /restart",
+            "restart",
+            "starts a restart or deploy that keeps the data",
+            any(),
+        ),
+        (
+            "DELETE /clusters/{id}",
+            "clean_up",
+            "deletes a cluster that POST /tokens returned",
+            any(),
+        ),
+    ];
+    let mut paths = json!({});
+    for (call, capability, summary, response) in calls {
+        let (verb, path) = call
+            .split_once(' ')
+            .expect("a call has a method and a path");
+        let operation = &mut paths[path][verb.to_ascii_lowercase()];
+        *operation = json!({
+            "summary": summary, "tags": [capability],
+            "responses": {"2XX": {"description": "Done.", "content": content("application/json", &response)}},
+        });
+        if path.contains("{id}") {
+            operation["parameters"] = json!([path_parameter(
+                "id",
+                "The resource's ID.",
+                &json_schema!({"type": "string"})
+            )]);
+        }
+        let of_mock = CALLS
+            .iter()
+            .find(|it| (it.verb.as_str(), it.path) == (verb, path));
+        let body = match (path, of_mock.map(|it| &it.body)) {
+            ("/tokens", _) => object(&node, &["cluster_id", "node_name", "boot_image_sha256"]),
+            ("/sites/{id}", _) => {
+                json_schema!({"type": "object", "description": "As in the mock portal's control API."})
+            }
+            (_, Some(Body::Json { schema, .. })) => schema(&mut generator),
+            _ => continue,
+        };
+        operation["requestBody"] =
+            json!({"required": true, "content": content("application/json", &body)});
+    }
+    let mut document = document_header(
+        "Control adapter",
+        DESCRIPTION,
+        "http://127.0.0.1:8471/_lab/v1",
+    );
+    document.insert("paths".to_owned(), paths);
+    document.insert(
+        "components".to_owned(),
+        json!({"schemas": generator.take_definitions(true)}),
+    );
+    document
+}
+
+fn object(properties: &Value, required: &[&str]) -> Schema {
+    json_schema!({"type": "object", "properties": properties, "required": required})
+}
+
+fn field(name: &str, schema: &Value) -> Schema {
+    object(&json!({name: schema}), &[name])
+}
