@@ -30,7 +30,7 @@ EDITS = {
     "manifest-unknown": ('404, "not_found", f"release', '500, "internal", f"release'),
     "revoked": ('if agent["revoked"]', "if False"),
     "revoked-order": ('message = "', 'self.check_revocation(agent); message = "'),
-    "revoked-token": ("AND revoked", "AND 0"),
+    "revoked-token": ('AND revoked"', 'AND 0"'),
     "operation": ("IN ('queued', 'running')", "= 'running'"),
     "operation-sealed": ('seal(json.loads(row["request"]), agent["sealing_key"])', 'json.loads(row["request"])'),
     "operation-serial": ("ORDER BY rowid", "ORDER BY rowid DESC"),

@@ -104,7 +104,7 @@ def test_a_portal_may_add_defaults_and_fields(lab):
 @pytest.mark.parametrize(("hidden", "exits"), [(["events"], 0), (["events", "result"], 5)])
 def test_fields_that_the_adapter_omits_are_unchecked(lab, hidden, exits):
     options = lab.reference().controlled
-    renames = ";".join(f's/"{name}"/"hidden"/g' for name in hidden)
+    renames = ";".join(f'/last_report/!s/"{name}"/"hidden"/g' for name in hidden)
     options[-1] = f"{lab.command_adapter} | sed -u '{renames}'"
     done = run(lab, options, [SAVE], [RESULTS], exits=exits)
     assert [note.split("has no ")[1] for note in done.unchecked] == [f"`{name}`" for name in hidden]

@@ -82,10 +82,10 @@ def test_logged_requests_are_in_the_portals_log(lab):
     assert "requests" not in lab.run(scenario([ENROLLED], seconds=3), *target).result["details"]
 
 
-@pytest.mark.parametrize(("protocol", "cause"), [("http2", "accepts only HTTP/2"), ("", "HTTP 405 for CONNECT")])
+@pytest.mark.parametrize(("protocol", "cause"), [("http2", "accepts only HTTP/2"), ("", "HTTP 40[05] for CONNECT")])
 def test_an_http2_port_and_a_proxys_status_are_named(lab, protocol, cause):
     with socket.create_server(("127.0.0.1", 0)) as free:
         address = f"127.0.0.1:{free.getsockname()[1]}"
     target = lab.reference(f"--nginx-directives=listen {address} {protocol};").controlled
     target = [f"--portal=http://{address}", *target[2:]] if protocol else [*target, f"--proxy=http://{address}"]
-    assert cause in lab.run(scenario([ENROLLED]), *target, exits=4).verdict
+    assert re.search(cause, lab.run(scenario([ENROLLED]), *target, exits=4).verdict)

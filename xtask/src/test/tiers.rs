@@ -140,7 +140,7 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "own-portal",
         description: "loadgen passes an independent portal behind nginx and fails its wrong variants",
-        min_count: 190,
+        min_count: 220,
         run: pytest::own_portal,
     },
     Tier {
