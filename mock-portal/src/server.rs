@@ -163,7 +163,7 @@ impl Server {
         let seed = config.settings.seed;
         let (portal, store) = open_portal(config.settings, config.data.as_ref())?;
         let manager = Manager::new(behaviour, seed, Arc::clone(portal.known_secrets()));
-        let manager = Arc::new(manager);
+        let manager = Arc::new(manager.with_tls(tls.is_some()));
         let clock = Clock::start();
         let clock = clock.resume_from(portal.latest_monotonic_ms(clock.now().wall));
         let journal = Journal::new(config.journal).with_redaction(portal.known_secrets());

@@ -11,3 +11,6 @@ pub use self::operation::{DrainParams, Kind, OperationResult, Params};
 pub use self::report::{Daemon, Report};
 pub use crate::dialect::headers::{HeaderField, HeaderTemplate, HeaderValues, SignatureExtras};
 pub use crate::released_enum;
+
+/// The `mailStatus` of a claim holder from which the Manager withholds the `mail` section, because it is remote and uses no TLS.
+pub const INSECURE_TRANSPORT: &str = "insecure_transport";

@@ -27,6 +27,7 @@ pub mod facts;
 mod field;
 pub(crate) mod host_task;
 pub mod last_use;
+pub(crate) mod leases;
 pub mod log_event;
 pub mod mail;
 mod mail_settings;

@@ -12,7 +12,11 @@ pub mod pbx {
 }
 
 pub mod checkin {
-    pub use crate::checkin::host_task::{HostState, InspectRequest, Task, TaskOutput};
+    pub use crate::checkin::host_task::{
+        CertificateDetails, HostState, InspectRequest, Task, TaskOutput,
+    };
+    pub use crate::checkin::leases::{LEASES, RESERVATIONS, without_blocking_leases};
+    pub use crate::checkin::mail::dovecot_escape;
     pub use crate::checkin::managed::{MANAGED, ManagedService};
     pub use crate::checkin::pass::Agent;
 }

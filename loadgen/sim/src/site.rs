@@ -60,7 +60,7 @@ impl SimSite {
             | Task::MakeDirectory(_)
             | Task::CollectMailboxes(_) => 5,
             Task::Run(_) => 30,
-            Task::Load(..) | Task::Enable(_) | Task::Disable(_) => 200,
+            Task::Load(..) | Task::Enable(_) | Task::ReleaseLeases | Task::Disable(_) => 200,
         }
     }
 
@@ -76,7 +76,10 @@ impl SimSite {
             Task::Look(request) => return TaskOutput::Seen(Box::new(self.inspect(request))),
             Task::ReadMounts => return TaskOutput::Mounts(MOUNTS.to_owned()),
             Task::ReadMailboxes => return TaskOutput::Mailboxes(Default::default()),
-            Task::Run(_) | Task::MakeDirectory(_) | Task::CollectMailboxes(_) => {}
+            Task::Run(_)
+            | Task::MakeDirectory(_)
+            | Task::ReleaseLeases
+            | Task::CollectMailboxes(_) => {}
             Task::MakeFolders(directories) => {
                 let specs = directories.iter();
                 self.files.extend(

@@ -4,6 +4,7 @@
 //! type alias would break imports of their variants and calls of their constructors.
 
 pub(crate) mod fault;
+pub(crate) mod mail;
 
 use crate::Changes;
 use crate::Control;

@@ -8,6 +8,8 @@ pub mod clock;
 pub mod control;
 mod deprecated;
 pub mod fault;
+#[doc(hidden)]
+pub mod internal;
 pub mod known_secrets;
 pub mod manager;
 pub mod portal;

@@ -30,10 +30,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::internal::MailInput;
 use crate::known_secrets::KnownSecrets;
 pub use checks::{ManagerRequest, ManagerResponse, ManagerRoute};
 pub use faults::CheckInResponse;
-use mail::MailInput;
 use site::{InvalidSite, SiteInput};
 
 pub use crate::deprecated::in_manager::*;
@@ -111,6 +111,7 @@ pub struct Manager {
     /// Tracks the secrets that are sent to hosts.
     known_secrets: Arc<KnownSecrets>,
     state: Mutex<ManagerState>,
+    has_tls: bool,
 }
 
 #[derive(Debug, Default)]
@@ -245,7 +246,14 @@ impl Manager {
             seed,
             known_secrets,
             state: Mutex::default(),
+            has_tls: true,
         }
+    }
+
+    /// Without TLS, a remote host does not get the mail configuration.
+    #[doc(hidden)]
+    pub fn with_tls(self, has_tls: bool) -> Self {
+        Self { has_tls, ..self }
     }
 
     fn state(&self) -> MutexGuard<'_, ManagerState> {

@@ -15,7 +15,7 @@ use portal_core::control::{
     DesiredView, FaultView, HetznerServer, OperationInput, OperationPosted, OperationView,
     ReleasePublished, TokensInput, TokensMade,
 };
-use portal_core::manager::mail::{MailInput, MailView};
+use portal_core::internal::{MailInput, MailView};
 use portal_core::manager::site::SiteInput;
 use portal_core::manager::{KeyInput, KeyMade, SiteView};
 use protocol::id::{AgentId, ClusterId, OperationId, ServerId};

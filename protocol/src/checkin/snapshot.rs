@@ -275,7 +275,7 @@ pub struct UnsubscribeKey {
 }
 
 /// A secret that the Manager sends unencrypted. It can be serialized, but `Debug` redacts it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PlaintextSecret(pub String);
 

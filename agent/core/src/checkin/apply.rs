@@ -12,14 +12,18 @@
 //! rolls back all of the files, however far the interrupted apply had progressed, and then
 //! continues normally.
 
+use std::collections::VecDeque;
+
 use protocol::checkin::{LastApply, RawSnapshot, Service};
 use protocol::hash::Sha256Hex;
 
+use super::dnsmasq::has_blocking_leases;
 use super::durable::Work;
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest, Task, TaskOutput};
-use super::mail::forwarding;
+use super::mail::{forwarding, health_probe};
 use super::managed::ManagedService;
+use super::probe::Probe;
 use super::render::DesiredFiles;
 use super::task::{DirectorySpec, File, FileReplacement};
 
@@ -47,6 +51,8 @@ pub(super) struct Apply {
     was_loaded: bool,
     /// Directories that are missing or have the wrong owner or mode.
     directories: Vec<DirectorySpec>,
+    /// The steps that follow once the service runs with its files. Their failure causes no rollback.
+    follow_ups: VecDeque<Step>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +69,9 @@ enum Step {
     Settle(usize),
     Load,
     Enable,
+    ReleaseLeases,
+    /// Checks that the running service works.
+    Verify(Probe),
     RollBack,
     /// Runs the settle commands on the restored files.
     SettleAgain(usize),
@@ -142,6 +151,7 @@ impl Apply {
             postsrsd_is_down: false,
             was_loaded: false,
             directories: Vec::new(),
+            follow_ups: VecDeque::new(),
         }
     }
 
@@ -172,7 +182,9 @@ impl Apply {
 
     pub(super) fn work(&self) -> Work {
         match self.step {
-            Step::Inspect(_) | Step::CreateDirectories => Work::Anytime,
+            Step::Inspect(_) | Step::CreateDirectories | Step::ReleaseLeases | Step::Verify(_) => {
+                Work::Anytime
+            }
             Step::Sweep(_) | Step::Clear => Work::Clear(self.service()),
             Step::Enable => Work::Enable(self.service()),
             _ => Work::Apply(self.service()),
@@ -191,6 +203,11 @@ impl Apply {
                 Task::Run(args.map(|arg| (*arg).to_owned()).collect())
             }
             Step::Enable => Task::Enable(self.service()),
+            Step::ReleaseLeases => Task::ReleaseLeases,
+            Step::Verify(probe) => Task::Look(InspectRequest {
+                probes: vec![probe.clone()],
+                ..InspectRequest::default()
+            }),
             Step::Replace => Task::Replace(self.replacements.clone()),
             Step::Load | Step::LoadAgain => {
                 Task::Load(self.service(), (self.managed.load)(&self.replacements))
@@ -219,6 +236,15 @@ impl Apply {
             (Step::Inspect(_), Ok(TaskOutput::Seen(host_state))) => {
                 return self.compare(snapshot, facts, &host_state);
             }
+            (Step::Verify(probe), Ok(TaskOutput::Seen(host_state))) => {
+                self.skipped
+                    .extend(host_state.probe_result(probe).and_then(Result::err));
+                return self.follow_up();
+            }
+            (Step::Verify(_) | Step::ReleaseLeases, Err(error)) => {
+                self.skipped.push(error);
+                return self.follow_up();
+            }
             (_, result) => result,
         };
         if let (Err(error), None) = (&result, &self.error) {
@@ -241,8 +267,10 @@ impl Apply {
                 Step::Load
             }
             Step::Load if succeeded && !self.is_on => return self.start_enabling(),
-            Step::Replace | Step::Settle(_) => Step::RollBack,
-            Step::Load if !succeeded => Step::RollBack,
+            Step::Load | Step::Enable if succeeded => return self.follow_up(),
+            Step::Verify(_) | Step::ReleaseLeases => return self.follow_up(),
+            Step::Replace | Step::Settle(_) | Step::Load => Step::RollBack,
+
             Step::RollBack if !succeeded => return self.finish(true, false),
             Step::RollBack if has_settle_commands => Step::SettleAgain(0),
             Step::SettleAgain(index) if has_next(index) => Step::SettleAgain(index + 1),
@@ -257,12 +285,9 @@ impl Apply {
             Step::Inspect(_) | Step::Sweep(_) | Step::CreateDirectories | Step::Clear => {
                 return self.finish(false, false);
             }
-            Step::Stage
-            | Step::Test
-            | Step::Load
-            | Step::RollBack
-            | Step::SettleAgain(_)
-            | Step::LoadAgain => return self.finish(false, true),
+            Step::Stage | Step::Test | Step::RollBack | Step::SettleAgain(_) | Step::LoadAgain => {
+                return self.finish(false, true);
+            }
         };
         Progress::Running
     }
@@ -289,6 +314,11 @@ impl Apply {
             .collect();
         self.content_hash = Sha256Hex::of(all_content.as_bytes());
         self.postsrsd_is_down = forwarding::postsrsd_is_down(&desired.files, host_state);
+        if has_blocking_leases(&desired.files, host_state) {
+            self.follow_ups.push_back(Step::ReleaseLeases);
+        }
+        self.follow_ups
+            .extend(health_probe(self.service(), facts).map(Step::Verify));
         self.skipped = desired.lacking;
         self.changed = (desired.files.into_iter())
             .filter(|file| !file.matches(host_state.files.get(&file.path)))
@@ -325,12 +355,22 @@ impl Apply {
     fn start_staging(&mut self) -> Progress {
         if self.changed.is_empty() {
             return match self.is_on && !self.postsrsd_is_down {
-                true => self.finish(false, false),
+                true => self.follow_up(),
                 false => self.start_enabling(),
             };
         }
         self.step = Step::Stage;
         Progress::WillReplace(self.replacements.clone())
+    }
+
+    fn follow_up(&mut self) -> Progress {
+        match self.follow_ups.pop_front() {
+            Some(step) => {
+                self.step = step;
+                Progress::Running
+            }
+            None => self.finish(false, !self.replacements.is_empty()),
+        }
     }
 
     fn start_enabling(&mut self) -> Progress {

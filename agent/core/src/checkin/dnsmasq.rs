@@ -9,6 +9,7 @@ use serde_json::json;
 use super::facts::BootFacts;
 use super::field::{Field, Skipped};
 use super::host_task::{HostState, InspectRequest};
+use super::leases::{LEASES, RESERVATIONS, without_blocking_leases};
 use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::File;
 use super::values::{address, forwarder, ipv4, mac, mask, name};
@@ -17,7 +18,7 @@ use super::values::{address, forwarder, ipv4, mac, mask, name};
 pub const PATH: &str = "/etc/dnsmasq.conf";
 /// The list files, which dnsmasq rereads on SIGHUP.
 pub const LISTS: [&str; 4] = [
-    "/var/lib/dnsmasq/dhcp-hosts",
+    RESERVATIONS,
     "/var/lib/dnsmasq/hosts",
     OPTIONS,
     "/var/lib/dnsmasq/servers",
@@ -42,7 +43,11 @@ pub(super) fn inspect_request(
     if !site.is_null() {
         site.get("nodes").items()?;
     }
-    let files = [PATH].into_iter().chain(LISTS).map(str::to_owned).collect();
+    let files = [PATH, LEASES]
+        .into_iter()
+        .chain(LISTS)
+        .map(str::to_owned)
+        .collect();
     Ok(unset(&site).is_empty().then(|| InspectRequest {
         files,
         ..InspectRequest::default()
@@ -110,6 +115,13 @@ pub(super) fn desired_files(
             .collect(),
         lacking: skipped.0,
         ..DesiredFiles::default()
+    })
+}
+
+pub(super) fn has_blocking_leases(desired: &[File], host_state: &HostState) -> bool {
+    desired.iter().any(|it| {
+        it.path == RESERVATIONS
+            && without_blocking_leases(&host_state.text(LEASES), &it.content).is_some()
     })
 }
 

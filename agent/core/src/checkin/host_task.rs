@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::checkin::Service;
+use protocol::time::Timestamp;
 
 use super::certificate::certificate_files;
 use super::mailboxes::{CollectionPlan, MailboxScan};
@@ -42,6 +43,8 @@ pub enum Task {
     /// Creates a directory if it is missing, and sets its owner and mode unless it is in use
     /// (VOL-2).
     MakeDirectory(Directory),
+    /// Stops dnsmasq, removes the leases that block a reservation, and starts it again.
+    ReleaseLeases,
 }
 
 impl Task {
@@ -61,9 +64,11 @@ impl Task {
             Self::Load(Service::Nginx, _) => 240_000,
             // systemd allows a service 90 s to start or stop, and a mailbox may have a million
             // files.
-            Self::Load(..) | Self::Enable(_) | Self::Disable(_) | Self::CollectMailboxes(_) => {
-                100_000
-            }
+            Self::Load(..)
+            | Self::ReleaseLeases
+            | Self::Enable(_)
+            | Self::Disable(_)
+            | Self::CollectMailboxes(_) => 100_000,
         }
     }
 }
@@ -112,6 +117,15 @@ pub struct HostState {
     pub certificate_names: BTreeMap<String, String>,
     /// The result of each probe that the host could perform.
     pub probes: BTreeMap<Probe, Result<(), String>>,
+    /// The details of each certificate that the host could parse.
+    pub certificate_details: BTreeMap<String, CertificateDetails>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateDetails {
+    /// Its DNS names in lower case, which may start with `*.`.
+    pub names: Vec<String>,
+    pub expired_at: Option<Timestamp>,
 }
 
 impl HostState {
@@ -132,6 +146,19 @@ impl HostState {
                 .get(domain)
                 .map_or(domain, String::as_str),
         )
+    }
+
+    /// Describes a certificate that has expired.
+    pub(super) fn expiry(&self, domain: &str) -> Option<String> {
+        let at = self.certificate_details.get(domain)?.expired_at?;
+        Some(format!(
+            "{} expired at {at}, and is served until you renew it",
+            self.certificate_files(domain).0
+        ))
+    }
+
+    pub(super) fn has_ipv6(&self) -> bool {
+        !matches!(self.probes.get(&Probe::Ipv6), Some(Err(_)))
     }
 
     pub(super) fn probe_result(&self, probe: &Probe) -> Option<Result<(), String>> {

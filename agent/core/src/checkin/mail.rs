@@ -13,20 +13,20 @@
 //! Mail is deferred while the helper or OpenDKIM is down, because a message sent without its signature or unsubscribe link
 //! cannot be recalled.
 
+mod certificates;
 mod database;
 mod entries;
 pub mod forwarding;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::checkin::snapshot::Mail;
 use protocol::checkin::{RawSnapshot, Service};
-use serde::Serialize;
 use serde_json::json;
 
+use self::certificates::{Certificates, candidates, chain_path};
 use self::database::{Database, SqlTables};
 use self::forwarding::{Forwarding, SRS_PORTS};
-use super::certificate::postfix_chain;
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest};
 pub use super::mail_settings::{MAIN_CF, MailSettings, QUEUE};
@@ -35,11 +35,17 @@ use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::{DirectorySpec, File};
 use super::values::{self, has_implicit_tls, name, pem, plain, printable, relay};
 
-/// The fallback certificate and key for names without a certificate.
-const FALLBACK_CERTIFICATE: (&str, &str) = (
-    "/etc/ssl/certs/ssl-cert-snakeoil.pem",
-    "/etc/ssl/private/ssl-cert-snakeoil.key",
-);
+/// The files and queries of the tables that Postfix always needs.
+const ACCOUNT_TABLES: [(&str, &str); 2] = [
+    (
+        "/etc/postfix/sql/senders.cf",
+        "SELECT login FROM mail_senders_v WHERE sender = '%s'",
+    ),
+    (
+        "/etc/postfix/sql/mailboxes.cf",
+        "SELECT 1 FROM mail_recipients_v WHERE recipient = '%s'",
+    ),
+];
 
 /// Renders one mail service's files.
 pub(super) type RenderFn = fn(&Mail, &BootFacts, &HostState) -> Result<DesiredFiles, RenderError>;
@@ -48,6 +54,7 @@ pub(super) type RenderFn = fn(&Mail, &BootFacts, &HostState) -> Result<DesiredFi
 pub(super) fn inspect_request(
     snapshot: &RawSnapshot,
     facts: &BootFacts,
+    service: Service,
     render: RenderFn,
 ) -> Result<Option<InspectRequest>, RenderError> {
     let Some((mail, _)) = entries::read(snapshot)? else {
@@ -56,28 +63,48 @@ pub(super) fn inspect_request(
     let desired = render(&mail, facts, &HostState::default())?;
     let files = desired.files.into_iter().map(|file| file.path);
     let directories = desired.folders.into_iter().map(|directory| directory.path);
-    Ok(Some(InspectRequest {
+    let mut request = InspectRequest {
         files: files.chain(directories).collect(),
-        certificates: names(&mail)?,
+        certificates: candidates(&names(&mail)?),
         ..InspectRequest::default()
-    }))
+    };
+    match service {
+        Service::Opendkim => request.probes.extend(
+            mail.dkim
+                .into_iter()
+                .map(|it| Probe::DkimKey(it.private_key)),
+        ),
+        Service::Dovecot => request.probes.push(Probe::Ipv6),
+        Service::Postfix => {
+            let tables = SqlTables::new(&mail.db, None)?;
+            forwarding::add_inputs(&mut request, &tables);
+            request
+                .files
+                .extend(request.certificates.iter().map(|it| chain_path(it)));
+            request.probes.push(Probe::SaslModules);
+            request
+                .probes
+                .extend(ACCOUNT_TABLES.map(|(_, query)| tables.probe(query)));
+        }
+        _ => {}
+    }
+    Ok(Some(request))
 }
 
-/// Like [`inspect_request`], with the optional files and the probes of Postfix.
-pub(super) fn postfix_inspect_request(
-    snapshot: &RawSnapshot,
-    facts: &BootFacts,
-) -> Result<Option<InspectRequest>, RenderError> {
-    let mut request = inspect_request(snapshot, facts, postfix)?;
-    if let (Some(request), Some((mail, _))) = (&mut request, entries::read(snapshot)?) {
-        let tables = SqlTables::new(&mail.db, None)?;
-        forwarding::add_inputs(request, &tables);
-        request
-            .files
-            .extend(names(&mail)?.iter().map(|it| chain_path(it)));
-        request.probes.push(Probe::SaslModules);
+/// The check that a service must pass once it runs (MAIL-8).
+pub(super) fn health_probe(service: Service, facts: &BootFacts) -> Option<Probe> {
+    match service {
+        Service::Dovecot => Some(Probe::DovecotLookup),
+        Service::Opendkim => Some(Probe::Listens(format!(
+            "{}/opendkim.sock",
+            facts.mail.opendkim_socket
+        ))),
+        Service::MailHelper => Some(Probe::Listens(format!(
+            "{}/milter.sock",
+            facts.mail.helper_socket
+        ))),
+        _ => None,
     }
-    Ok(request)
 }
 
 /// A mail service's files; empty on a host without the claim.
@@ -112,92 +139,13 @@ fn receive_domains(mail: &Mail) -> impl Iterator<Item = Result<String, values::I
     domains.map(|(index, domain)| name(|| format!("mail.receiveDomains[{index}]"), domain))
 }
 
-/// The reordered copy of a pair that Postfix cannot read as it is.
-fn chain_path(name: &str) -> String {
-    format!("/etc/postfix/chains/{name}.pem")
-}
-
-/// The available certificates: the host's default, and one per name.
-#[derive(Serialize)]
-struct Certificates {
-    own: Certificate,
-    others: Vec<Certificate>,
-    /// The pairs that exist but are unusable.
-    problems: Vec<String>,
-}
-
-#[derive(Serialize)]
-struct Certificate {
-    name: String,
-    file: String,
-    key: String,
-    /// A fingerprint that changes with each renewal.
-    mark: String,
-}
-
-impl Certificate {
-    /// A copy for Postfix, if a file has both the key and certificates. The host returns the content
-    /// of only such pairs.
-    fn chain(&self, host_state: &HostState) -> Option<File> {
-        host_state.files.get(&self.file)?;
-        let content = postfix_chain(&host_state.text(&self.file), &host_state.text(&self.key));
-        Some(File {
-            mode: 0o600,
-            ..File::world_readable(chain_path(&self.name), content)
-        })
-    }
-
-    /// The list of files from which Postfix reads the key and the certificates.
-    fn postfix_files(&self, host_state: &HostState) -> String {
-        match self.chain(host_state) {
-            Some(chain) => chain.path,
-            None => format!("{} {}", self.key, self.file),
-        }
-    }
-}
-
-impl Certificates {
-    fn new(mail: &Mail, host_state: &HostState) -> Result<Self, RenderError> {
-        let names = names(mail)?;
-        let usable = |name: &String| {
-            let (file, key) = host_state.certificate_files(name);
-            let mark = host_state.certificates.get(name)?.clone();
-            Some(Certificate {
-                name: name.clone(),
-                file,
-                key,
-                mark,
-            })
-        };
-        let default_certificate = mail
-            .hostname
-            .as_ref()
-            .map(|default_certificate| default_certificate.to_ascii_lowercase());
-        let default_certificate = default_certificate.as_ref().and_then(usable);
-        // A certificate is optional. The error of a missing file starts with its path.
-        let unusable = host_state.no_certificate.iter();
-        let unusable = unusable.filter(|(_, reason)| !reason.starts_with('/'));
-        let problems =
-            unusable.map(|(name, reason)| format!("no certificate for {name}: {reason}"));
-        Ok(Self {
-            problems: problems.collect(),
-            own: default_certificate.unwrap_or_else(|| Certificate {
-                name: String::new(),
-                file: FALLBACK_CERTIFICATE.0.to_owned(),
-                key: FALLBACK_CERTIFICATE.1.to_owned(),
-                mark: String::new(),
-            }),
-            others: names.iter().filter_map(usable).collect(),
-        })
-    }
-}
-
 /// Renders OpenDKIM's configuration and one key per domain.
 pub(super) fn opendkim(
     mail: &Mail,
     facts: &BootFacts,
-    _: &HostState,
+    host_state: &HostState,
 ) -> Result<DesiredFiles, RenderError> {
+    let mut problems = Vec::new();
     let directory = format!("{}/mail", facts.mail.state);
     let (mut keys, mut table, mut signed) = (Vec::new(), String::new(), String::new());
     for (index, key) in mail.dkim.iter().enumerate() {
@@ -206,12 +154,35 @@ pub(super) fn opendkim(
         let selector = name(|| field("selector"), &key.selector)?;
         let path = format!("{directory}/dkim/{domain}.private");
         let public = format!("{selector}._domainkey.{domain}");
-        table.push_str(&format!("{public} {domain}:{selector}:{path}\n"));
+        let line = format!("{public} {domain}:{selector}:{path}\n");
+        let mut content = pem(|| field("privateKey"), &key.private_key.0)?;
+        if let Some(Err(error)) = host_state.probe_result(&Probe::DkimKey(key.private_key.clone()))
+        {
+            let previous = host_state.text(&path);
+            let has_previous = !previous.is_empty()
+                && previous != content
+                && host_state
+                    .text(&format!("{directory}/opendkim-keytable"))
+                    .contains(&line);
+            let effect = if has_previous {
+                "the previous key stays in use"
+            } else {
+                "its mail is not signed"
+            };
+            problems.push(format!(
+                "the DKIM key of {domain} is unusable, so {effect}: {error}"
+            ));
+            if !has_previous {
+                continue;
+            }
+            content = previous.into_owned();
+        }
+        table.push_str(&line);
         signed.push_str(&format!("*@{domain} {public}\n"));
         keys.push(File {
             mode: 0o600,
             owner: "opendkim:opendkim",
-            ..File::world_readable(path, pem(|| field("privateKey"), &key.private_key.0)?)
+            ..File::world_readable(path, content)
         });
     }
     let context = json!({"socket": facts.mail.opendkim_socket, "folder": directory});
@@ -237,7 +208,7 @@ pub(super) fn opendkim(
             DirectorySpec::world_readable(format!("{directory}/dkim")),
             socket,
         ],
-        ..DesiredFiles::default()
+        lacking: problems,
     })
 }
 
@@ -245,17 +216,31 @@ pub(super) fn opendkim(
 /// only Postfix can use it.
 const SOCKET_DIR_MODE: u32 = 0o2750;
 
+/// Escapes a value for double quotes in Dovecot 2.4, where `%{` starts a variable.
+#[doc(hidden)]
+pub fn dovecot_escape(text: &str) -> String {
+    text.replace('\\', r"\\")
+        .replace('"', "\\\"")
+        .replace("%{", "%%{")
+}
+
 /// Renders Dovecot's configuration for mailboxes and authentication.
 pub(super) fn dovecot(
     mail: &Mail,
     facts: &BootFacts,
     host_state: &HostState,
 ) -> Result<DesiredFiles, RenderError> {
+    let password = facts
+        .mail
+        .dovecot_password
+        .as_ref()
+        .map(|it| printable(|| "MAIL_DOVECOT_DB_PASSWORD".to_owned(), &it.0));
     let context = json!({
-        "certificates": Certificates::new(mail, host_state)?,
+        "certificates": Certificates::new(mail.hostname.as_deref(), &names(mail)?, host_state),
         "database": Database::read(&mail.db)?,
         "user": plain(|| "mail.db.dovecotUser".to_owned(), &mail.db.dovecot_user)?,
-        "password": facts.mail.dovecot_password,
+        "password": password.transpose()?.as_deref().map(dovecot_escape),
+        "has_ipv6": host_state.has_ipv6(),
         "queue": QUEUE,
     });
     let main = File {
@@ -287,7 +272,7 @@ pub(super) fn postfix(
     facts: &BootFacts,
     host_state: &HostState,
 ) -> Result<DesiredFiles, RenderError> {
-    let certificates = Certificates::new(mail, host_state)?;
+    let certificates = Certificates::new(mail.hostname.as_deref(), &names(mail)?, host_state);
     let hostname = mail.hostname.as_ref();
     let hostname = hostname.map(|hostname| name(|| "mail.hostname".to_owned(), hostname));
     let hostname = hostname.transpose()?;
@@ -323,9 +308,14 @@ pub(super) fn postfix(
     let by_name = certificates.others.iter();
     let by_name = by_name.map(|it| {
         let files = it.postfix_files(host_state);
-        format!("# {}\n{} {files}\n", it.mark, it.name)
+        format!(
+            "# {}\n{} {files}\n",
+            it.mark,
+            it.name.trim_start_matches('*')
+        )
     });
     let chains = (certificates.others.iter()).filter_map(|it| it.chain(host_state));
+    let chains = BTreeMap::from_iter(chains.map(|it| (it.path.clone(), it)));
     let secret = |path: &str, content: String| File {
         mode: 0o600,
         ..File::world_readable(path, content)
@@ -339,22 +329,22 @@ pub(super) fn postfix(
         File::world_readable("/etc/postfix/vdomains", domains.collect()),
         secret("/etc/postfix/sni_map", by_name.collect()),
         secret("/etc/postfix/sasl_passwd", relay.credentials),
-        tables.file(
-            "/etc/postfix/sql/senders.cf",
-            "SELECT login FROM mail_senders_v WHERE sender = '%s'",
-        ),
-        tables.file(
-            "/etc/postfix/sql/mailboxes.cf",
-            "SELECT 1 FROM mail_recipients_v WHERE recipient = '%s'",
-        ),
     ];
+    let mut problems = [certificates.problems, relay.problems, forwarding.problems].concat();
+    for (_, query) in ACCOUNT_TABLES {
+        if let Some(Err(error)) = host_state.probe_result(&tables.probe(query)) {
+            problems.push(format!("cannot query the mail database: {error}"));
+        }
+    }
+    problems.dedup();
     Ok(DesiredFiles {
         files: files
             .into_iter()
+            .chain(ACCOUNT_TABLES.map(|(path, query)| tables.file(path, query)))
             .chain(forwarding.files)
-            .chain(chains)
+            .chain(chains.into_values())
             .collect(),
-        lacking: [certificates.problems, relay.problems, forwarding.problems].concat(),
+        lacking: problems,
         ..DesiredFiles::default()
     })
 }

@@ -33,7 +33,7 @@ pub struct ManagedService {
     /// A command to run after loading. Its failure is ignored.
     pub after: Option<&'static [&'static str]>,
     /// Whether the agent enables and disables the service as needed (MAIL-3). Other services are
-    /// left as the administrator set them.
+    /// only started.
     pub is_switched: bool,
 }
 
@@ -72,7 +72,9 @@ pub const MANAGED: &[ManagedService] = &[
         service: Service::Opendkim,
         unit: "opendkim.service",
         programs: &[],
-        looks: |snapshot, facts| mail::inspect_request(snapshot, facts, mail::opendkim),
+        looks: |snapshot, facts| {
+            mail::inspect_request(snapshot, facts, Service::Opendkim, mail::opendkim)
+        },
         idle_reason: |_| None,
         wants: |snapshot, facts, host_state| {
             mail::desired_files(
@@ -94,7 +96,9 @@ pub const MANAGED: &[ManagedService] = &[
         service: Service::Dovecot,
         unit: "dovecot.service",
         programs: &[],
-        looks: |snapshot, facts| mail::inspect_request(snapshot, facts, mail::dovecot),
+        looks: |snapshot, facts| {
+            mail::inspect_request(snapshot, facts, Service::Dovecot, mail::dovecot)
+        },
         idle_reason: |_| None,
         wants: |snapshot, facts, host_state| {
             mail::desired_files(snapshot, facts, host_state, Service::Dovecot, mail::dovecot)
@@ -110,7 +114,9 @@ pub const MANAGED: &[ManagedService] = &[
         unit: "postfix.service",
         // Postfix passes mail to the other two.
         programs: &["postfix", "dovecot", "opendkim"],
-        looks: mail::postfix_inspect_request,
+        looks: |snapshot, facts| {
+            mail::inspect_request(snapshot, facts, Service::Postfix, mail::postfix)
+        },
         idle_reason: |_| None,
         wants: |snapshot, facts, host_state| {
             mail::desired_files(snapshot, facts, host_state, Service::Postfix, mail::postfix)
@@ -129,7 +135,9 @@ pub const MANAGED: &[ManagedService] = &[
         unit: "opensource-mail-helper.service",
         // The helper is installed as a directory, not as a binary.
         programs: &[],
-        looks: |snapshot, facts| mail::inspect_request(snapshot, facts, mail::helper),
+        looks: |snapshot, facts| {
+            mail::inspect_request(snapshot, facts, Service::MailHelper, mail::helper)
+        },
         idle_reason: |_| None,
         wants: |snapshot, facts, host_state| {
             mail::desired_files(

@@ -19,6 +19,7 @@ pub use super::certificate::certificate_files;
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest};
 use super::last_use;
+use super::probe::Probe;
 use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::{DirectorySpec, File};
 
@@ -65,7 +66,7 @@ pub(super) fn inspect_request(
             .iter()
             .map(|it| (it.port, it.is_udp))
             .collect(),
-        probes: Vec::new(),
+        probes: vec![Probe::Ipv6],
     }))
 }
 
@@ -130,6 +131,12 @@ pub(super) fn desired_files(
     problems.extend(host_state.bad_auth_servers.iter().map(|(server, reason)| {
         format!("auth server {server}: {reason}; its services return 503 once nginx reloads")
     }));
+    problems.extend(
+        host_state
+            .certificates
+            .keys()
+            .filter_map(|it| host_state.expiry(it)),
+    );
     let mut files = vec![render(loaded)?];
     if streams.len() > PORTS_WITHOUT_LIMITS_MAX {
         let limits = include_str!("templates/nginx-limits.conf");
@@ -251,6 +258,7 @@ struct TemplateContext<'a> {
     has_stream_ids: bool,
     access_log_is_off: bool,
     is_new: bool,
+    has_ipv6: bool,
     site: String,
     hosts: Vec<Host<'a>>,
     domains: Vec<Domain<'a>>,
@@ -340,6 +348,7 @@ impl<'a> TemplateContext<'a> {
             has_stream_ids,
             access_log_is_off: host_state.nginx_tuning.contains(ACCESS_LOG_OFF),
             is_new: entries.is_new,
+            has_ipv6: host_state.has_ipv6(),
             site: match host_state.files.contains_key(DOCUMENTATION) {
                 true => DOCUMENTATION.to_owned(),
                 false => format!("{SHARE}/site"),

@@ -22,6 +22,7 @@ use super::host_task::{Task, TaskOutput};
 use super::log_event::{LogEvent, RunOutcome};
 use super::mailboxes::{CollectionPlan, collect};
 use super::managed::{MANAGED, ManagedService};
+use super::task::Load;
 use super::volumes::{Directory, resolve_directory};
 use crate::journal::{Journal, Recorded, StepRecord};
 use crate::machine::{
@@ -64,6 +65,8 @@ pub struct Agent {
     has_applied: bool,
     /// The services that were running at the last observation.
     running: BTreeSet<Service>,
+    /// The services that were down at the last observation, and that no apply has started since.
+    stopped: BTreeSet<Service>,
     outcome: RunOutcome,
 }
 
@@ -81,6 +84,8 @@ enum Stage {
 enum Job {
     Service(&'static ManagedService),
     Apply(Apply),
+    /// Starts a service with the files that it has, if it is still down.
+    Start(Service),
     /// Stops a service that is no longer needed.
     Disable(&'static ManagedService),
     Volumes(Vec<ListedVolume>),
@@ -118,6 +123,7 @@ impl Machine for Agent {
             reported_volumes: Vec::new(),
             has_applied: false,
             running: BTreeSet::new(),
+            stopped: BTreeSet::new(),
             outcome: RunOutcome::Finished,
         };
         agent.schedule_rollbacks();
@@ -166,6 +172,12 @@ impl Machine for Agent {
                     .iter()
                     .filter(|(_, state)| is_running(state));
                 self.running = states.map(|(service, _)| *service).collect();
+                self.stopped = observation
+                    .states
+                    .keys()
+                    .copied()
+                    .filter(|it| !self.running.contains(it))
+                    .collect();
                 self.stage = Stage::CheckingIn(Box::new(observation));
             }
             Completion::Reply(reply) => self.handle_reply(reply),
@@ -434,6 +446,13 @@ impl Agent {
                 return None;
             }
             Job::Apply(apply) => (apply.work(), apply.task()),
+            Job::Start(service) if self.needs_start(*service) => {
+                (Work::Anytime, Task::Load(*service, Load::Command))
+            }
+            Job::Start(_) => {
+                self.start_next_job(jobs);
+                return None;
+            }
             Job::Volumes(_) => (Work::Anytime, Task::ReadMounts),
             Job::Volume(_, directory) => (Work::Anytime, Task::MakeDirectory(directory.clone())),
             Job::Disable(managed) => (Work::Anytime, Task::Disable(managed.service)),
@@ -460,7 +479,7 @@ impl Agent {
         }
     }
 
-    fn begin_service(&mut self, managed: &'static ManagedService, jobs: VecDeque<Job>) {
+    fn begin_service(&mut self, managed: &'static ManagedService, mut jobs: VecDeque<Job>) {
         let snapshot = self.journal.snapshot.clone();
         let service = managed.service;
         let (is_running, is_enabled) = (
@@ -468,7 +487,17 @@ impl Agent {
             self.journal.enabled.contains(&service),
         );
         let current_snapshot = snapshot.as_ref();
-        match current_snapshot.map(|snapshot| (managed.looks)(snapshot, &self.facts)) {
+        let request = current_snapshot.map(|snapshot| (managed.looks)(snapshot, &self.facts));
+        // An apply enables a mail service itself.
+        let may_need_start = match &request {
+            Some(Ok(Some(_))) => !managed.is_switched,
+            Some(Err(_)) => !managed.is_switched || is_enabled,
+            _ => false,
+        };
+        if may_need_start {
+            jobs.push_front(Job::Start(service));
+        }
+        match request {
             Some(Ok(Some(request))) => {
                 let is_on = !managed.is_switched || is_running && is_enabled;
                 let apply = Apply::begin(managed, request, is_on);
@@ -502,6 +531,29 @@ impl Agent {
         let result = result.map_err(|failure| failure.message);
         match *job {
             Job::Service(_) => self.start_next_job(jobs),
+            Job::Start(service) => {
+                match result {
+                    Ok(_) => {
+                        self.has_unreported = true;
+                        self.log(LogEvent::Idle {
+                            service,
+                            why: "started, because it was not running".to_owned(),
+                        });
+                    }
+                    // The error of the apply is the more likely cause, and has a retry schedule.
+                    Err(_) if self.has_failed(service) => {}
+                    Err(error) => self.record_service_outcome(
+                        service,
+                        apply::ApplyOutcome {
+                            has_failed: false,
+                            ..apply::ApplyOutcome::without_files(Some(format!(
+                                "not running: {error}"
+                            )))
+                        },
+                    ),
+                }
+                self.start_next_job(jobs);
+            }
             Job::Apply(mut apply) => {
                 let snapshot = self.journal.snapshot.clone();
                 let (service, is_clearing) = (apply.service(), apply.is_clearing());
@@ -614,6 +666,23 @@ impl Agent {
         }
     }
 
+    fn has_failed(&self, service: Service) -> bool {
+        self.journal
+            .services
+            .get(&service)
+            .is_some_and(|it| it.retry.is_some())
+    }
+
+    /// A service is not started with files that may be incomplete, or that the agent never wrote (SVC-4).
+    fn needs_start(&self, service: Service) -> bool {
+        let has_own_files = !self.has_failed(service)
+            || self.journal.applied.is_some()
+            || self.journal.enabled.contains(&service);
+        self.stopped.contains(&service)
+            && has_own_files
+            && !self.journal.underway.contains_key(&service)
+    }
+
     /// Whether the retry of this content must still wait (rule CHK-6).
     fn is_retry_delayed(&self, apply: &Apply) -> bool {
         let status = self.journal.services.get(&apply.service());
@@ -661,6 +730,7 @@ impl Agent {
             }
         }
         if !outcome.replaced.is_empty() {
+            self.stopped.remove(&service);
             self.log(LogEvent::Applied {
                 service,
                 files: outcome.replaced,

@@ -1,5 +1,6 @@
 //! Checks that a renderer asks the host to perform during an inspection.
 
+use protocol::checkin::snapshot::PlaintextSecret;
 use serde::{Deserialize, Serialize};
 
 /// A check that either passes or fails with a message.
@@ -19,4 +20,12 @@ pub enum Probe {
         /// The table's configuration file, without the password, which the host adds.
         table: String,
     },
+    /// The kernel supports IPv6 sockets.
+    Ipv6,
+    /// OpenDKIM can sign with this PEM key.
+    DkimKey(PlaintextSecret),
+    /// The running Dovecot can look up passwords and mailboxes.
+    DovecotLookup,
+    /// A daemon listens on this Unix socket, or does so within a few seconds.
+    Listens(String),
 }

@@ -207,6 +207,10 @@ impl From<InspectRequest> for internal::InspectRequest {
 #[doc(hidden)]
 impl From<internal::InspectRequest> for InspectRequest {
     fn from(mut successor: internal::InspectRequest) -> Self {
+        // A key must not appear among the paths, which may be logged.
+        successor
+            .probes
+            .retain(|it| !matches!(it, Probe::DkimKey(_)));
         successor.files.extend(successor.probes.iter().map(key_of));
         Self {
             files: successor.files,
@@ -232,6 +236,7 @@ impl From<HostState> for internal::HostState {
         });
         Self {
             probes: probes.collect(),
+            certificate_details: BTreeMap::new(),
             files: released.files,
             certificates: released.certificates,
             no_certificate: released.no_certificate,

@@ -4,6 +4,8 @@
 //! Under an alternative root, programs are looked up below that root and units are only simulated.
 
 mod certificates;
+mod health;
+mod leases;
 mod mail;
 mod nginx;
 mod ports;
@@ -26,7 +28,7 @@ use agent_core::checkin::task::{
     DirectorySpec, File, FileReplacement, FileState, Load, backup_path, staged,
 };
 use agent_core::internal::checkin::{
-    Agent, HostState, InspectRequest, MANAGED, ManagedService, Task, TaskOutput,
+    Agent, HostState, InspectRequest, MANAGED, ManagedService, Task, TaskOutput, dovecot_escape,
 };
 use agent_core::internal::{TaskRunner, perform_released, probe_released};
 use agent_core::journal::Recorded;
@@ -140,6 +142,7 @@ impl<'a> Host<'a> {
         let mail = &self.0.facts.mail;
         for password in mail.postfix_password.iter().chain(&mail.dovecot_password) {
             secrets.add(&password.0);
+            secrets.add(&dovecot_escape(&password.0));
         }
         let srs_secret = read_regular_file(&self.path(SRS_SECRET)).unwrap_or_default();
         secrets.add(&String::from_utf8_lossy(&srs_secret));
@@ -237,6 +240,9 @@ impl<'a> Host<'a> {
                     problem => {
                         let doubt = problem.map(|it| Doubt::new(it, &certificate, &key));
                         doubts.extend(doubt.map(|doubt| (domain.clone(), doubt)));
+                        host_state.certificate_details.extend(
+                            certificates::details(&certificate).map(|it| (domain.clone(), it)),
+                        );
                         // Postfix needs a reordered copy.
                         if !query.nginx && certificates::is_combined(&certificate, &key) {
                             let states = [&certificate, &key].map(|content| FileState {
@@ -413,6 +419,7 @@ impl<'a> Host<'a> {
             Task::CollectMailboxes(collect) => {
                 mailboxes::collect(&self.0.root, &self.0.facts.mail, collect)?;
             }
+            Task::ReleaseLeases => self.release_leases().await?,
             Task::ReadMounts => {
                 return Ok(TaskOutput::Mounts(fs::read_to_string(self.path(MOUNTS))?));
             }

@@ -79,7 +79,7 @@ pub fn reported_facts(
     load_problems: &[String],
 ) -> Result<BootFacts, String> {
     let has_mail = match &durable.snapshot {
-        Some(snapshot) => !matches!(snapshot.mail(), Ok(None)),
+        Some(snapshot) => !matches!(snapshot.mail(), Ok(None)) || snapshot.mail_status().is_err(),
         None if durable.enabled.is_empty() && !load_problems.is_empty() => {
             return Err(format!(
                 "cannot tell whether this host holds the mail claim, and a check could release it; run the agent once first ({})",

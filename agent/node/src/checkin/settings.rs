@@ -43,7 +43,9 @@ pub fn of_host(root: &Root) -> BTreeMap<String, String> {
             .trim()
             .trim_start_matches("export ")
             .split_once('=')?;
-        let value = value.trim().trim_matches(['"', '\'']);
+        let value = value.trim();
+        let unquoted = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
+        let value = unquoted('"').or(unquoted('\'')).unwrap_or(value);
         Some((name.trim().to_owned(), value.to_owned()))
     };
     text.split(['\n', '\r']).filter_map(parse_line).collect()
@@ -207,19 +209,8 @@ fn mail(
             *field = path.trim_end_matches('/').to_owned();
         }
     }
-    let passwords = [
-        ("MAIL_POSTFIX_DB_PASSWORD", &mut mail.postfix_password),
-        ("MAIL_DOVECOT_DB_PASSWORD", &mut mail.dovecot_password),
-    ];
-    for (name, field) in passwords {
-        *field = non_empty(name).map(PlaintextSecret);
-        // These characters have a special meaning in Postfix's or Dovecot's configuration files.
-        let is_special = |byte: u8| !byte.is_ascii_graphic() || b"\"'\\%$#{}<".contains(&byte);
-        if field.iter().any(|it| it.0.bytes().any(is_special)) {
-            let reason = "it contains a character that is special to Postfix or Dovecot; use letters, digits and `-_.~!*+=/`";
-            report(name, Err(reason.to_owned()));
-        }
-    }
+    mail.postfix_password = non_empty("MAIL_POSTFIX_DB_PASSWORD").map(PlaintextSecret);
+    mail.dovecot_password = non_empty("MAIL_DOVECOT_DB_PASSWORD").map(PlaintextSecret);
     if let Some(text) = non_empty("GC_RETENTION_MS") {
         match text.parse::<u64>() {
             Ok(ms) if ms > 0 => mail.retention = ms.div_ceil(1_000),
@@ -324,7 +315,7 @@ mod tests {
             ("GC_RETENTION_MS", "30d"),
         ])
         .unwrap_err();
-        assert_eq!(lines.len(), 4, "{lines:?}");
+        assert_eq!(lines.len(), 3, "{lines:?}");
         assert!(!lines.concat().contains("can%ary"), "{lines:?}");
     }
 

@@ -9,6 +9,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::routing::any;
+use mock_portal::tls::Certificate;
 use mock_portal::{Config, RunningServer, Server};
 use portal_core::Settings;
 use portal_core::manager::KeyInput;
@@ -21,7 +22,7 @@ use crate::lab::{BINARY, SITE, TIMEOUT, poll_delay};
 pub(crate) const IMAGE: [&str; 3] = [
     "site-host",
     "trixie",
-    "nginx,libnginx-mod-stream,libnginx-mod-http-js,dnsmasq,ssl-cert,openssl,curl",
+    "nginx,libnginx-mod-stream,libnginx-mod-http-js,dnsmasq,ssl-cert,openssl,curl,busybox",
 ];
 pub(crate) const AGENT: &str = "opensource-agent.service";
 
@@ -56,6 +57,14 @@ impl Host {
         let runtime = Runtime::new().unwrap();
         let mut config = Config::new(Settings::of_seed(1));
         config.agents = (address, 0).into();
+        // A remote host gets the mail configuration only over TLS.
+        config.certificate = settings
+            .contains("AGENT_SERVICES=mail")
+            .then(|| Certificate::self_signed(Some(address)).unwrap());
+        let ca = config
+            .certificate
+            .as_ref()
+            .map(|it| it.ca_pem().unwrap().to_owned());
         let (portal, backend) = runtime.block_on(async {
             let listener = tokio::net::TcpListener::bind((address, 0)).await.unwrap();
             let backend = listener.local_addr().unwrap();
@@ -89,10 +98,14 @@ impl Host {
             .copy(&format!("{packaging}/share"), "/usr/share/opensource-agent");
         let key = host.portal.manager.make_key(KeyInput { admin: true }).key;
         host.container.enable_myhostname();
-        let manager = host
-            .portal
-            .manager_url
-            .replace(&address.to_string(), "lab.test");
+        let mut manager = host.portal.manager_url.clone();
+        match ca {
+            None => manager = manager.replace(&address.to_string(), "lab.test"),
+            Some(ca) => {
+                host.write("/usr/local/share/ca-certificates/manager.crt", &ca);
+                host.sh("update-ca-certificates");
+            }
+        }
         host.write(
             "/etc/environment",
             &format!("SITE_ID=1\nMANAGER_URL={manager}\nAPI_KEY={key}\n{settings}"),
@@ -114,6 +127,13 @@ impl Host {
              -keyout /etc/ssl/private/{domain}.key -out /etc/ssl/certs/{domain}.crt 2> /dev/null"
         );
         self.sh(&script);
+    }
+
+    /// Makes IPv6 sockets fail for these units from their next start, as `ipv6.disable=1` does.
+    pub(crate) fn disable_ipv6(&self, units: &str) {
+        self.sh(&format!(r"for unit in {units}; do
+            printf '[Service]\nRestrictAddressFamilies=\nRestrictAddressFamilies=~AF_INET6\n' | systemctl edit --stdin $unit || exit
+            done"));
     }
 
     pub(crate) fn sh(&self, script: &str) -> String {

@@ -1,10 +1,11 @@
 //! Tests on a real mail host: Debian 13 with Postfix, postsrsd, Dovecot, OpenDKIM, PostgreSQL and MariaDB.
 //! Only the helper is a stub.
 
+mod faults;
+
 use serde_json::{Value, json};
 
 use crate::containers::{AGENT, Host};
-use crate::invalid_entries::run;
 use crate::lab::SITE;
 
 const PACKAGES: &str = "ssl-cert,openssl,curl,postfix,postfix-pgsql,postfix-mysql,postsrsd,libsasl2-modules,dovecot-imapd,dovecot-lmtpd,dovecot-pgsql,dovecot-mysql,opendkim,opendkim-tools,postgresql,mariadb-server,python3-milter,python3-aiosmtpd";
@@ -51,17 +52,22 @@ pub(crate) fn mail_host() -> Host {
 }
 
 fn configure_mail(host: &Host, accounts: &[&str]) {
+    edit_mail(host, |mail| mail["accounts"] = json!(accounts));
+}
+
+fn edit_mail(host: &Host, edit: impl FnOnce(&mut Value)) {
     let key =
         host.sh("test -e /srv/key || openssl genrsa 2048 > /srv/key 2> /dev/null; cat /srv/key");
-    let mail = json!({
+    let mut mail = json!({
         "hostname": "mail.example.com",
         "domains": [{"name": "example.com", "selector": "s1", "private_key": key}],
-        "accounts": accounts,
+        "accounts": ["a1", "b2", "c3", "f4"],
         "database": {"host": "127.0.0.1", "name": "accounts"},
         "relay": {"host": "[10.9.0.9]:465", "username": "site", "password": "relay secret"},
     });
+    edit(&mut mail);
     let mail = serde_json::from_value(mail).unwrap();
-    host.portal.manager.put_mail(mail);
+    host.portal.manager.put_mail_internal(mail);
 }
 
 /// Sends a message and returns the server's SMTP status code.
@@ -110,8 +116,8 @@ fn mail_host_delivers_signs_and_stores_mail() {
         !host.sh(read_mailbox).is_empty()
     });
     let message = host.sh(read_mailbox);
-    let port = host.portal.manager_url.rsplit(':').next().unwrap();
-    let link = format!("List-Unsubscribe: <http://lab.test:{port}/u/k1>");
+
+    let link = format!("List-Unsubscribe: <{}/u/k1>", host.portal.manager_url);
     assert!(message.contains(&link), "{message}");
     // The signature is valid for the domain and covers the header that the helper added.
     let verify = "cat /var/vmail/b2/Maildir/new/* > /tmp/message
@@ -243,16 +249,12 @@ fn mail_works_with_mariadb(host: &Host) {
     host.sh(r#"systemctl stop postgresql &&
         mariadb -e "CREATE DATABASE accounts; CREATE USER mail_dovecot IDENTIFIED BY 'dovecots', mail_postfix IDENTIFIED BY 'postfixes'" &&
         mariadb accounts < /srv/mail/accounts.sql"#);
-    // The mock Manager has only PostgreSQL.
-    let stored = host.sh("cat /var/lib/opensource-agent/snapshot.json");
-    let mut snapshot = serde_json::from_str::<Value>(&stored).unwrap()["record"]["snapshot"].take();
-    let mut apply = |dialect: &str, server: Option<&str>| {
-        snapshot["mail"]["db"]["dialect"] = dialect.into();
-        snapshot["mail"]["db"]["host"] = server.into();
-        let (log, report) = run(host, "", &snapshot);
-        for service in SERVICES {
-            assert_eq!(report["services"][service]["lastApply"], "success", "{log}");
-        }
+    let apply = |dialect: &str, server: Option<&str>| {
+        edit_mail(host, |mail| {
+            mail["database"] = json!({"dialect": dialect, "host": server, "name": "accounts"});
+        });
+        host.run();
+        assert_eq!(reported_statuses(host), ["success"; 5]);
     };
     apply("mysql", Some("127.0.0.1"));
     let (_, to) = relayed(host, 587, "ann@example.com", "far@example.net");
@@ -263,6 +265,10 @@ fn mail_works_with_mariadb(host: &Host) {
     mail_is_forwarded_and_its_bounce_returns(host);
     let helper = host.sh(&format!("cat {HELPER}/config.local.json"));
     assert!(helper.contains(r#""dialect": "mysql""#), "{helper}");
+
+    host.sh("mariadb accounts -e 'REVOKE SELECT ON mail_accounts_v FROM mail_dovecot'");
+    faults::assert_fails(host, "dovecot", "denied");
+    host.sh("systemctl start postgresql");
 }
 
 fn mail_services_follow_the_claim(host: &Host) {

@@ -22,6 +22,8 @@ mod last_use;
 mod lifecycle;
 #[cfg(feature = "lab")]
 mod mail;
+#[cfg(feature = "lab")]
+mod network;
 mod upgrade;
 #[cfg(feature = "lab")]
 mod web;

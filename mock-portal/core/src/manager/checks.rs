@@ -1,6 +1,7 @@
 //! Handles check-in requests. The checks run in the same order as in the original Manager (MGR-3).
 
 use core::net::IpAddr;
+use protocol::internal::INSECURE_TRANSPORT;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -217,6 +218,12 @@ impl Manager {
             }
     }
 
+    fn is_confidential(&self, request: &ManagerRequest<'_>) -> bool {
+        self.has_tls
+            || self.is_local(request)
+            || request.header("x-forwarded-proto") == Some("https")
+    }
+
     /// Parses the body as a JSON object. Other content types and JSON values yield an empty object.
     fn parse_body(
         &self,
@@ -305,6 +312,12 @@ impl Manager {
         let (tag, snapshot): (EntityTag, Arc<[u8]>) = match (stored, mail) {
             (None, _) => empty_snapshot(),
             (Some(site), None) => (site.tag.clone(), Arc::clone(&site.snapshot_json)),
+            (Some(site), Some((_, Some(_)))) if !self.is_confidential(request) => {
+                let mut withheld = json!(site.snapshot);
+                withheld["mailStatus"] = INSECURE_TRANSPORT.into();
+                let bytes = withheld.to_string().into_bytes();
+                (EntityTag::of(&bytes), bytes.into())
+            }
             (Some(site), Some((status, mail))) => {
                 let with_mail = checkin::Snapshot {
                     mail_status: Some(status),

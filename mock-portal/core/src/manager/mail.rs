@@ -14,28 +14,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Manager, ManagerState};
+use crate::internal::{self, DatabaseDialect};
 use crate::secret::{not_redacted, redacted};
+
+pub use crate::deprecated::mail::{DatabaseInput, MailInput, MailView};
 
 /// The original's message size limit, in MiB.
 const MESSAGE_MB: u32 = 25;
 /// The original's account quota, in MiB.
 const QUOTA_MB: u32 = 1024;
-
-/// The mail configuration.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct MailInput {
-    /// The mail host's public name, such as `mail.example.com`.
-    pub hostname: Option<String>,
-    /// The domains that have mail.
-    pub domains: Vec<MailDomainInput>,
-    /// The IDs of all accounts.
-    pub accounts: Vec<String>,
-    /// The account database. Default: on the mail host.
-    pub database: DatabaseInput,
-    /// The relay for outgoing mail.
-    pub relay: Option<RelayInput>,
-}
 
 /// A domain that has mail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -48,28 +35,6 @@ pub struct MailDomainInput {
     /// Its key, in PEM.
     #[serde(serialize_with = "redacted", deserialize_with = "not_redacted")]
     pub private_key: String,
-}
-
-/// The PostgreSQL database of mail accounts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct DatabaseInput {
-    /// Its server.
-    pub host: Option<String>,
-    /// Its port.
-    pub port: Option<u16>,
-    /// Its name.
-    pub name: String,
-}
-
-impl Default for DatabaseInput {
-    fn default() -> Self {
-        Self {
-            host: None,
-            port: None,
-            name: "cluster_manager".to_owned(),
-        }
-    }
 }
 
 /// A relay for outgoing mail.
@@ -86,15 +51,6 @@ pub struct RelayInput {
     pub password: Option<String>,
 }
 
-/// The mail configuration without secrets.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct MailView {
-    /// The configuration; null until it is set.
-    pub mail: Option<MailInput>,
-    /// The host that holds the mail claim.
-    pub host: Option<MailHost>,
-}
-
 /// The host that holds the mail claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct MailHost {
@@ -106,7 +62,7 @@ pub struct MailHost {
     pub since: Timestamp,
 }
 
-impl MailInput {
+impl internal::MailInput {
     fn section(&self, seed: &[u8]) -> Mail {
         let keys = self.domains.iter().map(|domain| DkimKey {
             domain: domain.name.clone(),
@@ -127,7 +83,12 @@ impl MailInput {
             receive_domains: self.domains.iter().map(|it| it.name.clone()).collect(),
             mailbox_ids: self.accounts.clone(),
             db: MailDatabase {
-                dialect: "postgres".to_owned(),
+                dialect: match self.database.dialect {
+                    DatabaseDialect::Postgres => "postgres",
+                    DatabaseDialect::Mysql => "mysql",
+                    DatabaseDialect::Mariadb => "mariadb",
+                }
+                .to_owned(),
                 host: self.database.host.clone(),
                 port: self.database.port,
                 database: Some(self.database.name.clone()),
@@ -148,7 +109,8 @@ impl MailInput {
 
 impl Manager {
     /// Replaces the mail configuration. The current holder keeps the claim.
-    pub fn put_mail(&self, input: MailInput) -> MailView {
+    #[doc(hidden)]
+    pub fn put_mail_internal(&self, input: internal::MailInput) -> internal::MailView {
         let Mail {
             relayhost,
             dkim,
@@ -171,12 +133,14 @@ impl Manager {
         state.mail_view()
     }
 
-    pub fn mail(&self) -> MailView {
+    #[doc(hidden)]
+    pub fn mail_internal(&self) -> internal::MailView {
         self.state().mail_view()
     }
 
     /// Releases the mail claim. The next eligible host to check in takes it.
-    pub fn release_mail(&self) -> MailView {
+    #[doc(hidden)]
+    pub fn release_mail_internal(&self) -> internal::MailView {
         let mut state = self.state();
         for host in state.agents.values_mut() {
             host.mail_host_since = None;
@@ -216,7 +180,7 @@ impl Manager {
 }
 
 impl ManagerState {
-    fn mail_view(&self) -> MailView {
+    fn mail_view(&self) -> internal::MailView {
         let host = self.agents.values().find_map(|host| {
             Some(MailHost {
                 site: host.site_id,
@@ -224,7 +188,7 @@ impl ManagerState {
                 since: host.mail_host_since?,
             })
         });
-        MailView {
+        internal::MailView {
             mail: self.mail.clone(),
             host,
         }

@@ -2,8 +2,8 @@
 
 use std::num::NonZeroU64;
 
+use portal_core::internal::MailInput;
 use portal_core::manager::KeyInput;
-use portal_core::manager::mail::MailInput;
 use portal_core::manager::site::SiteInput;
 use protocol::checkin::SiteId;
 use schemars::{Schema, SchemaGenerator, json_schema};
@@ -118,6 +118,7 @@ const MAIL: Fields = Fields(&[
             ("host", Shape::Any),
             ("port", Shape::Any),
             ("name", Shape::Any),
+            ("dialect", Shape::Any),
         ])),
     ),
     (
@@ -135,21 +136,21 @@ pub(super) fn put_mail(
     request: &ControlRequest,
 ) -> Result<CallOutput, ControlApiError> {
     let input: MailInput = parse::body(&request.body, &MAIL)?;
-    let view = api.manager.put_mail(input);
+    let view = api.manager.put_mail_internal(input);
     let domains = view.mail.as_ref().map(|mail| mail.domains.len());
     tracing::info!(domains, "mail set");
     json_response(&view)
 }
 
 pub(super) fn mail(api: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiError> {
-    json_response(&api.manager.mail())
+    json_response(&api.manager.mail_internal())
 }
 
 pub(super) fn release_mail(
     api: &ControlApi,
     _: &ControlRequest,
 ) -> Result<CallOutput, ControlApiError> {
-    let view = api.manager.release_mail();
+    let view = api.manager.release_mail_internal();
     tracing::info!("mail host released");
     json_response(&view)
 }

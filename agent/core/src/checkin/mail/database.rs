@@ -3,9 +3,10 @@
 use protocol::checkin::snapshot::{MailDatabase, PlaintextSecret};
 use serde::Serialize;
 
+use crate::checkin::probe::Probe;
 use crate::checkin::render::RenderError;
 use crate::checkin::task::File;
-use crate::checkin::values::{name, one_of, plain};
+use crate::checkin::values::{name, one_of, plain, printable};
 
 /// Validated database settings.
 #[derive(Serialize)]
@@ -68,6 +69,9 @@ impl<'a> SqlTables<'a> {
         database: &MailDatabase,
         password: Option<&'a PlaintextSecret>,
     ) -> Result<Self, RenderError> {
+        if let Some(password) = password {
+            printable(|| "MAIL_POSTFIX_DB_PASSWORD".to_owned(), &password.0)?;
+        }
         Ok(Self {
             database: Database::read(database)?,
             user: plain(|| "mail.db.postfixUser".to_owned(), &database.postfix_user)?,
@@ -76,7 +80,7 @@ impl<'a> SqlTables<'a> {
     }
 
     /// A table's configuration without the password.
-    pub(super) fn configuration(&self, query: &str) -> String {
+    fn configuration(&self, query: &str) -> String {
         let Database {
             server,
             socket,
@@ -89,6 +93,13 @@ impl<'a> SqlTables<'a> {
         };
         let user = &self.user;
         format!("hosts = {hosts}\ndbname = {name}\nuser = {user}\nquery = {query}\n")
+    }
+
+    pub(super) fn probe(&self, query: &str) -> Probe {
+        Probe::SqlLookup {
+            driver: self.database.driver.to_owned(),
+            table: self.configuration(query),
+        }
     }
 
     pub(super) fn file(&self, path: &str, query: &str) -> File {

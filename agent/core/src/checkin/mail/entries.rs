@@ -8,6 +8,7 @@ use protocol::checkin::snapshot::{
     DkimKey, Mail, MailDatabase, PlaintextSecret, Relayhost, Unsubscribe,
 };
 use protocol::checkin::{RawSnapshot, Service};
+use protocol::internal::INSECURE_TRANSPORT;
 
 use crate::checkin::field::{Field, Skipped};
 use crate::checkin::render::RenderError;
@@ -23,7 +24,11 @@ type Problems = BTreeMap<Service, Skipped>;
 pub(super) fn read(snapshot: &RawSnapshot) -> Result<Option<(Mail, Problems)>, RenderError> {
     let mail = Field::section(snapshot, "mail");
     if mail.is_null() {
-        return Ok(None);
+        // Only a status that is known to end the claim may stop the mail services.
+        return match (snapshot.mail_status(), Field::section(snapshot, "mailStatus").text()) {
+(Ok(_), _) => Ok(None),
+(_, Ok(status)) if status == INSECURE_TRANSPORT => Err(mail.error("the Manager withholds it without TLS, so MANAGER_URL must use https; this host keeps the claim and its files")),
+(Err(error), _) => Err(error.into()), };
     }
     let [mut postfix, mut opendkim, mut helper] = <[Skipped; 3]>::default();
     let mut dkim = Vec::new();

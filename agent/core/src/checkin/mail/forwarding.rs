@@ -39,20 +39,13 @@ pub(crate) fn postsrsd_is_down(desired: &[File], host_state: &HostState) -> bool
         && matches!(host_state.probe_result(&Probe::PostsrsdRuns), Some(Err(_)))
 }
 
-fn view_probe(tables: &SqlTables<'_>) -> Probe {
-    Probe::SqlLookup {
-        driver: tables.database.driver.to_owned(),
-        table: tables.configuration(FORWARDS_QUERY),
-    }
-}
-
 /// Requests the files and probes that [`Forwarding::plan`] depends on.
 pub(super) fn add_inputs(request: &mut InspectRequest, tables: &SqlTables<'_>) {
     request
         .files
         .extend([POSTSRSD, FORWARDS, FORWARD_ONLY].map(str::to_owned));
     request.probes.extend([
-        view_probe(tables),
+        tables.probe(FORWARDS_QUERY),
         Probe::PostsrsdUsable,
         Probe::PostsrsdRuns,
     ]);
@@ -78,7 +71,7 @@ impl<'a> Forwarding<'a> {
     ) -> Result<Self, RenderError> {
         let mut plan = Self::default();
         let was_enabled = host_state.text(MAIN_CF).contains(FORWARDS);
-        plan.is_enabled = match host_state.probe_result(&view_probe(tables)) {
+        plan.is_enabled = match host_state.probe_result(&tables.probe(FORWARDS_QUERY)) {
             Some(Ok(())) => true,
             // PostgreSQL has the view but no grant.
             Some(Err(error)) if error.contains(VIEW) && error.contains("permission denied") => {

@@ -7,10 +7,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use agent_core::checkin::nginx::PATH;
-use agent_core::internal::checkin::HostState;
+use agent_core::internal::checkin::{CertificateDetails, HostState};
 use memchr::memmem;
-use rustls::pki_types::SubjectPublicKeyInfoDer;
+use protocol::time::Timestamp;
 use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
+use webpki::{EndEntityCert, KeyUsage};
 
 use super::Host;
 use super::nginx::Verdict;
@@ -34,6 +36,34 @@ impl Doubt {
             is_definite: reason == MISMATCH || !is_pem,
         }
     }
+}
+
+/// The names and the expiry of the first certificate in a file.
+pub(super) fn details(pem: &[u8]) -> Option<CertificateDetails> {
+    let der = CertificateDer::from_pem_slice(pem).ok()?;
+    let certificate = EndEntityCert::try_from(&der).ok()?;
+    // Without roots this always fails, but it checks the dates first.
+    let expired_at = match certificate.verify_for_usage(
+        &[],
+        &[],
+        &[],
+        UnixTime::now(),
+        KeyUsage::server_auth(),
+        None,
+        None,
+    ) {
+        Err(webpki::Error::CertExpired { not_after, .. }) => Some(Timestamp::from_unix_ms(
+            not_after.as_secs().cast_signed() * 1_000,
+        )),
+        _ => None,
+    };
+    Some(CertificateDetails {
+        names: certificate
+            .valid_dns_names()
+            .map(str::to_ascii_lowercase)
+            .collect(),
+        expired_at,
+    })
 }
 
 /// Whether one of the files has both a key and a certificate.

@@ -1,8 +1,8 @@
-//! Performs the mail probes, and runs postsrsd together with Postfix (MAIL-7).
+//! Performs the probes, and runs postsrsd together with Postfix (MAIL-7).
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -11,6 +11,7 @@ use agent_core::checkin::mail::MAIN_CF;
 use agent_core::checkin::mail::forwarding::{SRS_PORTS, uses_postsrsd};
 use agent_core::checkin::probe::Probe;
 use protocol::checkin::UnitState;
+use rustix::io::Errno;
 use rustix::process::geteuid;
 use tokio::net::TcpStream;
 
@@ -27,7 +28,7 @@ maillog_file = /dev/null
 maillog_file_prefixes = /dev
 queue_directory = /nonexistent
 ";
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Host<'_> {
     /// `None` if the probe could not be performed.
@@ -43,6 +44,14 @@ impl Host<'_> {
                 self.has_sasl_modules(),
                 "libsasl2-modules is not installed",
             )),
+            Probe::Ipv6 => Some(require(
+                !UdpSocket::bind("[::]:0")
+                    .is_err_and(|it| Errno::from_io_error(&it) == Some(Errno::AFNOSUPPORT)),
+                "IPv6 is not supported",
+            )),
+            Probe::DkimKey(key) => self.check_dkim_key(&key.0).await,
+            Probe::DovecotLookup => Some(self.check_dovecot().await),
+            Probe::Listens(socket) => self.check_listener(socket).await,
             Probe::SqlLookup { driver, table } => {
                 let directory = self.path(&self.0.facts.mail.state).join("probe");
                 let result = self.look_up(&directory, driver, table).await;

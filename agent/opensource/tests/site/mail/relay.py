@@ -28,4 +28,7 @@ def authenticate(_server, _session, _envelope, _mechanism, login):
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 context.load_cert_chain("/etc/ssl/certs/example.com.crt", "/etc/ssl/private/example.com.key")
 Controller(Handler(), "10.9.0.9", 465, ssl_context=context, authenticator=authenticate, auth_require_tls=False).start()
+# This port offers a login, but no STARTTLS.
+Controller(Handler(), "10.9.0.9", 587, authenticator=authenticate, auth_require_tls=False).start()
+Controller(Handler(), "10.9.0.9", 588, tls_context=context, authenticator=authenticate).start()
 threading.Event().wait()

@@ -1,0 +1,144 @@
+//! Chooses the certificate for each name that a mail client may request.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use crate::checkin::certificate::postfix_chain;
+use crate::checkin::host_task::HostState;
+use crate::checkin::task::File;
+use crate::checkin::values;
+
+/// The fallback certificate and key for names without a certificate.
+const FALLBACK_CERTIFICATE: (&str, &str) = (
+    "/etc/ssl/certs/ssl-cert-snakeoil.pem",
+    "/etc/ssl/private/ssl-cert-snakeoil.key",
+);
+
+/// The domains whose certificates may cover `names`: those names and their parents.
+pub(super) fn candidates(names: &BTreeSet<String>) -> BTreeSet<String> {
+    let parents = names
+        .iter()
+        .flat_map(|name| std::iter::successors(parent(name), |it| parent(it)));
+    parents
+        .filter(|it| it.contains('.'))
+        .map(str::to_owned)
+        .chain(names.iter().cloned())
+        .collect()
+}
+
+fn parent(name: &str) -> Option<&str> {
+    Some(name.split_once('.')?.1)
+}
+
+/// The reordered copy of a pair that Postfix cannot read as it is.
+pub(super) fn chain_path(name: &str) -> String {
+    format!("/etc/postfix/chains/{name}.pem")
+}
+
+/// The available certificates: the host's default, and one per name.
+#[derive(Serialize)]
+pub(super) struct Certificates {
+    pub(super) own: Certificate,
+    pub(super) others: Vec<Certificate>,
+    /// The pairs that are unusable or have expired.
+    pub(super) problems: Vec<String>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Certificate {
+    /// The server name, which may start with `*.`.
+    pub(super) name: String,
+    /// The name of its files.
+    domain: String,
+    file: String,
+    key: String,
+    /// A fingerprint that changes with each renewal.
+    pub(super) mark: String,
+}
+
+impl Certificate {
+    /// A copy for Postfix, if a file has both the key and certificates. The host returns the content
+    /// of only such pairs.
+    pub(super) fn chain(&self, host_state: &HostState) -> Option<File> {
+        host_state.files.get(&self.file)?;
+        let content = postfix_chain(&host_state.text(&self.file), &host_state.text(&self.key));
+        Some(File {
+            mode: 0o600,
+            ..File::world_readable(chain_path(&self.domain), content)
+        })
+    }
+
+    /// The list of files from which Postfix reads the key and the certificates.
+    pub(super) fn postfix_files(&self, host_state: &HostState) -> String {
+        match self.chain(host_state) {
+            Some(chain) => chain.path,
+            None => format!("{} {}", self.key, self.file),
+        }
+    }
+}
+
+/// Prefers a certificate that covers the name, then one that has not expired, then the one in the name's own file.
+fn choose(name: &str, host_state: &HostState) -> Option<Certificate> {
+    let matches = |it: &String| {
+        it == name
+            || it
+                .strip_prefix("*.")
+                .is_some_and(|it| parent(name) == Some(it))
+    };
+    let ranked = host_state.certificates.iter().filter_map(|(domain, mark)| {
+        let details = host_state.certificate_details.get(domain);
+        let covers = details.is_some_and(|it| it.names.iter().any(matches));
+        let is_current = details.is_none_or(|it| it.expired_at.is_none());
+        (covers || domain == name).then_some(((covers, is_current, domain == name), domain, mark))
+    });
+    let (_, domain, mark) = ranked.max()?;
+    let (file, key) = host_state.certificate_files(domain);
+    Some(Certificate {
+        name: name.to_owned(),
+        domain: domain.clone(),
+        file,
+        key,
+        mark: mark.clone(),
+    })
+}
+
+impl Certificates {
+    pub(super) fn new(
+        hostname: Option<&str>,
+        names: &BTreeSet<String>,
+        host_state: &HostState,
+    ) -> Self {
+        let covered = host_state
+            .certificate_details
+            .values()
+            .flat_map(|it| &it.names);
+        let covered = covered
+            .filter(|it| values::name(String::new, it.strip_prefix("*.").unwrap_or(it)).is_ok());
+        let others: Vec<_> = BTreeSet::from_iter(covered.chain(names))
+            .into_iter()
+            .filter_map(|it| choose(it, host_state))
+            .collect();
+        let own = hostname.and_then(|it| choose(it, host_state));
+        // A certificate is optional. The error of a missing file starts with its path.
+        let unusable = host_state.no_certificate.iter().filter(|(name, reason)| {
+            !reason.starts_with('/') && (own.is_none() || names.contains(*name))
+        });
+        let expired =
+            BTreeSet::from_iter(others.iter().filter_map(|it| host_state.expiry(&it.domain)));
+        Self {
+            problems: unusable
+                .map(|(name, reason)| format!("no certificate for {name}: {reason}"))
+                .chain(expired)
+                .collect(),
+            own: own.unwrap_or_else(|| Certificate {
+                name: String::new(),
+                domain: String::new(),
+                file: FALLBACK_CERTIFICATE.0.to_owned(),
+                key: FALLBACK_CERTIFICATE.1.to_owned(),
+                mark: String::new(),
+            }),
+            others,
+        }
+    }
+}
