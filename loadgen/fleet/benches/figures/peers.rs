@@ -71,7 +71,7 @@ pub(crate) fn measure(peer: Peer<'_>) -> Result<Cost> {
     // A handshake costs as much as several requests.
     let reconnects = (many.last.accepted - many.first.accepted) as f64;
     ensure!(
-        reconnects <= requests / 100.0,
+        reconnects == 0.0 || (matches!(peer, Peer::K6(_)) && reconnects <= requests / 100.0),
         "{} opened {reconnects} connections for {requests} requests",
         peer.name()
     );
