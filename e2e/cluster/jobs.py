@@ -28,6 +28,7 @@ class Cluster(ExitStack):
         pki = directory / "pki"
         make_pki(pki)
         etcd, peer, port = f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}", free_port()
+        self.etcd = etcd
         self.kube = kube = Kube(f"https://127.0.0.1:{port}", pki)
         urls = {"listen-client-urls": etcd, "advertise-client-urls": etcd, "listen-peer-urls": peer}
         self.start("etcd", urls | {"data-dir": directory / "etcd"})

@@ -14,6 +14,7 @@ def pytest_addoption(parser):
     parser.addoption("--agent", help="pbx-agent, built with the lab feature")
     parser.addoption("--portal", help="mock-portal")
     parser.addoption("--loadgen", help="loadgen")
+    parser.addoption("--shards", type=int, default=8, help="shards in the test of status writes")
     parser.addoption("--assets", help="directories with the Kubernetes, etcd, Helm and SeaweedFS binaries, separated by colons")
 
 

@@ -12,7 +12,7 @@ import requests
 from jobs import CORE, IMAGE
 from processes import daemon, run, until
 
-KINDS = "jobs,pods,secrets,configmaps,serviceaccounts,roles,rolebindings"
+KINDS = "jobs,pods,secrets,configmaps,leases,serviceaccounts,roles,rolebindings"
 
 SCENARIO = """
 name = "spread"

@@ -3,7 +3,12 @@
 import json
 import re
 import secrets
+import select
 import signal
+import socket
+import socketserver
+import threading
+import time
 from datetime import datetime
 from pathlib import Path
 
@@ -130,7 +135,7 @@ def test_an_evicted_shard_is_not_a_pass(user):
 def test_an_interrupt_reports_and_removes_everything(user):
     process = user.start(*user.tokens(12))
     wait_for(process, "12/12 enrolled")
-    assert len(user.objects()) == 14
+    assert len(user.objects()) == 16
     annotations = user.cluster.kube.get(f"{CORE}/pods/{user.pod(0)}")["metadata"]["annotations"]
     assert annotations["karpenter.sh/do-not-disrupt"] == "true"
     assert annotations["cluster-autoscaler.kubernetes.io/safe-to-evict"] == "false"
@@ -189,6 +194,9 @@ def test_a_run_survives_denials_and_a_hangup_and_is_collected_through_socks(user
     config = json.loads(user.cluster.kubeconfig.read_text())
     # Only the proxy knows this name.
     server = {"server": "https://api.invalid", "tls-server-name": "localhost"}
+    # As for kubectl, neither of these applies to a `proxy-url` or to loopback.
+    user.environment |= {"NO_PROXY": ",api.invalid,", "HTTPS_PROXY": f"http://127.0.0.1:{free_port()}"}
+    assert verdict(user.collect("kept"), 0).startswith("PASS")
     with socks5_proxy(int(kube.url.rsplit(":", 1)[1])) as (port, logins):
         for credentials, login in [("", ""), ("me:p%40ss@", "me:p@ss")]:
             config["clusters"][0]["cluster"] |= server | {"proxy-url": f"socks5://{credentials}127.0.0.1:{port}"}
@@ -248,3 +256,53 @@ def test_an_interrupted_search_keeps_the_steps_of_all_shards(user):
     assert step["verdict"] == "pass" and step["requests_per_second"] > 5
     assert all(user.result(f"out/shards/{index}.json")["account"]["enroll"]["started"] >= 2 for index in range(3))
     end(user.loadgen("report", "out/result.json", "--format=markdown"), 0)
+
+
+def test_an_http_proxy_gets_its_credentials(user):
+    port, heads = int(user.cluster.kube.url.rsplit(":", 1)[1]), []
+
+    class Tunnel(socketserver.BaseRequestHandler):
+        def handle(self):
+            heads.append(self.request.recv(4096).decode())
+            with socket.create_connection(("127.0.0.1", port)) as upstream:
+                self.request.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+                peers = {self.request: upstream, upstream: self.request}
+                while data := (ready := select.select(list(peers), [], [])[0][0]).recv(65536):
+                    peers[ready].sendall(data)
+
+    config = json.loads(user.cluster.kubeconfig.read_text())
+    config["clusters"][0]["cluster"] |= {"server": "https://api.invalid", "tls-server-name": "localhost"}
+    user.environment["KUBECONFIG"] = str(write(user.directory / "proxied.json", json.dumps(config)))
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Tunnel) as proxy:
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        user.environment |= {"HTTPS_PROXY": f"http://me:p%40ss@127.0.0.1:{proxy.server_address[1]}", "NO_PROXY": "a,,b"}
+        assert '"absent" not found' in "".join(user.collect("absent").communicate(timeout=60))
+        proxy.shutdown()
+    assert heads[0].startswith("CONNECT api.invalid:443 ") and "Basic bWU6cEBzcw==" in heads[0]
+
+
+def test_a_status_write_has_the_same_size_for_any_number_of_shards(user, pytestconfig):
+    """With `--shards=N -s`, this prints the figures in docs/kubernetes.md."""
+    shards = pytestconfig.option.shards
+
+    def etcd():
+        text = user.http.get(f"{user.cluster.etcd}/metrics", timeout=30).text
+        names = [
+            "etcd_mvcc_put_total",
+            "etcd_debugging_mvcc_total_put_size_in_bytes",
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+        ]
+        return [time.monotonic(), *(float(re.search(rf"^{name} (.*)", text, re.M)[1]) for name in names)]
+
+    # The step waits for at least 40 s, and its count changes in every second.
+    step = f'timeline = [{{ once.requests = {{ endpoint = "sync", count = {shards * 133} }}, do.crash.share = 0.5 }}]'
+    user.job_options = [f"--shards={shards}", f"--agents={2 * shards}"]
+    process = user.start(*user.tokens(2 * shards), duration="60s", more=step)
+    wait_for(process, f"{2 * shards}/{2 * shards} enrolled")
+    before = etcd()
+    time.sleep(25)
+    seconds, puts, written, growth = (new - old for old, new in zip(before, etcd(), strict=True))
+    assert verdict(process, 0).startswith("PASS")
+    assert user.result()["timeline"][0]["became"]["done"]["meant"] == shards
+    print(f"{shards} shards: {puts / seconds:.1f} writes/s, {written / seconds:.0f} B/s, etcd grows {growth / seconds:.0f} B/s")
+    assert written / puts < 1500

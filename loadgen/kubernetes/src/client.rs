@@ -2,15 +2,19 @@
 
 use std::error::Error;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use http::Uri;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::connect::proxy::SocksV5;
+use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
+use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::rt::TokioExecutor;
 use kube::client::{Body, ConfigExt as _};
-use kube::config::KubeConfigOptions;
+use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 use percent_encoding::percent_decode_str;
 use tower::{BoxError, ServiceBuilder};
+
+use crate::proxy;
 
 /// The innermost cause, which is the one that names the problem.
 pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
@@ -19,18 +23,45 @@ pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
 }
 
 pub(crate) async fn read_config(context: Option<String>) -> Result<Config, String> {
-    match context {
-        None => Config::infer().await.map_err(|it| root_cause(&it)),
-        context => {
-            let options = KubeConfigOptions {
-                context,
-                ..KubeConfigOptions::default()
-            };
-            Config::from_kubeconfig(&options)
-                .await
-                .map_err(|it| it.to_string())
-        }
+    match (read_kubeconfig(context.clone()).await, context) {
+        (Err(error), None) => Config::incluster().map_err(|_| root_cause(&*error)),
+        (config, _) => config.map_err(|it| it.to_string()),
     }
+}
+
+async fn read_kubeconfig(context: Option<String>) -> Result<Config, BoxError> {
+    let file = Kubeconfig::read()?;
+    let configured = || {
+        let name = context.as_ref().or(file.current_context.as_ref())?;
+        let context = file
+            .contexts
+            .iter()
+            .find(|it| it.name == *name)?
+            .context
+            .as_ref()?;
+        file.clusters
+            .iter()
+            .find(|it| it.name == context.cluster)?
+            .cluster
+            .as_ref()?
+            .proxy_url
+            .clone()
+    };
+    let configured = configured();
+    let mut config = Config::from_custom_kubeconfig(
+        file,
+        &KubeConfigOptions {
+            context,
+            ..KubeConfigOptions::default()
+        },
+    )
+    .await?;
+    #[expect(clippy::disallowed_methods, reason = "these are kubectl's variables")]
+    let proxy = proxy::choose(&config.cluster_url, configured, |name| {
+        std::env::var(name).ok()
+    });
+    config.proxy_url = proxy.map(|it| it.parse()).transpose()?;
+    Ok(config)
 }
 
 /// A proxy's host and port, and its credentials.
@@ -51,32 +82,52 @@ pub(crate) fn build(config: Config) -> Result<Client, String> {
     // An error means that a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = match &config.proxy_url {
-        Some(proxy) if matches!(proxy.scheme_str(), Some("socks5" | "socks5h")) => {
-            with_socks(&config, proxy)
-        }
-        Some(proxy) if !matches!(proxy.scheme_str(), Some("http" | "https")) => {
-            return Err(
-                "the proxy's URL must start with http://, https:// or socks5://".to_owned(),
-            );
-        }
-        _ => Client::try_from(config).map_err(BoxError::from),
+        Some(proxy) => with_proxy(&config, proxy),
+        None => Client::try_from(config).map_err(BoxError::from),
     };
     client.map_err(|it| root_cause(&*it))
 }
 
 /// kube's own SOCKS5 support lacks the credentials and the default port, both of which `kubectl` has.
-fn with_socks(config: &Config, proxy: &Uri) -> Result<Client, BoxError> {
+fn with_proxy(config: &Config, proxy: &Uri) -> Result<Client, BoxError> {
     let (address, credentials) = split_proxy(proxy);
-    let port = if proxy.port().is_none() { ":1080" } else { "" };
+    let credentials = credentials.map(|it| {
+        let (user, password) = it.split_once(':').unwrap_or((it, ""));
+        [user, password].map(|text| percent_decode_str(text).decode_utf8_lossy().into_owned())
+    });
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
-    let mut socks = SocksV5::new(format!("socks5://{address}{port}").parse()?, tcp);
-    if let Some(credentials) = credentials {
-        let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
-        let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        socks = socks.with_auth(decode(user), decode(password));
+    match proxy.scheme_str() {
+        Some("socks5" | "socks5h") => {
+            let port = if proxy.port().is_none() { ":1080" } else { "" };
+            let mut socks = SocksV5::new(format!("socks5://{address}{port}").parse()?, tcp);
+            if let Some([user, password]) = credentials {
+                socks = socks.with_auth(user, password);
+            }
+            with_connector(config, config.rustls_https_connector_with_connector(socks)?)
+        }
+        Some("http" | "https") => {
+            let mut tunnel = Tunnel::new(
+                proxy.clone(),
+                config.rustls_https_connector_with_connector(tcp)?,
+            );
+            if let Some(credentials) = credentials {
+                tunnel = tunnel
+                    .with_auth(format!("Basic {}", BASE64.encode(credentials.join(":"))).parse()?);
+            }
+            with_connector(
+                config,
+                config.rustls_https_connector_with_connector(tunnel)?,
+            )
+        }
+        _ => Err("the proxy's URL must start with http://, https:// or socks5://".into()),
     }
-    let connector = config.rustls_https_connector_with_connector(socks)?;
+}
+
+fn with_connector(
+    config: &Config,
+    connector: impl Connect + Clone + Send + Sync + 'static,
+) -> Result<Client, BoxError> {
     let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
 use crate::error::{ApiError, Cause, Outage, Tolerance};
-use crate::manifest::{LABEL, result_name, result_part, set_owner};
-use crate::state::State;
+use crate::manifest::{LABEL, lease_name, result_name, result_part, set_owner};
+use crate::state::{STATUS, State, Status, status_key};
 use crate::{client, parts};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -97,6 +97,7 @@ impl Cluster {
     fn api(&self, kind: &str) -> Api<DynamicObject> {
         let group = match kind {
             "Job" => "batch",
+            "Lease" => "coordination.k8s.io",
             "Role" | "RoleBinding" => "rbac.authorization.k8s.io",
             _ => "",
         };
@@ -184,11 +185,50 @@ impl Cluster {
             .map(|it| json!(it))
     }
 
-    pub(crate) async fn state(&self, run: &str) -> Result<State, ApiError> {
-        State::parse(&self.get("ConfigMap", run).await?).map_err(ApiError::invalid)
+    /// The state that a shard needs. Shard 0 gets every status, and the others only its status and their own.
+    pub(crate) async fn state(&self, run: &str, shard: usize) -> Result<State, ApiError> {
+        let leases = match shard {
+            0 => {
+                self.list(
+                    "Lease",
+                    &ListParams::default().labels(&format!("{LABEL}={run}")),
+                )
+                .await?
+            }
+            _ => vec![self.get("Lease", &lease_name(run, shard)).await?],
+        };
+        self.state_with(run, &leases).await
     }
 
-    /// Sets one key of the run's ConfigMap, and returns the new state.
+    /// Reads the ConfigMap after the Leases, because a shard writes `stop` before it reports its failure.
+    async fn state_with(&self, run: &str, leases: &[Value]) -> Result<State, ApiError> {
+        let mut state =
+            State::parse(&self.get("ConfigMap", run).await?).map_err(ApiError::invalid)?;
+        for lease in leases {
+            state.add_lease(lease).map_err(ApiError::invalid)?;
+        }
+        Ok(state)
+    }
+
+    /// Writes a shard's status, and returns its new [`Self::state`].
+    pub(crate) async fn set_status(
+        &self,
+        run: &str,
+        shard: usize,
+        status: &Status,
+    ) -> Result<State, ApiError> {
+        if shard == 0 {
+            self.set(run, &status_key(0), status).await?;
+            return self.state(run, 0).await;
+        }
+        let changes = json!({"metadata": {"annotations": {STATUS: json!(status).to_string()}}});
+        let lease = self
+            .patch("Lease", &lease_name(run, shard), changes)
+            .await?;
+        self.state_with(run, &[lease]).await
+    }
+
+    /// Sets one key of the run's ConfigMap, and returns the new state without the Leases.
     pub(crate) async fn set(
         &self,
         run: &str,

@@ -110,7 +110,7 @@ impl Follower<'_> {
     async fn poll(&mut self, is_interrupted: bool) -> Result<Option<Vec<String>>, ApiError> {
         let (cluster, run) = (self.cluster, self.run);
         let pods = self.pods().await?;
-        let state = cluster.state(run).await?;
+        let state = cluster.state(run, 0).await?;
         let second = self.time.advance(Instant::now());
         let mut conditions = self.monitor.assess(second, &state, &pods);
         if let Some(Some(first)) = state.shards.first() {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::parts;
 use crate::quantity::thousandths;
-use crate::state::{RUN, RunSpec};
+use crate::state::{RUN, RunSpec, SHARD};
 
 /// The label that carries the run's name on all its objects.
 pub(crate) const LABEL: &str = "app.kubernetes.io/instance";
@@ -104,6 +104,10 @@ pub(crate) fn result_name(run: &str, shard: usize, part: usize) -> String {
     format!("{run}-result-{shard}-{part}")
 }
 
+pub(crate) fn lease_name(run: &str, shard: usize) -> String {
+    format!("{run}-status-{shard}")
+}
+
 fn labels(run: &str) -> Value {
     json!({"app.kubernetes.io/name": "loadgen", LABEL: run})
 }
@@ -163,12 +167,27 @@ pub fn manifests(
         (0..spec.result_parts + EXTRA_PARTS).map(move |part| result_name(run, shard, part))
     });
     let result_names: Vec<String> = result_names.collect();
+    let leases = Vec::from_iter((1..shards).map(|shard| {
+        let mut lease = object(
+            "coordination.k8s.io/v1",
+            "Lease",
+            run,
+            &lease_name(run, shard),
+            json!({}),
+        );
+        lease["metadata"]["annotations"] = json!({SHARD: shard.to_string()});
+        lease
+    }));
+    // With no name at all, the rule would apply to every Lease.
+    let lease_names = Vec::from_iter((0..shards).map(|shard| lease_name(run, shard)));
     let rules = json!({"rules": [
         {"apiGroups": [""], "resources": ["secrets"], "resourceNames": secret_names, "verbs": ["get"]},
         {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [run], "verbs": ["get", "patch"]},
         {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": result_names, "verbs": ["get", "patch"]},
         // For a result that outgrows its reserved parts. RBAC cannot restrict `create` by name.
         {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["create"]},
+        {"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "resourceNames": lease_names, "verbs": ["get", "patch"]},
+        {"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["list"]},
     ]});
     let binding = json!({
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": run},
@@ -188,6 +207,7 @@ pub fn manifests(
     ];
     objects.extend(secrets);
     objects.extend(results);
+    objects.extend(leases);
     let memory_bytes = assignments
         .iter()
         .map(|it| it.memory_bytes)

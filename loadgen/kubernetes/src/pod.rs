@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
-use fleet::distributed::{Assignment, Peers, Start};
+use fleet::distributed::{Assignment, Peers, Progress, Start};
 use fleet::run::{NotStarted, Options, Run};
 use protocol::time::Timestamp;
 use record::Micros;
@@ -22,7 +22,8 @@ use crate::manifest::{result_name, secret_name};
 use crate::parts;
 use crate::relay::Relay;
 use crate::silence::{Heartbeats, ObservedTime};
-use crate::state::{Phase, START, STOP, State, Status, status_key};
+use crate::state::{Phase, START, STOP, State, Status, Totals};
+use crate::steps::Steps;
 
 /// How far ahead shard 0 sets the start, so that every shard reads it in time.
 const START_LEAD_MS: i64 = 4_000;
@@ -41,8 +42,9 @@ const TERMINATING: Tolerance = Tolerance {
 };
 /// After this silence of another shard, the run is stopped. A command that follows the run does that sooner.
 const SILENT_SECONDS: u64 = 120;
+const ERROR_CHARS_MAX: usize = 4_000;
 
-/// A shard's connection to the run's ConfigMap.
+/// A shard's connection to the run's state.
 struct Shard<'a> {
     cluster: &'a Cluster,
     run: &'a str,
@@ -78,7 +80,7 @@ pub fn run_shard(
     let mut terminated = pin!(terminated);
     let state = runtime.block_on(async {
         tokio::select! {
-            state = retry(FIRST_CONTACT, log, async || cluster.state(run).await) => state.map_err(|it| it.to_string()),
+            state = retry(FIRST_CONTACT, log, async || cluster.state(run, index).await) => state.map_err(|it| it.to_string()),
             () = &mut terminated => Err("Kubernetes terminated the pod before it could read the run".to_owned()),
         }
     })?;
@@ -110,7 +112,9 @@ pub fn run_shard(
         terminated: Some(terminated),
         stop: None,
     };
-    let outcome = shard.work(runtime, options);
+    let outcome = shard
+        .work(runtime, options)
+        .map_err(|it| format!("{it:.ERROR_CHARS_MAX$}"));
     runtime.block_on(async {
         if let Err(error) = &outcome {
             shard
@@ -251,18 +255,26 @@ impl Shard<'_> {
         mut relay: Relay<'_>,
     ) -> Result<RunResult, String> {
         self.status.phase = Phase::Running;
-        let snapshots = run.snapshots();
+        let (snapshots, mut progress) = (run.snapshots(), Progress::default());
         let running = spawn_blocking(move || run.wait_internal());
         while !running.is_finished() {
-            let before = self.status.progress.clone();
-            let progress = &mut self.status.progress;
             progress.update_internal(scenario, &snapshots.borrow());
-            if self.index == 0 {
-                let others = self.state.shards[1..].iter().flatten();
-                progress.decide_internal(scenario, &Vec::from_iter(others.map(|it| &it.progress)));
-            }
-            let mut is_urgent = !progress.waiting.is_empty()
-                || (self.index == 0 && progress.performed != before.performed);
+            let steps = match self.index {
+                0 => Steps::decide(
+                    scenario,
+                    &mut progress,
+                    self.state.shards[1..].iter().flatten().map(|it| &it.steps),
+                ),
+                _ => Steps::report(scenario, &progress),
+            };
+            let mut is_urgent = steps != self.status.steps;
+            self.status.steps = steps;
+            self.status.progress = Totals {
+                at: progress.at,
+                enrolled: progress.enrolled,
+                requests: progress.requests,
+                errors: progress.errors,
+            };
             is_urgent |= relay.update(&mut self.status, self.log);
             match relay.send(&self.state, &mut self.status).await {
                 Ok(is_sent) => is_urgent |= is_sent,
@@ -279,13 +291,9 @@ impl Shard<'_> {
             relay.receive(&self.state).await;
             let first = self.state.shards[0]
                 .as_ref()
-                .map(|it| it.progress.clone())
+                .map(|it| it.steps.clone())
                 .unwrap_or_default();
-            peers.send_replace(Peers {
-                met: first.met,
-                performed: first.performed,
-                stop: self.stop.clone(),
-            });
+            peers.send_replace(first.peers(self.stop.clone()));
         }
         // The other shards wait for the last ruling.
         if relay.update(&mut self.status, self.log) {
@@ -371,14 +379,17 @@ impl Shard<'_> {
         let state = match (&self.stop, &self.state.stop, self.written_at) {
             (.., None) => {
                 self.status.heartbeat += 1;
-                let key = status_key(self.index);
-                let state = self.cluster.set(self.run, &key, &self.status).await;
+
+                let state = self
+                    .cluster
+                    .set_status(self.run, self.index, &self.status)
+                    .await;
                 self.written_at = state.is_ok().then(Instant::now);
                 state
             }
             // An earlier attempt to stop the others failed.
             (Some(reason), None, _) => self.cluster.set(self.run, STOP, reason).await,
-            _ => self.cluster.state(self.run).await,
+            _ => self.cluster.state(self.run, self.index).await,
         };
         match state {
             Ok(state) => {
@@ -450,9 +461,9 @@ impl Shard<'_> {
         self.status.phase = phase;
         self.status.heartbeat += 1;
         let (cluster, run) = (self.cluster, self.run);
-        let (key, status) = (status_key(self.index), self.status.clone());
+        let (index, status) = (self.index, self.status.clone());
         self.state = self
-            .retry(async || cluster.set(run, &key, &status).await)
+            .retry(async || cluster.set_status(run, index, &status).await)
             .await?;
         self.written_at = Some(Instant::now());
         // A shard that stopped during an outage has yet to tell the others.

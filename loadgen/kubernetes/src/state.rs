@@ -1,16 +1,25 @@
-//! The contents of a run's ConfigMap. Each value is JSON, and each shard writes only its own status, `start` and `stop`.
+//! The state of a run. Its ConfigMap has the constants, `start`, `stop` and the status of shard 0, and every shard reads it.
+//!
+//! etcd stores a whole object for each write, so every other status is in a Lease of its own. Unlike ConfigMaps, Leases can be
+//! listed without exposing the namespace's other data.
 
 use std::collections::BTreeMap;
 
-use fleet::distributed::{Message, Progress};
+use fleet::distributed::Message;
 use protocol::time::Timestamp;
+use record::Micros;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::steps::Steps;
+
 pub(crate) const RUN: &str = "run";
 pub(crate) const START: &str = "start";
 pub(crate) const STOP: &str = "stop";
+/// The annotations of a Lease.
+pub(crate) const SHARD: &str = "loadgen/shard";
+pub(crate) const STATUS: &str = "loadgen/status";
 
 /// The constants of a run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -38,7 +47,9 @@ pub(crate) struct Status {
     /// Increases while the shard is alive.
     pub(crate) heartbeat: u64,
     pub(crate) phase: Phase,
-    pub(crate) progress: Progress,
+    pub(crate) progress: Totals,
+    #[serde(default)]
+    pub(crate) steps: Steps,
     /// Its latest report to shard 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) report: Option<StoredReport>,
@@ -48,6 +59,15 @@ pub(crate) struct Status {
     /// On shard 0, the latest lines for the user, by number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) lines: BTreeMap<u64, String>,
+}
+
+/// For the progress line.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Totals {
+    pub(crate) at: Micros,
+    pub(crate) enrolled: u64,
+    pub(crate) requests: u64,
+    pub(crate) errors: u64,
 }
 
 /// A report in a shard's result ConfigMaps.
@@ -69,7 +89,7 @@ pub(crate) enum Phase {
     Failed(String),
 }
 
-/// A run's ConfigMap.
+/// A run's ConfigMap, with the statuses of the Leases that were read.
 #[derive(Debug, Clone)]
 pub(crate) struct State {
     pub(crate) uid: String,
@@ -106,6 +126,20 @@ impl State {
             shards: shards.collect::<Result<_, _>>()?,
             spec,
         })
+    }
+
+    pub(crate) fn add_lease(&mut self, lease: &Value) -> Result<(), String> {
+        let annotation = |name: &str| lease["metadata"]["annotations"][name].as_str();
+        let shard = annotation(SHARD).and_then(|it| self.shards.get_mut(it.parse::<usize>().ok()?));
+        if let (Some(shard), Some(text)) = (shard, annotation(STATUS)) {
+            *shard = serde_json::from_str(text).map_err(|error| {
+                format!(
+                    "cannot read the Lease {}: {error}",
+                    lease["metadata"]["name"]
+                )
+            })?;
+        }
+        Ok(())
     }
 
     pub(crate) fn ready_shards(&self) -> usize {
