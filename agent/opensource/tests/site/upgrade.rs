@@ -14,9 +14,19 @@ const ALL_SERVICES: (&str, &str) = ("AGENT_SERVICES", "nginx,dnsmasq,mail");
 // result, and was killed while it tested nginx.
 #[test]
 fn state_of_release_56cd946_opens() {
+    assert_opens(include_str!("../fixtures/state-56cd946/state.json"));
+}
+
+// rule CHK-4: the same host after runs of the next release, which kept the snapshot unchanged.
+#[test]
+fn state_of_release_bf4ae28_opens() {
+    assert_opens(include_str!("../fixtures/state-bf4ae28/state.json"));
+}
+
+fn assert_opens(stored: &str) {
     let lab = Lab::new();
     lab.install_mail();
-    let stored = include_str!("../fixtures/state-56cd946/state.json");
+
     let snapshot = include_str!("../fixtures/state-56cd946/snapshot.json");
     let main_cf = include_str!("../fixtures/state-56cd946/main.cf");
     lab.write("var/lib/opensource-agent/state.json", stored);
