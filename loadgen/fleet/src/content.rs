@@ -106,12 +106,12 @@ pub(crate) struct CheckResults {
 }
 
 impl Checker {
-    pub(crate) fn new(scenario: &Scenario) -> Self {
+    pub(crate) fn new(scenario: &Scenario, canaries: &[String]) -> Self {
         let mut actions = scenario.timeline.iter().map(|step| &step.action);
         let clusters = scenario.populations.iter().map(|it| it.clusters());
         Self {
             has_several_clusters: clusters.sum::<u64>() > 1,
-            owners: Owners::of_scenario(scenario),
+            owners: Owners::of_scenario(scenario, canaries),
             expects_documents: actions.any(|action| matches!(action, Action::SetDocument { .. })),
             ..Self::default()
         }
@@ -126,9 +126,9 @@ impl Checker {
         });
     }
 
-    /// Prepares for an external portal. All checkers of a process share `owners`.
-    pub(crate) fn use_external(&mut self, owners: &Owners) {
-        self.owners = owners.clone();
+    /// Prepares for an external portal. All checkers of a process share the `owners` of the first.
+    pub(crate) fn use_external(&mut self, owners: &mut Option<Owners>) {
+        self.owners = owners.get_or_insert_with(|| self.owners.clone()).clone();
         self.reports = vec![RecentReports::default(); reports::SAMPLE];
     }
 

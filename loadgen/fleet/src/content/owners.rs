@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use fleet_sim::host::TOKEN_MARK;
 use protocol::id::ClusterId;
 use scenario::internal::{Action, Scenario};
 use serde_json::Value;
@@ -37,27 +38,24 @@ enum Owner {
 }
 
 impl Owners {
-    /// Starts with the secrets that the scenario spells out.
-    pub(crate) fn of_scenario(scenario: &Scenario) -> Self {
+    /// Starts with the secrets that the scenario spells out. Those of documents come from `canaries`, because a worker process has only
+    /// the redacted scenario.
+    pub(crate) fn of_scenario(scenario: &Scenario, canaries: &[String]) -> Self {
         let mut registry = Registry::default();
         let mut add = |secret: &str| _ = registry.insert(join_password(secret), Owner::Scenario);
-        let mut documents = Vec::from_iter(&scenario.portal.document);
         for step in &scenario.timeline {
-            match &step.action {
-                Action::SetDocument { document, .. } => documents.push(document),
-                Action::Operation(it) => it
-                    .kind
+            if let Action::Operation(it) = &step.action {
+                it.kind
                     .secrets()
                     .iter()
                     .filter_map(|path| it.params.get(*path.first()?)?.as_str())
-                    .for_each(&mut add),
-                _ => {}
+                    .for_each(&mut add);
             }
         }
-        documents
+        canaries
             .iter()
-            .flat_map(|it| it.plaintext_secrets())
-            .for_each(|it| add(it.expose()));
+            .filter(|it| *it != TOKEN_MARK)
+            .for_each(|it| add(it));
         Self(Arc::new(Mutex::new(registry)))
     }
 

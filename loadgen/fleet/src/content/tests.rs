@@ -43,7 +43,8 @@ struct Fleet(Checker);
 
 impl Fleet {
     fn new() -> Self {
-        let mut checker = Checker::new(&scenario(""));
+        let scenario = scenario("");
+        let mut checker = Checker::new(&scenario, &crate::plan::secrets::canaries(&scenario));
         for (cluster, node) in [("a", "a1"), ("a", "a2"), ("b", "b1")] {
             checker.register(cluster.parse().unwrap(), node.parse().unwrap());
         }

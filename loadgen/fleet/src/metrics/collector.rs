@@ -151,7 +151,7 @@ impl MetricsCollector {
         let mut collector = Self {
             scope: scope.map(str::to_owned),
             intent: Intent::from_scenario(scenario),
-            content: Checker::new(scenario),
+            content: Checker::new(scenario, &context.canaries),
             convergence_from: scenario.convergence_from(scope),
             ..Self::new(
                 scenario.window(),

@@ -12,7 +12,7 @@ use scenario::internal::Scenario;
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
-use crate::content::Owners;
+
 use crate::live::external::run_id;
 use crate::metrics::collector::lock;
 use crate::plan::names::scenario_names;
@@ -37,9 +37,9 @@ impl WorkerRequest<Shard> for UseExternal {
             .chain(shard.address.api_key.clone())
             .collect();
         shard.release_keys = Arc::new(shard.address.release_keys()?.with_dialect(client.dialect()));
-        let owners = Owners::of_scenario(scenario);
+        let mut owners = None;
         for collector in &shard.collectors {
-            lock(collector).content.use_external(&owners);
+            lock(collector).content.use_external(&mut owners);
             lock(collector).use_release_keys(&shard.release_keys);
             lock(collector).use_external(&credentials);
         }
