@@ -1,0 +1,2 @@
+#include <stddef.h>
+int CCRandomGenerateBytes(void *bytes, size_t count);
