@@ -111,8 +111,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 "",
             )
             .at_most(0.0),
-            metric("response_p99_ms", "Sync response, p99 (wall time)", "ms").at_most(250.0),
-            metric("lateness_p99_ms", "Lateness, p99 (wall time)", "ms").at_most(100.0),
+            metric("response_p99_ms", "Sync response, p99 (wall time)", "ms").at_most(25.0),
+            metric("lateness_p99_ms", "Lateness, p99 (wall time)", "ms").at_most(15.0),
         ],
     },
     Measurement {

@@ -10,7 +10,7 @@ use record::snapshot::{Arrivals, GeneratorUsage, LastSync, LastSyncs};
 use record::{Fleet, Micros, RequestMetrics, Snapshot};
 use scenario::Evidence;
 use scenario::internal::Expectation;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::Coordinator;
 use crate::live::options::DashboardRequest;
@@ -198,8 +198,13 @@ impl Coordinator {
             fleet: Fleet::default(),
             last_syncs: LastSyncs::default(),
         };
+        // Summing keeps a core busy. If all shards did it at once, their agents would wait for a core, and report that as latency.
+        let turns = Semaphore::new((self.headroom.cores.limit as usize / 2).max(1));
         let parts = self
-            .broadcast(async |shard| shard.agents.request(Weigh { at }).await)
+            .broadcast(async |shard| {
+                let _turn = turns.acquire().await;
+                shard.agents.request(Weigh { at }).await
+            })
             .await;
         for part in parts.iter().flatten() {
             total.add(part);
