@@ -6,39 +6,36 @@
 //! as a replay.
 //!
 //! The calling future drives the connection, with no background task, so a call wakes only one task
-//! and dropping it closes the socket. Between calls only the stream is kept, because hyper's
-//! buffers are most of a connection's memory. The next call checks that the stream is still usable
-//! before it sends anything. A connection that is close to the server's announced idle timeout is
-//! not reused.
+//! and dropping it closes the socket. Between calls only the stream is kept. The next call checks
+//! that it is still usable before it sends anything. A connection that is close to the server's
+//! announced idle timeout is not reused.
+
+mod active;
+mod stream;
 
 use std::fmt;
-use std::future::{Future, poll_fn};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::task::{Context, Poll};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use http::header::{CONTENT_LENGTH, HOST};
+use bytes::Bytes;
+use http::header::HOST;
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderValue, Method, Request, Uri};
 use http_body_util::Full;
-use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use protocol::limits;
 use protocol::text::{describe_compression, describe_redirect};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, HandshakeKind};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
+use self::active::{ActiveConnection, ExchangeError, RequestTimeout};
+use self::stream::Stream;
 use crate::base_url::{BaseUrl, Host};
 use crate::failure::Failure;
 use crate::intercept::NoResponse;
@@ -47,9 +44,6 @@ use crate::observe::Observer;
 use crate::{dns, http2, tcp, tls, tunnel};
 
 pub use crate::deprecated::in_transport::*;
-
-/// The size limit of a response head. It leaves room for a proxy's cookies.
-const HEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// Ends the message of a [`Failure::StaleConnection`] whose likely cause is an idle timeout that the server did not announce.
 pub const NO_KEEP_ALIVE: &str = "the server announces no Keep-Alive timeout";
@@ -183,9 +177,6 @@ struct Shared {
     /// The addresses of the proxy if connections are tunnelled, otherwise of the portal.
     addresses: dns::Cache,
     response_bytes_max: usize,
-    http: http1::Builder,
-    /// The epoch of the timestamps in [`IoTimes`].
-    start: Instant,
 }
 
 struct TlsTarget {
@@ -228,9 +219,6 @@ impl Transport {
             config: tls.clone(),
             name,
         });
-        let mut http = http1::Builder::new();
-        http.max_buf_size(HEAD_BYTES_MAX)
-            .max_header_size(HEAD_BYTES_MAX);
         headers.entry(HOST).or_insert(host);
         let shared = Shared {
             base,
@@ -241,8 +229,6 @@ impl Transport {
             proxy: settings.proxy,
             addresses: dns::Cache::default(),
             response_bytes_max: settings.answer_bytes_max,
-            http,
-            start: Instant::now(),
         };
         Ok(Self {
             shared: Arc::new(shared),
@@ -308,7 +294,8 @@ pub struct Connection {
     shared: Arc<Shared>,
     source: Option<IpAddr>,
     tls: Option<TlsConnector>,
-    idle_stream: Option<TimedStream>,
+    /// With the time of its last response.
+    idle_stream: Option<(Stream, Instant)>,
     /// The timeout that the server announced on the latest connection.
     idle_timeout: Option<IdleTimeout>,
     may_go_stale: bool,
@@ -325,7 +312,7 @@ impl Connection {
 
     /// The time since the last response, if its connection is still held.
     pub fn idle_time(&self) -> Option<Duration> {
-        Some(self.idle_stream.as_ref()?.io_times.last_in()?.elapsed())
+        Some(self.idle_stream.as_ref()?.1.elapsed())
     }
 
     /// Describes the failure of this connection's latest exchange.
@@ -351,13 +338,12 @@ impl Connection {
         exchange: Exchange<'_>,
         observer: &mut (impl Observer + ?Sized),
     ) -> Result<RawResponse, Failure> {
-        let shared = Arc::clone(&self.shared);
         let started = Instant::now();
         let mode = exchange.patience;
-        let deadline = started + shared.timeouts.request;
-        let mut request = shared.request(exchange)?;
+        let deadline = started + self.shared.timeouts.request;
+        let mut request = self.shared.request(exchange)?;
         loop {
-            let (stream, reused) = match self.take_idle_stream().await {
+            let (stream, reused) = match self.take_idle_stream() {
                 Some(stream) => (stream, true),
                 // Boxed, because the handshake's state would otherwise be allocated and moved for every request.
                 None => (Box::pin(self.connect(started, observer)).await?, false),
@@ -366,33 +352,36 @@ impl Connection {
                 self.idle_timeout = None;
             }
             observer.connected(reused);
-            let mut active = ActiveConnection::new(stream, &shared.http).await?;
-            active.io_times.reset();
+            let mut active = ActiveConnection::new(stream).await?;
             let timeout = RequestTimeout {
                 mode,
                 deadline,
-                limit: shared.timeouts.request,
+                limit: self.shared.timeouts.request,
             };
-            let io_times = Arc::clone(&active.io_times);
+            let slot = active.slot.clone();
             let result = timeout
-                .run(&io_times, active.send(request, shared.response_bytes_max))
+                .run(
+                    &slot,
+                    pin!(active.send(request, self.shared.response_bytes_max)),
+                )
                 .await
                 .unwrap_or(Err(ExchangeError::TimedOut));
-            if let Some(at) = io_times.first_out() {
+            let io_times = slot.times();
+            if let Some(at) = io_times.first_out {
                 observer.first_byte_out(at);
             }
             let failure = match result {
                 Ok(raw) => {
-                    if let Some(at) = io_times.last_in() {
+                    if let Some(at) = io_times.last_in {
                         observer.last_byte_in(at);
                     }
                     self.idle_timeout = IdleTimeout::announced(&raw.headers).or(self.idle_timeout);
-                    self.idle_stream = active.into_reusable_stream().await;
+                    self.idle_stream = active.into_reusable_stream().zip(io_times.last_in);
                     return Ok(raw);
                 }
                 // The connection closed while idle. No byte of the request was sent, so this is not
                 // a resend.
-                Err(ExchangeError::Unsent(unsent)) if reused && io_times.first_out().is_none() => {
+                Err(ExchangeError::Unsent(unsent)) if reused && io_times.first_out.is_none() => {
                     request = *unsent;
                     continue;
                 }
@@ -401,7 +390,7 @@ impl Connection {
                 Err(ExchangeError::Hyper(error)) => Failure::from_hyper(
                     error,
                     reused && self.may_go_stale,
-                    io_times.last_in().is_none(),
+                    io_times.last_in.is_none(),
                 ),
                 Err(ExchangeError::TooLarge) => Failure::AnswerTooLarge,
                 Err(ExchangeError::TimedOut) => Failure::TimedOutAnswer,
@@ -421,30 +410,21 @@ impl Connection {
     }
 
     /// Takes the idle stream, unless the portal has closed it or sent unsolicited data.
-    async fn take_idle_stream(&mut self) -> Option<TimedStream> {
+    fn take_idle_stream(&mut self) -> Option<Stream> {
         let is_reusable = self.is_open();
-        let mut stream = self.idle_stream.take().filter(|_| is_reusable)?;
-        let is_silent = poll_fn(|context| {
-            let mut byte = [0];
-            let read = Pin::new(&mut stream).poll_read(context, &mut ReadBuf::new(&mut byte));
-            Poll::Ready(read.is_pending())
-        });
-        is_silent.await.then_some(stream)
+        let (mut stream, _) = self.idle_stream.take()?;
+        (is_reusable && stream.is_silent()).then_some(stream)
     }
 
     async fn connect(
         &self,
         started: Instant,
         observer: &mut (impl Observer + ?Sized),
-    ) -> Result<TimedStream, Failure> {
+    ) -> Result<Stream, Failure> {
         let timeouts = self.shared.timeouts;
         let deadline = started + timeouts.connect.min(timeouts.request);
         let connected = timeout_at(deadline, self.dial(observer)).await;
-        let stream = connected.unwrap_or(Err(Failure::TimedOutConnect))?;
-        Ok(TimedStream {
-            stream,
-            io_times: Arc::new(IoTimes::new(self.shared.start)),
-        })
+        connected.unwrap_or(Err(Failure::TimedOutConnect))
     }
 
     /// Resolves the name, connects and performs the TLS handshake.
@@ -563,309 +543,11 @@ impl Shared {
     }
 }
 
-/// A connection in use.
-struct ActiveConnection {
-    sender: http1::SendRequest<Full<Bytes>>,
-    http: HttpDriver,
-    io_times: Arc<IoTimes>,
-}
-
-/// The reason that an open connection produced no response.
-enum ExchangeError {
-    /// hyper returned the request without having started to write it.
-    Unsent(Box<Request<Full<Bytes>>>),
-    Hyper(hyper::Error),
-    TooLarge,
-    TimedOut,
-}
-
-impl From<hyper::Error> for ExchangeError {
-    fn from(error: hyper::Error) -> Self {
-        ExchangeError::Hyper(error)
-    }
-}
-
-impl ActiveConnection {
-    /// Sends nothing: hyper's HTTP/1.1 handshake only sets up state.
-    async fn new(stream: TimedStream, http: &http1::Builder) -> Result<Self, Failure> {
-        let io_times = Arc::clone(&stream.io_times);
-        let (sender, http) = http
-            .handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| Failure::ConnectOther(io::Error::other(error)))?;
-        Ok(Self {
-            sender,
-            http: HttpDriver(Some(http)),
-            io_times,
-        })
-    }
-
-    /// Returns the stream if it is reusable: both sides have finished this request and neither is
-    /// closing.
-    async fn into_reusable_stream(mut self) -> Option<TimedStream> {
-        let ready = poll_fn(|context| Poll::Ready(self.sender.poll_ready(context)));
-        let Poll::Ready(Ok(())) = self.http.drive(ready).await else {
-            return None;
-        };
-        let parts = self.http.0?.into_parts();
-        parts.read_buf.is_empty().then(|| parts.io.into_inner())
-    }
-
-    async fn send(
-        &mut self,
-        request: Request<Full<Bytes>>,
-        bytes_max: usize,
-    ) -> Result<RawResponse, ExchangeError> {
-        let sent = self.sender.try_send_request(request);
-        let response = match self.http.drive(sent).await {
-            Ok(response) => response,
-            Err(mut error) => {
-                return Err(match error.take_message() {
-                    Some(request) => ExchangeError::Unsent(Box::new(request)),
-                    None => ExchangeError::Hyper(error.into_error()),
-                });
-            }
-        };
-        let (head, body) = response.into_parts();
-        if declared_length(&head.headers) > bytes_max as u64 {
-            return Err(ExchangeError::TooLarge);
-        }
-        let body = self.body(body, bytes_max).await?;
-        Ok(RawResponse {
-            status: head.status.as_u16(),
-            headers: head.headers,
-            body,
-        })
-    }
-
-    /// Reads the whole body. Most bodies arrive in one chunk, which is returned without copying.
-    async fn body(&mut self, mut body: Incoming, bytes_max: usize) -> Result<Bytes, ExchangeError> {
-        let mut first = Bytes::new();
-        let mut buffer = BytesMut::new();
-        loop {
-            let frame = self
-                .http
-                .drive(poll_fn(|context| Pin::new(&mut body).poll_frame(context)))
-                .await;
-            let Some(frame) = frame.transpose()? else {
-                break;
-            };
-            let Ok(chunk) = frame.into_data() else {
-                continue; // trailers
-            };
-            if first.len().max(buffer.len()) + chunk.len() > bytes_max {
-                return Err(ExchangeError::TooLarge);
-            }
-            if first.is_empty() {
-                first = chunk;
-                continue;
-            }
-            if buffer.is_empty() {
-                buffer.extend_from_slice(&first);
-            }
-            buffer.extend_from_slice(&chunk);
-        }
-        Ok(if buffer.is_empty() {
-            first
-        } else {
-            buffer.freeze()
-        })
-    }
-}
-
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Connection")
             .field("base", &self.shared.base)
             .field("open", &self.is_open())
             .finish_non_exhaustive()
-    }
-}
-
-/// `Content-Length`, or 0 if it is absent. hyper has already rejected a non-numeric value.
-fn declared_length(headers: &HeaderMap) -> u64 {
-    headers
-        .get(CONTENT_LENGTH)
-        .and_then(|value| value.to_str().ok()?.parse().ok())
-        .unwrap_or(0)
-}
-
-/// hyper's connection future, which makes progress only while polled. It is dropped on completion,
-/// which notifies pending requests.
-struct HttpDriver(Option<http1::Connection<TokioIo<TimedStream>, Full<Bytes>>>);
-
-impl HttpDriver {
-    /// Awaits `future` while also polling the connection.
-    async fn drive<F: Future>(&mut self, future: F) -> F::Output {
-        let mut future = pin!(future);
-        poll_fn(|context| {
-            if let Some(http) = &mut self.0
-                && Pin::new(http).poll(context).is_ready()
-            {
-                self.0 = None;
-            }
-            future.as_mut().poll(context)
-        })
-        .await
-    }
-}
-
-/// A timeout that received bytes can extend.
-struct RequestTimeout {
-    mode: TimeoutMode,
-    deadline: Instant,
-    limit: Duration,
-}
-
-impl RequestTimeout {
-    /// Returns `None` on timeout.
-    async fn run<F: Future>(self, io_times: &IoTimes, future: F) -> Option<F::Output> {
-        let mut future = pin!(future);
-        let mut deadline = self.deadline;
-        loop {
-            if let Ok(output) = timeout_at(deadline, future.as_mut()).await {
-                return Some(output);
-            }
-            let extended_deadline = io_times.last_in().map(|last| last + self.limit);
-            match (self.mode, extended_deadline) {
-                (TimeoutMode::Stall, Some(next)) if next > deadline => deadline = next,
-                _ => return None,
-            }
-        }
-    }
-}
-
-/// The times of the current request's first write and last read. Shared between the stream and the
-/// request.
-#[derive(Debug)]
-struct IoTimes {
-    start: Instant,
-    first_out: AtomicU64,
-    last_in: AtomicU64,
-}
-
-/// No byte has been transferred yet. Other values are nanoseconds since the transport was created.
-const NEVER: u64 = u64::MAX;
-
-impl IoTimes {
-    fn new(start: Instant) -> Self {
-        Self {
-            start,
-            first_out: AtomicU64::new(NEVER),
-            last_in: AtomicU64::new(NEVER),
-        }
-    }
-
-    fn reset(&self) {
-        self.first_out.store(NEVER, Relaxed);
-        self.last_in.store(NEVER, Relaxed);
-    }
-
-    fn nanos(&self) -> u64 {
-        u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(NEVER - 1)
-    }
-
-    fn load(&self, timestamp: &AtomicU64) -> Option<Instant> {
-        match timestamp.load(Relaxed) {
-            NEVER => None,
-            nanos => Some(self.start + Duration::from_nanos(nanos)),
-        }
-    }
-
-    fn first_out(&self) -> Option<Instant> {
-        self.load(&self.first_out)
-    }
-
-    fn last_in(&self) -> Option<Instant> {
-        self.load(&self.last_in)
-    }
-}
-
-enum Stream {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
-
-/// A pass-through stream that records when bytes are written and read.
-struct TimedStream {
-    stream: Stream,
-    io_times: Arc<IoTimes>,
-}
-
-impl TimedStream {
-    fn record_write(&self) {
-        if self.io_times.first_out.load(Relaxed) == NEVER {
-            self.io_times
-                .first_out
-                .store(self.io_times.nanos(), Relaxed);
-        }
-    }
-}
-
-impl AsyncRead for TimedStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let polled = match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
-        };
-        if buffer.filled().len() > before {
-            let previous = self.io_times.last_in.swap(self.io_times.nanos(), Relaxed);
-            if previous == NEVER {
-                http2::check_first_bytes(&buffer.filled()[before..])?;
-            }
-        }
-        polled
-    }
-}
-
-impl AsyncWrite for TimedStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.record_write();
-        match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
-        }
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        self.record_write();
-        match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-            Stream::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-        }
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        match &self.stream {
-            Stream::Plain(stream) => stream.is_write_vectored(),
-            Stream::Tls(stream) => stream.is_write_vectored(),
-        }
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
-        }
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
-        }
     }
 }

@@ -582,3 +582,59 @@ async fn stale_connection_reports_missing_keep_alive_timeout() {
         assert_eq!(described.reason.contains("no Keep-Alive timeout"), is_named);
     }
 }
+
+/// Connections on one thread share hyper's state, so no response may leave anything in it.
+#[tokio::test]
+async fn response_does_not_affect_another_connection() {
+    for response in [
+        "HTTP/1.0 200 OK\r\nConnection: keep-alive\r\nContent-Length: 1\r\n\r\n1",
+        "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 1\r\n\r\n1",
+        "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n1HTTP/1.1 204 Forged\r\n\r\n",
+        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n1\r\n0\r\nTrailer: 1\r\n\r\nextra",
+        "HTTP/1.1 204 No Content\r\n\r\nextra",
+        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: other\r\n\r\nextra",
+    ] {
+        let server = Server::plain([ServerAction::Send(response.into()), ok("2")]).await;
+        let transport = server.transport(LONG);
+        send(&mut transport.connection(), "{}").await.unwrap();
+        let raw = send(&mut transport.connection(), "{}").await.unwrap();
+        assert_eq!((raw.status, &raw.body[..]), (200, &b"2"[..]), "{response}");
+        let requests = server.requests();
+        assert_eq!(requests[0], requests[1], "{response}");
+    }
+}
+
+#[tokio::test]
+async fn unsent_body_does_not_reach_another_connection() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = Server::plain([ok("2")]).await;
+    let mut early = server.clone();
+    early.address = listener.local_addr().unwrap();
+    let respond_without_reading = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.peek(&mut [0]).await.unwrap();
+        stream
+            .write_all(&http_response("413 Too Large", ""))
+            .await
+            .unwrap();
+        stream
+    };
+    let mut connection = early.transport(LONG).connection();
+    // More than the sockets' buffers hold.
+    let large = Exchange {
+        body: vec![b'x'; 64 << 20].into(),
+        ..post("")
+    };
+    let observer = &mut ();
+    let (raw, _open) = tokio::join!(
+        connection.exchange(large, observer),
+        respond_without_reading
+    );
+    assert_eq!(raw.unwrap().status, 413);
+    assert!(!connection.is_open());
+
+    send(&mut server.transport(LONG).connection(), "{}")
+        .await
+        .unwrap();
+    assert!(server.requests()[0].starts_with("POST "));
+}
