@@ -73,7 +73,7 @@ pub fn nuls(json: &[u8]) -> impl Iterator<Item = usize> {
     let mut offset = 0;
     std::iter::from_fn(move || {
         loop {
-            let escape = offset + json.get(offset..)?.iter().position(|byte| *byte == b'\\')?;
+            let escape = offset + memchr::memchr(b'\\', json.get(offset..)?)?;
             offset = escape + 2; // the escaped character may itself be a backslash
             if json[escape..].starts_with(br"\u0000") {
                 return Some(escape);

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use agent_core::log_event::{LogEvent, Severity};
@@ -139,7 +139,7 @@ where
                 });
 
             let mut stop = pin!(stop);
-            let mut timer = None;
+            let mut timer = pin!(None);
             let mut timer_deadline = None;
             // Boxed, because it is rare and an input is large.
             let mut deferred_result: Option<Box<Input<M>>> = None;
@@ -168,7 +168,7 @@ where
                 let at = wake.map(|wake| wake.at);
                 if timer_deadline != at {
                     timer_deadline = at;
-                    timer = at.map(|at| Box::pin(self.world.clock.sleep_until(at)));
+                    timer.set(at.map(|at| self.world.clock.sleep_until(at)));
                 }
 
                 let next = poll_fn(|context| {
@@ -195,10 +195,11 @@ where
                     let input = input
                         .or(|| observations.poll(context))
                         .or(|| decryptions.poll(context));
-                    let input = input.or(|| match &mut timer {
-                        Some(sleep) => sleep.as_mut().poll(context).map(|()| {
+                    let input = input.or(|| match timer.as_mut().as_pin_mut() {
+                        Some(sleep) => sleep.poll(context).map(|()| {
                             // The timer is re-armed if the machine still requests this wake-up.
-                            (timer, timer_deadline) = (None, None);
+                            timer.set(None);
+                            timer_deadline = None;
                             Input::Tick
                         }),
                         None => Poll::Pending,
@@ -273,7 +274,9 @@ impl<T> PollExt<T> for Poll<T> {
 struct SerialQueue<T, A, G, F> {
     resource: Option<T>,
     start: G,
-    running: Option<Pin<Box<F>>>,
+    current: Option<Pin<Box<F>>>,
+    /// Whether `current` has been polled. Until then it has had no effect.
+    is_busy: bool,
     waiting: VecDeque<A>,
 }
 
@@ -286,46 +289,40 @@ where
         Self {
             resource: Some(resource),
             start,
-            running: None,
+            current: None,
+            is_busy: false,
             waiting: VecDeque::new(),
         }
     }
 
     fn push(&mut self, work: A) {
-        self.waiting.push_back(work);
+        match self.resource.take() {
+            Some(resource) => self.current = Some(Box::pin((self.start)(resource, work))),
+            None => self.waiting.push_back(work),
+        }
     }
 
     fn is_busy(&self) -> bool {
-        self.running.is_some()
+        self.is_busy
     }
 
     fn is_idle(&self) -> bool {
-        !self.is_busy() && self.waiting.is_empty()
+        self.current.is_none()
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<I> {
-        if self.running.is_none() {
-            let Some(work) = self.waiting.pop_front() else {
-                return Poll::Pending;
-            };
-            if self.waiting.is_empty() {
-                // Free the buffer: each agent has six queues, and they are idle most of the time.
-                self.waiting = VecDeque::new();
-            }
-            let resource = self
-                .resource
-                .take()
-                .expect("the resource is available while no job runs");
-            self.running = Some(Box::pin((self.start)(resource, work)));
-        }
-        let Some(running) = &mut self.running else {
+        let Some(current) = &mut self.current else {
             return Poll::Pending;
         };
-        running.as_mut().poll(context).map(|(resource, input)| {
-            self.running = None;
-            self.resource = Some(resource);
-            input
-        })
+        self.is_busy = true;
+        let (resource, input) = ready!(current.as_mut().poll(context));
+        (self.resource, self.current, self.is_busy) = (Some(resource), None, false);
+        if let Some(work) = self.waiting.pop_front() {
+            // Each agent has six queues, and they are empty most of the time.
+            self.waiting.shrink_to_fit();
+            self.push(work);
+        }
+        Poll::Ready(input)
     }
 }
 

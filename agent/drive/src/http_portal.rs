@@ -209,9 +209,11 @@ where
         };
         match call.send(&mut self.interceptor).await {
             Ok(raw) => {
+                // Only the headers of an error response are read.
                 let headers: Vec<(&str, &[u8])> = raw
                     .headers
                     .iter()
+                    .take_while(|_| raw.status != 200)
                     .map(|(name, value)| (name.as_str(), value.as_bytes()))
                     .collect();
                 let mut reply = match &mut self.replies {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 
 /// Covers the round trip and late timers. A short timeout gets half of its length instead.
 const MARGIN: Duration = Duration::from_secs(2);
@@ -16,7 +16,9 @@ pub(crate) struct IdleTimeout(u16);
 impl IdleTimeout {
     /// The shortest timeout in the headers of a response.
     pub(crate) fn announced(headers: &HeaderMap) -> Option<Self> {
-        let lines = headers.get_all("keep-alive").iter();
+        let lines = headers
+            .get_all(const { HeaderName::from_static("keep-alive") })
+            .iter();
         lines
             .filter_map(|line| line.to_str().ok())
             .flat_map(|line| line.split([',', ';']))

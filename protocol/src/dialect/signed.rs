@@ -110,7 +110,9 @@ impl SignedString {
         request: &SignedRequest<'_>,
         extras: &SignatureExtras,
     ) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(file.signed_prefix.len() + request.path.len() + 96);
+        let mut bytes = Vec::with_capacity(
+            file.signed_prefix.len() + request.path.len() + request.agent_id.len() + 128,
+        );
         bytes.extend_from_slice(file.signed_prefix.as_bytes());
         for part in &self.0 {
             let mut put = |value: &[u8]| bytes.extend_from_slice(value);

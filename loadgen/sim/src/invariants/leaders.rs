@@ -5,11 +5,13 @@
 //! change until the renewal deadline and must finish it before the Lease expires. No other agent
 //! may make a change before then. All agents of a cluster are checked against one monotonic clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use agent_core::limits::Limits;
 use agent_core::time::Monotonic;
+use foldhash::fast::FixedState;
+use litemap::LiteMap;
 
 use super::CheckRecorder;
 use crate::trace::Event;
@@ -17,8 +19,8 @@ use crate::trace::Event;
 /// The agents whose last confirmed write gave them each cluster's Lease, and since when.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LeaderChecker {
-    write_sent_at: BTreeMap<usize, Monotonic>,
-    holders: BTreeMap<usize, BTreeMap<usize, Monotonic>>,
+    write_sent_at: HashMap<usize, Monotonic, FixedState>,
+    holders: HashMap<usize, LiteMap<usize, Monotonic>, FixedState>,
     /// The renewal under which each agent started its current change. A change cannot be cancelled,
     /// so losing the Lease meanwhile (for example through a restore) does not shorten its deadline.
     started_under: BTreeMap<usize, Monotonic>,
@@ -91,7 +93,7 @@ impl LeaderChecker {
         limits: &Limits,
         now: Monotonic,
     ) -> Option<String> {
-        let empty = BTreeMap::new();
+        let empty = LiteMap::new();
         let holders = self.holders.get(&cluster).unwrap_or(&empty);
         let is_unexpired = |since: &Monotonic| now < since.plus_ms(limits.lease_ms);
         let Some(own_since) = own_since else {

@@ -31,7 +31,10 @@ pub(super) fn on_wake<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output 
                 task: context.waker().clone(),
             })
         });
-        if !signal.is_woken.swap(false, Ordering::Acquire) {
+        // Unlike a swap, a load lets the CPU continue while it fetches the cold flag.
+        if !(signal.is_woken.load(Ordering::Relaxed)
+            && signal.is_woken.swap(false, Ordering::Acquire))
+        {
             return Poll::Pending;
         }
         future
