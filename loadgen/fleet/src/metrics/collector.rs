@@ -13,6 +13,7 @@ mod documents;
 mod exported;
 mod history;
 mod operations;
+mod paged;
 mod pbx;
 #[cfg(feature = "portal")]
 mod process;
@@ -45,6 +46,7 @@ use scenario::internal::{Expected, Scenario};
 use self::agent::{AgentState, AgentViolations, SyncCoverage};
 pub(crate) use self::agent::{Interference, Origin};
 pub use self::agent_recorder::AgentRecorder;
+use self::paged::Paged;
 use crate::content::Checker;
 use crate::metrics::agent_problems::AgentProblems;
 use crate::metrics::history::Histories;
@@ -67,7 +69,7 @@ pub struct MetricsCollector {
     pub referees: InvariantCheckers,
     pub(crate) content: Checker,
     has_release_keys: bool,
-    agents: Vec<AgentState>,
+    agents: Paged<AgentState>,
     /// Each agent's handle to the invariant checkers.
     checker_handles: Vec<AgentMonitor>,
     window: Window,
@@ -134,7 +136,7 @@ impl MetricsCollector {
             content: Checker::default(),
             has_release_keys: !context.release_keys.is_empty(),
             referees: InvariantCheckers::new(context),
-            agents: Vec::new(),
+            agents: Paged::new(),
             checker_handles: Vec::new(),
             window,
             convergence_from: Micros::ZERO,

@@ -15,7 +15,7 @@ impl MetricsCollector {
         self.recorder.restart_window(window);
         self.fleet.syncs = Syncs::default();
         self.fleet.recoveries = Vec::from_iter(after_outage.then(|| Recovery::after(window.from)));
-        for agent in &mut self.agents {
+        for agent in self.agents.iter_mut() {
             agent.syncs[0] = SyncCoverage::default();
             agent.recoveries_passed = 0;
             agent.pending_recoveries.clear();
