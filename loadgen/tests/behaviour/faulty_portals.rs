@@ -2,8 +2,8 @@
 //! loses its data or hangs.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::mpsc::channel;
+use std::sync::{Arc, Barrier, Mutex};
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
@@ -12,7 +12,7 @@ use record::series::Gauge;
 use record::{Micros, Outcome};
 
 use super::external::{DOCUMENT, clusters};
-use super::portal::{Message, Portal, Proxy, ProxyAction, call_control};
+use super::portal::{Message, Portal, Proxy, ProxyAction, call_control, sleep};
 use super::program::{
     ENROLLED, TestDir, assert_counters_consistent, scenario_expecting, small_scenario,
 };
@@ -209,6 +209,42 @@ fn enrollment_after_end_does_not_count() {
         result.account.endpoint(Endpoint::Enroll).ended[Outcome::Ok],
         5
     );
+}
+
+/// Closing a large fleet's connections takes seconds, which must not add to the latency of its last requests.
+#[test]
+fn idle_agents_stay_connected_and_silent_until_last_response() {
+    for shards in [&[][..], &["--shards=2"]] {
+        let portal = Portal::plain();
+        let barrier = Arc::new(Barrier::new(2));
+        let held = Arc::clone(&barrier);
+        let proxy = Proxy::start(portal.address(), move |_, request| {
+            if request.endpoint() == "enroll"
+                && String::from_utf8_lossy(&request.body).contains("\"n-1\"")
+            {
+                held.wait();
+                held.wait();
+            }
+            ProxyAction::Forward
+        });
+        let dir = TestDir::with_scenario(&scenario_expecting("enrolled = { exactly = 4 }"));
+        dir.write("tokens", portal.tokens(5));
+        let process =
+            dir.start(&[&["--portal", &proxy.url, "--tokens", "tokens"], shards].concat());
+        barrier.wait();
+        // The run lasts two seconds.
+        sleep(Duration::from_secs(4));
+        let after_end = portal.counters();
+        sleep(Duration::from_secs(1));
+        assert_eq!(portal.counters(), after_end);
+        assert_eq!(proxy.connections() - proxy.closed_connections(), 5);
+        barrier.wait();
+        process.wait().assert_verdict(0, "PASS");
+        assert_eq!(
+            dir.result().account.endpoint(Endpoint::Enroll).ended[Outcome::Ok],
+            5
+        );
+    }
 }
 
 /// A hanging request extends the run by the grace period, which must not count toward any agent's

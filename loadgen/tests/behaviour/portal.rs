@@ -204,6 +204,7 @@ pub(crate) enum ProxyAction {
 pub(crate) struct Proxy {
     pub(crate) url: String,
     connections: Arc<AtomicU64>,
+    closed: Arc<AtomicU64>,
 }
 
 impl Proxy {
@@ -243,18 +244,30 @@ impl Proxy {
         let count = Arc::new(AtomicU64::new(0));
         let connections = Arc::new(AtomicU64::new(0));
         let accepted = Arc::clone(&connections);
+        let closed = Arc::new(AtomicU64::new(0));
+        let ended = Arc::clone(&closed);
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let Ok(stream) = stream else { return };
                 accepted.fetch_add(1, Ordering::SeqCst);
                 let (action, count) = (Arc::clone(&action), Arc::clone(&count));
+                let ended = Arc::clone(&ended);
                 std::thread::spawn(move || {
                     let next = || count.fetch_add(1, Ordering::SeqCst);
-                    relay(stream, portal, |request| action(next(), request))
+                    relay(stream, portal, |request| action(next(), request));
+                    ended.fetch_add(1, Ordering::SeqCst);
                 });
             }
         });
-        Self { url, connections }
+        Self {
+            url,
+            connections,
+            closed,
+        }
+    }
+
+    pub(crate) fn closed_connections(&self) -> u64 {
+        self.closed.load(Ordering::SeqCst)
     }
 
     /// The number of connections accepted so far.
@@ -306,7 +319,7 @@ fn relay(
     clippy::disallowed_methods,
     reason = "the proxy simulates a slow portal in real time"
 )]
-fn sleep(time: Duration) {
+pub(crate) fn sleep(time: Duration) {
     std::thread::sleep(time);
 }
 

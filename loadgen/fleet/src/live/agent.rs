@@ -26,6 +26,7 @@ use agent_drive::intercept::Interceptor;
 use agent_drive::{DialectHeaders, Driver, ExitReason, HttpPortal, SystemClock, Transport, World};
 use fleet_sim::cluster::SimCluster;
 use fleet_sim::host::SimHost;
+use futures_util::FutureExt as _;
 use futures_util::future::OptionFuture;
 use protocol::checkin::SiteId;
 use protocol::id::ClusterId;
@@ -36,7 +37,7 @@ use tracing::Instrument as _;
 use self::content_watch::ContentWatch;
 use self::on_wake::on_wake;
 use self::presence::Presence;
-pub(super) use self::presence::Size;
+pub(super) use self::presence::{Draining, Size};
 use crate::live::manifest_cache::{CachingPortal, ManifestCache};
 use crate::live::node::Node;
 use crate::metrics::collector::{AgentRecorder, MetricsCollector};
@@ -245,7 +246,15 @@ pub fn run_check_in_agent(
     site: SiteId,
     recorder: AgentRecorder,
 ) -> impl Future<Output = ()> {
-    run_agent(context, spec, Role::Host(site), recorder, None, None)
+    run_agent(
+        context,
+        spec,
+        Role::Host(site),
+        recorder,
+        None,
+        None,
+        Draining::default(),
+    )
 }
 
 /// Runs a pbx agent from its arrival to the end of the run.
@@ -255,7 +264,15 @@ pub fn run_pbx_agent(
     cluster: Arc<Mutex<SimCluster>>,
     recorder: AgentRecorder,
 ) -> impl Future<Output = ()> {
-    run_agent(context, spec, Role::Server(cluster), recorder, None, None)
+    run_agent(
+        context,
+        spec,
+        Role::Server(cluster),
+        recorder,
+        None,
+        None,
+        Draining::default(),
+    )
 }
 
 /// The machine that an agent runs on.
@@ -276,28 +293,29 @@ pub(super) fn run_agent(
     recorder: AgentRecorder,
     external: Option<Arc<Interception>>,
     size: Option<watch::Receiver<Size>>,
+    draining: Draining,
 ) -> impl Future<Output = ()> {
     async move {
-        let presence = Presence::new(&context, spec.index, size.as_ref());
+        let presence = Presence::new(&context, spec.index, size.as_ref(), &draining);
         let mut server = None;
         // Each phase is boxed, so that an agent needs memory only for its current one.
-        while let Some(at) = Box::pin(presence.start()).await {
+        while let Some(at) = presence.run(&recorder, Box::pin(presence.start())).await {
             recorder.agent_started();
             let external = external.as_ref();
             match &role {
                 Role::Server(cluster) => {
                     let (node, boots) =
                         server.get_or_insert_with(|| (context.node(&spec, Arc::clone(cluster)), 0));
-                    Box::pin(run_boots(
+                    let phase = Box::pin(run_boots(
                         &presence, &spec, node, boots, &recorder, at, external,
-                    ))
-                    .await;
+                    ));
+                    presence.run(&recorder, phase).await;
                 }
                 Role::Host(site) => {
-                    Box::pin(host::run_check_ins(
+                    let phase = Box::pin(host::run_check_ins(
                         &presence, &spec, *site, &recorder, at, external,
-                    ))
-                    .await;
+                    ));
+                    presence.run(&recorder, phase).await;
                 }
             }
             if presence.has_run_ended() {
@@ -419,7 +437,8 @@ async fn run_boots(
         // The span adds the node name to the agent's log events.
         let span = tracing::error_span!(target: "agent_drive", "agent", node = %spec.node);
         let stop = pin!(presence.end());
-        let running = Box::pin(driver.run(on_wake(stop)).instrument(span));
+        let stop = presence.unless_draining(on_wake(stop)).map(drop);
+        let running = Box::pin(driver.run(stop).instrument(span));
         // Boxed, so that only an agent with a planned crash needs memory for its timer.
         let planned_crash: OptionFuture<_> =
             crash_at.map(|at| Box::pin(context.sleep_until(at))).into();

@@ -4,6 +4,7 @@
 
 mod abort;
 mod capacity;
+mod end;
 mod progress;
 mod result;
 
@@ -26,11 +27,10 @@ use tokio::sync::watch;
 use self::abort::Interim;
 use super::distributed::{Membership, ReportSum, unevaluated};
 use super::options::{DashboardRequest, Interrupt, Options};
-use super::shard::{Begin, End, Living, SharedInstant, Stop};
+use super::shard::{Begin, SharedInstant};
 use super::shard_handle::ShardHandle;
-use crate::metrics::GRACE;
 use crate::metrics::headroom::Headroom;
-use crate::metrics::report::{STOP_POLL_INTERVAL_MS, no_response_note, timeline};
+use crate::metrics::report::timeline;
 use crate::plan::forecast::arrival_duration;
 use crate::timeline::agenda::{Agenda, DueStep};
 use crate::timeline::interpreter::{StepResult, initial_actions};
@@ -325,38 +325,6 @@ impl Coordinator {
                 .map(|reason| format!("timeline: {reason}")),
         );
         outcome
-    }
-
-    /// Stops the agents, after a grace period for the requests in flight.
-    async fn end(&mut self) {
-        let mut interrupted = self.interrupted.clone();
-        self.broadcast(async |shard| shard.agents.request(End).await)
-            .await;
-        let grace_ms = u64::try_from(GRACE.as_millis()).unwrap_or(0);
-        let deadline = self.clock.now().monotonic.plus_ms(grace_ms);
-        loop {
-            let statuses = self
-                .broadcast(async |shard| shard.agents.request(Living).await)
-                .await;
-            let running: u64 = statuses.iter().map(|(running, _)| running).sum();
-            self.notes
-                .extend(statuses.into_iter().flat_map(|(_, panics)| panics));
-            let now = self.clock.now().monotonic;
-            if running == 0 {
-                break;
-            }
-            if now >= deadline {
-                self.notes.push(no_response_note(running));
-                break;
-            }
-            tokio::select! {
-                biased;
-                _ = interrupted.wait_for(|interrupt| *interrupt == Interrupt::AtOnce) => break,
-                () = self.clock.sleep_until(now.plus_ms(STOP_POLL_INTERVAL_MS)) => {}
-            }
-        }
-        self.broadcast(async |shard| shard.agents.request(Stop).await)
-            .await;
     }
 }
 

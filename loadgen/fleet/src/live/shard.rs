@@ -34,6 +34,7 @@ use tokio::task::JoinSet;
 pub use self::capacity::{CloseWindow, OpenWindow, Resize, StartPaused, UnfinishedRequests};
 pub(super) use self::content::{CollectContent, ConfirmRevocation, ExpectContent};
 pub use self::external::{UpdateRelay, UseExternal};
+pub(super) use self::lifecycle::Drain;
 pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
 pub(super) use self::progress::ShowWithVersions;
 pub use self::progress::{Look, Scrape, ShardSample, ShardTotals, Show, Violations, Weigh};
@@ -43,7 +44,7 @@ pub(super) use self::steps::SkipDocument;
 pub use self::steps::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
 };
-use crate::live::agent::{Arrivals, Outage, PopulationContext, Size, Stage};
+use crate::live::agent::{Arrivals, Draining, Outage, PopulationContext, Size, Stage};
 use crate::live::manifest_cache::ManifestCache;
 use crate::metrics::collector::{AgentRecorder, MetricsCollector, lock};
 pub use crate::metrics::sum::{Report, ShardReport};
@@ -78,6 +79,7 @@ pub struct Shard {
     pub(super) pending: Vec<PendingAgent>,
     agents: JoinSet<()>,
     stage: watch::Sender<Stage>,
+    draining: Draining,
     arrivals: watch::Sender<Arrivals>,
     /// The most recent power cut, by population.
     outages: Vec<watch::Sender<Outage>>,
@@ -141,6 +143,7 @@ impl Worker for Shard {
             CollectDetails::NAME => CollectDetails::run_json(arguments, self).await,
             CountInjections::NAME => CountInjections::run_json(arguments, self).await,
             ShowWithVersions::NAME => ShowWithVersions::run_json(arguments, self).await,
+            Drain::NAME => Drain::run_json(arguments, self).await,
             _ => Err(unknown_command(name)),
         }
     }
@@ -175,6 +178,7 @@ impl Shard {
             pending: Vec::new(),
             agents: JoinSet::new(),
             stage: watch::channel(Stage::Running).0,
+            draining: Draining::default(),
             arrivals: watch::channel(Arrivals::default()).0,
             outages: (setup.scenario.populations.iter())
                 .map(|_| watch::channel(Outage::default()).0)

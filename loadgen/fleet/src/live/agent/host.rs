@@ -20,6 +20,7 @@ use agent_core::port::Clock as _;
 use agent_core::seed::Seed;
 use agent_drive::{Driver, ExitReason, HttpManager, SystemClock, World};
 use fleet_sim::site::SimSite;
+use futures_util::FutureExt as _;
 use protocol::checkin::SiteId;
 use protocol::seal::Sealed;
 use record::series::Gauge;
@@ -113,7 +114,8 @@ pub(super) async fn run_check_ins(
         let durable = Arc::clone(&lock(&host.0.disk));
         let driver = Driver::<Agent, _, _, _, _, _>::boot(durable, facts.clone(), seed, world);
         let span = tracing::error_span!(target: "agent_drive", "agent", node = %spec.node);
-        let running = Box::pin(driver.run(presence.end()).instrument(span));
+        let stop = presence.unless_draining(Box::pin(presence.end())).map(drop);
+        let running = Box::pin(driver.run(stop).instrument(span));
         // Dropping the `running` future simulates the power cut.
         tokio::select! {
             biased;

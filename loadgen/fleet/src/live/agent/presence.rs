@@ -1,13 +1,18 @@
 //! Decides when an agent runs: from its arrival to the end of the run, or in a capacity search
 //! while the fleet size includes it.
 
-use std::future::pending;
+use std::future::{pending, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::Poll;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{PopulationContext, Stage};
+use crate::metrics::collector::AgentRecorder;
 
 /// The running part of a population in a capacity search: the agents with an index below `agents`.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -27,11 +32,27 @@ impl Size {
     }
 }
 
+/// Set while the last requests of a run finish. Setting it wakes no agent: stopping a large fleet keeps the generator
+/// and its target busy for seconds, which those requests would report as latency.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Draining(Arc<AtomicBool>);
+
+impl Draining {
+    pub(crate) fn set(&self) {
+        self.0.store(true, Relaxed);
+    }
+
+    fn is_set(&self) -> bool {
+        self.0.load(Relaxed)
+    }
+}
+
 /// Starts and stops one agent.
 pub(super) struct Presence<'a> {
     pub(super) context: &'a PopulationContext,
     index: u64,
     size: Option<&'a watch::Receiver<Size>>,
+    draining: &'a Draining,
 }
 
 impl<'a> Presence<'a> {
@@ -39,11 +60,13 @@ impl<'a> Presence<'a> {
         context: &'a PopulationContext,
         index: u64,
         size: Option<&'a watch::Receiver<Size>>,
+        draining: &'a Draining,
     ) -> Self {
         Self {
             context,
             index,
             size,
+            draining,
         }
     }
 
@@ -89,11 +112,39 @@ impl<'a> Presence<'a> {
         tokio::select! {
             biased;
             () = self.end() => false,
-            () = self.context.sleep_until(time) => true,
+            () = self.context.sleep_until(time) => !self.draining.is_set(),
         }
     }
 
+    /// Awaits `future`, or returns `None` at the first wake-up while draining.
+    pub(super) fn unless_draining<F: Future + Unpin>(
+        &self,
+        mut future: F,
+    ) -> impl Future<Output = Option<F::Output>> {
+        poll_fn(move |context| match self.draining.is_set() {
+            true => Poll::Ready(None),
+            false => Pin::new(&mut future).poll(context).map(Some),
+        })
+    }
+
+    /// Runs a phase of the agent's life. While draining, it is suspended unless a request is in flight.
+    pub(super) async fn run<F: Future>(
+        &self,
+        recorder: &AgentRecorder,
+        mut phase: Pin<Box<F>>,
+    ) -> F::Output {
+        if let Some(output) = self.unless_draining(&mut phase).await {
+            return output;
+        }
+        if !recorder.with_collector(|it, agent| it.is_in_flight(agent)) {
+            Box::pin(self.context.wait_for_end()).await;
+        }
+        phase.await
+    }
+
     pub(super) fn has_run_ended(&self) -> bool {
-        *self.context.stage.borrow() == Stage::Ending || self.context.stage.has_changed().is_err()
+        self.draining.is_set()
+            || *self.context.stage.borrow() == Stage::Ending
+            || self.context.stage.has_changed().is_err()
     }
 }

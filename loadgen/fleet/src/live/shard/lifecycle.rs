@@ -6,6 +6,7 @@ use std::time::Duration;
 use agent_drive::SystemClock;
 use record::Micros;
 use record::result::Protocol;
+use record::series::Gauge;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -14,8 +15,8 @@ use tokio::time::Instant;
 use super::tick::timer_tick;
 use super::{PendingAgent, Shard};
 use crate::live::agent::{Clusters, Role, Stage, run_agent};
-use crate::metrics::collector::AgentRecorder;
-use crate::worker::WorkerRequest;
+use crate::metrics::collector::{AgentRecorder, lock};
+use crate::worker::{InternalCommand, WorkerRequest};
 
 /// Spawns the agents. Each starts at its arrival time, relative to `at`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -59,6 +60,7 @@ impl WorkerRequest<Shard> for Begin {
                 recorder,
                 shard.external.clone(),
                 size,
+                shard.draining.clone(),
             ));
         }
     }
@@ -81,6 +83,24 @@ impl WorkerRequest<Shard> for Hold {
         shard
             .arrivals
             .send_modify(|arrivals| arrivals.set_paused(self.are_held, at));
+    }
+}
+
+/// Keeps agents from starting requests, without stopping them yet. Returns the number of requests in flight.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Drain;
+
+impl InternalCommand<Shard> for Drain {
+    const NAME: &'static str = "drain";
+    type Response = u64;
+
+    async fn run(self, shard: &mut Shard) -> u64 {
+        shard.draining.set();
+        shard
+            .collectors
+            .iter()
+            .map(|it| lock(it).gauges[Gauge::InFlight])
+            .sum()
     }
 }
 

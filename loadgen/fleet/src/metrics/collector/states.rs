@@ -91,6 +91,10 @@ impl MetricsCollector {
         adjust_gauge(&mut self.gauges[Gauge::Connected], previous, connected);
     }
 
+    pub(crate) fn is_in_flight(&self, index: usize) -> bool {
+        self.agents[index].in_flight
+    }
+
     pub(super) fn set_in_flight(&mut self, index: usize, in_flight: bool) {
         let previous = std::mem::replace(&mut self.agents[index].in_flight, in_flight);
         adjust_gauge(&mut self.gauges[Gauge::InFlight], previous, in_flight);
