@@ -219,15 +219,20 @@ fn idle_agents_stay_connected_and_silent_until_last_response() {
         let barrier = Arc::new(Barrier::new(2));
         let held = Arc::clone(&barrier);
         let proxy = Proxy::start(portal.address(), move |_, request| {
-            if request.endpoint() == "enroll"
-                && String::from_utf8_lossy(&request.body).contains("\"n-1\"")
-            {
+            let body = String::from_utf8_lossy(&request.body);
+            // This agent is certain to be idle at the end. The others may be finishing a request, and then stop.
+            if body.contains("\"n-2\"") {
+                let wait =
+                    Message::response(429, "text/plain", "").with_header("retry-after", "600");
+                return ProxyAction::Respond(wait);
+            }
+            if request.endpoint() == "enroll" && body.contains("\"n-1\"") {
                 held.wait();
                 held.wait();
             }
             ProxyAction::Forward
         });
-        let dir = TestDir::with_scenario(&scenario_expecting("enrolled = { exactly = 4 }"));
+        let dir = TestDir::with_scenario(&scenario_expecting("enrolled = { exactly = 3 }"));
         dir.write("tokens", portal.tokens(5));
         let process =
             dir.start(&[&["--portal", &proxy.url, "--tokens", "tokens"], shards].concat());
@@ -237,12 +242,12 @@ fn idle_agents_stay_connected_and_silent_until_last_response() {
         let after_end = portal.counters();
         sleep(Duration::from_secs(1));
         assert_eq!(portal.counters(), after_end);
-        assert_eq!(proxy.connections() - proxy.closed_connections(), 5);
+        assert!(proxy.connections() - proxy.closed_connections() >= 2);
         barrier.wait();
         process.wait().assert_verdict(0, "PASS");
         assert_eq!(
             dir.result().account.endpoint(Endpoint::Enroll).ended[Outcome::Ok],
-            5
+            4
         );
     }
 }
