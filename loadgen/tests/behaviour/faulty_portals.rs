@@ -218,6 +218,7 @@ fn idle_agents_stay_connected_and_silent_until_last_response() {
         let portal = Portal::plain();
         let barrier = Arc::new(Barrier::new(2));
         let held = Arc::clone(&barrier);
+        let (arrived, arrival) = channel();
         let proxy = Proxy::start(portal.address(), move |_, request| {
             let body = String::from_utf8_lossy(&request.body);
             // This agent is certain to be idle at the end. The others may be finishing a request, and then stop.
@@ -227,7 +228,7 @@ fn idle_agents_stay_connected_and_silent_until_last_response() {
                 return ProxyAction::Respond(wait);
             }
             if request.endpoint() == "enroll" && body.contains("\"n-1\"") {
-                held.wait();
+                arrived.send(()).unwrap();
                 held.wait();
             }
             ProxyAction::Forward
@@ -236,8 +237,8 @@ fn idle_agents_stay_connected_and_silent_until_last_response() {
         dir.write("tokens", portal.tokens(5));
         let process =
             dir.start(&[&["--portal", &proxy.url, "--tokens", "tokens"], shards].concat());
-        barrier.wait();
-        // The run lasts two seconds.
+        arrival.recv_timeout(Duration::from_secs(60)).unwrap();
+        // The run lasts two seconds. Then nothing must happen, so there is no event to wait for.
         sleep(Duration::from_secs(4));
         let after_end = portal.counters();
         sleep(Duration::from_secs(1));
