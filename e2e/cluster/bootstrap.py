@@ -14,6 +14,8 @@ from processes import write
 # Paths under `server`, by their names in the bootstrap data.
 SHARED = {"ServiceKey": "tls/service.key", "IPSECKey": "cred/ipsec.psk"}
 KEY_FILE = "cred/encryption-config.json"
+KEY_STATE = "cred/encryption-state.json"
+PASSWORDS = "cred/passwd"
 
 
 def password(token: str) -> str:
@@ -28,7 +30,8 @@ class Files:
     """k3s reads and writes the encryption key only while `secrets-encryption` is on."""
 
     def __init__(self, server: Path, encrypts: bool) -> None:
-        paths = SHARED | ({"EncryptionConfig": KEY_FILE} if encrypts else {})
+        paths = SHARED | {"PasswdFile": PASSWORDS} | ({"EncryptionConfig": KEY_FILE} if encrypts else {})
+        self.server = server
         self.paths = {name: server / path for name, path in paths.items()}
 
     def generate_missing(self) -> None:
@@ -38,9 +41,33 @@ class Files:
         for name, path in self.paths.items():
             if not path.exists():
                 write(path, json.dumps(config) if name == "EncryptionConfig" else uuid.uuid4().hex)
+        # k3s never corrects this file.
+        if "EncryptionConfig" in self.paths and not (self.server / KEY_STATE).exists():
+            write(self.server / KEY_STATE, self.key_state())
+
+    def key_state(self) -> str:
+        return "start-" + hashlib.sha256((self.server / KEY_FILE).read_bytes()).hexdigest()
+
+    def set_passwords(self, passwords: dict[str, str]) -> None:
+        """Changes the file, but not its copy in the datastore."""
+        text = "".join(f"{password(token)},{user},{user},k3s:{user}\n" for user, token in passwords.items())
+        if not (file := self.server / PASSWORDS).exists() or file.read_text() != text:
+            write(file, text)
+
+    def reconcile(self, data: bytes) -> None:
+        """Each start compares the files with the datastore's. An older or missing one is replaced."""
+        for name, file in json.loads(data).items():
+            path, content = self.paths.get(name), base64.b64decode(file["Content"])
+            if path and not (path.exists() and path.read_bytes() == content):
+                if path.exists() and path.stat().st_mtime > file["Timestamp"]:
+                    raise OSError(f"{path} newer than datastore and could cause a cluster outage")
+                write(path, content)
 
     def read(self) -> bytes:
-        files = {name: {"Content": base64.b64encode(path.read_bytes()).decode()} for name, path in self.paths.items()}
+        files = {
+            name: {"Content": base64.b64encode(path.read_bytes()).decode(), "Timestamp": path.stat().st_mtime}
+            for name, path in self.paths.items()
+        }
         return json.dumps(files).encode()
 
     def write(self, data: bytes) -> None:

@@ -30,6 +30,9 @@ def register_node(k3s: K3s, name: str) -> None:
         if not kube.get(f"{collection}/{name}"):
             kube.create(collection, name, {"labels": {"kubernetes.io/hostname": name}})
     labels = {"node-role.kubernetes.io/control-plane": "true"}
+    if not kube.get(f"{NODES}/{name}")["spec"].get("podCIDRs"):
+        pods = str(next(k3s.pod_ranges(k3s.config()).subnets(new_prefix=24)))
+        kube.patch(f"{NODES}/{name}", spec={"podCIDR": pods, "podCIDRs": [pods]})
     kube.patch(f"{NODES}/{name}", metadata={"labels": labels, "annotations": {MEMBER: (k3s.db / "name").read_text()}})
     status = {
         "conditions": [{"type": "Ready", "status": "True"}],

@@ -4,14 +4,18 @@ Usage: k3s.py ROOT ARGUMENTS. It rejects what k3s rejects, at the same point: a 
 the datastore has been replaced (pkg/cli/server/server.go, pkg/etcd and pkg/cluster/storage.go in k3s).
 """
 
+import base64
 import fcntl
+import ipaddress
 import json
 import ssl
 import sys
+import tempfile
 import time
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -59,12 +63,34 @@ class K3s:
                 return bootstrap.decrypt(token, value)
         raise PermissionError("bootstrap data already found and encrypted with different token")
 
+    def bootstrap_on_disk(self, token: str) -> bytes | None:
+        """Reads a copy of the stopped datastore, which needs no quorum."""
+        with tempfile.TemporaryDirectory() as directory:
+            flags = [*self.member_flags("copy"), f"--data-dir={directory}/etcd"]
+            self.etcdctl("snapshot", "restore", self.db / "etcd/member/snap/db", "--skip-hash-check", *flags)
+            with self.etcd(*flags, "--heartbeat-interval=10", "--election-timeout=100"):
+                until(self.members)
+                return self.stored_bootstrap(token)
+
+    def write_passwords(self, config: dict[str, Any]) -> None:
+        """`future-token` stands for a setting of a later release that the agent cannot know."""
+        users = {"node": "agent-token", "server": "token", "future": "future-token"}
+        self.shared_files().set_passwords({user: config[key] for user, key in users.items() if key in config})
+
+    def log(self, level: str, message: str) -> None:
+        with (self.root / self.config()["log"].lstrip("/")).open("a") as log:
+            print(f'time="{datetime.now(UTC).isoformat(timespec="seconds")}" level={level} msg="{message}"', file=log)
+
+    def pod_ranges(self, config: dict[str, Any]) -> ipaddress.IPv4Network:
+        return ipaddress.IPv4Network(config.get("cluster-cidr", "10.42.0.0/16"))
+
     def store_bootstrap(self, token: str) -> None:
         """k3s does this when it creates a cluster and when it rotates a key or the token, but not at later starts."""
         self.etcdctl("put", bootstrap.etcd_key(token), bootstrap.encrypt(token, self.shared_files().read()))
 
     def rotate_token(self, token: str) -> None:
         """The old key stays in etcd's history, and the old token in the configuration."""
+        self.write_passwords(self.config() | {"token": token})
         self.store_bootstrap(token)
         self.etcdctl("del", self.bootstrap_key())
         write(self.server / "token", f"K10::server:{token}\n")
@@ -104,9 +130,14 @@ class K3s:
         with daemon(self.root / "etcd.log", "etcd", *self.member_flags((self.db / "name").read_text()), *urls, *flags):
             yield
 
-    def critical_settings(self, config: dict[str, Any]) -> dict[str, bool]:
-        """What a joining server must share with its cluster."""
+    def critical_settings(self, config: dict[str, Any]) -> dict[str, Any]:
+        """What a joining server must share with its cluster. The agent cannot know `future-setting`."""
+        pods = self.pod_ranges(config)
         return {
+            "ClusterIPRanges": [{"IP": str(pods.network_address), "Mask": base64.b64encode(pods.netmask.packed).decode()}],
+            "DisableNPC": config.get("disable-network-policy", False),
+            "FlannelBackend": config.get("flannel-backend", "vxlan"),
+            "Future": config.get("future-setting", False),
             "EncryptSecrets": config.get("secrets-encryption", False),
             "DisableServiceLB": "servicelb" in config.get("disable", []),
         }
@@ -130,8 +161,13 @@ class K3s:
             secure=s3.get("etcd-s3-insecure") != "true",
             http_client=urllib3.PoolManager(ssl_context=trust, retries=False),
         )
-        file = self.db / "snapshots" / f"{base}-{self.config()['node-name']}-{at or int(time.time())}"
-        file.parent.mkdir(exist_ok=True)
+        (directory := self.db / "snapshots").mkdir(exist_ok=True)
+        if own := self.config().get("etcd-snapshot-dir"):
+            directory = self.root / own.lstrip("/")
+            if not directory.is_dir():
+                self.log("error", f"etcd-snapshot error ID 01234: stat {own}: no such file or directory")
+                sys.exit('level=fatal msg="Error: see server log for details: etcd-snapshot error ID 01234"')
+        file = directory / f"{base}-{self.config()['node-name']}-{at or int(time.time())}"
         self.etcdctl("snapshot", "save", file)
         print(f'level=info msg="Snapshot {file.name} saved."', file=sys.stderr)
         bucket, folder = s3["etcd-s3-bucket"], s3["etcd-s3-folder"]
@@ -162,6 +198,7 @@ class K3s:
             with self.etcd():
                 until(self.members)
                 self.shared_files().write(self.stored_bootstrap(config["token"]) or b"{}")
+            self.write_passwords(config)
         print("Managed etcd cluster membership has been reset, restart without --cluster-reset flag now", file=sys.stderr)
 
 
@@ -174,6 +211,10 @@ if __name__ == "__main__":
             k3s.save(base)
         case ["token", "rotate", flag]:
             k3s.rotate_token(flag.removeprefix("--new-token="))
+        case ["secrets-encrypt", "rotate-keys"]:
+            if (k3s.server / bootstrap.KEY_STATE).read_text() != k3s.shared_files().key_state():
+                sys.exit('level=fatal msg="Error: see server log for details: secret-encrypt error ID 01234"')
+            k3s.store_bootstrap(k3s.config()["token"])
         case ["server", "--cluster-reset", *flags]:
             k3s.reset(flags)
         case other:

@@ -5,7 +5,9 @@ With `--root`, the agent records unit starts and stops in a directory instead of
 
 import base64
 import hashlib
+import ipaddress
 import json
+import os
 import re
 import ssl
 import threading
@@ -18,6 +20,7 @@ import controllers
 import members
 from bootstrap import KEY_FILE, SHARED, password
 from k3s import K3s
+from kube import NODES
 from processes import daemon, write
 
 UNIT = "run/pbx-agent/units/k3s.service"
@@ -33,6 +36,8 @@ class Service:
         # The first-start manifests that each start has applied.
         self.manifests: list[list[str]] = []
         self.ready = False
+        # The reason for which the running k3s is about to exit.
+        self.fatal: str | None = None
         self.api = ExitStack()
         self.closed = threading.Event()
         self.supervisor = self.serve_supervisor()
@@ -57,12 +62,19 @@ class Service:
                 try:
                     with self.k3s.locked(), ExitStack() as processes:
                         self.start(processes)
-                        while self.invocation() == invocation and not self.closed.wait(0.01):
+                        while self.invocation() == invocation and not self.closed.wait(0.01) and not self.fatal:
                             pass
                         self.ready = False
+                    if self.fatal:
+                        raise OSError(self.fatal)
                 except OSError as error:
-                    print(f"k3s failed to start: {error}")
+                    print(f"k3s exited: {error}")
+                    self.k3s.log("fatal", str(error))
                     time.sleep(1)
+                    # systemd starts it again, as a new invocation.
+                    if self.invocation() == invocation:
+                        with suppress(FileNotFoundError):
+                            os.utime(self.k3s.root / UNIT)
 
     def join(self, config: dict[str, Any]) -> list[str]:
         """Names a new etcd member, and adds it to the cluster of `server` if one is set."""
@@ -89,7 +101,11 @@ class Service:
     def start(self, processes: ExitStack) -> None:
         k3s, config = self.k3s, self.k3s.config()
         root = k3s.root
-        processes.enter_context(k3s.etcd(*([] if (k3s.db / "etcd").exists() else self.join(config))))
+        self.fatal = None
+        if has_data := (k3s.db / "etcd").exists():
+            k3s.shared_files().reconcile(k3s.bootstrap_on_disk(config["token"]) or b"{}")
+        processes.enter_context(k3s.etcd(*([] if has_data else self.join(config))))
+        k3s.write_passwords(config)
         k3s.shared_files().generate_missing()
         write(k3s.server / "token", f"K10::server:{password(config['token'])}\n")
         self.starts.append(config)
@@ -134,7 +150,12 @@ class Service:
     def start_node(self, node: str, processes: ExitStack) -> None:
         k3s = self.k3s
         controllers.register_node(k3s, node)
-        if not self.starts[-1].get("server"):
+        config = self.starts[-1]
+        ranges = [it for node in k3s.kube.get(NODES)["items"] for it in node["spec"].get("podCIDRs", [])]
+        is_foreign = not all(ipaddress.IPv4Network(it).subnet_of(k3s.pod_ranges(config)) for it in ranges)
+        if is_foreign or "unknown-flag" in config.get("kube-controller-manager-arg", []):
+            self.fatal = "controller-manager exited"
+        elif not config.get("server"):
             flags = [
                 f"--kubeconfig={k3s.kube.write_kubeconfig(k3s.root / 'admin.yaml', 'test')}",
                 "--leader-elect=false",

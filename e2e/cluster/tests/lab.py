@@ -121,7 +121,7 @@ class Server:
         self.service = service(self.k3s, lab.peers)
         lab.callback(self.service.close)
         # k3s serves its own endpoints on the API's port by default.
-        image_config = image_config | {"supervisor-port": self.service.supervisor.server_port}
+        image_config = image_config | {"supervisor-port": self.service.supervisor.server_port, "log": "/k3s.log"}
         write(root / "etc/rancher/k3s/config.yaml.d/10-image.yaml", json.dumps(image_config))
         self.running = lab.enter_context(ExitStack())
         self.restart_agent()
