@@ -17,8 +17,8 @@ pub const NAMES: [&str; 13] = [
     "single-leader",
 ];
 
-/// The names of the invariants of a portal's content and of agent processes, whose numbers follow those of [`NAMES`]. A scenario cannot require them.
-const OTHER_NAMES: [&str; 7] = [
+/// The names of the other invariants, whose numbers follow those of [`NAMES`]. A scenario cannot require them.
+const OTHER_NAMES: [&str; 8] = [
     "document-content",
     "generation-order",
     "operation-content",
@@ -26,6 +26,7 @@ const OTHER_NAMES: [&str; 7] = [
     "valid-requests",
     "secret-owners",
     "revocation",
+    "k3s-survives",
 ];
 
 /// The start of a note about content that a run could not check.

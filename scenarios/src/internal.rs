@@ -10,6 +10,7 @@ pub(crate) mod skip;
 pub(crate) mod timeline;
 
 pub use self::expect::{Expectation, Expected};
+pub use self::fault::kind::K3s as K3sFault;
 pub use self::fault::{ActiveRule, Fault, FaultRule, FaultRules, Injection, TriggeredFault, When};
 pub use self::processes::Processes;
 pub use self::scenario::{NoScalableExpectation, Scenario};

@@ -102,6 +102,10 @@ pub const SHIPPED: &[Shipped] = &[
         text: include_str!("../restore-and-upgrade.toml"),
     },
     Shipped {
+        name: "failed-restores",
+        text: include_str!("../failed-restores.toml"),
+    },
+    Shipped {
         name: "release-rollout",
         text: include_str!("../release-rollout.toml"),
     },
@@ -223,7 +227,7 @@ mod tests {
                  manager-outage, flapping-etag, wrong-key-lockout, enrollment-storm, ramp-to-1000, rotation-wave, \
                  operations-mix, two-servers, portal-outage, lost-answers, slow-portal, clock-skew, \
                  wave-429, storm-426, revocation-wave, hostile-portal, operations-under-faults, \
-                 restore-and-upgrade, release-rollout, api-down, replay-after-restart, soak, \
+                 restore-and-upgrade, failed-restores, release-rollout, api-down, replay-after-restart, soak, \
                  muddled-portal, refused-tokens, large-fleet, rolling-deploy",
             ),
         ];

@@ -9,6 +9,8 @@ pub use self::successor::{Port, Successor, TaskRunner, perform_released, probe_r
 pub mod pbx {
     pub use crate::pbx::agent::Agent;
     pub use crate::pbx::host_task::{Task, TaskOutput};
+    pub use crate::pbx::undo::{Reversal, Undone};
+    pub use crate::pbx::verification::{ClusterStatus, K3sStatus, KubeletStatus};
 }
 
 pub mod checkin {

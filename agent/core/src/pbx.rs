@@ -19,6 +19,7 @@
 //! | [`addon`] | Add-on objects, their decision table and their reconciliation |
 //! | `operate` | Admitting operations and running their steps |
 //! | `steps`, `rotate` | The steps of each operation family; key rotation |
+//! | `verification`, `undo` | Whether k3s works after a restore or a rejoin, and the return to the previous state |
 //! | [`diagnostics`] | The permitted content of a diagnostic bundle |
 //! | `events`, `deliver` | Recording operation events, and delivering them to the portal |
 //! | `shared` | State shared by all sub-state machines |
@@ -49,7 +50,9 @@ mod steps;
 mod sync;
 pub mod task;
 mod uid;
+pub(crate) mod undo;
 mod update;
+pub(crate) mod verification;
 mod window;
 
 pub use crate::deprecated::pbx::Agent;

@@ -8,7 +8,8 @@
 //! - [`binaries`]: the agent's binaries and the rollback timer.
 //! - `k3s`: the files that k3s reads.
 //! - `service`: configuring, starting and restarting k3s; `k3s_log`: its output.
-//! - `restore`, `join`: restores and joins; `stop`: undoes those that fail early.
+//! - `restore`, `join`: restores and joins; `compatibility`: their checks of settings and tokens.
+//! - `checkpoint`, `verification`, `undo`: the state before them, the test of k3s afterwards, and the return.
 //! - `supervisor`: k3s's own endpoints; `encryption`: its keys; `snapshot`: a snapshot's content.
 //! - `backups`: the Secret that configures k3s's uploads; `monitor`: snapshots, disk space and
 //!   certificates.
@@ -29,7 +30,9 @@ mod backups;
 pub mod binaries;
 mod boot;
 mod bucket;
+mod checkpoint;
 mod cluster;
+mod compatibility;
 mod datastore;
 mod diagnose;
 pub mod download;
@@ -47,9 +50,10 @@ mod retention;
 mod service;
 pub mod slots;
 mod snapshot;
-mod stop;
 mod supervisor;
 pub mod systemd;
+mod undo;
+mod verification;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -101,6 +105,7 @@ use crate::records::Records;
 use crate::server_id::Binding;
 use crate::state::{LoadedRecord, StateDir};
 
+pub(crate) use self::k3s::RUNNING_CONFIG;
 pub use crate::deprecated::in_host::*;
 
 const BOOTSTRAP: &str = "bootstrap.json";
@@ -278,7 +283,18 @@ impl<'a> Node<'a> {
             cluster,
             ..
         } = &*self.0;
+        if let Ok(operation) = operation(task)
+            && !matches!(**task, Task::CheckK3s | Task::UndoDatastore { .. })
+        {
+            self.ensure_not_failed(operation)?;
+        }
         match &**task {
+            Task::CheckK3s => return self.check_k3s(operation(task)?).await,
+            Task::StartK3sAgain => self.start_k3s_again().await?,
+            Task::CommitDatastore => self.commit_datastore()?,
+            Task::UndoDatastore { cause } => {
+                return self.undo(operation(task)?, cause, log_line).await;
+            }
             Task::MakeKeys(slot) => return self.make_keys(*slot),
             Task::PromoteKeys {
                 new,
@@ -330,7 +346,12 @@ impl<'a> Node<'a> {
             Task::RestartK3s => return self.restart_k3s().await,
             Task::WaitApi => {
                 self.wait_for_api(log_line).await;
+                self.note_running_config().await?;
                 k3s.end_join(self.k3s_invocation().await?.as_deref())?;
+                // A released engine does not verify a restore or a rejoin any further.
+                if operation(task).is_ok() {
+                    self.commit_datastore()?;
+                }
             }
             Task::WriteSecrets(Secrets::Bootstrap) => {
                 self.write_secrets(&self.bootstrap()?.secrets, true).await?;
@@ -633,7 +654,11 @@ impl TaskRunner<Agent> for Node<'_> {
         lines: impl FnMut(Vec<LogLine>) + Send,
     ) -> Result<TaskOutput, TaskFailure> {
         let mut log = OperationLog::of(self.0.state_dir.path(), task.record(), lines);
-        log.write("begins");
+        // These would push the cause of a failure out of the log's tail.
+        let is_poll = **task == Task::CheckK3s;
+        if !is_poll {
+            log.write("begins");
+        }
         // Built on demand, because most tasks log nothing.
         let mut redactor = None;
         let mut log_line = |line: &str| {
@@ -646,21 +671,16 @@ impl TaskRunner<Agent> for Node<'_> {
             log.write("interrupted by a shutdown");
             return std::future::pending().await;
         }
-        let result = match (result, operation(task)) {
-            (Err(error), Ok(operation)) => {
-                let TaskError(message) = self.recover(operation, error).await;
-                // Only the messages of tasks that logged can quote k3s.
-                Err(TaskError(match &redactor {
-                    Some(redactor) => redactor.redact(&message),
-                    None => message,
-                }))
-            }
-            (result, _) => result,
-        };
-        log.write(match &result {
-            Ok(_) => "done",
-            Err(TaskError(reason)) => reason,
+        // Only the messages of tasks that logged can quote k3s.
+        let result = result.map_err(|TaskError(message)| match &redactor {
+            Some(redactor) => TaskError(redactor.redact(&message)),
+            None => TaskError(message),
         });
+        match &result {
+            Ok(_) if is_poll => {}
+            Ok(_) => log.write("done"),
+            Err(TaskError(reason)) => log.write(reason),
+        }
         result.map_err(|TaskError(message)| TaskFailure {
             message,
             log_tail: log.tail(),
@@ -718,6 +738,11 @@ impl port::Host<pbx::Agent> for Node<'_> {
             _ => {}
         }
         let version = version.ok();
+        if version.is_some()
+            && let Err(TaskError(cause)) = self.note_running_config().await
+        {
+            problems.push(format!("cannot note the configuration of k3s: {cause}"));
+        }
         if !restart_pending {
             self.set_problem(RESTART_DEFERRED, None);
         }

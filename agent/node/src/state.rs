@@ -149,6 +149,11 @@ impl StateDir {
         allocated.is_ok()
     }
 
+    /// Frees the reserved space, and returns whether there was any.
+    pub(crate) fn release_space(&self) -> bool {
+        fs::remove_file(self.path.join(RESERVE)).is_ok()
+    }
+
     /// Opens a record file and loads its content. A corrupt file is set aside.
     ///
     /// # Errors
@@ -275,7 +280,7 @@ impl RecordFile<'_> {
         let result = match self.replace(&text) {
             Err(error) if error.kind() == ErrorKind::StorageFull => {
                 // If this fails, the retry reports the more useful error.
-                let _ = fs::remove_file(self.state_dir.path.join(RESERVE));
+                self.state_dir.release_space();
                 self.replace(&text)
             }
             result => result,

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use agent_drive::crash_point;
 use agent_drive::files::Root;
 
+use crate::host::RUNNING_CONFIG;
 use crate::host::binaries::{self, AGENT_UNIT};
 use crate::host::slots::ETC_BACKUP_FILES;
 use crate::host::systemd::{UNITS, UnitError, Units};
@@ -81,7 +82,7 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
         .into_iter()
         .filter(|path| path.symlink_metadata().is_ok());
     // A later agent on this node must not see this one's report.
-    let report = [REPORT, FAILURE].map(|path| root.path(path));
+    let report = [REPORT, FAILURE, RUNNING_CONFIG].map(|path| root.path(path));
     let report = report.into_iter().filter(|path| path.exists());
     // The hooks go first, because they would restore the other items.
     let hooks = ETC_BACKUP_FILES.into_iter().map(|path| root.path(path));

@@ -6,7 +6,7 @@ import json
 import pytest
 from lab import Server
 
-from bootstrap import KEY_FILE
+from bootstrap import KEY_FILE, KEY_STATE
 from kube import SECRETS
 from processes import run, until, write
 
@@ -55,7 +55,7 @@ def test_restore_follows_the_encryption_of_the_snapshot(old, new):
     for server in (old, new):
         server.kube.create(SECRETS, "later", stringData={"key": "value"})
     assert (is_encrypted(old, "later"), is_encrypted(new, "later")) == (True, False)
-    assert [it.read_text() for it in new.k3s.server.glob("encryption-config-before-*")] == [key]
+    assert [it.read_text() for it in new.k3s.server.glob("cred-before-*/encryption-config.json")] == [key]
     for server in (old, new):
         server.wait_for_syncs(5)
         assert UNSTORED_KEY not in str(server.report()["problems"])
@@ -74,9 +74,11 @@ def test_key_that_is_in_no_snapshot_is_reported_and_checked(old, new):
     assert "cannot give to other servers" in old.fails(
         "server.rejoin", server_url=new.service.url, token=new.k3s.config()["token"]
     )
+    # As on a machine to which the key file was copied.
+    write(new.k3s.server / KEY_STATE, "start-of-another-key")
     restore(new, snapshot)
     assert new.kube.secret("stranded") == {"key": "stranded"}
-    new.k3s.store_bootstrap(new.k3s.config()["token"])
+    run(new.root / "usr/local/bin/k3s", "secrets-encrypt", "rotate-keys")
     until(lambda: UNSTORED_KEY not in str(new.report()["problems"]))
 
 
@@ -91,7 +93,7 @@ def test_failed_reset_returns_to_the_previous_data(old, new):
     operation = old.post("cluster.restore", snapshot=snapshot, source="s3")
     message = old.outcome(operation, "failed")
     write(k3s, script)
-    assert message.endswith("no space for the token [redacted]; k3s keeps its previous data and is started")
+    assert "no space for the token [redacted]; k3s has its previous data again; it is running" in message
     events = str(old.lab.control("GET", f"/operations/{operation}"))
     assert 'msg="no space for the token [redacted]' in events and config["token"] not in events
     until(lambda: old.service.ready)
@@ -105,7 +107,7 @@ def test_rejoin_that_fails_after_the_stop_starts_k3s_again(old, new):
     blocker.mkdir()
     message = old.fails("server.rejoin", server_url=new.service.url, token=config["token"])
     blocker.rmdir()
-    assert message.endswith("k3s keeps its previous data and is started")
+    assert message.endswith("k3s keeps its previous data; it is running")
     until(lambda: len(old.service.starts) > starts and old.service.ready)
     assert (old.service.starts[-1], old.kube.secret("current")) == (config, {"key": "value"})
 

@@ -80,9 +80,9 @@ def test_rejoin_with_the_credentials_and_settings_of_another_cluster(servers):
     own = write(third.root / "etc/rancher/k3s/config.yaml.d/70-own.yaml", "disable: [traefik]")
     starts = len(third.service.starts)
     rejoin(third, first)
-    assert [it.read_text() for it in directory.glob("*-before-*/*.*")] == ["of another cluster"] * 2
+    assert [it.read_text() for it in directory.glob("*-before-*/*.*") if it.suffix != ".json"] == ["of another cluster"] * 2
     assert third.service.starts[starts]["disable"] == ["traefik", "servicelb"]
-    # Once it has joined, it returns to its own setting in the maintenance window.
+    # Its second start has its own setting again.
     until(lambda: third.service.starts[-1]["disable"] == ["traefik"] and third.service.ready)
     own.unlink()
     third.wait_for_syncs(2)

@@ -232,6 +232,11 @@ impl SimCluster {
         }
     }
 
+    /// The data as it is on the servers' disks.
+    pub(crate) fn stored_data(&mut self) -> &mut Data {
+        &mut self.data
+    }
+
     pub fn addons(&mut self) -> Result<AddonsApi<'_>, ApiDown> {
         if !self.is_up() {
             return Err(ApiDown);

@@ -42,6 +42,8 @@ pub(crate) struct TargetNode<'a> {
 pub(crate) struct Activity {
     pub(crate) endpoint: Option<Endpoint>,
     pub(crate) step: Option<Step>,
+    /// Selects the faults of k3s in place of those of the task.
+    pub(crate) replaces_datastore: bool,
 }
 
 impl NodeFaults {
@@ -122,7 +124,9 @@ impl NodeFaults {
         now: Monotonic,
     ) -> Option<TriggeredFault> {
         let context = self.context(site, target, activity, now)?;
-        self.rules().trigger_first(&context)
+        self.rules().trigger_first_of(&context, |fault| {
+            matches!(fault, Fault::K3s(_)) == activity.replaces_datastore
+        })
     }
 
     /// Every rule that triggers at a site whose faults add up.

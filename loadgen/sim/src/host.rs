@@ -8,6 +8,7 @@
 
 mod access;
 mod binaries;
+mod checkpoint;
 mod costs;
 mod datastore;
 mod effects;
@@ -47,6 +48,7 @@ use protocol::seal::{Sealed, SealingSecretKey, Secret};
 use protocol::sign::Signature;
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
+use scenario::internal::K3sFault;
 use sha2::{Digest as _, Sha256};
 
 pub use self::binaries::{Defect, Defects};
@@ -54,6 +56,7 @@ pub use self::costs::{Costs, TaskOverrides};
 pub use self::effects::{CrashScope, Interruption};
 
 use self::binaries::Binaries;
+use self::checkpoint::Checkpoint;
 use self::effects::{EffectCounter, TaskError};
 use self::injection::InjectedTaskFault;
 use self::log::Logs;
@@ -122,8 +125,12 @@ pub struct SimHost {
     k3s: K3s,
     /// Whether systemd starts k3s at boot.
     k3s_enabled: bool,
-    /// Whether an operation has stopped a running k3s, and has changed nothing else yet.
-    stop_is_reversible: bool,
+    /// Counts the starts of k3s.
+    invocation: u32,
+    /// The fault of k3s with its datastore, and the invocation that first used that.
+    k3s_fault: Option<(K3sFault, u32)>,
+    /// The state before the latest restore or rejoin, unless that was committed.
+    checkpoint: Option<Box<Checkpoint>>,
     /// Whether k3s has a datastore here.
     has_datastore: bool,
     /// The server that k3s joins if it has no datastore. Without one, k3s creates a new cluster.
@@ -202,6 +209,10 @@ enum K3s {
     Stopped,
     /// The unit is starting, but the server to join does not respond.
     Joining,
+    /// k3s has exited, and systemd will start it again.
+    Exited {
+        restart_at: Monotonic,
+    },
     /// The unit is active or about to be. The API responds from `api_at`.
     Up {
         api_at: Monotonic,
@@ -242,7 +253,9 @@ impl SimHost {
             manifests_pending: false,
             k3s: K3s::Stopped,
             k3s_enabled: false,
-            stop_is_reversible: false,
+            invocation: 0,
+            k3s_fault: None,
+            checkpoint: None,
             has_datastore: false,
             join_url: None,
             set_aside: BTreeSet::new(),
@@ -265,7 +278,7 @@ impl SimHost {
                 version: (self.k3s_configured).then(|| self.slots.k3s_version().to_owned()),
                 unit: match self.k3s {
                     K3s::Stopped => UnitState::Inactive,
-                    K3s::Joining => UnitState::Activating,
+                    K3s::Joining | K3s::Exited { .. } => UnitState::Activating,
                     K3s::Up { .. } => UnitState::Active,
                 },
                 api,
@@ -410,13 +423,19 @@ impl SimHost {
             | Task::SealKubeconfig { .. } => costs.file_ms,
             Task::StartK3s => costs.k3s_start_ms,
             Task::StopK3s(_) => costs.k3s_stop_ms,
-            Task::RestartK3s => costs.k3s_stop_ms + costs.k3s_start_ms,
+            Task::RestartK3s | Task::StartK3sAgain => costs.k3s_stop_ms + costs.k3s_start_ms,
+            Task::CheckK3s => 4 * costs.api_call_ms,
+            Task::CommitDatastore => costs.file_ms,
+            Task::UndoDatastore { .. } => match self.checkpoint_of(record) {
+                Some(_) => costs.k3s_stop_ms + costs.k3s_start_ms,
+                None => costs.file_ms,
+            },
             Task::WaitApi => match self.k3s {
                 K3s::Up { api_at } => api_at
                     .as_ms()
                     .saturating_sub(now.as_ms())
                     .max(costs.api_call_ms),
-                K3s::Joining | K3s::Stopped => costs.api_call_ms,
+                K3s::Joining | K3s::Exited { .. } | K3s::Stopped => costs.api_call_ms,
             },
             Task::WriteSecrets(_) | Task::EmptyPlatform(_) => 2 * costs.api_call_ms,
             Task::LookAtAddons(_) => 5 * costs.api_call_ms,
@@ -433,6 +452,10 @@ impl SimHost {
             Task::SaveSnapshot { .. } => costs.snapshot_ms,
             Task::ConfirmSnapshot { .. } => costs.bucket_ms,
             Task::ResetRestore { .. } => costs.reset_ms,
+            // Without other Nodes, there is none to wait for.
+            Task::ForgetStaleNodes { .. } if self.cluster().nodes().eq([&self.server.node]) => {
+                costs.api_call_ms
+            }
             Task::ForgetStaleNodes { grace_ms: ms } | Task::ConfirmGone { silent_ms: ms, .. } => {
                 ms.saturating_add(costs.api_call_ms)
             }
@@ -526,9 +549,6 @@ impl SimHost {
             Err(TaskError::Crashed) => unreachable!("no task has this many effects"),
             Err(TaskError::Rebooted) => return outcome::TaskOutcome::WentDown,
             Err(TaskError::Failed(message)) => {
-                if matches!(task, Task::ResetRestore { .. } | Task::ClearDatastore(_)) {
-                    self.undo_stop(now);
-                }
                 self.log_step(record, &message);
                 let log_tail = match operation(record) {
                     Some(operation) => self.logs.tail(operation),
@@ -601,6 +621,9 @@ impl SimHost {
         let Some(operation) = operation(record) else {
             return no_evidence;
         };
+        if let Some(cause) = self.failure_of(record) {
+            return Evidence::Unclear(cause);
+        }
         match task {
             Task::ResetRestore { .. } => match self.resets.get(operation) {
                 None => Evidence::NotStarted,
@@ -637,7 +660,20 @@ impl SimHost {
         now: Monotonic,
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
+        if !matches!(task, Task::CheckK3s | Task::UndoDatastore { .. })
+            && let Some(cause) = self.failure_of(record)
+        {
+            return Err(cause.into());
+        }
         match task {
+            Task::CheckK3s => Ok(self.check_k3s(record, now)),
+            Task::StartK3sAgain => self.start_k3s_again(now, effects),
+            Task::CommitDatastore => {
+                effects.next()?;
+                self.checkpoint = None;
+                Ok(TaskOutput::Plain)
+            }
+            Task::UndoDatastore { cause } => self.undo(record, cause, now, effects),
             Task::MakeKeys(KeySlot::First) => self.make_first_keys(effects),
             Task::MakeKeys(KeySlot::Next { old }) => self.make_next_keys(old, effects),
             Task::PromoteKeys { new, taken } => self.promote_keys(new, taken, effects),
@@ -670,7 +706,7 @@ impl SimHost {
             Task::DropToken => self.drop_token(effects),
             Task::WriteK3sConfig => self.configure_k3s(effects),
             Task::StartK3s => self.enable_k3s(now, effects),
-            Task::StopK3s(purpose) => self.stop_for(purpose, effects),
+            Task::StopK3s(purpose) => self.stop_for(purpose, record, effects),
             Task::RestartK3s => self.restart_k3s(now, effects),
             Task::WaitApi => match self.cluster().is_served_by(&self.server.node) {
                 true => Ok(TaskOutput::Plain),
@@ -690,7 +726,7 @@ impl SimHost {
             Task::SaveSnapshot { name } => self.save_snapshot(name, now, effects),
             Task::ConfirmSnapshot { name, s3 } => self.confirm_snapshot(name, s3),
             Task::ResetRestore { snapshot, source } => {
-                self.restore(snapshot, source, record, effects)
+                self.restore(snapshot, source, record, now, effects)
             }
             Task::ForgetStaleNodes { .. } => self.forget_stale_nodes(effects),
             Task::EnsureAccount(account) => self.ensure_account(account, effects),
@@ -706,7 +742,7 @@ impl SimHost {
             Task::CollectDiagnostics => Ok(TaskOutput::Collected(diagnostics::bundle(
                 Section::ALL.map(|section| (section, self.section(section))),
             ))),
-            Task::ClearDatastore(params) => self.clear_datastore(params, record, effects),
+            Task::ClearDatastore(params) => self.clear_datastore(params, record, now, effects),
             Task::Cordon(node) => self.cordon(node, effects),
             Task::Uncordon(node) => self.uncordon(node, effects),
             Task::PreviewDrain(node, _) => self.preview_drain(node),

@@ -17,6 +17,7 @@ mod leaders;
 mod operations;
 mod pacing;
 mod secrets;
+mod survival;
 mod window;
 
 use std::collections::BTreeSet;
@@ -93,8 +94,11 @@ pub struct InvariantCheckers {
 /// The invariant that only agent processes can violate. Other runs do not report it.
 const PROCESS: (u8, &str) = (18, "agent processes send valid requests and keep running");
 
+/// The invariant that only runs with operations report.
+const SURVIVAL: (u8, &str) = (21, "no operation leaves a healthy node without k3s");
+
 /// The results by invariant number. Some indices are unused.
-type StatsByInvariant = [InvariantStats; PROCESS.0 as usize + 1];
+type StatsByInvariant = [InvariantStats; SURVIVAL.0 as usize + 1];
 
 /// The checkers' state for one agent.
 #[derive(Debug, Clone)]
@@ -106,6 +110,7 @@ struct AgentState {
     convergence: convergence::Convergence,
     results: operations::ResultChecker,
     window: window::WindowChecker,
+    survival: survival::SurvivalChecker,
 }
 
 /// The results of one invariant.
@@ -167,6 +172,7 @@ impl InvariantCheckers {
             convergence: convergence::Convergence::new(limits),
             results: operations::ResultChecker::default(),
             window: window::WindowChecker::default(),
+            survival: survival::SurvivalChecker::default(),
         });
         self.agents.len() - 1
     }
@@ -198,6 +204,7 @@ impl InvariantCheckers {
             convergence,
             results,
             window,
+            survival,
         } = &mut self.agents[agent];
         let mut recorder = CheckRecorder {
             location: node,
@@ -209,6 +216,7 @@ impl InvariantCheckers {
         convergence.observe(event, pacing, &mut recorder);
         results.observe(event, &mut recorder);
         window.observe(event, &mut recorder);
+        survival.observe(event);
         self.clusters.observe(*cluster, agent, event, &mut recorder);
         let agent_key = (*cluster, agent);
         self.leaders
@@ -290,8 +298,9 @@ impl InvariantCheckers {
                 broken: stats.messages,
             }
         };
-        let process = Some(report(&PROCESS)).filter(|it| it.judged > 0);
-        NAMES.iter().map(report).chain(process).collect()
+        let others = [PROCESS, SURVIVAL].map(|it| report(&it));
+        let others = others.into_iter().filter(|it| it.judged > 0);
+        NAMES.iter().map(report).chain(others).collect()
     }
 }
 
@@ -325,6 +334,23 @@ impl AgentMonitor {
         input: &Input<Agent>,
         checkers: &mut InvariantCheckers,
     ) {
+        let AgentState { node, survival, .. } = &mut checkers.agents[self.agent];
+        let mut recorder = CheckRecorder {
+            location: node,
+            now,
+            stats: &mut checkers.stats,
+        };
+        survival.observe_input(input, &mut recorder);
+        self.tap_input(now, input, checkers);
+    }
+
+    /// Reports an input to all checkers but that of invariant 21, which must see the results of every task.
+    pub(crate) fn tap_input(
+        &mut self,
+        now: Now,
+        input: &Input<Agent>,
+        checkers: &mut InvariantCheckers,
+    ) {
         self.tap
             .input_internal(input, |event| checkers.observe(self.agent, now, event));
     }
@@ -337,6 +363,9 @@ impl AgentMonitor {
         action: &Action<Agent>,
         checkers: &mut InvariantCheckers,
     ) {
+        let state = &mut checkers.agents[self.agent];
+        state.disk.observe_action(action);
+        state.survival.observe_action(action);
         self.tap
             .action_internal(action, |event| checkers.observe(self.agent, now, event));
     }

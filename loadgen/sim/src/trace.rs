@@ -248,6 +248,8 @@ impl Tap {
                         Task::StartK3s
                             | Task::StopK3s(_)
                             | Task::RestartK3s
+                            | Task::StartK3sAgain
+                            | Task::UndoDatastore { .. }
                             | Task::ResetRestore { .. }
                             | Task::ClearDatastore(_)
                     ),

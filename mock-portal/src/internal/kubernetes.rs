@@ -1,6 +1,6 @@
 //! A mock Kubernetes API for the agents of one cluster. It stores objects by path, with version conflicts, name
-//! conflicts and field managers. Its only controller installs each chart immediately. It has no
-//! validation and no watches.
+//! conflicts and field managers. Its controllers install each chart and recreate default ServiceAccounts immediately, and the
+//! kubelet of a booted Node always has a new heartbeat. It has no validation and no watches.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -84,6 +84,25 @@ impl Objects {
             ),
         ] {
             self.put(&path, object);
+        }
+    }
+
+    /// Does the work of a controller or a kubelet just before its result is read.
+    fn reconcile(&mut self, path: &str) {
+        let namespace = path.strip_suffix("/serviceaccounts/default");
+        if namespace.is_some_and(|it| self.by_path.contains_key(it))
+            && !self.by_path.contains_key(path)
+        {
+            self.put(path, json!({"metadata": {"name": "default"}}));
+        }
+        let node = path.split_once("/kube-node-lease/leases/").map(|it| it.1);
+        let node = node.and_then(|it| self.by_path.get(&format!("/api/v1/nodes/{it}")));
+        if node.is_some_and(|it| it["status"]["nodeInfo"].is_object()) {
+            let renewed = format!("2026-12-01T00:00:00.{:06}Z", self.version % 1_000_000);
+            self.put(
+                path,
+                json!({"metadata": {}, "spec": {"renewTime": renewed}}),
+            );
         }
     }
 
@@ -176,6 +195,9 @@ async fn handle(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
     }
     let query = parts.uri.query().unwrap_or_default().to_owned();
     let mut objects = kubernetes.objects();
+    if parts.method == Method::GET {
+        objects.reconcile(&path);
+    }
     let existing = objects.by_path.get(&path).cloned();
     match (parts.method, path.as_str(), existing) {
         (Method::GET, "/readyz" | "/readyz/etcd", _) => "ok".into_response(),

@@ -142,7 +142,7 @@ impl Fault {
         match self {
             Self::Refuse | Self::Tls(_) => FaultSite::Connection,
             Self::Partition => FaultSite::Departure,
-            Self::Task(_) | Self::Crash(_) => FaultSite::Task,
+            Self::Task(_) | Self::Crash(_) | Self::K3s(_) => FaultSite::Task,
             Self::Fetch(_) => FaultSite::Fetch,
             Self::Disk(_) => FaultSite::File,
             Self::BootDelay(_) => FaultSite::Start,

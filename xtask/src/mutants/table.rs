@@ -285,6 +285,20 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         allowed_elsewhere: &[OPERATIONS],
     },
     Mutant {
+        name: "skips-the-undo",
+        scenario: "failed-restores",
+        detected_by: Invariant(21),
+        also_allowed: &[OPERATIONS],
+        allowed_elsewhere: &[],
+    },
+    Mutant {
+        name: "skips-the-second-start",
+        scenario: "failed-restores",
+        detected_by: Invariant(21),
+        also_allowed: &[OPERATIONS],
+        allowed_elsewhere: &[],
+    },
+    Mutant {
         name: "goes-back-to-a-bad-program",
         scenario: "release-rollout",
         detected_by: UPDATED,

@@ -3,7 +3,7 @@
 /// Declares `Agent` as a facade over `$Successor`, with the `Task` and `TaskOutput` of the calling module. A task that those
 /// cannot express fails without reaching the host.
 macro_rules! released_agent {
-    ($(#[$meta:meta])* $Successor:ty) => {
+    ($(#[$meta:meta])* $Successor:ty $(, after_boot = $after_boot:path)?) => {
         $(#[$meta])*
         #[derive(Debug)]
         pub struct Agent {
@@ -31,6 +31,7 @@ macro_rules! released_agent {
 
             fn boot(durable: Arc<Self::Durable>, facts: Self::Facts, seed: Seed, now: Now) -> Self {
                 let successor = Machine::boot(durable, facts, seed, now);
+                $(let successor = $after_boot(successor);)?
                 Self { successor, now }
             }
 

@@ -26,7 +26,13 @@ use crate::time::Now;
 
 released_agent! {
     /// The state machine of `pbx-agent`.
-    internal::Agent
+    internal::Agent, after_boot = with_released_tasks
+}
+
+/// A released host has no tasks to verify or undo a restore or a rejoin.
+fn with_released_tasks(mut agent: internal::Agent) -> internal::Agent {
+    agent.use_released_tasks();
+    agent
 }
 
 impl Agent {

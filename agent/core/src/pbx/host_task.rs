@@ -16,6 +16,8 @@ use super::task::{
     Account, AccountName, Bucket, DeletionTarget, DropIns, KeySlot, Program, RestoreSource,
     Secrets, StopReason, Uid,
 };
+use super::undo::Undone;
+use super::verification::K3sStatus;
 use crate::limits::Limits;
 use crate::machine::{Deadline, KeyHandle};
 use crate::time::Monotonic;
@@ -214,6 +216,18 @@ pub enum Task {
     /// A dry run of [`Task::Drain`]. Returns [`TaskOutput::Cordoned`] with the pods that it would evict, or
     /// [`TaskOutput::Evicted`] with the pods that would remain.
     PreviewDrain(NodeName, DrainOptions),
+    /// Reads the state of k3s, and deletes an object that its controllers must recreate. Returns [`TaskOutput::K3sChecked`]
+    /// (OP-13).
+    CheckK3s,
+    /// Restarts k3s without waiting for this server's turn (OP-13).
+    StartK3sAgain,
+    /// Makes the changes of a restore or a rejoin final (OP-13).
+    CommitDatastore,
+    /// Returns to the datastore, certificates, credentials and configuration from before the operation, and starts k3s if it was
+    /// running. Returns [`TaskOutput::Undone`], or no output if there is nothing to return to (OP-14).
+    ///
+    /// It stores the cause first. From then on, the operation's other tasks fail with that cause.
+    UndoDatastore { cause: String },
 }
 
 impl Task {
@@ -267,6 +281,10 @@ impl Task {
             | Self::KeepProgram
             | Self::ArmRollback { .. }
             | Self::SwapPrograms(_)
+            | Self::CheckK3s
+            | Self::StartK3sAgain
+            | Self::CommitDatastore
+            | Self::UndoDatastore { .. }
             | Self::CommitProgram => false,
         }
     }
@@ -303,6 +321,7 @@ impl Task {
             | Self::LetGoOfManifests(_)
             | Self::ApplyAddon { .. }
             | Self::EmptyPlatform(_)
+            | Self::CheckK3s
             | Self::DeleteAddon { .. } => limits.task_ms_max,
             Self::StartK3s
             | Self::StopK3s(_)
@@ -318,6 +337,9 @@ impl Task {
             | Self::Reboot { .. }
             | Self::Evict(_)
             | Self::Drain { .. }
+            | Self::StartK3sAgain
+            | Self::CommitDatastore
+            | Self::UndoDatastore { .. }
             | Self::PreviewDrain(..) => limits.long_task_ms_max,
             Self::CheckProgram(_) => limits.program_check_ms_max,
             Self::ForgetStaleNodes { grace_ms: ms } | Self::ConfirmGone { silent_ms: ms, .. } => {
@@ -410,6 +432,10 @@ pub enum TaskOutput {
     /// From [`Task::EmptyPlatform`]: the `SaaSApplication` objects, as `namespace/name`. If there
     /// are any, nothing was applied.
     Applications(Vec<String>),
+    /// From [`Task::CheckK3s`].
+    K3sChecked(Box<K3sStatus>),
+    /// From [`Task::UndoDatastore`].
+    Undone(Box<Undone>),
 }
 
 impl TaskOutput {
@@ -438,6 +464,8 @@ impl TaskOutput {
             Self::AddonsSeen(_) => "add-ons seen",
             Self::AddonApplied(_) => "add-on applied",
             Self::Applications(_) => "applications",
+            Self::K3sChecked(_) => "k3s checked",
+            Self::Undone(_) => "undone",
         }
     }
 }

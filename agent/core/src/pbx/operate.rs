@@ -5,6 +5,8 @@
 //! continue it after a restart. The steps are defined in [`steps`], and their events in [`events`]
 //! (OPS-7, OPS-8).
 
+mod replacement;
+
 use std::sync::Arc;
 
 use protocol::id::{KeyId, OperationId, ReleaseVersion};
@@ -16,6 +18,7 @@ use protocol::pbx::operation::{OperationOffer, ParamsError, Reason, Step};
 use protocol::time::Timestamp;
 use protocol::verified::SignedManifest;
 
+use self::replacement::Replacement;
 use super::boot::Image;
 use super::durable::{FinishedOperation, RunningOperation, StepData};
 use super::events::{self, OperationOutcome};
@@ -40,6 +43,8 @@ pub(super) struct OperationRunner {
     step_state: Option<Box<StepState>>,
     /// An operation that was offered again with different content (OPS-9).
     changed: Option<Box<OperationId>>,
+    /// Set for a host that knows only the released tasks, and so can neither verify nor undo a restore or a rejoin.
+    has_released_host: bool,
 }
 
 /// The in-memory state of the current step.
@@ -51,6 +56,7 @@ struct StepState {
     log: Vec<LogLine>,
     history: RequestHistory,
     wait: Wait,
+    replacement: Replacement,
 }
 
 /// The condition that the step's next task waits for.
@@ -228,12 +234,17 @@ impl OperationRunner {
         }
         if running.resumes >= RESUMES_MAX {
             let message = format!("the agent restarted {RESUMES_MAX} times during the operation");
-            runner.fail(shared, message, Some(Reason::ResumeLimit), Vec::new());
-            return runner;
+            let reason = Some(Reason::ResumeLimit);
+            // An undo may take as many restarts again.
+            match running.resumes < 2 * RESUMES_MAX {
+                true => runner.fail_after_undo(shared, message, reason, Vec::new()),
+                false => runner.fail(shared, message, reason, Vec::new()),
+            }
+        } else {
+            let wait_ms = shared.facts.limits.long_task_ms_max;
+            runner.step_state().wait = Wait::Api(shared.now.monotonic.plus_ms(wait_ms));
+            runner.step_state().probe_first = resume_action(&work_of(running)) == Resume::Probe;
         }
-        let wait_ms = shared.facts.limits.long_task_ms_max;
-        runner.step_state().wait = Wait::Api(shared.now.monotonic.plus_ms(wait_ms));
-        runner.step_state().probe_first = resume_action(&work_of(running)) == Resume::Probe;
         if let Some(running) = &mut shared.journal.change().operation {
             running.resumes += 1;
             running.attempt += 1;
@@ -309,7 +320,10 @@ impl OperationRunner {
 
     fn next_action(&self, shared: &Shared) -> Option<StepAction> {
         let running = shared.journal.operation.as_deref()?;
-        let is_on_disk = shared.journal.is_settled();
+        if let Some(task) = self.replacement_task(shared) {
+            return Some(StepAction::Task(task));
+        }
+        let is_on_disk = shared.journal.is_settled() && !self.is_testing_k3s(shared);
         is_on_disk.then(|| steps::next_action(&shared.journal, running, &shared.facts.limits))
     }
 
@@ -334,7 +348,7 @@ impl OperationRunner {
             AfterProbe::FailForGood(findings) => {
                 let message =
                     format!("this step was interrupted and its outcome is unclear: {findings}");
-                self.fail(shared, message, Some(Reason::Unclear), Vec::new());
+                self.fail_after_undo(shared, message, Some(Reason::Unclear), Vec::new());
             }
         }
     }
@@ -345,32 +359,32 @@ impl OperationRunner {
         shared: &mut Shared,
         result: Result<TaskOutput, TaskFailure>,
     ) {
+        let result = result.map_err(|TaskFailure { message, log_tail }| {
+            if let Some(running) = shared.journal.operation.as_deref() {
+                let (work, message) = (work_of(running), message.clone());
+                shared.log(LogEvent::TaskFailed { work, message });
+            }
+            // Prefer the host's log, which survives a crash, to the lines buffered here.
+            if !log_tail.is_empty() {
+                self.step_state().log = log_tail;
+            }
+            message
+        });
         let time = shared.time();
-        match result {
-            Ok(output) => match self.record_output(shared, output, time) {
-                Ok(Progress::Complete) => self.complete_step(shared),
-                Ok(Progress::Continue) => {}
-                Ok(Progress::ContinueAfter(ms)) => {
-                    self.step_state().wait = Wait::Poll(shared.now.monotonic.plus_ms(ms));
-                }
-                Err(StepFailure { message, reason }) => {
-                    let log = std::mem::take(&mut self.step_state().log);
-                    self.fail(shared, message, reason, log);
-                }
-            },
-            Err(TaskFailure { message, log_tail }) => {
-                if let Some(running) = shared.journal.operation.as_deref() {
-                    let (work, message) = (work_of(running), message.clone());
-                    shared.log(LogEvent::TaskFailed { work, message });
-                }
-                // Prefer the host's log, which survives a crash, to the lines buffered here.
-                let buffered = std::mem::take(&mut self.step_state().log);
-                let log = if log_tail.is_empty() {
-                    buffered
-                } else {
-                    log_tail
-                };
-                self.fail(shared, message, None, log);
+        let progress = match result {
+            result if self.is_testing_k3s(shared) => self.record_replacement_result(shared, result),
+            Ok(output) => self.record_output(shared, output, time),
+            Err(message) => Err(message.into()),
+        };
+        match progress {
+            Ok(Progress::Complete) => self.complete_step(shared),
+            Ok(Progress::Continue) => {}
+            Ok(Progress::ContinueAfter(ms)) => {
+                self.step_state().wait = Wait::Poll(shared.now.monotonic.plus_ms(ms));
+            }
+            Err(StepFailure { message, reason }) => {
+                let log = std::mem::take(&mut self.step_state().log);
+                self.fail_after_undo(shared, message, reason, log);
             }
         }
     }

@@ -1,13 +1,13 @@
-//! The node's etcd datastore: takes snapshots (OP-1), restores one (OP-3), and sets the data aside
-//! to join another server (OP-12).
+//! The node's etcd datastore: takes snapshots (OP-1) and restores one (OP-3). `aside` keeps the previous data.
 //!
 //! Destructive steps leave evidence that survives an agent crash and a power loss. A reset runs as
-//! its own unit, which continues without the agent and creates a file when it finishes. A datastore
-//! is never deleted, only renamed after the operation.
+//! its own unit, which continues without the agent and creates a file when it finishes.
+
+mod aside;
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
@@ -15,20 +15,19 @@ use agent_core::internal::pbx::TaskOutput;
 use agent_core::limits::OPERATION_LOG_BYTES_MAX;
 use agent_core::machine::Evidence;
 use agent_drive::crash_point;
-use agent_drive::files::{self, Durability, Root, replace};
+use agent_drive::files::{Durability, Root, replace};
 use protocol::hash::Sha256Hex;
 use protocol::id::{OperationId, SnapshotName};
 use protocol::pbx::sync::UnitState;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::process::Command;
-use zeroize::Zeroizing;
 
+pub(super) use self::aside::DataId;
 use super::bucket::{Bucket, BucketError};
 use super::download::FileDigest;
-use super::encryption::KEY_FILE;
+use super::k3s::K3sFiles;
 use super::k3s_log::exit_reason;
+use super::snapshot::current_token_hash;
 use super::systemd::{UNITS, UnitError, Units};
 use super::{file_contains, hash_file};
 use crate::child;
@@ -45,8 +44,6 @@ pub(super) const SNAPSHOTS: &str = "/var/lib/rancher/k3s/server/db/snapshots";
 const RESTORES: &str = "/var/lib/pbx-agent/restore";
 /// Holds a downloaded or unpacked snapshot until it is restored.
 const FETCHED: &str = "/var/lib/pbx-agent/restore/snapshot";
-/// The directories beside the datastore that belong to its cluster.
-const CREDENTIALS: [&str; 2] = ["tls", "cred"];
 const RESET_UNIT_PREFIX: &str = "pbx-restore-";
 /// k3s prints this only after a completed reset. Its exit code alone is not reliable.
 const RESET_COMPLETE_MESSAGE: &str = "restart without --cluster-reset flag";
@@ -61,13 +58,6 @@ pub(super) type LogSink<'a> = &'a mut (dyn FnMut(&str) + Send);
 /// The cluster's state on this node.
 #[derive(Debug)]
 pub(super) struct Datastore(Root);
-
-/// Identifies a datastore by the inodes of its directories. k3s and the agent replace one only by renaming it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct DataId {
-    db: Option<u64>,
-    etcd: Option<u64>,
-}
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DatastoreError {
@@ -84,8 +74,13 @@ pub(super) enum DatastoreError {
     /// k3s exited successfully without saving a snapshot.
     #[error("k3s saved no snapshot; see `journalctl -u k3s`")]
     NothingSaved,
-    #[error("there is no snapshot {0} on this node")]
-    NoSnapshot(SnapshotName),
+    #[error("there is no snapshot {name} on this node, in {}", .directory.display())]
+    NoSnapshot {
+        name: SnapshotName,
+        directory: PathBuf,
+    },
+    #[error("the directory that was {} is gone", .0.display())]
+    PreviousGone(PathBuf),
     /// The file is truncated or is not a snapshot.
     #[error("{}: the snapshot is damaged: {reason}", .path.display())]
     Corrupt { path: PathBuf, reason: String },
@@ -138,16 +133,12 @@ impl Datastore {
             .any(|name| self.0.path(DATA).join(name).exists())
     }
 
-    pub(super) fn has_etcd(&self) -> bool {
-        self.id().etcd.is_some()
-    }
-
-    pub(super) fn id(&self) -> DataId {
-        let db = self.0.path(DATA);
-        DataId {
-            etcd: inode(&db.join("etcd")),
-            db: inode(&db),
-        }
+    /// The hash of the token that opens this datastore. `None` if that cannot be read, which can happen while etcd writes.
+    pub(super) async fn token_hash(&self) -> Option<String> {
+        let file = self.0.path(DATA).join("etcd/member/snap/db");
+        let hash = tokio::task::spawn_blocking(move || current_token_hash(&file));
+        let hash = hash.await.ok()?;
+        (hash.inspect_err(|error| tracing::debug!("cannot read the datastore: {error}"))).ok()?
     }
 
     /// Deletes the snapshot that was downloaded or unpacked for a restore.
@@ -194,10 +185,21 @@ impl Datastore {
         saved.ok_or(DatastoreError::NothingSaved)
     }
 
+    /// A snapshot from before `etcd-snapshot-dir` was set is still in the default directory.
+    fn local_snapshot(&self, name: &SnapshotName) -> Result<PathBuf, DatastoreError> {
+        let directory = K3sFiles::of(&self.0).snapshot_directory();
+        let files = [&directory, &self.0.path(SNAPSHOTS)].map(|it| it.join(name.as_str()));
+        let file = files.into_iter().find(|it| it.exists());
+        file.ok_or_else(|| DatastoreError::NoSnapshot {
+            name: name.clone(),
+            directory,
+        })
+    }
+
     /// The size and hash of a snapshot's local copy.
     pub(super) fn local_copy(&self, name: &SnapshotName) -> Result<FileDigest, DatastoreError> {
-        let path = self.0.path(SNAPSHOTS).join(name.as_str());
-        let size = fs::metadata(&path).map_err(|_| DatastoreError::NoSnapshot(name.clone()))?;
+        let path = self.local_snapshot(name)?;
+        let size = fs::metadata(&path).map_err(io_error(&path, "reading it"))?;
         Ok(FileDigest {
             size: size.len(),
             sha256: hash_file(&path).map_err(io_error(&path, "reading it"))?,
@@ -219,7 +221,7 @@ impl Datastore {
             .create(&directory)
             .map_err(io_error(&directory, "creating it"))?;
         let file = match bucket {
-            None => self.0.path(SNAPSHOTS).join(name.as_str()),
+            None => self.local_snapshot(name)?,
             Some(bucket) => {
                 let file = directory.join(name.as_str());
                 if !file.exists() {
@@ -228,9 +230,6 @@ impl Datastore {
                 file
             }
         };
-        if !file.exists() {
-            return Err(DatastoreError::NoSnapshot(name.clone()));
-        }
         let unpacked = unpack(&file, &directory).and_then(|unpacked| {
             let raw = unpacked.unwrap_or(file);
             verify_snapshot(&raw).map(|size| (raw, size))
@@ -299,7 +298,7 @@ StandardOutput=append:{}
             reset.log.display(),
             self.0.path(RESTORES).display(),
             binary.display(),
-            arguments.join(" "),
+            arguments.map(quote_for_unit).join(" "),
             reset.done_marker.display(),
             reset.log.display(),
         );
@@ -403,6 +402,14 @@ StandardOutput=append:{}
         Ok(false)
     }
 
+    /// Ends a reset that is still running.
+    pub(super) async fn stop_resets(&self, units: &Units) -> Result<(), DatastoreError> {
+        for unit in self.reset_units() {
+            units.stop(&unit).await?;
+        }
+        Ok(())
+    }
+
     /// Removes those of these units that have ended. Anyone who started one would reset the cluster again.
     pub(super) async fn remove_reset_units(
         &self,
@@ -416,96 +423,6 @@ StandardOutput=append:{}
         }
         Ok(())
     }
-
-    /// Copies the encryption keys, which a reset overwrites. Earlier snapshots may depend on them.
-    pub(super) fn back_up_key_file(&self, operation: &OperationId) -> Result<(), DatastoreError> {
-        let file = self.0.path(KEY_FILE);
-        copy_if_present(&file, &self.key_backup(operation)).map_err(io_error(&file, "copying it"))
-    }
-
-    fn key_backup(&self, operation: &OperationId) -> PathBuf {
-        let name = format!("encryption-config-before-{operation}.json");
-        self.0.path(DATA).with_file_name(name)
-    }
-
-    /// Returns to the etcd data that a failed reset has set aside, and to its keys. k3s must be stopped.
-    pub(super) fn put_back(&self, operation: &OperationId, previous: DataId) -> io::Result<()> {
-        let db = self.0.path(DATA);
-        let current = db.join("etcd");
-        if previous.etcd.is_none() || previous.etcd == inode(&current) {
-            return Ok(());
-        }
-        let mut entries = fs::read_dir(&db)?.flatten().map(|entry| entry.path());
-        let aside = entries.find(|path| inode(path) == previous.etcd);
-        let aside = aside.ok_or(io::ErrorKind::NotFound)?;
-        copy_if_present(&self.key_backup(operation), &self.0.path(KEY_FILE))?;
-        // An exchange leaves no moment without data, in which k3s would create a new cluster.
-        fs::create_dir_all(&current)?;
-        renameat_with(CWD, &aside, CWD, &current, RenameFlags::EXCHANGE)?;
-        let _ = fs::remove_file(db.join("reset-flag"));
-        File::open(&db)?.sync_all()?;
-        // This is now the partial copy of the snapshot.
-        fs::remove_dir_all(aside)
-    }
-
-    /// Undoes a [`Datastore::set_aside`] that failed before it reached the datastore.
-    pub(super) fn put_back_credentials(
-        &self,
-        operation: &OperationId,
-    ) -> Result<(), DatastoreError> {
-        for name in CREDENTIALS {
-            let directory = self.0.path(DATA).with_file_name(name);
-            let aside = directory.with_file_name(format!("{name}-before-{operation}"));
-            if aside.exists() && !directory.exists() {
-                files::rename(&aside, &directory, Durability::PowerLoss)
-                    .map_err(io_error(&aside, "putting it back"))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Sets the data, the certificates and the credentials aside, so that k3s can join another cluster.
-    pub(super) fn set_aside(&self, operation: &OperationId) -> Result<(), DatastoreError> {
-        // k3s exits if these are newer than the cluster's, and fetches them if they are missing. The datastore goes last,
-        // because its new name is the evidence.
-        for name in CREDENTIALS {
-            let directory = self.0.path(DATA).with_file_name(name);
-            // A k3s that started since an interrupted attempt has made the directory again.
-            let mut aside = directory.with_file_name(format!("{name}-before-{operation}"));
-            while aside.exists() {
-                aside.add_extension("again");
-            }
-            if directory.exists() {
-                files::rename(&directory, &aside, Durability::PowerLoss)
-                    .map_err(io_error(&directory, "setting it aside"))?;
-            }
-        }
-        let (data, aside) = (self.0.path(DATA), self.aside_path(operation));
-        if data.exists() {
-            files::rename(&data, &aside, Durability::PowerLoss)
-                .map_err(io_error(&data, "setting it aside"))?;
-        }
-        Ok(())
-    }
-
-    fn aside_path(&self, operation: &OperationId) -> PathBuf {
-        self.0
-            .path(DATA)
-            .with_file_name(format!("db-before-{operation}"))
-    }
-
-    /// Checks whether the datastore was set aside for this operation.
-    pub(super) fn join_evidence(&self, operation: &OperationId) -> Evidence<TaskOutput> {
-        if self.aside_path(operation).exists() {
-            Evidence::Completed(TaskOutput::Plain)
-        } else if self.0.path(DATA).exists() {
-            Evidence::NotStarted
-        } else {
-            Evidence::Unclear(
-                "there is no datastore, and none that was set aside for this operation".to_owned(),
-            )
-        }
-    }
 }
 
 /// Whether the process of a reset unit in this state may still run.
@@ -513,15 +430,11 @@ fn is_busy(state: UnitState) -> bool {
     matches!(state, UnitState::Activating | UnitState::Deactivating)
 }
 
-fn copy_if_present(source: &Path, target: &Path) -> io::Result<()> {
-    match fs::read(source).map(Zeroizing::new) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        content => replace(target, 0o600, &content?, Durability::PowerLoss),
-    }
-}
-
-fn inode(path: &Path) -> Option<u64> {
-    fs::metadata(path).ok().map(|it| it.ino())
+/// One word of a unit's command line, in which systemd expands nothing.
+fn quote_for_unit(word: &str) -> String {
+    let word = word.replace('\\', r"\\").replace('"', r#"\""#);
+    let word = word.replace('%', "%%").replace('$', "$$");
+    format!("\"{}\"", word.replace('\n', r"\n"))
 }
 
 fn io_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> DatastoreError {
@@ -657,10 +570,8 @@ mod tests {
         }
         let other = "other".parse().unwrap();
         let missing = datastore.prepare_snapshot(&other, None).await.unwrap_err();
-        assert_eq!(
-            missing.to_string(),
-            "there is no snapshot other on this node"
-        );
+        let expected = "there is no snapshot other on this node, in ";
+        assert!(missing.to_string().starts_with(expected), "{missing}");
     }
 
     // Otherwise, an agent crash between writing the unit and starting it would leave the node
@@ -690,32 +601,8 @@ mod tests {
         assert_eq!(finished, Evidence::Completed(TaskOutput::Plain));
     }
 
-    // rules OP-12, OPS-4
     #[test]
-    fn op_12_datastore_is_set_aside_once_per_operation() {
-        let (_temp_dir, datastore) = node();
-        let (first, second): (OperationId, OperationId) =
-            ("op_1".parse().unwrap(), "op_2".parse().unwrap());
-        fs::write(datastore.0.path(DATA).join("etcd"), "members").unwrap();
-        assert_eq!(datastore.join_evidence(&first), Evidence::NotStarted);
-        let tls = datastore.0.path(DATA).with_file_name("tls");
-        for _ in 0..2 {
-            fs::create_dir_all(tls.join("etcd")).unwrap();
-            datastore.set_aside(&first).unwrap();
-            assert_eq!(
-                datastore.join_evidence(&first),
-                Evidence::Completed(TaskOutput::Plain)
-            );
-        }
-        assert!(!tls.exists());
-        for name in ["tls-before-op_1", "tls-before-op_1.again"] {
-            assert!(tls.with_file_name(name).join("etcd").exists(), "{name}");
-        }
-        let preserved = datastore.aside_path(&first).join("etcd");
-        assert_eq!(fs::read_to_string(preserved).unwrap(), "members");
-        assert!(matches!(
-            datastore.join_evidence(&second),
-            Evidence::Unclear(_)
-        ));
+    fn snapshot_path_stays_one_word_in_the_unit() {
+        assert_eq!(quote_for_unit(r#"/a b/%i$c"\"#), r#""/a b/%%i$$c\"\\""#);
     }
 }

@@ -3,6 +3,7 @@
 //! k3s copies its key file into the datastore when it creates a cluster, but not at later starts. If `secrets-encryption` is
 //! switched on afterwards, the key exists only on that node, and no other machine can restore the cluster or join it.
 
+use std::path::PathBuf;
 use std::{fs, io};
 
 use aes::Aes256;
@@ -14,9 +15,11 @@ use crypto_secretbox::{AeadInPlace as _, XSalsa20Poly1305};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::{TaskError, file_error};
+use super::{TaskError, file_error, hash_file};
 
 pub(super) const KEY_FILE: &str = "/var/lib/rancher/k3s/server/cred/encryption-config.json";
+/// The stage of the last key rotation, and the hash of the key file.
+pub(super) const KEY_STATE: &str = "/var/lib/rancher/k3s/server/cred/encryption-state.json";
 
 /// Whether a key decrypts some data. `None` if either is too short.
 type Decrypts = fn(&[u8], &[u8]) -> Option<bool>;
@@ -37,13 +40,8 @@ impl Keys {
 
     /// The keys in k3s's bootstrap data, which holds the files that all servers share. `None` if it has no key file.
     pub(super) fn of_bootstrap(data: &[u8]) -> io::Result<Option<Self>> {
-        let files: serde_json::Map<String, Value> = serde_json::from_slice(data)?;
-        // Old releases stored the content without a timestamp around it.
-        let file = files.get("EncryptionConfig");
-        let content = file.and_then(|it| it.get("Content").unwrap_or(it).as_str());
-        content
-            .map(|it| Self::parse(&Zeroizing::new(decode(it)?)))
-            .transpose()
+        let file = bootstrap_file(data, "EncryptionConfig")?;
+        file.map(|it| Self::parse(&it)).transpose()
     }
 
     fn parse(text: &[u8]) -> io::Result<Self> {
@@ -86,6 +84,22 @@ impl Keys {
         let mut candidates = separators.map(|at| &name[at + 1..]);
         Some(candidates.any(|data| self.0.iter().any(|key| decrypts(key, data) == Some(true))))
     }
+}
+
+/// One file of k3s's bootstrap data.
+pub(super) fn bootstrap_file(data: &[u8], name: &str) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
+    let files: serde_json::Map<String, Value> = serde_json::from_slice(data)?;
+    // Old releases stored the content without a timestamp around it.
+    let content = (files.get(name)).and_then(|it| it.get("Content").unwrap_or(it).as_str());
+    content.map(|it| decode(it).map(Zeroizing::new)).transpose()
+}
+
+/// The state file, if it describes another key file than the present one. k3s then refuses to rotate its keys. It creates a
+/// missing state file at its start, but never corrects one.
+pub(super) fn stale_key_state(root: &Root) -> Option<PathBuf> {
+    let (file, hash) = (root.path(KEY_STATE), hash_file(&root.path(KEY_FILE)).ok()?);
+    let state = fs::read_to_string(&file).ok()?;
+    (!state.contains(&hash.to_string())).then_some(file)
 }
 
 /// CBC is not authenticated, so this checks that the first block is the start of a Kubernetes object.

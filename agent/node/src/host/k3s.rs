@@ -3,6 +3,10 @@
 //!
 //! The agent writes only its own file names, so that files from the image stay untouched (R43).
 
+mod settings;
+mod tokens;
+mod versions;
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,25 +20,24 @@ use protocol::seal::{Sealed, Secret};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
-use super::supervisor::Token;
+pub(super) use self::settings::Settings;
+pub(super) use self::tokens::{InvalidToken, OUTDATED_TOKEN, Token};
+pub(super) use self::versions::ConfigFiles;
+pub(crate) use self::versions::RUNNING_CONFIG;
+use super::datastore::SNAPSHOTS;
 
 pub(super) const UNIT: &str = "k3s.service";
 pub(super) const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 
 pub(super) const ENCRYPTION: &str = "secrets-encryption";
 
+pub(super) const SERVER: &str = "/var/lib/rancher/k3s/server";
 const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 pub(super) const DROP_INS: &str = "/etc/rancher/k3s/config.yaml.d";
 /// The settings of the cluster that the server has joined or restored since its enrollment.
 const MEMBERSHIP: &str = "/etc/rancher/k3s/config.yaml.d/60-pbx-join.yaml";
 /// Overrides `disable` for the start at which a server joins.
 const JOINING: &str = "/etc/rancher/k3s/config.yaml.d/99-pbx-joining.yaml";
-/// The extension of a drop-in's backup, which k3s does not read.
-const BACKUP: &str = "previous";
-/// k3s writes its token here at each start, and when the token is rotated.
-const TOKEN_FILE: &str = "/var/lib/rancher/k3s/server/token";
-pub(super) const OUTDATED_TOKEN: &str = "k3s would not start with the `token` in its configuration, which was rotated; \
-                                         set it to the one in /var/lib/rancher/k3s/server/token and restart k3s";
 const MANIFESTS: &str = "/var/lib/rancher/k3s/server/manifests";
 /// Holds the ID of the k3s invocation that predates the current drop-ins. Like that invocation, it
 /// does not survive a reboot.
@@ -63,6 +66,20 @@ impl K3sFiles {
     /// The settings as k3s reads them: the main file, then the drop-ins by name. Unreadable files are left to k3s to report.
     pub(super) fn settings(&self) -> Map<String, Value> {
         self.entries().into_iter().collect()
+    }
+
+    pub(super) fn merged(&self) -> Settings {
+        Settings::new(self.entries())
+    }
+
+    pub(super) fn snapshot_directory(&self) -> PathBuf {
+        let directory = self.merged().text("etcd-snapshot-dir");
+        self.resolve(directory.as_deref().unwrap_or(SNAPSHOTS))
+    }
+
+    /// The file that k3s logs to in place of the journal.
+    pub(super) fn log_file(&self) -> Option<PathBuf> {
+        Some(self.resolve(&self.merged().text("log")?))
     }
 
     /// The keys and values of all files, in k3s's order.
@@ -134,40 +151,7 @@ impl K3sFiles {
                 .iter()
                 .map(|(key, value)| ((*key).to_owned(), value.clone())),
         );
-        let lines = merged
-            .iter()
-            .map(|(key, value)| format!("{key}: {value}\n"));
-        write_if_changed(&path, Zeroizing::new(lines.collect::<String>()).as_bytes())
-    }
-
-    /// The drop-ins that restores and rejoins change, each with its backup.
-    fn backups(&self) -> [(PathBuf, PathBuf); 2] {
-        [MEMBERSHIP, JOINING].map(|it| {
-            (
-                self.0.path(it),
-                self.0.path(it).with_added_extension(BACKUP),
-            )
-        })
-    }
-
-    pub(super) fn back_up_drop_ins(&self) -> Result<(), K3sFileError> {
-        self.backups()
-            .iter()
-            .try_for_each(|(file, backup)| mirror(file, backup).map(drop))
-    }
-
-    /// Returns whether any differed from its backup.
-    pub(super) fn restore_drop_ins(&self) -> Result<bool, K3sFileError> {
-        let mut backups = self.backups().into_iter();
-        backups.try_fold(false, |any, (file, backup)| {
-            Ok(mirror(&backup, &file)? | any)
-        })
-    }
-
-    pub(super) fn remove_drop_in_backups(&self) -> Result<(), K3sFileError> {
-        self.backups()
-            .iter()
-            .try_for_each(|(_, backup)| remove(backup).map(drop))
+        write_if_changed(&path, Zeroizing::new(settings::render(&merged)).as_bytes())
     }
 
     pub(super) fn supervisor_port(&self) -> Option<u16> {
@@ -178,31 +162,10 @@ impl K3sFiles {
         .filter(|port| *port != 0)
     }
 
-    /// The components that k3s is configured to disable. `disable+` appends, and a value may be a list or contain commas.
-    fn disabled(&self) -> Vec<String> {
-        let mut disabled = Vec::new();
-        for (key, value) in self.entries() {
-            match key.as_str() {
-                "disable" => disabled.clear(),
-                "disable+" => {}
-                _ => continue,
-            }
-            let values = value
-                .as_array()
-                .map_or(std::slice::from_ref(&value), Vec::as_slice);
-            let names = values
-                .iter()
-                .filter_map(Value::as_str)
-                .flat_map(|it| it.split(','));
-            disabled.extend(names.map(|it| it.trim().to_owned()));
-        }
-        disabled
-    }
-
     /// Makes the next start of k3s use the cluster's ServiceLB setting, without which it cannot join.
     pub(super) fn adopt_servicelb(&self, is_disabled: bool) -> Result<(), K3sFileError> {
         const SERVICELB: &str = "servicelb";
-        let mut disabled = self.disabled();
+        let mut disabled = self.merged().list("disable");
         if disabled.iter().any(|it| it == SERVICELB) == is_disabled {
             return Ok(());
         }
@@ -214,6 +177,10 @@ impl K3sFiles {
             text.as_bytes(),
             Durability::PowerLoss,
         )
+    }
+
+    pub(super) fn is_joining(&self) -> bool {
+        self.0.path(JOINING).exists()
     }
 
     /// Returns to the server's own settings, which k3s compares only when it joins. `invocation`
@@ -231,53 +198,6 @@ impl K3sFiles {
             )?;
         }
         fs::remove_file(&path).map_err(|error| K3sFileError::Io { path, error })
-    }
-
-    /// The server token that a reset would use. A rejoin or a rotation may have replaced the one from the enrollment.
-    pub(super) fn token(&self) -> Option<Zeroizing<String>> {
-        match self.settings().remove("token") {
-            Some(Value::String(token)) if !token.is_empty() => Some(token),
-            _ => fs::read_to_string(self.0.path(TOKEN_FILE)).ok(),
-        }
-        .map(Zeroizing::new)
-    }
-
-    /// Whether `k3s token rotate` has replaced the configured token. If the configuration is the newer of the two, it has the
-    /// token of a rotation on another server.
-    pub(super) fn has_outdated_token(&self) -> bool {
-        let is_outdated = || {
-            let file = self.0.path(TOKEN_FILE);
-            let (configured, stored) = (
-                self.token()?,
-                Zeroizing::new(fs::read_to_string(&file).ok()?),
-            );
-            let modified = |path| fs::metadata(path).and_then(|it| it.modified()).ok();
-            Some(
-                Token::parse(configured.trim()).password != Token::parse(stored.trim()).password
-                    && modified(file)? > modified(self.source_of("token")?)?,
-            )
-        };
-        is_outdated() == Some(true)
-    }
-
-    /// The credentials in k3s's files, including overridden ones.
-    pub(super) fn secrets(&self) -> Zeroizing<Vec<String>> {
-        const SUFFIXES: [&str; 5] = [
-            "token",
-            "access-key",
-            "secret-key",
-            "datastore-endpoint",
-            "vpn-auth",
-        ];
-        let entries = self.entries().into_iter();
-        let configured = entries
-            .filter(|(key, _)| SUFFIXES.iter().any(|suffix| key.ends_with(suffix)))
-            .filter_map(|(_, value)| value.as_str().map(str::to_owned));
-        Zeroizing::new(
-            configured
-                .chain(fs::read_to_string(self.0.path(TOKEN_FILE)))
-                .collect(),
-        )
     }
 
     /// Whether k3s was configured.
@@ -386,36 +306,21 @@ impl K3sFiles {
 }
 
 fn read_settings(file: &Path) -> Map<String, Value> {
-    let text = Zeroizing::new(fs::read_to_string(file).unwrap_or_default());
-    match serde_saphyr::from_str(&text) {
-        Ok(Value::Object(settings)) => settings,
-        _ => Map::new(),
-    }
+    settings::parse(&Zeroizing::new(
+        fs::read_to_string(file).unwrap_or_default(),
+    ))
 }
 
-/// Makes `target` a copy of `source`, or removes it if there is no `source`. Returns whether it changed.
-fn mirror(source: &Path, target: &Path) -> Result<bool, K3sFileError> {
-    match fs::read(source).map(Zeroizing::new) {
-        Ok(content) if has_content(target, &content) => Ok(false),
-        Ok(content) => write(target, &content, Durability::PowerLoss).map(|()| true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => remove(target),
-        Err(error) => Err(K3sFileError::Io {
-            path: source.to_owned(),
-            error,
-        }),
-    }
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> K3sFileError {
+    let path = path.to_owned();
+    move |error| K3sFileError::Io { path, error }
 }
 
-/// Returns whether the file existed.
-fn remove(file: &Path) -> Result<bool, K3sFileError> {
-    match fs::remove_file(file) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(K3sFileError::Io {
-            path: file.to_owned(),
-            error,
-        }),
-    }
+/// Removes a file durably.
+fn remove(file: &Path) -> Result<(), K3sFileError> {
+    let directory = file.parent().unwrap_or(file);
+    (fs::remove_file(file).and_then(|()| fs::File::open(directory)?.sync_all()))
+        .map_err(io_error(file))
 }
 
 /// Renders k3s's configuration with one key per line. The values are JSON, which is valid YAML.
@@ -452,52 +357,42 @@ fn write_if_changed(file: &Path, content: &[u8]) -> Result<(), K3sFileError> {
     }
 }
 
+/// A symbolic link stays one.
 fn write(file: &Path, content: &[u8], outlives: Durability) -> Result<(), K3sFileError> {
+    let file = &fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
     let created = file.parent().map_or(Ok(()), fs::create_dir_all);
     let written = created.and_then(|()| replace(file, 0o600, content, outlives));
-    written.map_err(|error| K3sFileError::Io {
-        path: file.to_owned(),
-        error,
-    })
+    written.map_err(io_error(file))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn node() -> (tempfile::TempDir, K3sFiles) {
+    pub(super) fn node() -> (tempfile::TempDir, K3sFiles) {
         let directory = tempfile::tempdir().unwrap();
         let k3s = K3sFiles::of(&Root::new(directory.path()));
         (directory, k3s)
     }
 
-    fn put(k3s: &K3sFiles, path: &str, text: &str) {
+    pub(super) fn put(k3s: &K3sFiles, path: &str, text: &str) {
         write(&k3s.0.path(path), text.as_bytes(), Durability::ProgramEnd).unwrap();
     }
 
     // rule OP-12
     #[test]
-    fn membership_keeps_earlier_settings_and_can_be_undone() {
+    fn membership_keeps_earlier_settings() {
         let (_directory, k3s) = node();
         let text = || fs::read_to_string(k3s.0.path(MEMBERSHIP)).ok();
         let joined = "server: \"https://n-2:6443\"\ntoken: \"a\\\"b\"\n";
-        k3s.back_up_drop_ins().unwrap();
         k3s.set_membership(&[
             ("server", "https://n-2:6443".into()),
             ("token", "a\"b".into()),
         ])
         .unwrap();
         assert_eq!(text().unwrap(), joined);
-        assert!(k3s.restore_drop_ins().unwrap());
-        assert_eq!(text(), None);
-
-        put(&k3s, MEMBERSHIP, joined);
-        k3s.back_up_drop_ins().unwrap();
-        assert!(!k3s.restore_drop_ins().unwrap());
         k3s.set_membership(&[("server", "".into())]).unwrap();
         assert_eq!(text().unwrap(), "server: \"\"\ntoken: \"a\\\"b\"\n");
-        assert!(k3s.restore_drop_ins().unwrap());
-        assert_eq!(text().unwrap(), joined);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Shows k3s's output without the node's secrets, and finds the reason for a failed start in it.
 
+use std::time::Duration;
+
 use agent_core::machine::LogLine;
 use agent_core::pbx::diagnostics::without_secret;
 use agent_drive::files::Root;
@@ -8,12 +10,14 @@ use protocol::pbx::enroll::EnrollResponse;
 use protocol::pbx::sync::DesiredState;
 use tokio::process::Command;
 
-use super::supervisor::Token;
-use super::{Node, TaskError, k3s};
+use super::k3s::{K3sFiles, Token};
+use super::{Node, TaskError, k3s, wait};
 use crate::redact::Redactor;
 use crate::{child, records};
 
 pub(super) const JOURNALCTL: &str = "/usr/bin/journalctl";
+/// How long journald may take to store a line.
+pub(super) const JOURNAL_DELAY: Duration = Duration::from_secs(1);
 
 impl Node<'_> {
     /// Knows the secrets of the enrollment, the document and k3s's configuration. They come from files, because logs matter
@@ -46,9 +50,24 @@ impl Node<'_> {
 
     /// The reason that k3s logged for its latest exit, if it has exited with an error since `since`.
     pub(super) async fn k3s_exit_reason(&self, since: Timestamp) -> Option<String> {
-        let log = journal_since(&self.0.root, since).await?;
+        let log = log_since(&self.0.root, since).await?;
         let reason = log.lines().rev().find_map(exit_reason)?;
         Some(format!("{:.500}", self.redactor().redact(reason)))
+    }
+
+    /// The cause that the server logged for an error of which its command line shows only an ID.
+    pub(super) async fn k3s_error_cause(&self, error: &str, since: Timestamp) -> Option<String> {
+        let id = error.split_once("error ID ")?.1.get(..5)?;
+        wait(JOURNAL_DELAY).await;
+        let (log, prefix) = (
+            log_since(&self.0.root, since).await?,
+            format!("error ID {id}: "),
+        );
+        let (_, cause) = log.lines().rev().find_map(|it| it.split_once(&prefix))?;
+        Some(format!(
+            "{:.500}",
+            self.redactor().redact(cause.trim_end_matches('"'))
+        ))
     }
 }
 
@@ -71,8 +90,19 @@ pub(super) fn exit_reason(line: &str) -> Option<&str> {
     (!has_token).then(|| reason.trim_matches(['"', '\\', ' ']))
 }
 
-/// An alternative root has no journal.
-async fn journal_since(root: &Root, since: Timestamp) -> Option<String> {
+/// k3s's log, from the file in its setting `log` or else from the journal. An alternative root has no journal.
+pub(super) async fn log_since(root: &Root, since: Timestamp) -> Option<String> {
+    if let Some(file) = K3sFiles::of(root).log_file() {
+        let is_recent = |line: &&str| {
+            let time = line
+                .strip_prefix("time=\"")
+                .and_then(|it| it.split_once('"'));
+            let time = time.and_then(|it| it.0.parse::<Timestamp>().ok());
+            time.is_some_and(|it| it.as_second() >= since.as_second())
+        };
+        let log = child::read_log(&file).ok()?;
+        return Some(log.split_inclusive('\n').filter(is_recent).collect());
+    }
     if !root.is_system_root() {
         return None;
     }

@@ -19,9 +19,9 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, RootCertStore};
 use serde_json::{Map, Value};
 
-use super::datastore::{DATA, SNAPSHOTS};
-use super::encryption::{KEY_FILE, Keys};
-use super::k3s::{DROP_INS, ENCRYPTION, OUTDATED_TOKEN};
+use super::datastore::DATA;
+use super::encryption::{KEY_FILE, KEY_STATE, Keys, stale_key_state};
+use super::k3s::{DROP_INS, ENCRYPTION, K3sFiles, OUTDATED_TOKEN};
 use super::supervisor::Supervisor;
 use super::{Node, TaskError, now, task_error};
 use crate::records;
@@ -92,10 +92,7 @@ impl Node<'_> {
         match self.has_unstored_key(&settings).await {
             Ok(is_unstored) => self.set_problem(
                 "snapshots cannot be restored on another machine",
-                is_unstored.then(|| format!(
-                    "Secrets are encrypted with a key that is only in {KEY_FILE}; keep a copy of it, run \
-                     `k3s secrets-encrypt rotate-keys` and take a new snapshot"
-                )),
+                is_unstored.then(|| key_repair(root)),
             ),
             Err(TaskError(cause)) => tracing::debug!("cannot check the encryption keys: {cause}"),
         }
@@ -126,7 +123,7 @@ impl Node<'_> {
             return Ok(false);
         }
         let k3s = Supervisor::local(&self.0.root)?;
-        let stored = tokio::time::timeout(REQUEST_TIMEOUT, k3s.stored_keys()).await??;
+        let (stored, _) = tokio::time::timeout(REQUEST_TIMEOUT, k3s.bootstrap()).await??;
         let is_stored = stored.is_some_and(|stored| stored.contains_all(&own));
         *checked() = invocation.filter(|_| is_stored);
         Ok(!is_stored)
@@ -162,11 +159,20 @@ impl Node<'_> {
     }
 }
 
+fn key_repair(root: &Root) -> String {
+    let first = stale_key_state(root).map(|_| format!("delete {KEY_STATE}, restart k3s, "));
+    format!(
+        "Secrets are encrypted with a key that is only in {KEY_FILE}; keep a copy of it, {}run `k3s secrets-encrypt rotate-keys` and \
+         take a new snapshot",
+        first.unwrap_or_default()
+    )
+}
+
 /// Oldest first, by the time that k3s appends to their names.
 fn scheduled_snapshots(root: &Root, settings: &Map<String, Value>) -> Vec<Snapshot> {
     let setting = |key: &str, default| settings.get(key).and_then(Value::as_str).unwrap_or(default);
     let prefix = format!("{}-", setting("etcd-snapshot-name", "etcd-snapshot"));
-    let entries = fs::read_dir(root.path(setting("etcd-snapshot-dir", SNAPSHOTS)));
+    let entries = fs::read_dir(K3sFiles::of(root).snapshot_directory());
     let mut snapshots: Vec<Snapshot> = entries
         .into_iter()
         .flatten()

@@ -16,7 +16,7 @@ use protocol::seal::{Sealed, Secret};
 
 use super::bucket::Bucket;
 use super::datastore::LogSink;
-use super::{Node, TaskError, file_error, retention};
+use super::{Node, TaskError, file_error, now, retention};
 
 /// Contains the boot time.
 const PROC_STAT: &str = "/proc/stat";
@@ -48,9 +48,18 @@ impl Node<'_> {
         name: &SnapshotName,
         log_line: LogSink<'_>,
     ) -> Result<TaskOutput, TaskError> {
-        let name = self
-            .without_bucket_retention(self.0.datastore.save(name, log_line))
-            .await??;
+        let since = now();
+        let saved = self.without_bucket_retention(self.0.datastore.save(name, log_line));
+        let name = match saved.await? {
+            Ok(name) => name,
+            Err(error) => {
+                let TaskError(error) = error.into();
+                return Err(TaskError(match self.k3s_error_cause(&error, since).await {
+                    Some(cause) => format!("k3s cannot take the snapshot: {cause}"),
+                    None => error,
+                }));
+            }
+        };
         crash_point!("snapshot.saved");
         Ok(TaskOutput::SnapshotSaved { name })
     }
@@ -162,6 +171,10 @@ impl Node<'_> {
         let Ok(operation) = operation(task) else {
             return no_evidence();
         };
+        // An undo moves the evidence.
+        if let Err(TaskError(cause)) = self.ensure_not_failed(operation) {
+            return Evidence::Unclear(cause);
+        }
         match &**task {
             Task::ResetRestore { .. } => {
                 self.0

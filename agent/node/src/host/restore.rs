@@ -1,8 +1,8 @@
 //! The tasks of `cluster.restore` that check the snapshot and reset the cluster to it (OP-3).
 
+use std::fs;
 use std::path::PathBuf;
 
-use agent_core::machine::Evidence;
 use agent_core::pbx::k3s::token_hash;
 use agent_core::pbx::task::RestoreSource;
 use protocol::id::{OperationId, SnapshotName};
@@ -10,10 +10,10 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use super::datastore::LogSink;
-use super::encryption::Keys;
-use super::k3s::ENCRYPTION;
-use super::snapshot::{SnapshotError, required_encryption};
-use super::{Node, TaskError, retention, task_error};
+use super::encryption::{Keys, stale_key_state};
+use super::k3s::{ENCRYPTION, Token};
+use super::snapshot::{Restorer, SnapshotError, required_encryption};
+use super::{Node, TaskError, file_error, task_error};
 
 /// A snapshot that this node can restore.
 struct RestorePlan {
@@ -43,7 +43,7 @@ impl Node<'_> {
             )));
         }
         self.plan_restore(snapshot, source).await?;
-        self.prepare_stop(operation).await?;
+        self.checkpoint(operation).await?;
         self.stop_k3s().await
     }
 
@@ -55,28 +55,18 @@ impl Node<'_> {
         log: LogSink<'_>,
     ) -> Result<(), TaskError> {
         let (datastore, units) = (&self.0.datastore, &self.0.units);
-        let stop = self.prepare_stop(operation).await?;
+        self.checkpoint(operation).await?;
         let plan = self.plan_restore(snapshot, source).await?;
         // A reboot may have started k3s again.
         self.stop_k3s().await?;
-        datastore.back_up_key_file(operation)?;
+        datastore.save_credentials(operation)?;
         self.0.k3s.skip_all_manifests()?;
         self.0.k3s.set_membership(&plan.settings)?;
-        if let Err(error) = datastore.reset(operation, &plan.file, units, log).await {
-            // A shutdown also ends the wait. The reset may then be complete, or still running.
-            if matches!(datastore.is_resetting(units).await, Ok(false))
-                && matches!(
-                    datastore.reset_evidence(operation, units).await,
-                    Evidence::Unclear(_)
-                )
-                && let Err(error) = datastore.put_back(operation, stop.data)
-            {
-                log(&format!("cannot put the previous datastore back: {error}"));
-            }
-            return Err(error.into());
+        // The operator may have copied in the key file of the snapshot's server.
+        if let Some(state) = stale_key_state(&self.0.root) {
+            fs::remove_file(&state).map_err(|error| file_error(&state, &error))?;
         }
-        retention::prune_datastores(&self.0.root);
-        Ok(())
+        Ok(datastore.reset(operation, &plan.file, units, log).await?)
     }
 
     async fn plan_restore(
@@ -91,9 +81,15 @@ impl Node<'_> {
         };
         let file = datastore.prepare_snapshot(name, bucket.as_ref()).await?;
         // An unreadable key file counts as none. A restore is the way to replace it, and it is copied first.
-        let own_keys = Keys::of_node(&self.0.root).unwrap_or_default();
-        let (path, token) = (file.clone(), self.own_token()?);
-        let check = move || required_encryption(&path, token.trim(), &own_keys);
+        let own = Restorer {
+            keys: Keys::of_node(&self.0.root).unwrap_or_default(),
+            token: self.own_token()?,
+            agent_token: k3s.agent_token(),
+            settings: self.with_command_line(k3s.merged()).await?,
+        };
+        Token::check("token", &own.token)?;
+        let path = file.clone();
+        let check = move || required_encryption(&path, &own);
         let encrypts = tokio::task::spawn_blocking(check).await?;
         let encrypts = encrypts.inspect_err(|_| datastore.discard_fetched())?;
 

@@ -6,15 +6,19 @@ use std::path::{Path, PathBuf};
 use agent_drive::files::Root;
 
 use super::bucket::Bucket;
-use super::datastore::{DATA, SNAPSHOTS};
+use super::datastore::DATA;
+use super::k3s::K3sFiles;
 
 const SNAPSHOTS_RETAINED: usize = 5;
 const DATASTORES_RETAINED: usize = 3;
 
 /// Deletes older on-demand snapshots of which the bucket has a copy. k3s prunes the scheduled ones.
 pub(super) async fn prune_snapshots(root: &Root, bucket: &Bucket<'_>) {
-    for (name, path) in surplus(&root.path(SNAPSHOTS), SNAPSHOTS_RETAINED, |name| {
-        !name.starts_with("etcd-snapshot-")
+    let k3s = K3sFiles::of(root);
+    let scheduled = k3s.merged().text("etcd-snapshot-name");
+    let scheduled = format!("{}-", scheduled.as_deref().unwrap_or("etcd-snapshot"));
+    for (name, path) in surplus(&k3s.snapshot_directory(), SNAPSHOTS_RETAINED, |name| {
+        !name.starts_with(&scheduled)
     }) {
         let (Ok(name), Ok(local)) = (name.parse(), fs::metadata(&path)) else {
             continue;
@@ -42,7 +46,11 @@ pub(super) fn prune_datastores(root: &Root) {
 }
 
 /// The matching entries beyond the newest `keep`, by the Unix time that k3s appends to their names.
-fn surplus(directory: &Path, keep: usize, matches: fn(&str) -> bool) -> Vec<(String, PathBuf)> {
+fn surplus(
+    directory: &Path,
+    keep: usize,
+    matches: impl Fn(&str) -> bool,
+) -> Vec<(String, PathBuf)> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut dated: Vec<_> = entries
         .filter_map(|entry| {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use agent_core::internal::pbx::TaskOutput;
+use agent_core::pbx::k3s::token_hash;
 use agent_core::pbx::task::DropIns;
 use agent_drive::crash_point;
 use jiff::SignedDuration;
@@ -14,6 +15,7 @@ use zeroize::Zeroizing;
 
 use super::datastore::LogSink;
 use super::join::{JoinError, JoinPlan};
+use super::k3s_log::JOURNAL_DELAY;
 use super::supervisor::{Supervisor, SupervisorError};
 use super::systemd::UnitError;
 use super::{Node, TaskError, k3s, now, task_error, wait};
@@ -22,10 +24,8 @@ const API_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After this long the agent stops waiting and lets systemd finish the restart, so that a hung k3s
 /// cannot block a restore.
 const RESTART_WAIT: Duration = Duration::from_secs(15);
-/// How long journald may take to store the last lines of a unit that has failed.
-const JOURNAL_DELAY: Duration = Duration::from_secs(1);
 /// A k3s that keeps failing exits at least this often.
-const RECENT: SignedDuration = SignedDuration::from_mins(2);
+pub(super) const RECENT: SignedDuration = SignedDuration::from_mins(2);
 
 impl Node<'_> {
     /// Writes the configuration from the enrollment, with the agent's defaults.
@@ -92,7 +92,7 @@ impl Node<'_> {
         let token = effective("token", &k3s.token)?;
         let agent_token = effective("agent-token", &k3s.agent_token)?;
         match self.plan_join(server, &token, &agent_token).await {
-            Ok((_, plan)) => Ok(Some(plan)),
+            Ok(target) => Ok(Some(target.plan)),
             Err(JoinError::Supervisor(error @ SupervisorError::Unavailable(_)))
                 if k3s.config.contains_key(k3s::ENCRYPTION) =>
             {
@@ -107,7 +107,6 @@ impl Node<'_> {
         if !self.0.k3s.is_configured() {
             return Err(task_error("k3s is not configured yet"));
         }
-        self.forget_stop()?;
         self.0.units.enable(k3s::UNIT).await?;
         crash_point!("k3s.enabled");
         self.with_exit_reason(self.0.units.start(k3s::UNIT)).await?;
@@ -129,7 +128,7 @@ impl Node<'_> {
     }
 
     /// Runs a job that starts k3s. If it fails, systemd knows only that, so the reason is taken from k3s's log.
-    async fn with_exit_reason(
+    pub(super) async fn with_exit_reason(
         &self,
         job: impl Future<Output = Result<(), UnitError>>,
     ) -> Result<(), TaskError> {
@@ -146,6 +145,25 @@ impl Node<'_> {
 
     pub(super) async fn recent_k3s_exit_reason(&self) -> Option<String> {
         self.k3s_exit_reason(now().checked_sub(RECENT).ok()?).await
+    }
+
+    /// The settings that k3s would start with, from its files and its unit's command line.
+    pub(super) async fn with_command_line(
+        &self,
+        mut settings: k3s::Settings,
+    ) -> Result<k3s::Settings, TaskError> {
+        settings.add_arguments(&self.0.units.command_line(k3s::UNIT).await?);
+        Ok(settings)
+    }
+
+    /// Removes a token that an earlier agent version left in its drop-in, where it would override the operator's changes.
+    pub(super) async fn move_membership_token(&self) -> Result<(), TaskError> {
+        if self.0.k3s.membership_token().is_some()
+            && let Some(hash) = self.0.datastore.token_hash().await
+        {
+            (self.0.k3s).move_membership_token(|token| token_hash(token) == hash)?;
+        }
+        Ok(())
     }
 
     /// Fails if etcd has a member of a node that is gone. A new server of that name could not join.

@@ -17,8 +17,9 @@ use ring::{aead, pbkdf2};
 use zeroize::Zeroizing;
 
 use self::bolt::Database;
+use super::compatibility::{Passwords, foreign_pod_range};
 use super::encryption::{KEY_FILE, Keys};
-use super::supervisor::Token;
+use super::k3s::{Settings, Token};
 
 const PBKDF2_ROUNDS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not zero");
 
@@ -31,6 +32,16 @@ pub(super) enum SnapshotError {
          `k3s token rotate`, set `token` in k3s's configuration to the one that was valid when the snapshot was taken"
     )]
     ForeignToken,
+    #[error(
+        "the snapshot's cluster has another `agent-token` than this node, and k3s would not start; set it in k3s's configuration \
+         to that of the server that took the snapshot"
+    )]
+    ForeignAgentToken,
+    #[error(
+        "the pod range {range} of the snapshot's Node {node} is outside this node's `cluster-cidr`, and k3s would exit; set it in \
+         k3s's configuration to that of the server that took the snapshot"
+    )]
+    ForeignPodRange { node: String, range: String },
     #[error("the snapshot is damaged: its certificates and keys cannot be decrypted")]
     Undecryptable,
     #[error(
@@ -52,22 +63,57 @@ struct Revision {
     value: Vec<u8>,
 }
 
-/// Checks a snapshot against the node's token and encryption keys. Returns the `secrets-encryption` setting that it needs.
-pub(super) fn required_encryption(
-    file: &Path,
-    token: &str,
-    own_keys: &Keys,
-) -> Result<bool, SnapshotError> {
-    let database = Database::open(file)?;
+/// A stored Kubernetes object (`runtime.Unknown`), read as a Node.
+#[derive(prost::Message)]
+struct StoredNode {
+    #[prost(message, optional, tag = 2)]
+    node: Option<NodeObject>,
+}
+
+#[derive(prost::Message)]
+struct NodeObject {
+    #[prost(message, optional, tag = 2)]
+    spec: Option<NodeSpec>,
+}
+
+#[derive(prost::Message)]
+struct NodeSpec {
+    #[prost(string, repeated, tag = 7)]
+    pod_ranges: Vec<String>,
+}
+
+/// The parts of a node that must fit a snapshot.
+#[derive(Default)]
+pub(super) struct Restorer {
+    pub(super) token: Zeroizing<String>,
+    pub(super) agent_token: Zeroizing<String>,
+    pub(super) keys: Keys,
+    pub(super) settings: Settings,
+}
+
+/// Checks a snapshot against a node. Returns the `secrets-encryption` setting that it needs.
+pub(super) fn required_encryption(file: &Path, own: &Restorer) -> Result<bool, SnapshotError> {
+    let (database, token) = (Database::open(file)?, own.token.as_str());
     let key = format!("/bootstrap/{}", token_hash(token));
     let bootstrap = current_values(&database, &key, <[u8]>::to_vec)?.remove(&b""[..]);
     let bootstrap = bootstrap.ok_or(SnapshotError::ForeignToken)?;
-    let stored_keys = decrypt(Token::parse(token).password, &bootstrap)
-        .and_then(|data| Keys::of_bootstrap(&data).ok())
+    let (stored_keys, passwords) = decrypt(Token::parse(token).password, &bootstrap)
+        .and_then(|it| (Keys::of_bootstrap(&it).ok()).zip(Passwords::of_bootstrap(&it).ok()))
         .ok_or(SnapshotError::Undecryptable)?;
+    if passwords.rejects_agent_token(token, &own.agent_token) {
+        return Err(SnapshotError::ForeignAgentToken);
+    }
+    for (node, ranges) in current_values(&database, "/registry/minions/", pod_ranges)? {
+        if let Some(range) = foreign_pod_range(&own.settings, ranges.as_deref().unwrap_or(&[])) {
+            return Err(SnapshotError::ForeignPodRange {
+                node: String::from_utf8_lossy(&node).into_owned(),
+                range: range.to_owned(),
+            });
+        }
+    }
 
     // A reset installs the snapshot's keys. If it has none, the node keeps its own.
-    let keys = stored_keys.as_ref().unwrap_or(own_keys);
+    let keys = stored_keys.as_ref().unwrap_or(&own.keys);
     let secrets = current_values(&database, "/registry/secrets/", |it| keys.can_decrypt(it))?;
     let mut lost = secrets.iter().filter(|(_, it)| **it == Some(false));
     if let Some((name, _)) = lost.next() {
@@ -76,11 +122,35 @@ pub(super) fn required_encryption(
             example: String::from_utf8_lossy(name).into_owned(),
             remedy: match stored_keys {
                 Some(_) => "choose another snapshot".to_owned(),
-                None => format!("copy {KEY_FILE} from the server that took the snapshot"),
+                None => format!(
+                    "stop k3s, keep a copy of {KEY_FILE}, and replace it with the one from the server that took the snapshot"
+                ),
             },
         });
     }
     Ok(stored_keys.is_some() || secrets.values().any(Option::is_some))
+}
+
+/// `None` if the Node is stored in another form than Kubernetes's default.
+fn pod_ranges(stored: &[u8]) -> Option<Vec<String>> {
+    let stored = StoredNode::decode(stored.strip_prefix(b"k8s\0")?).ok()?;
+    Some(stored.node?.spec?.pod_ranges)
+}
+
+/// The hash of the token that last encrypted the bootstrap data in a datastore, which etcd may be writing to.
+pub(super) fn current_token_hash(file: &Path) -> io::Result<Option<String>> {
+    let mut newest = None;
+    // etcd soon reuses the pages of its newest revisions, so those are read first.
+    (Database::open(file)?.last_pages_first()).for_each(b"key", &mut |number, encoded| {
+        if memchr::memmem::find(encoded, b"/bootstrap/").is_some()
+            && let Some(hash) = Revision::decode(encoded)?.key.strip_prefix(b"/bootstrap/")
+            && number.get(17) != Some(&b't')
+        {
+            newest = newest.take().max(Some((number.to_vec(), hash.to_vec())));
+        }
+        Ok(())
+    })?;
+    Ok(newest.map(|(_, hash)| String::from_utf8_lossy(&hash).into_owned()))
 }
 
 /// Summarizes the value of each key that starts with `prefix`, by the rest of the key. A snapshot also holds earlier values

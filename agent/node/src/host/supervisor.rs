@@ -15,47 +15,52 @@ use protocol::id::NodeName;
 use protocol::text::mask_url;
 use reqwest::{Client, ClientBuilder, Url};
 use rustls::crypto::CryptoProvider;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
+use super::compatibility::Passwords;
 use super::download::{error_chain, get, require_ok};
 use super::encryption::Keys;
-use super::k3s::{K3sFiles, KUBECONFIG};
+use super::k3s::{K3sFiles, KUBECONFIG, Token};
 
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The parts of `K10<hash>::<user>:<password>`, or a bare password.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Token<'a> {
-    ca_hash: Option<&'a str>,
-    pub(super) password: &'a str,
+/// The settings that a server runs with.
+#[derive(Deserialize)]
+pub(super) struct ServerSettings {
+    #[serde(default, rename = "ServerNodeName")]
+    pub(super) node: String,
+    #[serde(flatten)]
+    pub(super) fields: Map<String, Value>,
 }
 
-impl<'a> Token<'a> {
-    pub(super) fn parse(token: &'a str) -> Self {
-        let (ca_hash, password) = match token.strip_prefix("K10").and_then(|it| it.split_once("::"))
-        {
-            Some((hash, login)) => (
-                Some(hash).filter(|it| !it.is_empty()),
-                login.split_once(':').map_or(login, |it| it.1),
-            ),
-            None => (None, token),
-        };
-        Self { ca_hash, password }
+impl ServerSettings {
+    pub(super) fn is_on(&self, field: &str) -> bool {
+        self.fields.get(field) == Some(&Value::Bool(true))
     }
 }
 
-/// The settings that a joining server must share with its cluster, and that the agent sets.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Settings {
-    #[serde(default, rename = "EncryptSecrets")]
-    pub(super) encrypts_secrets: bool,
-    #[serde(default, rename = "DisableServiceLB")]
-    pub(super) disables_servicelb: bool,
-    /// The server that responded.
-    #[serde(default, rename = "ServerNodeName")]
-    pub(super) node: String,
+#[derive(Deserialize)]
+pub(super) struct Member {
+    /// The node's name and a random suffix. Empty until the member has started.
+    #[serde(default)]
+    pub(super) name: String,
+    #[serde(default, rename = "peerURLs")]
+    peer_urls: Vec<String>,
+}
+
+impl Member {
+    pub(super) fn is_of(&self, node: &NodeName) -> bool {
+        (self.name.rsplit_once('-')).is_some_and(|it| it.0 == node.as_str())
+    }
+
+    /// The URL of the member's k3s, if that listens on this port.
+    pub(super) fn server_url(&self, port: u16) -> Option<String> {
+        let url = Url::parse(self.peer_urls.first()?).ok()?;
+        Some(format!("https://{}:{port}", url.host_str()?))
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +69,9 @@ pub(super) enum SupervisorError {
     Unavailable(String),
     #[error("the CA of {0} does not match the hash in the token; check the URL and the token")]
     ForeignCa(String),
-    #[error("{0} rejects the token; use the one in its /var/lib/rancher/k3s/server/token")]
+    #[error(
+        "{0} rejects the token; use the one in its /var/lib/rancher/k3s/server/token, and after a rotation restart k3s there"
+    )]
     Rejected(String),
 }
 
@@ -76,6 +83,7 @@ fn unavailable(error: impl std::error::Error) -> SupervisorError {
 
 pub(super) struct Supervisor {
     url: String,
+    trust: Trust,
     client: Client,
     token: Zeroizing<String>,
 }
@@ -122,14 +130,20 @@ impl Supervisor {
         let client = builder().tls_backend_preconfigured(tls).build();
         Ok(Self {
             url: url.trim_end_matches('/').to_owned(),
+            trust: trust.clone(),
             client: client.map_err(unavailable)?,
             token: Zeroizing::new(token.to_owned()),
         })
     }
 
+    /// A client with a connection of its own, for which a load balancer chooses a server again.
+    pub(super) fn reconnect(&self) -> Result<Self> {
+        Self::new(&self.url, &self.trust, &self.token)
+    }
+
     /// The settings that the server runs with. `None` if it accepts neither token as an agent's, in which case a joining k3s
     /// does not compare them.
-    pub(super) async fn settings(&self, agent_token: &str) -> Result<Option<Settings>> {
+    pub(super) async fn settings(&self, agent_token: &str) -> Result<Option<ServerSettings>> {
         // A cluster without an agent token accepts the server token in its place.
         for token in [agent_token, &self.token] {
             match self.get("/v1-k3s/config", "node", token).await {
@@ -140,33 +154,32 @@ impl Supervisor {
         Ok(None)
     }
 
-    /// The encryption keys in the cluster's datastore. Only the server token opens this endpoint, so success proves it.
-    pub(super) async fn stored_keys(&self) -> Result<Option<Keys>> {
+    /// The encryption keys and the passwords in the cluster's datastore. Only the server token opens this endpoint. If the token
+    /// was rotated since the server started, it responds with its own files.
+    pub(super) async fn bootstrap(&self) -> Result<(Option<Keys>, Passwords)> {
         let data = self.get("/v1-k3s/server-bootstrap", "server", &self.token);
+        let data = data.await?;
         // The parser's message could quote a key.
-        Keys::of_bootstrap(&data.await?)
+        Keys::of_bootstrap(&data)
+            .and_then(|keys| Ok((keys, Passwords::of_bootstrap(&data)?)))
             .map_err(|_| SupervisorError::Unavailable("its bootstrap data is invalid".to_owned()))
     }
 
-    /// The name of a node's etcd member, which is the node's name and a random suffix.
-    pub(super) async fn etcd_member(&self, node: &NodeName) -> Result<Option<String>> {
+    /// Fails while etcd has no quorum.
+    pub(super) async fn etcd_members(&self) -> Result<Vec<Member>> {
         #[derive(Deserialize)]
         struct Info {
             members: Vec<Member>,
         }
-        #[derive(Deserialize)]
-        struct Member {
-            /// Absent until the member has started.
-            #[serde(default)]
-            name: String,
-        }
         let info = self.get("/db/info", "server", &self.token).await?;
         let Info { members } = serde_json::from_slice(&info).map_err(unavailable)?;
-        let mut names = members.into_iter().map(|it| it.name);
-        Ok(names.find(|name| {
-            name.rsplit_once('-')
-                .is_some_and(|it| it.0 == node.as_str())
-        }))
+        Ok(members)
+    }
+
+    /// The name of a node's etcd member.
+    pub(super) async fn etcd_member(&self, node: &NodeName) -> Result<Option<String>> {
+        let mut members = self.etcd_members().await?.into_iter();
+        Ok(members.find(|it| it.is_of(node)).map(|it| it.name))
     }
 
     async fn get(&self, path: &str, user: &str, token: &str) -> Result<Zeroizing<Vec<u8>>> {

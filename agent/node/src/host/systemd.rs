@@ -9,7 +9,7 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use agent_drive::crash_point;
 use agent_drive::files::{Durability, Root, replace};
@@ -133,6 +133,27 @@ trait Manager {
 trait Unit {
     #[zbus(property(emits_changed_signal = "false"), name = "InvocationID")]
     fn invocation_id(&self) -> zbus::Result<Vec<u8>>;
+}
+
+/// A command of a service: its program, its arguments, whether it may fail, and the times, process and result of its last run.
+type ServiceCommand = (String, Vec<String>, bool, u64, u64, u64, u64, u32, i32, i32);
+
+#[zbus::proxy(
+    interface = "org.freedesktop.systemd1.Service",
+    default_service = "org.freedesktop.systemd1",
+    assume_defaults = false
+)]
+trait Service {
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn exec_start(&self) -> zbus::Result<Vec<ServiceCommand>>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn exec_main_start_timestamp(&self) -> zbus::Result<u64>;
+}
+
+async fn service<'a>(bus: &zbus::Connection, unit: &str) -> zbus::Result<ServiceProxy<'a>> {
+    let path = ManagerProxy::new(bus).await?.load_unit(unit).await?;
+    let service = ServiceProxy::builder(bus).path(path);
+    service.cache_properties(CacheProperties::No).build().await
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -341,6 +362,31 @@ impl Units {
                 Ok(fs::read_to_string(file)
                     .ok()
                     .map(|count| format!("{count} {started:?}")))
+            }
+        }
+    }
+
+    /// The words of a service's `ExecStart`, with its variables unexpanded.
+    pub(super) async fn command_line(&self, unit: &str) -> Result<Vec<String>, UnitError> {
+        let Self::Systemd(bus) = self else {
+            return Ok(Vec::new());
+        };
+        let commands = service(bus, unit).await?.exec_start().await?;
+        Ok(commands.into_iter().flat_map(|it| it.1).collect())
+    }
+
+    /// When a running service's process started.
+    pub(super) async fn started_at(&self, unit: &str) -> Result<SystemTime, UnitError> {
+        match self {
+            Self::Systemd(bus) => {
+                let service = service(bus, unit).await?;
+                let micros = service.exec_main_start_timestamp().await?;
+                Ok(SystemTime::UNIX_EPOCH + Duration::from_micros(micros))
+            }
+            Self::Noted(directory) => {
+                let path = directory.join(unit);
+                let started = fs::metadata(&path).and_then(|it| it.modified());
+                started.map_err(|error| UnitError::File { path, error })
             }
         }
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Deref;
 
 use crate::container::{Container, docker, docker_stdout, image, require_static};
-use crate::lab::{CANARY, Lab};
+use crate::lab::{CANARY, Lab, NODE};
 
 /// A thirtieth of real time: the rollback timer is twenty seconds, and the agent syncs every
 /// second.
@@ -45,6 +45,7 @@ impl Node {
         lab.write("etc/systemd/system/pbx-agent.service", unit);
         lab.write("etc/systemd/system/k3s.service", K3S);
         lab.install_k3s();
+        lab.kubernetes.booted(NODE, "first");
         let binary = lab.agent_script(CONTAINER_BINARY, TIME_SCALE, "1.4.0", "");
         lab.write_executable("var/lib/pbx-agent/bin/pbx-agent", &binary);
 
@@ -247,7 +248,7 @@ exit 1
     node.exec(&["cp", "/usr/local/bin/k3s", "/working"]);
     node.exec(&["cp", "/failing", "/usr/local/bin/k3s"]);
     let view = restore();
-    let expected = "wrong token [redacted]; k3s keeps its previous data and is started";
+    let expected = "wrong token [redacted]; k3s keeps its previous data; it is running";
     assert!(view.contains(expected), "{view}");
     assert_eq!(node.exec(&["systemctl", "is-active", "k3s"]), "active");
     node.wait_until("the removal of the failed unit", |node| {
@@ -258,7 +259,9 @@ exit 1
     let change = r"s|Type=exec|Type=notify\nRestart=always\nRestartSec=5|; s|/bin/sleep|/failing|";
     node.exec(&["sed", "-i", change, "/etc/systemd/system/k3s.service"]);
     let view = restore();
-    let expected = "k3s failed to start: wrong token [redacted]";
+    // The unit is broken with the previous data too.
+    let expected = "k3s failed to start: wrong token [redacted]; k3s has its previous data again; it does not work, because k3s \
+                    keeps exiting: wrong token [redacted]";
     assert!(view.contains(expected), "{view}");
     node.wait_until("the problem", |node| {
         let problems = node.report()["problems"].to_string();

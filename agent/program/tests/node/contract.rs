@@ -74,6 +74,7 @@ tasks! {
     ResetRestore ForgetStaleNodes PromoteKeys FetchProgram CheckProgram KeepProgram ArmRollback SwapPrograms CommitProgram
     EnsureAccount RequestToken SealKubeconfig ListAccounts DeleteAccounts ListBucket CollectDiagnostics ClearDatastore
     InspectNode FetchImage StageSlot Reboot CheckHealth Commit Cordon Uncordon Drain PreviewDrain Evict ConfirmGone DeleteNode
+    CheckK3s StartK3sAgain CommitDatastore UndoDatastore
 }
 
 /// A point at which a task is interrupted.
@@ -312,6 +313,12 @@ impl<H: Host> Scenario<'_, H> {
         result
     }
 
+    /// Runs a task in the operation of the previous one.
+    fn continue_with(&mut self, task: Task) -> Result<TaskOutput, String> {
+        self.operations -= 1;
+        self.attempt(task)
+    }
+
     fn expect_ok(&mut self, task: Task) -> TaskOutput {
         let name = name_of(&task);
         self.attempt(task)
@@ -361,6 +368,14 @@ fn comparable(output: &TaskOutput) -> String {
         | TaskOutput::Accounts(_)
         | TaskOutput::Applications(_)
         | TaskOutput::NodesForgotten(_) => format!("{output:?}"),
+        TaskOutput::Undone(it) => format!("{}: {:?}", it.cause, it.datastore),
+        TaskOutput::K3sChecked(it) => {
+            let kubelet = it
+                .cluster
+                .as_ref()
+                .map(|it| it.kubelet.map(|it| it.is_ready));
+            format!("{} {kubelet:?} {:?}", it.is_running, it.failure)
+        }
         TaskOutput::Booted(booted) => format!("booted {}", booted.entry),
         TaskOutput::Gone { uid } => format!("gone, was there: {}", uid.is_some()),
         TaskOutput::AddonApplied(objects) => format!("{} objects applied", objects.len()),
@@ -607,9 +622,26 @@ fn restore<H: Host>(scenario: &mut Scenario<'_, H>, secrets: &BootstrapSecrets) 
     let unit = "etc/systemd/system/pbx-restore-OPERATION.service";
     scenario.interrupt(&reset, 0, unit, "not started");
     scenario.interrupt(&reset, 1, "usr/local/bin/k3s", "unclear");
-    scenario.expect_ok(reset);
-    scenario.expect_ok(Task::StartK3s);
+    let undo = || Task::UndoDatastore {
+        cause: "a test".to_owned(),
+    };
+    scenario.expect_ok(reset.clone());
+    scenario.continue_with(Task::StartK3s).unwrap();
+    for _ in 0..2 {
+        scenario.continue_with(undo()).unwrap();
+    }
+    // The operation's other tasks now fail, even after a restart of the agent.
+    scenario.continue_with(Task::WaitApi).unwrap_err();
     scenario.expect_ok(Task::WaitApi);
+
+    scenario.expect_ok(reset);
+    for task in [Task::StartK3s, Task::StartK3sAgain] {
+        scenario.continue_with(task).unwrap();
+    }
+    scenario.continue_with(Task::WaitApi).unwrap();
+    for task in [Task::CheckK3s, Task::CommitDatastore, undo()] {
+        scenario.continue_with(task).unwrap();
+    }
 }
 
 fn upgrade_image<H: Host>(scenario: &mut Scenario<'_, H>, lab: &Lab) {

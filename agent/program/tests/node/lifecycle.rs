@@ -545,6 +545,37 @@ fn run_lifecycle(kind: FaultKind, seed: Option<u64>) -> (BTreeSet<String>, usize
     (faults.unwrap().visited(), node.starts)
 }
 
+/// A reset that fails halfway is undone, wherever the agent crashes or its disk fails.
+fn fail_to_restore(node: &mut Node, params: &Value) {
+    let files =
+        ["db/etcd/data", "cred/passwd"].map(|it| format!("var/lib/rancher/k3s/server/{it}"));
+    files.iter().for_each(|it| node.lab.write(it, "previous"));
+    node.lab.write("broken", "");
+    loop {
+        let view = node.run_operation("cluster.restore", params);
+        assert_eq!(view["state"], "failed", "{view}");
+        node.until("the end of the undo", |lab| {
+            !lab.path("var/lib/pbx-agent/checkpoint.json").exists()
+        });
+        assert_eq!(
+            files.each_ref().map(|it| node.lab.read(it)),
+            ["previous"; 2],
+            "{view}"
+        );
+        assert!(
+            node.lab.path("run/pbx-agent/units/k3s.service").exists(),
+            "{view}"
+        );
+        if view
+            .to_string()
+            .contains("k3s has its previous data again; it is running")
+        {
+            break;
+        }
+    }
+    fs::remove_file(node.lab.path("broken")).unwrap();
+}
+
 /// Runs a snapshot, a restore, an image upgrade and a rejoin.
 fn operate_on_the_cluster(node: &mut Node) {
     node.lab
@@ -566,6 +597,7 @@ fn operate_on_the_cluster(node: &mut Node) {
     );
 
     let restore = json!({"snapshot": snapshot, "source": "s3"});
+    fail_to_restore(node, &restore);
     node.operate("cluster.restore", &restore);
 
     // A foreign boot entry must be preserved, and the running entry's file must never be rewritten.

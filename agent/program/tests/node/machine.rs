@@ -27,7 +27,7 @@ const BOOT_ID: &str = "proc/sys/kernel/random/boot_id";
 const UNITS: &str = "run/pbx-agent/units";
 
 /// A script with the k3s commands that the agent uses. Uploads are file copies, and a reset blocks
-/// while the file `hold` exists.
+/// while the file `hold` exists. It fails halfway while `broken` does.
 const K3S: &str = r#"#!/bin/sh
 root=${0%/usr/local/bin/k3s}
 snapshots=$root/var/lib/rancher/k3s/server/db/snapshots
@@ -42,6 +42,9 @@ case "$1 $2" in
 "server --cluster-reset")
   [ -f "${3#--cluster-reset-restore-path=}" ] || exit 1
   while [ -e "$root/hold" ]; do sleep 0.1; done
+  cd "$root/var/lib/rancher/k3s/server" && mkdir -p db/etcd cred && mv db/etcd "db/etcd-old-$$" && mkdir db/etcd || exit 1
+  echo restored | tee cred/passwd > db/etcd/data
+  [ -e "$root/broken" ] && exit 1
   echo 'level=error msg="Managed etcd cluster membership has been reset, restart without --cluster-reset flag now"' >&2
   ;;
 *) exit 2 ;;

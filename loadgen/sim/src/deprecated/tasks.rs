@@ -37,6 +37,12 @@ impl SimHost {
     pub fn finish(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> TaskOutcome {
         match self.finish_internal(record, &task.clone().into(), now) {
             outcome::TaskOutcome::Told(result) => {
+                // The released engine has no task for this.
+                if let (Err(failure), Task::ResetRestore { .. } | Task::ClearDatastore(_)) =
+                    (&result, task)
+                {
+                    self.undo_at_once(record, &failure.message, now);
+                }
                 TaskOutcome::Told(result.and_then(|it| Ok(it.try_into()?)))
             }
             outcome::TaskOutcome::WentDown => TaskOutcome::WentDown,
@@ -67,7 +73,7 @@ impl AgentMonitor {
     /// Reports an input before the machine handles it.
     pub fn input(&mut self, now: Now, input: &Input<Agent>, checkers: &mut InvariantCheckers) {
         let input = &internal::Agent::input_from_released(input);
-        self.input_internal(now, input, checkers);
+        self.tap_input(now, input, checkers);
     }
 
     /// Reports an action of the machine.

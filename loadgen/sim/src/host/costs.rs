@@ -93,7 +93,7 @@ impl Default for Costs {
 
 impl Costs {
     /// An upper bound in milliseconds on the time from an agent's start until it applies a
-    /// document. Covers a pending restore, a start and a restart of k3s, a self-update, and a few
+    /// document. Covers a pending restore with its verification, a start and a restart of k3s, a self-update, and a few
     /// seconds for requests and files.
     pub fn longest_ms(&self, limits: &Limits) -> u64 {
         let restore_ms = self.k3s_stop_ms + self.reset_ms + limits.restore_grace_ms;
@@ -104,7 +104,9 @@ impl Costs {
         let longest = |cost: &Cost| ms(cost.at(1.0));
         let override_ms = self.said.steps.values().map(longest).sum::<u64>()
             + TASKS_BEFORE_DOCUMENT_MAX * self.said.tasks.as_ref().map_or(0, longest);
-        restore_ms + start_ms + restart_ms + update_ms + override_ms + 5_000
+        // Two starts are verified, and a third after an undo.
+        let verification_ms = 3 * (restart_ms + 5 * limits.health_look_ms);
+        restore_ms + verification_ms + start_ms + restart_ms + update_ms + override_ms + 5_000
     }
 }
 

@@ -20,6 +20,7 @@ impl SimHost {
     pub(super) fn stop_for(
         &mut self,
         purpose: &StopReason,
+        record: &StepRecord,
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
         match purpose {
@@ -34,7 +35,9 @@ impl SimHost {
             StopReason::Rejoin(params) => self.check_joinable(params)?,
         }
         effects.next()?;
-        self.stop_reversibly();
+        // A rejoin removes the etcd member of a server that has one.
+        let leaves_etcd = matches!(purpose, StopReason::Rejoin(_)) && self.has_datastore;
+        self.stop_reversibly(record, leaves_etcd);
         Ok(TaskOutput::Plain)
     }
 
@@ -75,12 +78,13 @@ impl SimHost {
         snapshot: &SnapshotName,
         source: &RestoreSource,
         record: &StepRecord,
+        now: Monotonic,
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
         let data = self.load_snapshot(snapshot, source)?;
         let operation = operation(record).ok_or("only an operation resets a cluster")?;
         // A reboot may have restarted k3s since the stop step.
-        self.stop_reversibly();
+        self.stop_reversibly(record, false);
         if self.cluster().is_served_by_other(&self.server.node) {
             return Err("k3s still runs on another server".into());
         }
@@ -88,10 +92,11 @@ impl SimHost {
         self.skip_all_manifests();
         self.resets.insert(operation.clone(), Reset::Begun);
         effects.next()?;
+        let previous = self.cluster().stored_data().clone();
         self.cluster()
             .reset_to(data)
             .map_err(|node| format!("k3s still runs on {node}"))?;
-        self.stop_is_reversible = false;
+        self.replace_datastore(record, Some(previous), now);
         self.resets.insert(operation.clone(), Reset::Complete);
         Ok(TaskOutput::Plain)
     }
@@ -110,18 +115,19 @@ impl SimHost {
         &mut self,
         params: &ServerRejoinParams,
         record: &StepRecord,
+        now: Monotonic,
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
         let operation = operation(record).ok_or("only an operation clears a datastore")?;
         // The other server is not checked again, because the etcd member may be gone by now.
         self.open_one(&params.token).ok_or(UNDECRYPTABLE_TOKEN)?;
         // A reboot may have restarted k3s since the stop step.
-        self.stop_reversibly();
+        self.stop_reversibly(record, false);
         effects.next()?;
         self.skip_all_manifests();
         self.join_url = Some(params.server_url.clone());
         effects.next()?;
-        self.stop_is_reversible = false;
+        self.replace_datastore(record, None, now);
         self.has_datastore = false;
         self.set_aside.insert(operation.clone());
         Ok(TaskOutput::Plain)

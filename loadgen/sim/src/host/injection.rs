@@ -11,7 +11,7 @@ use agent_core::time::Monotonic;
 use protocol::endpoint::Endpoint;
 use scenario::fault::FaultSite;
 use scenario::fault::kind::{Disk, Task as TaskFault, TaskPhase};
-use scenario::internal::{Fault, TriggeredFault};
+use scenario::internal::{Fault, K3sFault, TriggeredFault};
 
 use super::{Defect, SimHost, ms, step};
 use crate::faults::{Activity, TargetNode};
@@ -31,6 +31,9 @@ impl SimHost {
     /// The task's duration in milliseconds, if the scenario overrides it.
     pub(super) fn cost_override(&mut self, record: &StepRecord, task: &Task) -> Option<u64> {
         let costs = Arc::clone(&self.server.costs);
+        if follows_step(task) {
+            return None;
+        }
         let cost_model = match step(record) {
             Some(step) => costs.said.steps.get(&step),
             // This task always lasts until the API responds.
@@ -47,7 +50,7 @@ impl SimHost {
         task: &Task,
         now: Monotonic,
     ) -> Option<InjectedTaskFault> {
-        let step = step(record);
+        let step = step(record).filter(|_| !follows_step(task));
         let costs = Arc::clone(&self.server.costs);
         let failing = step.and_then(|step| costs.said.failing.get(&step));
         if failing.is_some_and(|share| self.random_fraction() < share.get()) {
@@ -81,6 +84,23 @@ impl SimHost {
                 Some(InjectedTaskFault::Crash(1 + (triggered.draw * 3.0) as u32))
             }
             Fault::Crash(TaskPhase::After) => Some(InjectedTaskFault::Crash(u32::MAX)),
+            _ => None,
+        }
+    }
+
+    /// Chooses the fault, if any, of k3s with the datastore that this step gives it.
+    pub(super) fn choose_k3s_fault(&self, record: &StepRecord, now: Monotonic) -> Option<K3sFault> {
+        let activity = Activity {
+            step: step(record),
+            replaces_datastore: true,
+            ..Activity::default()
+        };
+        match self
+            .trigger_fault(FaultSite::Task, activity, now)?
+            .rule
+            .fault
+        {
+            Fault::K3s(fault) => Some(fault),
             _ => None,
         }
     }
@@ -128,7 +148,7 @@ impl SimHost {
     ) -> Result<(), Option<String>> {
         let activity = Activity {
             endpoint: Some(endpoint),
-            step: None,
+            ..Activity::default()
         };
         if self.defect() == Some(Defect::NeverSyncs) {
             return Err(None);
@@ -153,6 +173,14 @@ impl SimHost {
         let TargetNode { node, cluster } = self.fault_target();
         self.server.faults.clock_offset_ms(node, cluster, now)
     }
+}
+
+/// Whether a task only checks, commits or undoes the work of its step. The step's duration and faults apply to that work alone.
+fn follows_step(task: &Task) -> bool {
+    matches!(
+        task,
+        Task::CheckK3s | Task::CommitDatastore | Task::UndoDatastore { .. }
+    )
 }
 
 /// Whether a task writes to the node's disk.

@@ -8,6 +8,7 @@ use agent_core::pbx::task::DropIns;
 use agent_core::time::Monotonic;
 use protocol::pbx::sync::ApiState;
 use scenario::fault::FaultSite;
+use scenario::internal::K3sFault;
 
 use super::effects::{EffectCounter, TaskError};
 use super::{K3s, NO_BOOTSTRAP, NO_CONFIG, SimHost};
@@ -46,7 +47,6 @@ impl SimHost {
             return Err(NO_CONFIG.into());
         }
         effects.next()?;
-        self.stop_is_reversible = false;
         self.k3s_enabled = true;
         if self.k3s == K3s::Stopped {
             self.start_k3s(now);
@@ -93,7 +93,11 @@ impl SimHost {
     pub(super) fn start_k3s(&mut self, now: Monotonic) {
         self.restart_pending = false;
         self.manifests_pending = true;
-        if self.join_url.is_some() && !self.has_datastore {
+        self.invocation += 1;
+        if matches!(self.k3s_fault, Some((K3sFault::FailsAtNextStart, first)) if first < self.invocation)
+        {
+            self.exit_k3s(now);
+        } else if self.join_url.is_some() && !self.has_datastore {
             self.k3s = K3s::Joining;
             self.advance(now);
         } else {
@@ -108,14 +112,23 @@ impl SimHost {
         (self.skipped_manifests).extend(manifests.map(|(addon, _)| addon.clone()));
     }
 
-    pub(super) fn stop_reversibly(&mut self) {
-        self.stop_is_reversible |= self.k3s != K3s::Stopped;
+    fn exit_k3s(&mut self, now: Monotonic) {
         self.stop_k3s();
+        let costs = &self.server.costs;
+        self.k3s = K3s::Exited {
+            restart_at: now.plus_ms(costs.restart_ms + costs.k3s_start_ms),
+        };
     }
 
-    /// Starts k3s again after an operation has failed between its stop and its destructive step.
-    pub(super) fn undo_stop(&mut self, now: Monotonic) {
-        if std::mem::take(&mut self.stop_is_reversible) && self.k3s == K3s::Stopped {
+    /// Lets a k3s with a fault exit, and systemd start it again.
+    fn advance_fault(&mut self, now: Monotonic) {
+        if let (K3s::Up { api_at }, Some((K3sFault::ExitsAfterReady, _))) =
+            (self.k3s, self.k3s_fault)
+            && api_at.plus_ms(self.server.costs.api_ready_ms) <= now
+        {
+            // Observations are far apart, so the exit counts from this one. Otherwise they could all miss it.
+            self.exit_k3s(now);
+        } else if matches!(self.k3s, K3s::Exited { restart_at } if restart_at <= now) {
             self.start_k3s(now);
         }
     }
@@ -134,6 +147,9 @@ impl SimHost {
     /// Applies the passage of time: a started k3s begins to serve once it is ready, and its kubelet
     /// sends a heartbeat.
     pub(super) fn advance(&mut self, now: Monotonic) -> ApiState {
+        if self.k3s_fault.is_some() {
+            self.advance_fault(now);
+        }
         let starting_state = self.starting_state(now);
         let is_api_down = self
             .trigger_fault(FaultSite::Api, Activity::default(), now)
@@ -164,7 +180,7 @@ impl SimHost {
                 self.has_datastore = true;
                 self.k3s = starting_state;
             }
-            K3s::Up { .. } | K3s::Joining | K3s::Stopped => {}
+            K3s::Up { .. } | K3s::Joining | K3s::Exited { .. } | K3s::Stopped => {}
         }
         if cluster.is_up() {
             ApiState::Up

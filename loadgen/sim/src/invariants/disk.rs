@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use agent_core::internal::pbx::{Agent, Task};
 use agent_core::journal::Work;
+use agent_core::machine::Action;
 use agent_core::pbx::durable::{Durable, StepData};
 use protocol::hash::Sha256Hex;
 use protocol::id::{OperationId, ReleaseVersion};
@@ -20,6 +22,8 @@ pub(super) struct DiskChecker {
     durable: Option<Arc<Durable>>,
     /// The last destructive step that began, and whether a probe has since allowed a repeat.
     destructive: Option<(OperationId, Step, bool)>,
+    /// Whether the next task belongs to the undo of its step, and so does not repeat it.
+    is_undo: bool,
     /// The last manifest checked, and whether a built-in key verifies it.
     manifest: Option<(Arc<SignedManifest>, ReleaseVersion, bool)>,
     /// The hashes of the binaries and images in recently verified manifests.
@@ -32,6 +36,12 @@ pub(super) struct DiskChecker {
 const VERIFIED_MAX: usize = 16;
 
 impl DiskChecker {
+    pub(super) fn observe_action(&mut self, action: &Action<Agent>) {
+        if let Action::Perform(_, task, _) = action {
+            self.is_undo = matches!(**task, Task::UndoDatastore { .. } | Task::CheckK3s);
+        }
+    }
+
     pub(super) fn observe(
         &mut self,
         event: &Event,
@@ -56,6 +66,7 @@ impl DiskChecker {
                 recorder.record(1, self.check_recorded(task));
                 if let Work::Operation { operation, step } = &task.record.work
                     && step.is_destructive()
+                    && !self.is_undo
                 {
                     recorder.record(2, self.check_destructive_repeat(operation, *step));
                 }

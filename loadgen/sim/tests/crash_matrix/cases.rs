@@ -34,7 +34,7 @@ impl Case {
 
 fn no_setup(_: &mut Harness) {}
 
-/// One case for every kind of operation.
+/// One case for every kind of operation, and some that must be undone.
 pub(crate) const CASES: &[Case] = &[
     Case {
         name: "snapshot",
@@ -77,10 +77,10 @@ pub(crate) const CASES: &[Case] = &[
         },
         params: |harness| json!({"snapshot": harness.values["snapshot"], "source": "local"}),
         check: |harness, view| {
+            assert_k3s_serving(harness);
             if FinalState::of(view) != FinalState::Succeeded {
                 return;
             }
-            assert_k3s_serving(harness);
             let cluster = harness.cluster();
             let cluster = cluster.lock().unwrap();
             assert_eq!(
@@ -92,6 +92,34 @@ pub(crate) const CASES: &[Case] = &[
             assert!(!cluster.nodes().any(|node| *node == stale_node()));
             let result: Value = result(view);
             assert_eq!(result["revoked"].as_array().unwrap().len(), 1, "{result}");
+        },
+    },
+    Case {
+        name: "restore after which k3s exits",
+        kind: "cluster.restore",
+        servers: 1,
+        prepare: |harness| prepare_failing_restore(harness, "exits_after_ready"),
+        params: |harness| json!({"snapshot": harness.values["snapshot"], "source": "local"}),
+        check: assert_restore_undone,
+    },
+    Case {
+        name: "restore after which k3s starts once",
+        kind: "cluster.restore",
+        servers: 1,
+        prepare: |harness| prepare_failing_restore(harness, "fails_at_next_start"),
+        params: |harness| json!({"snapshot": harness.values["snapshot"], "source": "local"}),
+        check: assert_restore_undone,
+    },
+    Case {
+        name: "rejoin after which k3s starts once",
+        kind: "server.rejoin",
+        servers: 2,
+        prepare: |harness| harness.break_k3s("fails_at_next_start"),
+        params: |_| json!({"server_url": "https://10.0.0.2:6443", "token": "canary-join-token"}),
+        check: |harness, view| {
+            assert_k3s_serving(harness);
+            let ending = "joins its cluster again with its previous settings; it is running";
+            assert!(final_message(view).ends_with(ending), "{view:#?}");
         },
     },
     Case {
@@ -312,6 +340,29 @@ fn result<T: DeserializeOwned>(view: &OperationView) -> T {
     let raw = view.result.as_ref();
     let raw = raw.unwrap_or_else(|| panic!("no result: {view:#?}"));
     serde_json::from_str(raw.get()).unwrap()
+}
+
+/// Takes a snapshot, and then creates an account that only the previous datastore has.
+fn prepare_failing_restore(harness: &mut Harness, fault: &str) {
+    let (_, view) = harness.operate(OperationKind::SnapshotSave, json!({"name": "nightly"}));
+    let saved: SnapshotSaveResult = result(&view);
+    harness.values.insert("snapshot", saved.name.to_string());
+    issue(harness, "bob");
+    harness.break_k3s(fault);
+}
+
+fn assert_restore_undone(harness: &Harness, view: &OperationView) {
+    assert_k3s_serving(harness);
+    let accounts = harness.cluster().lock().unwrap().accounts().unwrap();
+    assert_eq!(accounts.len(), 1);
+    // After a power cut, the operation can stop a k3s that is still starting.
+    let endings = ["; it is running", "was not ready before either"];
+    let message = final_message(view);
+    assert!(endings.iter().any(|it| message.ends_with(it)), "{view:#?}");
+}
+
+fn final_message(view: &OperationView) -> &str {
+    view.events.last().unwrap().message.as_deref().unwrap()
 }
 
 /// Asserts that k3s is running and serves the API.

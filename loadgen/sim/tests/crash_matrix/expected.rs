@@ -175,3 +175,16 @@ pub(crate) fn allowed_outcomes(
         (false, _) => outcomes,
     }
 }
+
+/// The allowed outcomes of a restore or a rejoin that breaks k3s. A crash in its undo must not let it succeed.
+pub(crate) fn outcomes_of_undo(
+    kind: &OperationKind,
+    locations: &[CrashLocation],
+) -> Vec<FinalState> {
+    let outcomes = allowed_outcomes(kind, locations).into_iter();
+    let failed = |outcome| match outcome {
+        FinalState::Succeeded => FinalState::Failed(None),
+        other => other,
+    };
+    outcomes.map(failed).collect()
+}

@@ -21,6 +21,7 @@ use protocol::pbx::operation::{Consent, OperationKind};
 use protocol::sign::VerifyingKey;
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
+use scenario::internal::Injection;
 use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
 
@@ -40,6 +41,8 @@ pub(crate) struct Harness {
     pub(crate) nodes: Vec<NodeName>,
     /// Named values from a case's preparation.
     pub(crate) values: BTreeMap<&'static str, String>,
+    /// Whether k3s will fail with the operation's datastore.
+    pub(crate) breaks_k3s: bool,
     checkers: Rc<RefCell<InvariantCheckers>>,
 }
 
@@ -88,6 +91,7 @@ impl Harness {
             id: id.unwrap(),
             nodes: names,
             values: BTreeMap::new(),
+            breaks_k3s: false,
             checkers,
         };
         harness.advance_ms(2 * MINUTE_MS);
@@ -159,6 +163,14 @@ impl Harness {
             posted.id,
             self.durable().operation
         );
+    }
+
+    pub(crate) fn break_k3s(&mut self, fault: &str) {
+        let rule = json!({"name": "k3s", "fault": {"k3s": fault}, "lasts": "until_cleared"});
+        let injection = Injection::from_json(&rule).unwrap();
+        let faults = &self.simulation.settings().node_faults;
+        faults.inject_internal(injection, self.now()).unwrap();
+        self.breaks_k3s = true;
     }
 
     pub(crate) fn advance_ms(&mut self, ms: u64) {

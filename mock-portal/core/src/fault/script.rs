@@ -118,6 +118,7 @@ impl Script {
                 | Fault::Fetch(_)
                 | Fault::Disk(_)
                 | Fault::BootDelay(_)
+                | Fault::K3s(_)
                 | Fault::NodeClock(_) => {}
             }
         }

@@ -3,8 +3,8 @@
 use record::evaluation::grouped;
 
 use super::kind::{
-    Bit, Clock, Cut, Disk, Document, Fetch, Manifest, Operation, Problem, ResponsePart, RetryAfter,
-    Snapshot, Task, TaskPhase, Tls,
+    Bit, Clock, Cut, Disk, Document, Fetch, K3s, Manifest, Operation, Problem, ResponsePart,
+    RetryAfter, Snapshot, Task, TaskPhase, Tls,
 };
 use super::{Fault, FaultRule, FaultSite, NamePatterns, Pattern};
 use crate::form::leaf::duration_text;
@@ -43,6 +43,7 @@ impl FaultRule {
             text += &format!(" for {}", targets.join(" among "));
         }
         let event = match self.fault.site() {
+            _ if matches!(self.fault, Fault::K3s(_)) => "new datastore",
             FaultSite::Task => "task",
             FaultSite::Fetch => "download",
             FaultSite::File => "write",
@@ -137,6 +138,8 @@ fn effect(fault: &Fault) -> String {
         Fault::Snapshot(Snapshot::OtherSite) => "another site's snapshot",
         Fault::Task(Task::Fails) => "node task fails",
         Fault::Task(Task::Repeats) => "node task runs twice",
+        Fault::K3s(K3s::ExitsAfterReady) => "k3s exits after it is ready with a new datastore",
+        Fault::K3s(K3s::FailsAtNextStart) => "k3s fails at its second start with a new datastore",
         Fault::Crash(TaskPhase::Before) => "power loss before a task",
         Fault::Crash(TaskPhase::Inside) => "power loss during a task",
         Fault::Crash(TaskPhase::After) => "power loss after a task",

@@ -97,6 +97,9 @@ choice! {
             BootDelay(Cost) = "boot_delay";
             /// Shifts the node's clock while the rule is active. Shifts of several rules add up.
             NodeClock(Clock) = "node_clock";
+            /// Breaks k3s after a restore or a rejoin, until the agent undoes that (OP-13). Counts the tasks that replace a
+            /// datastore.
+            K3s(K3s) = "k3s";
         }
     }
 }
@@ -494,6 +497,16 @@ keyword_enum! {
         Fails = "fails";
         /// The task runs twice.
         Repeats = "repeats";
+    }
+}
+
+keyword_enum! {
+    /// A fault of k3s with a new datastore.
+    pub enum K3s ("k3s fault") {
+        /// At every start, k3s exits soon after its API is ready.
+        ExitsAfterReady = "exits_after_ready";
+        /// The first start works, and all later ones fail.
+        FailsAtNextStart = "fails_at_next_start";
     }
 }
 

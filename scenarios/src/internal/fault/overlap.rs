@@ -64,7 +64,9 @@ fn hiding_order<'a>(
         FaultSite::Connection => matches!((first, second), (Fault::Tls(_), Fault::Tls(_))),
         FaultSite::Request => matches!((first, second), (Fault::Slow(_), Fault::Slow(_))),
         FaultSite::Departure | FaultSite::Task | FaultSite::Fetch | FaultSite::File => {
-            site == second.site()
+            // A task can have a fault of its own and break k3s as well.
+            let breaks_k3s = |fault: &Fault| matches!(fault, Fault::K3s(_));
+            site == second.site() && breaks_k3s(first) == breaks_k3s(second)
         }
         FaultSite::Start | FaultSite::Api | FaultSite::Pods | FaultSite::NodeClock => false,
     };

@@ -246,7 +246,16 @@ impl FaultRules {
     /// Returns only the first rule that triggers, for sites at which a single fault can apply. The event still advances the
     /// `from`, `to` and `every` of later rules. They count as triggered only if they are continuous, and so in effect too.
     pub fn trigger_first(&mut self, context: &FaultContext<'_>) -> Option<TriggeredFault> {
-        let mut candidates = self.candidates(context, |_| true)?;
+        self.trigger_first_of(context, |_| true)
+    }
+
+    /// Like [`Self::trigger_first`], among the faults that are applicable.
+    pub fn trigger_first_of(
+        &mut self,
+        context: &FaultContext<'_>,
+        is_applicable: impl Fn(&Fault) -> bool,
+    ) -> Option<TriggeredFault> {
+        let mut candidates = self.candidates(context, is_applicable)?;
         let first = candidates.next().map(Candidate::commit);
         for later in candidates {
             if context.site.is_continuous() {

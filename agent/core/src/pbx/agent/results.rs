@@ -148,11 +148,18 @@ impl Agent {
                     .handle_result(shared, document, &accepted, step, result);
             }
             TaskOwner::Operation => {
-                if let Work::Operation {
-                    step: Step::WaitApi,
-                    ..
-                } = running_task.work
-                {
+                let is_testing_k3s = self.operate.is_testing_k3s(shared);
+                if is_testing_k3s {
+                    self.election.restart_expiry_wait(shared.now.monotonic);
+                }
+                let waited_for_api = matches!(
+                    running_task.work,
+                    Work::Operation {
+                        step: Step::WaitApi,
+                        ..
+                    }
+                );
+                if is_testing_k3s || waited_for_api {
                     self.converge.handle_api_recovery(shared);
                 }
                 self.operate.handle_result(shared, result);

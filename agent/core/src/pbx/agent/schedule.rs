@@ -119,8 +119,9 @@ impl Agent {
         Some(Action::Open(ticket, values))
     }
 
+    /// The document waits while it is unknown which datastore k3s will keep.
     fn start_document_task(&mut self) -> Option<Action<Self>> {
-        if self.slots.host.is_some() {
+        if self.slots.host.is_some() || self.operate.is_testing_k3s(&self.shared) {
             return None;
         }
         let (accepted, step, task) = self.converge.task(&self.shared)?;
@@ -229,7 +230,8 @@ impl Agent {
             Some(enroll) => enroll.wake(),
             None => Wake::first_of([
                 self.update.wake(&self.shared),
-                self.converge.wake(&self.shared),
+                (self.converge.wake(&self.shared))
+                    .filter(|_| !self.operate.is_testing_k3s(&self.shared)),
                 self.operate.wake(&self.shared),
             ]),
         }

@@ -47,7 +47,7 @@ impl From<String> for StepFailure {
 }
 
 /// The error for an output that does not belong to the task.
-pub(super) fn unexpected_output(output: &TaskOutput) -> StepFailure {
+pub(in crate::pbx) fn unexpected_output(output: &TaskOutput) -> StepFailure {
     format!("unexpected task result: {}", output.name()).into()
 }
 

@@ -17,7 +17,7 @@ mod access;
 mod bucket;
 pub(super) mod common;
 mod diagnose;
-mod restore;
+pub(super) mod restore;
 mod servers;
 mod snapshot;
 pub(super) mod upgrade;

@@ -20,9 +20,6 @@ pub(super) fn next_action(
     data: &StepData,
     limits: &Limits,
 ) -> Option<StepAction> {
-    let StepData::ClusterRestore { revoked, .. } = data else {
-        return None;
-    };
     let ClusterRestoreParams {
         snapshot,
         source,
@@ -45,15 +42,25 @@ pub(super) fn next_action(
         Step::StartK3s => Task::StartK3s,
         Step::WaitApi => Task::WaitApi,
         // Delete restored accounts first, because their revoked tokens work until then.
-        Step::ForgetStaleNodes => match revoked {
-            None if durable.revocations.is_some() => Task::ListAccounts,
-            Some(RestoredAccounts::Found(accounts)) => Task::DeleteAccounts(accounts.clone()),
-            None | Some(RestoredAccounts::Deleted(_)) => Task::ForgetStaleNodes {
+        Step::ForgetStaleNodes => {
+            revocation_task(durable, data).unwrap_or(Task::ForgetStaleNodes {
                 grace_ms: limits.restore_grace_ms,
-            },
-        },
+            })
+        }
         _ => return None,
     }))
+}
+
+/// The next task towards deleting the revoked accounts that the snapshot brought back.
+pub(in crate::pbx) fn revocation_task(durable: &Durable, data: &StepData) -> Option<Task> {
+    let StepData::ClusterRestore { revoked, .. } = data else {
+        return None;
+    };
+    match revoked {
+        None if durable.revocations.is_some() => Some(Task::ListAccounts),
+        Some(RestoredAccounts::Found(accounts)) => Some(Task::DeleteAccounts(accounts.clone())),
+        None | Some(RestoredAccounts::Deleted(_)) => None,
+    }
 }
 
 pub(super) fn handle_output(
@@ -71,22 +78,26 @@ pub(super) fn handle_output(
     };
     match (step, revoked, output) {
         (
-            Step::StopK3s | Step::ResetRestore | Step::StartK3s | Step::WaitApi,
-            _,
-            TaskOutput::Plain,
-        ) => Ok(Progress::Complete),
-        (Step::ForgetStaleNodes, revoked @ None, TaskOutput::Accounts(accounts)) => {
+            Step::WaitApi | Step::ForgetStaleNodes,
+            revoked @ None,
+            TaskOutput::Accounts(accounts),
+        ) => {
             *revoked = Some(RestoredAccounts::Found(access::still_revoked(
                 durable, accounts,
             )));
             Ok(Progress::Continue)
         }
-        (Step::ForgetStaleNodes, Some(revoked), TaskOutput::Plain) => {
+        (_, Some(revoked @ RestoredAccounts::Found(_)), TaskOutput::Plain) => {
             if let RestoredAccounts::Found(accounts) = revoked {
                 *revoked = RestoredAccounts::Deleted(std::mem::take(accounts));
             }
             Ok(Progress::Continue)
         }
+        (
+            Step::StopK3s | Step::ResetRestore | Step::StartK3s | Step::WaitApi,
+            _,
+            TaskOutput::Plain,
+        ) => Ok(Progress::Complete),
         (Step::ForgetStaleNodes, _, TaskOutput::NodesForgotten(nodes)) => {
             *forgotten_nodes = Some(nodes);
             Ok(Progress::Complete)

@@ -1,15 +1,16 @@
-//! Cluster health before and after an upgrade (OP-5, OP-6).
+//! Cluster health around an upgrade, a restore or a rejoin (OP-5, OP-6, OP-13).
 
+use agent_core::internal::pbx::KubeletStatus;
 use agent_core::pbx::boot::{BootId, Rollout};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::ResourceExt as _;
 use kube::core::{Selector, SelectorExt as _};
 use protocol::id::NodeName;
 
 use super::nodes::is_ready;
-use super::{Cluster, KUBE_SYSTEM, Result, with_probe_timeout};
+use super::{Cluster, KUBE_SYSTEM, NAMESPACE, Result, uid, with_probe_timeout};
 
 /// The parts of a Node's status that an upgrade checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +32,25 @@ impl Cluster {
             boot_id: info.map(|it| BootId(it.boot_id.clone())),
             kubelet_version: info.map(|it| it.kubelet_version.clone()),
         })
+    }
+
+    pub(in crate::host) async fn kubelet_status(&self, node: &NodeName) -> Result<KubeletStatus> {
+        Ok(KubeletStatus {
+            heartbeat: (self.heartbeat(node).await?).map(|it| it.0.as_microsecond()),
+            is_ready: self.status_of(node).await?.is_ready,
+        })
+    }
+
+    /// Deletes the unused `default` ServiceAccount of the agents' namespace, and returns whether it existed. A controller recreates
+    /// it, and no controller acts before all have started. The controller manager's Lease would show only that it was elected.
+    pub(in crate::host) async fn challenge_controllers(&self) -> Result<bool> {
+        let accounts = self.namespaced::<ServiceAccount>(NAMESPACE).await?;
+        match self.find(&accounts, "default").await? {
+            Some(account) => {
+                (self.delete(&accounts, "default", &uid(&account)).await).map(|()| true)
+            }
+            None => self.ensure_namespace().await.map(|()| false),
+        }
     }
 
     pub(in crate::host) async fn has_healthy_etcd(&self) -> bool {

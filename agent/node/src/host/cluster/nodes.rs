@@ -151,7 +151,7 @@ impl Cluster {
         Ok(deleted)
     }
 
-    async fn heartbeat(&self, node: &NodeName) -> Result<Option<MicroTime>> {
+    pub(super) async fn heartbeat(&self, node: &NodeName) -> Result<Option<MicroTime>> {
         let lease = self
             .find::<Lease>(&self.namespaced("kube-node-lease").await?, node.as_str())
             .await?;

@@ -21,6 +21,7 @@ pub(super) struct Database {
     file: File,
     page_bytes: u64,
     root: u64,
+    last_pages_first: bool,
 }
 
 impl Database {
@@ -44,7 +45,16 @@ impl Database {
             file,
             page_bytes: page_bytes.into(),
             root,
+            last_pages_first: false,
         })
+    }
+
+    /// Reverses the order in which pages are visited, but not that of the keys in a page.
+    pub(super) fn last_pages_first(self) -> Self {
+        Self {
+            last_pages_first: true,
+            ..self
+        }
     }
 
     /// Visits the keys and values of a top-level bucket, in the order of the keys.
@@ -79,7 +89,11 @@ impl Database {
             unread -= size;
             let mut page = vec![0; size as usize];
             self.file.read_exact_at(&mut page, offset)?;
-            pending.extend(visit_page(&page, visit)?.into_iter().rev());
+            let mut children = visit_page(&page, visit)?;
+            if !self.last_pages_first {
+                children.reverse();
+            }
+            pending.extend(children);
         }
         Ok(())
     }

@@ -41,7 +41,12 @@ fn check(content: &[u8], token: &str, own_key: Option<u8>) -> Result<bool, Strin
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, content).unwrap();
     let own = Keys::of_bootstrap(files(own_key).to_string().as_bytes()).unwrap();
-    required_encryption(file.path(), token, &own.unwrap_or_default()).map_err(|it| it.to_string())
+    let own = Restorer {
+        token: token.to_owned().into(),
+        keys: own.unwrap_or_default(),
+        ..Restorer::default()
+    };
+    required_encryption(file.path(), &own).map_err(|it| it.to_string())
 }
 
 // rule OP-3
@@ -53,6 +58,11 @@ fn token_that_was_rotated_away_is_rejected() {
     assert_eq!(check(&content, "K10ab::server:new", None), Ok(false));
     let error = check(&content, "old", None).unwrap_err();
     assert!(error.contains("another token"), "{error}");
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, content).unwrap();
+    let hash = current_token_hash(file.path()).unwrap();
+    assert_eq!(hash, Some(token_hash("new")));
 }
 
 // rule OP-3
@@ -74,7 +84,12 @@ fn encryption_follows_the_snapshot() {
         (None, vec![aescbc("key1", 1)], None, Ok(false)),
         // The key is only on the server that took the snapshot.
         (None, vec![first(1)], Some(1), Ok(true)),
-        (None, vec![first(1)], Some(2), Err("copy /var/lib/")),
+        (
+            None,
+            vec![first(1)],
+            Some(2),
+            Err("stop k3s, keep a copy of /var/lib/"),
+        ),
         (None, vec![secretbox(1)], Some(2), Err("default/db")),
         (Some(2), vec![first(1)], Some(1), Err("another snapshot")),
     ];

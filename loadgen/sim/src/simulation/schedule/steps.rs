@@ -68,6 +68,7 @@ impl Schedule {
         }
         builder.add_portal_faults();
         builder.add_work(FAULT_SECONDS, Work::Document);
+        builder.add_k3s_fault();
 
         let mut draft = fleet.clone();
         for pointer in ["/about", "/warm_up", "/referees", "/optional"] {
@@ -365,6 +366,16 @@ impl Builder {
         if self.may_stop_agents && self.rng.percent(50) {
             let at = self.rng.below(FAULT_SECONDS);
             self.add(at, json!({"revoke": {"share": self.share}}));
+        }
+    }
+
+    /// Lets some restores and rejoins break k3s. The later documents restart it, which shows a fault that was committed.
+    fn add_k3s_fault(&mut self) {
+        if self.has_node_faults && self.rng.percent(50) {
+            let fault = self.rng.pick(["exits_after_ready", "fails_at_next_start"]);
+            let rule =
+                json!({"name": "k3s-fails", "fault": {"k3s": fault}, "when": {"probability": 0.7}});
+            self.inject(0, FAULT_SECONDS, rule);
         }
     }
 

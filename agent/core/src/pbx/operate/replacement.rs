@@ -1,0 +1,119 @@
+//! The part of a restore or a rejoin in which the new datastore is verified, or the previous one is put back (OP-13, OP-14).
+
+use std::sync::Arc;
+
+use protocol::mutant;
+use protocol::pbx::operation::{Reason, Step};
+
+use super::{OperationRunner, Wait};
+use crate::machine::LogLine;
+use crate::pbx::durable::StepData;
+use crate::pbx::host_task::{Task, TaskOutput};
+use crate::pbx::shared::Shared;
+use crate::pbx::steps::common::{Progress, StepFailure};
+use crate::pbx::steps::restore;
+use crate::pbx::undo::Undo;
+use crate::pbx::verification::Verification;
+
+#[derive(Debug, Default)]
+pub(super) struct Replacement {
+    verification: Verification,
+    /// After a failure, the revoked accounts are left to the last step.
+    postpones_revocations: bool,
+    undo: Option<Undo>,
+}
+
+impl Replacement {
+    /// Revoked tokens work until their restored accounts are deleted, so that does not wait for the verification.
+    fn revocation_task(&self, shared: &Shared) -> Option<Task> {
+        let running = shared.journal.operation.as_deref()?;
+        restore::revocation_task(&shared.journal, &running.data)
+            .filter(|_| self.verification.has_seen_api() && !self.postpones_revocations)
+    }
+}
+
+impl OperationRunner {
+    /// The current step, if a failure in it is undone.
+    fn reversible_step(&self, shared: &Shared) -> Option<Step> {
+        let running = shared.journal.operation.as_deref()?;
+        let replaces_datastore = matches!(
+            running.data,
+            StepData::ClusterRestore { .. } | StepData::ServerRejoin
+        );
+        let is_committed = running.step == Step::ForgetStaleNodes;
+        (replaces_datastore && !is_committed && !self.has_released_host).then_some(running.step)
+    }
+
+    fn undo(&self) -> Option<&Undo> {
+        self.step_state.as_ref()?.replacement.undo.as_ref()
+    }
+
+    /// Whether a verification or an undo is in progress.
+    pub(in crate::pbx) fn is_testing_k3s(&self, shared: &Shared) -> bool {
+        (self.reversible_step(shared))
+            .is_some_and(|step| step == Step::WaitApi || self.undo().is_some())
+    }
+
+    /// The next task of the verification or the undo. Only the deletion of accounts depends on stored results, so a full disk
+    /// does not hold up the others.
+    pub(super) fn replacement_task(&self, shared: &Shared) -> Option<Task> {
+        if !self.is_testing_k3s(shared) {
+            return None;
+        }
+        let Some(state) = &self.step_state else {
+            return Some(Verification::default().task());
+        };
+        let replacement = &state.replacement;
+        match (&replacement.undo, replacement.revocation_task(shared)) {
+            (Some(undo), _) => Some(undo.task()),
+            (None, Some(task)) => shared.journal.is_settled().then_some(task),
+            (None, None) => Some(replacement.verification.task()),
+        }
+    }
+
+    pub(super) fn record_replacement_result(
+        &mut self,
+        shared: &mut Shared,
+        result: Result<TaskOutput, String>,
+    ) -> Result<Progress, StepFailure> {
+        let (now, limits) = (shared.now.monotonic, Arc::clone(&shared.facts.limits));
+        let replacement = &mut self.step_state().replacement;
+        if let Some(undo) = &mut replacement.undo {
+            return undo.record(result, now, &limits);
+        }
+        if replacement.revocation_task(shared).is_none() {
+            let progress = replacement.verification.record(result, now, &limits)?;
+            let revocation = replacement.revocation_task(shared);
+            return Ok(revocation.map_or(progress, |_| Progress::Continue));
+        }
+        let time = shared.time();
+        let recorded = result.map(|output| self.record_output(shared, output, time));
+        self.step_state().replacement.postpones_revocations = !matches!(recorded, Ok(Ok(_)));
+        Ok(Progress::Continue)
+    }
+
+    /// Begins the undo if the operation needs one and has not had it. Otherwise fails the operation.
+    pub(super) fn fail_after_undo(
+        &mut self,
+        shared: &mut Shared,
+        message: String,
+        reason: Option<Reason>,
+        log: Vec<LogLine>,
+    ) {
+        let needs_undo = self.reversible_step(shared).is_some() && self.undo().is_none();
+        if !needs_undo || mutant!("skips-the-undo") {
+            return self.fail(shared, message, reason, log);
+        }
+        let state = self.step_state();
+        state.replacement.undo = Some(Undo::new(message, reason));
+        (state.log, state.wait) = (log, Wait::Nothing);
+    }
+
+    /// Call it directly after [`Self::boot`].
+    pub(in crate::pbx) fn use_released_tasks(&mut self, shared: &mut Shared) {
+        if let Some(StepFailure { message, reason }) = self.undo().map(Undo::cause) {
+            self.fail(shared, message, reason, Vec::new());
+        }
+        self.has_released_host = true;
+    }
+}

@@ -1,0 +1,222 @@
+//! The state of k3s before a restore or a rejoin. It is stored before k3s stops, and kept until the operation is committed or has
+//! ended (OP-14).
+
+use std::{fs, io};
+
+use agent_core::internal::pbx::Reversal;
+use agent_core::pbx::k3s::token_hash;
+use agent_drive::crash_point;
+use agent_drive::files::{Durability, replace};
+use protocol::id::OperationId;
+use protocol::pbx::sync::UnitState;
+use serde::{Deserialize, Serialize};
+
+use super::datastore::DataId;
+use super::join::JoinPlan;
+use super::k3s::ConfigFiles;
+use super::{Node, TaskError, file_error, k3s, retention};
+
+const RECORD: &str = "checkpoint.json";
+/// The record of earlier agent versions, which has the first five fields. They would misread a checkpoint under this name.
+const EARLIER_RECORD: &str = "stop.json";
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Checkpoint {
+    pub(super) operation: OperationId,
+    /// A k3s that the operator stopped must stay stopped: it may belong to a cluster that a restore has replaced.
+    pub(super) was_running: bool,
+    pub(super) data: DataId,
+    pub(super) join: Option<JoinPlan>,
+    /// Whether the removal of the server's etcd member was requested.
+    pub(super) left_etcd: bool,
+    #[serde(default)]
+    pub(super) was_ready: bool,
+    /// The invocation of k3s at the time.
+    pub(super) invocation: Option<String>,
+    /// The URLs of the cluster that the server rejoins, beginning with the operation's.
+    #[serde(default)]
+    pub(super) servers: Vec<String>,
+    pub(super) undo: Option<UndoProgress>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct UndoProgress {
+    pub(super) cause: String,
+    /// Set before any file changes, because the decision depends on them.
+    pub(super) plan: Option<UndoPlan>,
+    /// The files are back, and only the start of k3s remains.
+    pub(super) is_reverted: bool,
+    pub(super) is_complete: bool,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct UndoPlan {
+    pub(super) reversal: Reversal,
+    /// Whether k3s has kept running since the checkpoint, so that there is nothing to revert.
+    pub(super) is_untouched: bool,
+    /// The server through which k3s joins its cluster again.
+    pub(super) server: Option<String>,
+    /// Whether the previous datastore must still make way for that.
+    pub(super) clears_datastore: bool,
+    pub(super) remarks: Vec<String>,
+}
+
+impl Node<'_> {
+    /// Records the current state, unless the operation has done so already.
+    pub(super) async fn checkpoint(
+        &self,
+        operation: &OperationId,
+    ) -> Result<Checkpoint, TaskError> {
+        let (data, k3s) = (self.0.datastore.id(), &self.0.k3s);
+        let is_undone = |it: &Checkpoint| it.undo.as_ref().is_some_and(|it| it.is_complete);
+        let checkpoint = match self.stored_checkpoint()? {
+            Some(own) if own.operation == *operation => return Ok(own),
+            // An earlier operation has not been undone yet, so its state is the one to return to.
+            Some(earlier) if earlier.data == data && !is_undone(&earlier) => {
+                k3s.save_config(operation, &k3s.config_before(&earlier.operation)?)?;
+                Checkpoint {
+                    operation: operation.clone(),
+                    was_running: earlier.was_running || self.is_k3s_running().await?,
+                    join: None,
+                    undo: None,
+                    ..earlier
+                }
+            }
+            _ => {
+                let was_ready = self.is_k3s_ready().await;
+                k3s.save_config(operation, &self.working_config(was_ready).await?)?;
+                Checkpoint {
+                    operation: operation.clone(),
+                    was_running: self.is_k3s_running().await?,
+                    data,
+                    join: None,
+                    left_etcd: false,
+                    was_ready,
+                    invocation: self.k3s_invocation().await?,
+                    servers: Vec::new(),
+                    undo: None,
+                }
+            }
+        };
+        self.store_checkpoint(&checkpoint)?;
+        Ok(checkpoint)
+    }
+
+    /// The configuration that belongs to the current datastore.
+    async fn working_config(&self, is_ready: bool) -> Result<ConfigFiles, TaskError> {
+        let (k3s, current) = (&self.0.k3s, self.0.k3s.config_files()?);
+        let Some(invocation) = self.k3s_invocation().await?.filter(|_| is_ready) else {
+            return Ok(current);
+        };
+        self.note_running_config().await?;
+        let Some(running) = k3s.running_config(&invocation) else {
+            return Ok(current);
+        };
+        let hash =
+            |files: &ConfigFiles| Some(token_hash(&k3s.token_in(&files.settings(), "token")?));
+        // After a rotation, k3s runs with a token that no longer opens its datastore.
+        let is_rotated = hash(&running) != hash(&current)
+            && self.0.datastore.token_hash().await == hash(&current);
+        Ok(if is_rotated { current } else { running })
+    }
+
+    /// Notes the configuration of a k3s whose API is ready, unless an operation is testing it.
+    pub(super) async fn note_running_config(&self) -> Result<(), TaskError> {
+        let (k3s, units) = (&self.0.k3s, &self.0.units);
+        if let Some(invocation) = self.k3s_invocation().await?
+            && k3s.running_config(&invocation).is_none()
+            && (self.stored_checkpoint()?).is_none_or(|it| it.undo.is_some_and(|it| it.is_complete))
+        {
+            k3s.note_running_config(&invocation, units.started_at(k3s::UNIT).await?)?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn stop_k3s(&self) -> Result<(), TaskError> {
+        self.0.units.stop(k3s::UNIT).await?;
+        crash_point!("k3s.stopped");
+        Ok(())
+    }
+
+    pub(super) async fn is_k3s_running(&self) -> Result<bool, TaskError> {
+        let state = self.0.units.state(k3s::UNIT).await?;
+        Ok(!matches!(state, UnitState::Inactive | UnitState::Failed))
+    }
+
+    pub(super) async fn is_k3s_ready(&self) -> bool {
+        matches!(self.is_k3s_running().await, Ok(true)) && self.0.cluster.version().await.is_ok()
+    }
+
+    /// The cause of the operation's failure, if its undo has begun.
+    pub(super) fn failure_of(&self, operation: &OperationId) -> Result<Option<String>, TaskError> {
+        let checkpoint = self.stored_checkpoint()?;
+        let checkpoint = checkpoint.filter(|it| it.operation == *operation);
+        Ok(checkpoint.and_then(|it| it.undo).map(|it| it.cause))
+    }
+
+    /// An operation that is resumed during its undo must not go on.
+    pub(super) fn ensure_not_failed(&self, operation: &OperationId) -> Result<(), TaskError> {
+        self.failure_of(operation)?
+            .map_or(Ok(()), |cause| Err(TaskError(cause)))
+    }
+
+    /// Makes the operation's changes final.
+    pub(super) fn commit_datastore(&self) -> Result<(), TaskError> {
+        self.remove_record(RECORD)?;
+        crash_point!("datastore.committed");
+        retention::prune_datastores(&self.0.root);
+        Ok(())
+    }
+
+    pub(super) fn forget_checkpoint(&self) -> Result<(), TaskError> {
+        self.remove_record(RECORD)
+    }
+
+    fn remove_record(&self, name: &str) -> Result<(), TaskError> {
+        let directory = self.0.state_dir.path();
+        let path = directory.join(name);
+        match fs::remove_file(&path).and_then(|()| fs::File::open(directory)?.sync_all()) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(&path, &error)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn stored_checkpoint(&self) -> Result<Option<Checkpoint>, TaskError> {
+        if let Some(earlier) = self.read_record(EARLIER_RECORD)? {
+            let k3s = &self.0.k3s;
+            k3s.save_config(&earlier.operation, &k3s.config_in_backups()?)?;
+            self.store_checkpoint(&earlier)?;
+            self.remove_record(EARLIER_RECORD)?;
+        }
+        self.read_record(RECORD)
+    }
+
+    fn read_record(&self, name: &str) -> Result<Option<Checkpoint>, TaskError> {
+        let path = self.0.state_dir.path().join(name);
+        match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(file_error(&path, &error)),
+            // A damaged record must not block a restore. Without it, nothing is undone.
+            Ok(text) => Ok(serde_json::from_slice(&text).ok()),
+        }
+    }
+
+    pub(super) fn store_checkpoint(&self, checkpoint: &Checkpoint) -> Result<(), TaskError> {
+        let (path, text) = (
+            self.0.state_dir.path().join(RECORD),
+            serde_json::to_vec(checkpoint)?,
+        );
+        let store = || replace(&path, 0o600, &text, Durability::PowerLoss);
+        // A full disk is a likely cause of the failure that is being undone.
+        match store() {
+            Err(error)
+                if error.kind() == io::ErrorKind::StorageFull
+                    && self.0.state_dir.release_space() =>
+            {
+                store()
+            }
+            stored => stored,
+        }
+        .map_err(|error| file_error(&path, &error))
+    }
+}
