@@ -2,7 +2,7 @@
 
 use console::Usage;
 use console::output::print_line;
-use console::read::scenario_internal;
+use console::read::load_scenario;
 use record::Exit;
 use scenario::PortalKind;
 
@@ -10,7 +10,7 @@ use crate::cli::CheckOptions;
 use crate::text::pluralize;
 
 pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
-    match scenario_internal(&options.scenario) {
+    match load_scenario(&options.scenario) {
         Ok(scenario) => {
             if options.json {
                 print_line("[]");

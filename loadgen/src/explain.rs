@@ -6,7 +6,7 @@
 
 use console::Usage;
 use console::output::print_line;
-use console::read::scenario_internal;
+use console::read::load_scenario;
 use fleet::forecast::Forecast;
 use fleet::preflight::{Requirements, ResourcePlan, Split, available_resources, fit_scenario};
 use record::evaluation::{Quantity, grouped};
@@ -19,7 +19,7 @@ use crate::cli::CheckOptions;
 use crate::text::pluralize;
 
 pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
-    let scenario = match scenario_internal(&options.scenario) {
+    let scenario = match load_scenario(&options.scenario) {
         Ok(scenario) => scenario,
         Err(error) if options.json => {
             print_line(&error.to_json(&options.scenario.scenario).to_string());
@@ -27,7 +27,7 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
         }
         Err(error) => return Err(error.into()),
     };
-    let forecast = Forecast::of_internal(&scenario);
+    let forecast = Forecast::for_scenario(&scenario);
     let need = Requirements {
         agents: forecast.agents,
         clusters: forecast.clusters,

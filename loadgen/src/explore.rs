@@ -12,7 +12,7 @@ use clap::Args;
 use console::Usage;
 use console::options::{ScenarioOptions, yes_or_no};
 use console::output::{self, one_line, print_diagnostic, print_line};
-use console::read::scenario_with_source_internal;
+use console::read::load_scenario_with_source;
 use console::run::{
     RESULTS, check_result_directory, create_listener, create_result_directory, decision_json,
     not_started, print_verdict,
@@ -107,13 +107,13 @@ struct Found {
 }
 
 pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
-    let (mut scenario, source) = scenario_with_source_internal(&ScenarioOptions {
+    let (mut scenario, source) = load_scenario_with_source(&ScenarioOptions {
         scenario: options.scenario,
         agents: None,
         duration: None,
         seed: options.seed,
     })?;
-    let mut fleet = Draft::new_internal(&scenario, &source).map_err(|it| Usage(it.to_string()))?;
+    let mut fleet = Draft::from_source(&scenario, &source).map_err(|it| Usage(it.to_string()))?;
     // The scenario's own steps and expectations might not be valid for a smaller fleet.
     fleet.remove("/timeline");
     // The warm-up may be relative to a step.
@@ -127,13 +127,13 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
     let source = fleet.to_string();
     scenario = Scenario::parse_with(&scenario.name, &source, overrides)
         .map_err(|errors| Usage(errors.to_string()))?;
-    let fleet = Draft::new_internal(&scenario, &source).map_err(|it| Usage(it.to_string()))?;
+    let fleet = Draft::from_source(&scenario, &source).map_err(|it| Usage(it.to_string()))?;
     let last = scenario.seed.saturating_add(options.runs - 1);
     let seeds = scenario.seed..=last.min(i64::MAX as u64);
     let (name, agents) = (scenario.name.clone(), pluralize(scenario.agents(), "agent"));
     let search = move |explorer: &Explorer| {
         let search = explorer
-            .search_internal(&scenario, &fleet, seeds, options.keep_going)
+            .search_schedules(&scenario, &fleet, seeds, options.keep_going)
             .map_err(|it| it.to_string())?;
         Ok(Found {
             counts: (search.schedules, search.failed),
@@ -157,9 +157,9 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
 }
 
 pub(crate) fn shrink(options: &ShrinkOptions) -> Result<Exit, Usage> {
-    let (scenario, source) = scenario_with_source_internal(&options.scenario)?;
+    let (scenario, source) = load_scenario_with_source(&options.scenario)?;
     let (draft, seed) = (
-        Draft::new_internal(&scenario, &source).map_err(|it| Usage(it.to_string()))?,
+        Draft::from_source(&scenario, &source).map_err(|it| Usage(it.to_string()))?,
         scenario.seed,
     );
     let run = move |explorer: &Explorer| {
@@ -328,12 +328,7 @@ fn print_finding(report: &Value, original: &Case, case: &Case) {
     ));
     let (from, to) = (size(&original.draft), size(&case.draft));
     print_line(&format!("  shrunk from {from} to {to}"));
-    for step in case
-        .draft
-        .parse_internal()
-        .iter()
-        .flat_map(|it| &it.timeline)
-    {
+    for step in case.draft.to_scenario().iter().flat_map(|it| &it.timeline) {
         print_line(&format!(
             "    at {}: {}",
             Micros::from(step.at),

@@ -35,9 +35,9 @@ enum Format {
 pub(crate) fn report(options: &Options) -> Result<Exit, Usage> {
     let result = crate::result_file::read(&options.result)?;
     let text = match options.format {
-        Format::Html => console::reports::html_internal(&result, &result.details),
+        Format::Html => console::reports::html_with_details(&result, &result.details),
         Format::Junit => report::junit::of_run(&result),
-        Format::Markdown => report::markdown_internal(&result, &result.details),
+        Format::Markdown => report::markdown_with_details(&result, &result.details),
         Format::Csv => report::csv(&result),
     };
     console::output::print_bytes(text.as_bytes());

@@ -42,7 +42,7 @@ impl FaultTracker {
         if self.timeline.replace(Arc::clone(timeline)).as_ref() == Some(timeline) {
             return None;
         }
-        let periods = outlook::fault_periods_internal(&self.scenario, timeline);
+        let periods = outlook::expected_fault_periods(&self.scenario, timeline);
         Some(self.describe(periods, timeline))
     }
 
@@ -66,7 +66,7 @@ impl FaultTracker {
         let profile = scenario
             .portal
             .profile
-            .rules_internal(scenario.portal.chance);
+            .initial_rules(scenario.portal.chance);
         let describe = |period: FaultPeriod| {
             let name = period.name;
             let earlier = (name.clone(), Micros::ZERO)..=(name.clone(), period.window.from);
@@ -103,7 +103,7 @@ impl FaultTracker {
 
     fn selected_agents(&mut self, injection: &Injection) -> Option<u64> {
         let cached = self.agents.entry(injection.written["when"].to_string());
-        *cached.or_insert_with(|| outlook::selected_agents_internal(&self.scenario, injection))
+        *cached.or_insert_with(|| outlook::count_selected_agents(&self.scenario, injection))
     }
 }
 

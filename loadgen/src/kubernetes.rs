@@ -16,7 +16,7 @@ use console::run::{
 };
 use fleet::capacity::Plan;
 use fleet::credentials::TokenCommand;
-use fleet::distributed::{Goal, assign_internal, run_id};
+use fleet::distributed::{Goal, assign_shards, run_id};
 use fleet::run::{Interrupt, NotStarted};
 use fleet::worker::Program;
 use fleet_kubernetes::internal::{Outcome, manifests};
@@ -52,12 +52,11 @@ pub(crate) fn command(options: Options, program: Program) -> Result<Exit, Usage>
 }
 
 fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Usage> {
-    let (mut scenario, source) =
-        console::read::scenario_with_source_internal(&options.run.scenario)?;
+    let (mut scenario, source) = console::read::load_scenario_with_source(&options.run.scenario)?;
     if let Goal::Capacity(settings) = goal {
         let lines;
         (_, scenario, lines) =
-            Plan::new_internal(scenario, settings).map_err(|it| Usage(it.to_string()))?;
+            Plan::for_scenario(scenario, settings).map_err(|it| Usage(it.to_string()))?;
         lines.iter().for_each(|line| print_diagnostic(line));
     }
     let limits = options.job.limits();
@@ -93,7 +92,7 @@ fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Us
     let is_external = fleet.portal.is_some();
     let assign_shards = {
         let scenario = scenario.clone();
-        move || assign_internal(&scenario, &source, &fleet, &external, shards)
+        move || assign_shards(&scenario, &source, &fleet, &external, shards)
     };
     let Some((assigned, (mut signals, runtime))) = prepare(listener, &token_command, assign_shards)
     else {
@@ -154,7 +153,7 @@ fn collect(options: CollectOptions) -> Exit {
         runtime.block_on(async {
             let cluster = Cluster::connect(options.cluster.context, options.cluster.namespace).await?;
             tokio::select! {
-                outcome = cluster.follow_internal(&options.name, watch::channel(Interrupt::No).1, log) => outcome,
+                outcome = cluster.follow_run(&options.name, watch::channel(Interrupt::No).1, log) => outcome,
                 _ = signals.next() => {
                     is_interrupted = true;
                     Ok(Outcome::default())

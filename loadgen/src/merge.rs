@@ -49,12 +49,12 @@ pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
     };
     let shards = options.results.iter().map(read).collect::<Result<_, _>>()?;
     let (result, decision) =
-        fleet::distributed::merge_internal(shards).map_err(|it| Usage(it.to_string()))?;
+        fleet::distributed::merge_shards(shards).map_err(|it| Usage(it.to_string()))?;
     Ok(
         match create_result_directory(options.out, &directory_name(&result.run.scenario)) {
             Ok(out) => conclude(
                 &result,
-                Some(SavedResult::write_internal(&result, &out)),
+                Some(SavedResult::save(&result, &out)),
                 decision,
                 options.json,
             ),

@@ -94,7 +94,7 @@ pub(crate) fn spawn_live(
     let live = LiveSource {
         snapshots: run.snapshots(),
         details: run.dashboard(),
-        faults: FaultTracker::new(run.scenario_internal()),
+        faults: FaultTracker::new(run.running_scenario()),
         controls: run.dashboard_requests(),
         interrupt: run.interrupt(),
         out: out.to_owned(),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use console::Usage;
 use console::output::{self, one_line, print_diagnostic, print_line};
-use console::read::scenario_internal;
+use console::read::load_scenario;
 use console::run::{
     Interrupts, RESULTS, SavedResult, check_result_directory, create_listener,
     create_result_directory, decision_json, not_started, print_notes, print_steps, print_verdict,
@@ -23,7 +23,7 @@ use console::run::{
 use fleet::internal::SimulationOutcome;
 use fleet::run::NotStarted;
 use fleet::usage::runtime_threads;
-use fleet::virtual_time::{Options, Processors, Progress, Trace, Wire, simulate_internal};
+use fleet::virtual_time::{Options, Processors, Progress, Trace, Wire, simulate_scenario};
 use record::evaluation::grouped;
 use record::internal::RunResult;
 use record::{Decision, Exit, Findings, Micros, decide};
@@ -45,7 +45,7 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
     if let Some(mutant) = options.mutant.clone() {
         protocol::mutant::choose(mutant);
     }
-    let scenario = scenario_internal(&options.scenario)?;
+    let scenario = load_scenario(&options.scenario)?;
     if let Some(trace) = &options.trace
         && is_same_file(trace, Path::new(&options.scenario.scenario))
     {
@@ -119,7 +119,7 @@ fn run_single(
     runtime: &Runtime,
 ) -> Result<Exit, Usage> {
     let history = options.history.as_deref().map(|agent| {
-        Trace::history_internal(&scenario, agent, LineWriter::new(Stdout))
+        Trace::for_node(&scenario, agent, LineWriter::new(Stdout))
             .map_err(|error| Usage(format!("--history: {error}")))
     });
     let history = history.transpose()?;
@@ -141,7 +141,7 @@ fn run_single(
     let progress = Progress::default();
     let run_progress = progress.clone();
     let mut running =
-        runtime.spawn_blocking(move || simulate_internal(&scenario, &fleet_options, &run_progress));
+        runtime.spawn_blocking(move || simulate_scenario(&scenario, &fleet_options, &run_progress));
     let joined = runtime.block_on(async {
         let mut ticks = progress_ticker();
         loop {
@@ -172,7 +172,7 @@ fn run_single(
         _ => decision,
     };
     print_steps(&result.timeline, &mut BTreeSet::new());
-    let stored = Some(SavedResult::write_internal(&result, &out));
+    let stored = Some(SavedResult::save(&result, &out));
     if !options.json {
         return Ok(report(&result, stored, decision));
     }
@@ -315,7 +315,7 @@ fn run_worker(
         scenario.seed = seed;
         scenario.overrides.seed = Some(seed);
         // A panic is a finding for this seed and must not stop the sweep.
-        let run = AssertUnwindSafe(|| simulate_internal(&scenario, options, &Progress::default()));
+        let run = AssertUnwindSafe(|| simulate_scenario(&scenario, options, &Progress::default()));
         let outcome = match catch_unwind(run) {
             Ok(Ok(simulated)) => Ok(Box::new(simulated)),
             Ok(Err(NotStarted::Usage(reason) | NotStarted::Preflight(reason))) => {
@@ -429,7 +429,7 @@ impl Sweep<'_> {
     fn store_result(&mut self, seed: u64, result: &RunResult) -> Option<PathBuf> {
         self.has_result = true;
         let out = create_result_directory(self.options.out.clone(), &self.name);
-        match out.and_then(|out| SavedResult::write_internal(result, &out).file()) {
+        match out.and_then(|out| SavedResult::save(result, &out).file()) {
             Ok(file) => {
                 print_diagnostic(&format!("result of seed {seed}: {}", file.display()));
                 Some(file)

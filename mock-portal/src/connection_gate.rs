@@ -69,7 +69,7 @@ impl ConnectionGate {
     pub fn tls(&self, certificate: &Certificate) -> TlsFaults {
         let (portal, clock) = (Arc::clone(&self.portal), self.clock);
         TlsFaults::new(certificate, move |peer| {
-            match portal.select_connection_fault_internal(peer, clock.now())? {
+            match portal.connection_fault(peer, clock.now())? {
                 Fault::Tls(fault) => Some(fault),
                 _ => None,
             }

@@ -2,7 +2,18 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
-pub mod check_in;
-pub mod kubernetes;
-pub mod node_services;
-pub mod tap;
+pub mod check_in {
+    pub use crate::journal::check_in::*;
+}
+
+pub mod kubernetes {
+    pub use crate::kubernetes::*;
+}
+
+pub mod node_services {
+    pub use crate::node_services::*;
+}
+
+pub mod tap {
+    pub use crate::tap::*;
+}

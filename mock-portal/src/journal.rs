@@ -13,6 +13,7 @@
 //! - [`wait`]: waits for a matching request.
 //! - [`export`]: exports the journal without secrets.
 
+pub(crate) mod check_in;
 pub mod export;
 pub mod flag;
 pub(crate) mod flight;

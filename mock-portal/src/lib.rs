@@ -30,7 +30,9 @@ mod deprecated;
 pub mod internal;
 pub mod journal;
 pub mod keys;
+mod kubernetes;
 pub mod latency;
+mod node_services;
 pub mod openapi;
 mod proxy;
 mod reset_gate;
@@ -38,6 +40,7 @@ pub mod serve;
 pub mod server;
 pub mod store;
 pub mod strictness;
+mod tap;
 pub mod tls;
 pub mod wire;
 

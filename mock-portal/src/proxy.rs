@@ -126,7 +126,7 @@ impl ProxiedConnection {
         };
         let mut relayed = relay.begin(request, clock.now());
         flight.record_faults(relayed.names());
-        let has_faults = relayed.faults_internal().next().is_some();
+        let has_faults = relayed.applied_faults().next().is_some();
         let started_at = Instant::now();
         let delay = async {
             while let Some(wait) = relayed.next_wait(started_at.elapsed(), clock.now()) {
@@ -188,7 +188,7 @@ impl ProxiedConnection {
         }
         let script = relayed.finish(&mut encoded, clock.now());
         outcome.status = encoded.status;
-        outcome.lost = relayed.faults_internal().any(|fault| fault.cut().is_some());
+        outcome.lost = relayed.applied_faults().any(|fault| fault.cut().is_some());
         outcome.faults = has_faults.then(|| relayed.names().map(str::to_owned).collect());
         flight.flag(&mut outcome, &body, dialect);
         flight.finish(outcome);

@@ -27,12 +27,12 @@ use crate::agent_api::{AgentApi, CheckIns, Peer, Profile, Wiring};
 use crate::clock::Clock;
 use crate::connection_gate::ConnectionGate;
 use crate::control_api::{self, ControlApi, LabToken};
-use crate::internal::tap::Tap;
 use crate::journal::{Capacity, Journal};
 use crate::latency::Latencies;
 use crate::proxy::Proxy;
 use crate::serve::{self, BindError, ConnectionFaults, Connections, ListenerConfig, Phase};
 use crate::store::{self, Data, DataError, PersistError, Store};
+use crate::tap::Tap;
 use crate::tls::{Certificate, TlsError};
 use crate::wire::{ConnectionTimeouts, Progress};
 

@@ -10,6 +10,7 @@
 //! - [`reply`]: response parsing.
 
 pub mod reply;
+pub(crate) mod report;
 pub mod snapshot;
 
 use core::net::Ipv4Addr;

@@ -25,6 +25,7 @@ pub mod checkin;
 mod deprecated;
 pub mod dialect;
 pub mod endpoint;
+mod facade;
 pub mod hash;
 pub mod id;
 #[doc(hidden)]

@@ -8,6 +8,8 @@
 //! Unknown fields are ignored. An unknown label is an error, because its counts would be lost. This
 //! module converts to and from text and does no I/O.
 
+pub(crate) mod complete;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 

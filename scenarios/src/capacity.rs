@@ -18,9 +18,10 @@ use record::{Histogram, Micros, RunResult, invariant};
 pub use self::search::Search;
 pub use self::settling::Settling;
 use crate::evaluation::{interrupted, never_responded};
-use crate::internal::expect::{Evidence, Expectation, Expected, Headcount, Limit, Time};
-use crate::internal::scenario::{NoScalableExpectation, Scenario};
+use crate::expect::expectation::{Expectation, Expected};
+use crate::expect::{Evidence, Headcount, Limit, Time};
 use crate::invariants::InvariantSet;
+use crate::scenario::validated::{NoScalableExpectation, Scenario};
 use crate::share::Share;
 use crate::slowdown;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use crate::form::leaf::{duration_text, read_duration};
-use crate::internal::scenario::Scenario;
+use crate::scenario::validated::Scenario;
 use crate::validation::ValidationErrors;
 
 /// A scenario file without its comments and layout. `Display` renders it as TOML.
@@ -26,7 +26,7 @@ impl Draft {
     /// # Errors
     /// If `source` is not TOML.
     #[doc(hidden)]
-    pub fn new_internal(scenario: &Scenario, source: &str) -> Result<Self, toml::de::Error> {
+    pub fn from_source(scenario: &Scenario, source: &str) -> Result<Self, toml::de::Error> {
         let source = source.trim_start_matches('\u{feff}');
         let tree: Map<String, Value> = toml::from_str(source)?;
         let mut draft = Self(Value::Object(tree));
@@ -43,7 +43,7 @@ impl Draft {
     /// # Errors
     /// If it is not a valid scenario.
     #[doc(hidden)]
-    pub fn parse_internal(&self) -> Result<Scenario, ValidationErrors> {
+    pub fn to_scenario(&self) -> Result<Scenario, ValidationErrors> {
         Scenario::parse("generated scenario", &self.to_string())
     }
 
@@ -203,11 +203,11 @@ mod tests {
                 duration: None,
             };
             let scenario = Scenario::parse_with(shipped.name, shipped.text, overrides).unwrap();
-            let draft = Draft::new_internal(&scenario, shipped.text).unwrap();
+            let draft = Draft::from_source(&scenario, shipped.text).unwrap();
             let mut rendered = Scenario {
                 text: scenario.text.clone(),
                 overrides: scenario.overrides.clone(),
-                ..draft.parse_internal().unwrap()
+                ..draft.to_scenario().unwrap()
             };
             // An expectation records the fleet size in the file, which is now the overridden one.
             for (new, old) in rendered.expect.iter_mut().zip(&scenario.expect) {

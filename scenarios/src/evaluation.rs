@@ -12,11 +12,13 @@ use record::result::{InvariantReport, RunResult};
 use record::timeline::{StepStatus, Unavailable};
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 
-use crate::internal::expect::{Evidence, Expectation};
-use crate::internal::fault::{Audit, FaultRule};
-use crate::internal::scenario::Scenario;
-use crate::internal::timeline::Action;
+use crate::expect::Evidence;
+use crate::expect::expectation::Expectation;
+use crate::fault::Audit;
+use crate::fault::rule::FaultRule;
 use crate::invariants::{InvariantId, InvariantSet, PortalKind};
+use crate::scenario::validated::Scenario;
+use crate::timeline::entry::Action;
 use crate::{failures, slowdown};
 
 impl Scenario {

@@ -1,5 +1,40 @@
-//! Expectations: the pass criteria of a scenario.
+//! Expectations: the pass criteria of a scenario, and their evaluation.
+//!
+//! - `expectation`: the kinds of expectation.
+//! - `limit` and `time_range`: the limit of an expectation, and its optional `from` and `to`.
+//! - `parse` and `parse_limit`: reading and validating an expectation in a scenario file.
+//! - `describe`: its description in reports.
+//! - `evidence`: the metrics on which it is evaluated.
+//! - `evaluate`: the verdict on one expectation, during and after a run.
+//! - `budget`: whether a running test can still meet it.
+//! - `dependency`: which timeline steps an expectation relies on.
+//! - `measure`: the measured value, and the time and agents of a violation.
+//! - `significance`: whether a failure is significant in a small fleet.
+//!
+//! Evaluation is a pure function of the recorded metrics, and works on finished and running tests.
+//! An expectation without data is `no_data`, which prevents a pass unless it sets `allow_empty`.
+//! Shares, rates and durations cover the measurement window, which excludes the warm-up. Counts and
+//! fleet statistics cover the whole run, because they must agree with the request counters.
 
+mod budget;
+mod dependency;
+mod describe;
+mod evaluate;
+mod evidence;
+pub(crate) mod expectation;
+mod limit;
+mod measure;
+mod parse;
+mod parse_limit;
+mod repeated;
+mod significance;
+#[cfg(test)]
+mod tests;
+mod time_range;
+
+pub use self::evidence::Evidence;
+pub use self::expectation::Time;
+pub use self::limit::{Headcount, Limit, PeakLimit};
+pub use self::time_range::TimeRange;
 pub use crate::deprecated::expect::{Expectation, Expected};
 pub use crate::deprecated::in_expect::*;
-pub use crate::internal::expect::{Evidence, Headcount, Limit, PeakLimit, Time, TimeRange};

@@ -12,10 +12,10 @@ use record::result::Protocol;
 use record::timeline::Capability;
 use record::{Evaluation, Fleet, Micros, RunResult, Verdict};
 
-use crate::internal::expect::Expected;
-use crate::internal::fault::FaultRule;
-use crate::internal::scenario::Scenario;
-use crate::internal::timeline::Action;
+use crate::expect::expectation::Expected;
+use crate::fault::rule::FaultRule;
+use crate::scenario::validated::Scenario;
+use crate::timeline::entry::Action;
 
 /// The maximum number of timeline entries in one history.
 const STEPS_MAX: usize = 24;
@@ -157,7 +157,7 @@ impl Scenario {
         let applies =
             |rule: &FaultRule| result.run.portal.is_some() || self.may_select(rule, &history.agent);
         let (mut steps, mut faults) = (Vec::new(), BTreeSet::new());
-        for injection in self.portal.profile.rules_internal(self.portal.chance) {
+        for injection in self.portal.profile.initial_rules(self.portal.chance) {
             steps.push((Micros::ZERO, injection.rule.text()));
             faults.insert(injection.rule.name);
         }

@@ -1,32 +1,45 @@
 //! Fault rules, in the format that scenario files, the control API and the command line share.
+//!
+//! - `catalog`: the kinds of fault.
+//! - `rule`: a rule, which selects the affected agents and the frequency.
+//! - `active`: the active rules, and the decision whether one triggers.
+//! - [`profile`]: the rules with which a portal starts.
+//! - `lifetime`, `overlap` and `audit`: when a timeline's rules are active, and where that differs from what it suggests.
+//!
+//! This module only describes faults. The portal, the transport and the nodes inject them.
 
+pub(crate) mod active;
+mod audit;
+pub(crate) mod catalog;
+mod describe;
+pub(crate) mod lifetime;
+mod names;
+mod overlap;
+pub mod profile;
+pub(crate) mod rule;
+
+pub use self::active::{FaultContext, FaultId};
+pub(crate) use self::audit::Audit;
+pub use self::profile::Profile;
+pub use self::rule::{FaultSite, NamePatterns, RuleDuration, name};
 pub use crate::deprecated::fault::{Fault, FaultRule, Injection, When};
 pub use crate::deprecated::in_fault::*;
 pub use crate::deprecated::rules::{ActiveRule, FaultRules, TriggeredFault};
-pub use crate::internal::fault::{
-    FaultContext, FaultId, FaultSite, NamePatterns, Profile, RuleDuration, name,
-};
 
 /// The kinds of fault.
 pub mod kind {
-    pub use crate::deprecated::fault::Fault;
-    pub use crate::deprecated::in_fault_kind::*;
-    pub use crate::internal::fault::kind::{
+    pub use super::catalog::{
         Bit, Clock, Cut, DateForm, Disk, Document, Fetch, Framing, Http, Json, Manifest, Operation,
         Problem, Redirect, ResponsePart, RetryAfter, Slow, Snapshot, Task, TaskPhase, Tls,
     };
-}
-
-/// The rules with which a portal starts.
-pub mod profile {
-    pub use crate::deprecated::in_fault_profile::*;
-    pub use crate::internal::fault::profile::{Profile, describe_all};
+    pub use crate::deprecated::fault::Fault;
+    pub use crate::deprecated::in_fault_kind::*;
 }
 
 /// The active rules, and the decision whether one triggers.
 pub mod rules {
-    pub use crate::deprecated::rules::{ActiveRule, FaultRules, TriggeredFault};
-    pub use crate::internal::fault::rules::{
+    pub use super::active::{
         AgentIdentifiers, ClearedFlag, FaultContext, FaultId, RULES_MAX, TooManyRules,
     };
+    pub use crate::deprecated::rules::{ActiveRule, FaultRules, TriggeredFault};
 }

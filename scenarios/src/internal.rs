@@ -2,16 +2,11 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
-pub(crate) mod expect;
-pub(crate) mod fault;
-mod processes;
-pub(crate) mod scenario;
-pub(crate) mod skip;
-pub(crate) mod timeline;
-
-pub use self::expect::{Expectation, Expected};
-pub use self::fault::{ActiveRule, Fault, FaultRule, FaultRules, Injection, TriggeredFault, When};
-pub use self::processes::Processes;
-pub use self::scenario::{NoScalableExpectation, Scenario};
-pub use self::skip::Skips;
-pub use self::timeline::{Action, TimelineEntry};
+pub use crate::expect::expectation::{Expectation, Expected};
+pub use crate::fault::active::{ActiveRule, FaultRules, TriggeredFault};
+pub use crate::fault::catalog::Fault;
+pub use crate::fault::rule::{FaultRule, Injection, When};
+pub use crate::scenario::validated::{NoScalableExpectation, Scenario};
+pub use crate::skip::processes::Processes;
+pub use crate::skip::selection::Skips;
+pub use crate::timeline::entry::{Action, TimelineEntry};

@@ -11,13 +11,13 @@ use record::result::Protocol;
 use serde_json::{Value, json};
 use toml::de::DeValue;
 
+use crate::expect::expectation::{Expectation, Expected};
+use crate::fault::catalog::Fault;
 use crate::form::leaf::Count;
 use crate::form::{FromToml, Node, Reader};
-use crate::internal::expect::{Expectation, Expected};
-use crate::internal::fault::kind::Fault;
-use crate::internal::scenario::Scenario;
-use crate::internal::skip::Skips;
-use crate::internal::timeline::Action;
+use crate::scenario::validated::Scenario;
+use crate::skip::selection::Skips;
+use crate::timeline::entry::Action;
 
 /// The number of an invariant, from 1 to 13.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,10 +3,10 @@
 use record::micros::Window;
 use record::{Micros, RunResult};
 
-use crate::internal::fault::Fault;
-use crate::internal::fault::lifetime::lifetimes;
-use crate::internal::scenario::Scenario;
-use crate::internal::timeline::Action;
+use crate::fault::catalog::Fault;
+use crate::fault::lifetime::lifetimes;
+use crate::scenario::validated::Scenario;
+use crate::timeline::entry::Action;
 
 /// The period of a fault rule, or the instant of a crash, reset or restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ impl Scenario {
             .filter_map(|(entry, step)| Some((step.outcome_at(end)?.at, &entry.action)))
             .collect();
         steps.sort_by_key(|(at, _)| *at);
-        let profile = self.portal.profile.rules_internal(self.portal.chance);
+        let profile = self.portal.profile.initial_rules(self.portal.chance);
         let rules = lifetimes(&profile, &steps, end).into_iter().map(|it| {
             let period = FaultPeriod {
                 name: it.rule().name.clone(),

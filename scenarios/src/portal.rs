@@ -12,9 +12,9 @@ use serde_json::{Map, Value, json};
 use protocol::id::{AddonName, AgentVersion, ReleaseVersion};
 use protocol::pbx::sync::{HostConfig, IngressMode, MaintenanceWindow, Weekday};
 
+use crate::fault::Profile;
 use crate::form::leaf::Count;
 use crate::form::{Located, Slot};
-use crate::internal::fault::Profile;
 use crate::raw;
 
 /// Settings of the embedded portal.

@@ -13,19 +13,19 @@ use record::result::Protocol;
 use record::series::Gauge;
 use record::timeline::Capability;
 
+use crate::expect::{Headcount, Time};
+use crate::fault::Profile;
 use crate::form::leaf::{
     ByKeyword, ByName, Count, JsonTable, Name, Percentile, Positive, Rate, Ratio, Span,
 };
 use crate::form::time::{EndTime, StartTime};
 use crate::form::{Located, choice, form};
-use crate::internal::expect::{Headcount, Time};
-use crate::internal::fault::Profile;
-use crate::internal::timeline::inject::Inject;
-use crate::internal::timeline::scope::Scoped;
-use crate::internal::timeline::{Condition, Defect, ServerSelector};
 use crate::node::{Cost, Spread};
 use crate::portal::ClearText;
 use crate::share::Share;
+use crate::timeline::inject::Inject;
+use crate::timeline::scope::Scoped;
+use crate::timeline::{Condition, Defect, ServerSelector};
 
 /// A non-negative count.
 pub(crate) type Number = Count<0, { i64::MAX }>;

@@ -7,8 +7,9 @@ use protocol::problem::ProblemCode;
 use record::{Label as _, Outcome};
 use serde_json::Value;
 
+use crate::fault::catalog::Fault;
+use crate::fault::rule::{FaultRule, When};
 use crate::form::FromToml as _;
-use crate::internal::fault::{Fault, FaultRule, When};
 use crate::raw;
 
 const SCENARIO: &str = "# Scenario reference

@@ -1,5 +1,7 @@
 //! The validated scenario.
 
+pub(crate) mod validated;
+
+pub use self::validated::{GeneratorLimits, Overrides, schema};
 pub use crate::deprecated::scenario::Scenario;
 pub use crate::form::syntax::BYTES_MAX;
-pub use crate::internal::scenario::{GeneratorLimits, Overrides, schema};

@@ -165,7 +165,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::internal::scenario::Scenario;
+    use crate::scenario::validated::Scenario;
 
     #[test]
     fn shipped_scenarios_are_valid_and_match_their_names() {

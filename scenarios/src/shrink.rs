@@ -241,7 +241,7 @@ mod tests {
 
     impl<F: Fn(&Draft, &str) -> bool + Sync> Runner for Model<F> {
         fn run(&self, draft: &Draft) -> Option<Vec<Failure>> {
-            draft.parse_internal().ok()?;
+            draft.to_scenario().ok()?;
             let failure = Failure {
                 check: self.0.clone(),
                 message: String::new(),
@@ -252,7 +252,7 @@ mod tests {
     }
 
     fn case(check: Check) -> Case {
-        let draft = Draft::new_internal(&Scenario::parse("t", SOURCE).unwrap(), SOURCE).unwrap();
+        let draft = Draft::from_source(&Scenario::parse("t", SOURCE).unwrap(), SOURCE).unwrap();
         let message = String::new();
         Case::new(draft, Failure { check, message })
     }

@@ -1,4 +1,7 @@
 //! The parts of a scenario that a run skips because its external target lacks a capability.
 
+pub(crate) mod processes;
+pub(crate) mod selection;
+
+pub use self::selection::Skip;
 pub use crate::deprecated::scenario::Skips;
-pub use crate::internal::skip::Skip;

@@ -1,8 +1,13 @@
 //! The timeline: actions that run at a given time or once a condition is met.
 
-pub use crate::deprecated::in_timeline::*;
-pub use crate::deprecated::timeline::{Action, TimelineEntry};
-pub use crate::internal::timeline::{
+pub(crate) mod entry;
+pub(crate) mod inject;
+pub(crate) mod schedule;
+pub(crate) mod scope;
+
+pub use self::entry::{
     AgentsCondition, Condition, ConsentSpec, Defect, OperationSpec, ReleaseSpec, RequestsCondition,
     ServerSelector,
 };
+pub use crate::deprecated::in_timeline::*;
+pub use crate::deprecated::timeline::{Action, TimelineEntry};

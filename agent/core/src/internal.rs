@@ -2,9 +2,7 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
-pub(crate) mod successor;
-
-pub use self::successor::{Port, Successor, TaskRunner, perform_released, probe_released};
+pub use crate::successor::{Port, Successor, TaskRunner, perform_released, probe_released};
 
 pub mod pbx {
     pub use crate::pbx::agent::Agent;

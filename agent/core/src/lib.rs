@@ -22,6 +22,7 @@ pub mod port;
 mod reason;
 pub mod seed;
 mod severity;
+mod successor;
 pub mod time;
 mod work;
 

@@ -39,11 +39,11 @@ pub fn html_with_descriptions(
     faults: &[FaultBand],
     descriptions: &BTreeMap<String, String>,
 ) -> String {
-    html_internal(result, &Details::default(), faults, descriptions)
+    html_with_details(result, &Details::default(), faults, descriptions)
 }
 
 #[doc(hidden)]
-pub fn html_internal(
+pub fn html_with_details(
     result: &RunResult,
     details: &Details,
     faults: &[FaultBand],
@@ -74,11 +74,11 @@ pub fn html_internal(
 
 /// The report's tables, for a pull request or a CI summary.
 pub fn markdown(result: &RunResult) -> String {
-    markdown_internal(result, &Details::default())
+    markdown_with_details(result, &Details::default())
 }
 
 #[doc(hidden)]
-pub fn markdown_internal(result: &RunResult, details: &Details) -> String {
+pub fn markdown_with_details(result: &RunResult, details: &Details) -> String {
     let [scenario, reason, about] =
         [&result.run.scenario, &result.reason, &tables::about(result)].map(|it| text::markdown(it));
     let mut page = format!(

@@ -1,7 +1,7 @@
 //! The kinds of live run, and the differences in how they start and report their progress.
 
 use fleet::capacity::{Event, Plan, Settings};
-use fleet::distributed::{PreparedShard, Start, prepare_shard_internal};
+use fleet::distributed::{PreparedShard, Start, prepare_independent_shard};
 use fleet::run::{ExternalOptions, NotStarted, Options, PreparedRun, Run};
 use protocol::time::Timestamp;
 use record::evaluation::grouped;
@@ -56,14 +56,14 @@ impl Mode {
                 (Ready::Whole(prepared), Vec::new())
             }
             Self::Shard(id, at) => {
-                let prepared = prepare_shard_internal(scenario, options, external, id)?;
+                let prepared = prepare_independent_shard(scenario, options, external, id)?;
                 (
                     Ready::Shard(prepared, at),
                     vec![format!("shard {id} starts at {at}")],
                 )
             }
             Self::Capacity(settings) => {
-                let (plan, scenario, lines) = Plan::new_internal(scenario, settings)
+                let (plan, scenario, lines) = Plan::for_scenario(scenario, settings)
                     .map_err(|it| NotStarted::Usage(vec![it.to_string()]))?;
                 (
                     Ready::Whole(preparer(scenario, options, external)?.search(plan, print_event)),

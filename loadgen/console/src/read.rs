@@ -63,13 +63,13 @@ pub enum LoadError {
 
 /// Loads and validates the scenario, and applies the command-line overrides.
 #[doc(hidden)]
-pub fn scenario_internal(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
-    scenario_with_source_internal(options).map(|(scenario, _)| scenario)
+pub fn load_scenario(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
+    load_scenario_with_source(options).map(|(scenario, _)| scenario)
 }
 
 /// Like [`scenario()`], and also returns the source text including its secrets.
 #[doc(hidden)]
-pub fn scenario_with_source_internal(
+pub fn load_scenario_with_source(
     options: &ScenarioOptions,
 ) -> Result<(Scenario, String), LoadError> {
     let overrides = Overrides {

@@ -17,21 +17,21 @@ pub const JUNIT: &str = "junit.xml";
 
 /// The HTML report, with the scenario's faults as bands.
 pub fn html(result: &RunResult) -> String {
-    html_internal(result, &Details::default())
+    html_with_details(result, &Details::default())
 }
 
 #[doc(hidden)]
-pub fn html_internal(result: &RunResult, details: &Details) -> String {
+pub fn html_with_details(result: &RunResult, details: &Details) -> String {
     let (bands, descriptions) = Scenario::of_run(&result.run)
         .map(|it| (fault_bands(&it, result), descriptions(&it)))
         .unwrap_or_default();
-    report::html_internal(result, details, &bands, &descriptions)
+    report::html_with_details(result, details, &bands, &descriptions)
 }
 
 pub(crate) fn write(result: &record::internal::RunResult, directory: &Path) -> io::Result<()> {
     for (name, text) in [
         (JUNIT, report::junit::of_run(result)),
-        (HTML, html_internal(result, &result.details)),
+        (HTML, html_with_details(result, &result.details)),
     ] {
         replace(
             &directory.join(name),

@@ -33,7 +33,7 @@ use crate::mode::Preparer;
 use crate::options::{RunOptions, fleet_options};
 use crate::output::{self, one_line, print_diagnostic, print_line};
 pub use crate::preparation::{prepare, unless_interrupted};
-use crate::read::scenario_internal;
+use crate::read::load_scenario;
 use crate::reports;
 
 pub use crate::deprecated::in_run::*;
@@ -88,12 +88,7 @@ pub fn run_as<S>(mode: Mode, options: RunOptions, frontend: Frontend<S>) -> Resu
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
-    run_prepared_by(
-        Box::new(fleet::run::prepare_with_internal),
-        mode,
-        options,
-        frontend,
-    )
+    run_prepared_by(Box::new(fleet::run::prepare_run), mode, options, frontend)
 }
 
 /// Like [`run_as`], with the caller's preparation of a run that is not a shard.
@@ -107,7 +102,7 @@ pub fn run_prepared_by<S>(
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
-    let scenario = scenario_internal(&options.scenario)?;
+    let scenario = load_scenario(&options.scenario)?;
     let token_command = TokenCommand::default();
     let (json, out) = (options.json, options.out.take());
     let base = fleet_options(frontend.version, frontend.commit, frontend.program);
@@ -142,11 +137,9 @@ where
     };
     let screen = out.as_deref().and_then(|out| (frontend.show)(&run, out));
     runtime.block_on(observe(mode, &run, &mut interrupts));
-    let (result, decision) = run.wait_internal();
+    let (result, decision) = run.wait_for_result();
     // Save before joining the dashboard thread, which a stalled terminal may block forever.
-    let saved = out
-        .as_deref()
-        .map(|out| SavedResult::write_internal(&result, out));
+    let saved = out.as_deref().map(|out| SavedResult::save(&result, out));
     if let Some(screen) = screen {
         // A panic in the dashboard has already been printed, and does not affect the run.
         let _ = screen.join();
@@ -423,7 +416,7 @@ pub struct SavedResult {
 impl SavedResult {
     /// Writes the result file and its reports to `out`.
     #[doc(hidden)]
-    pub fn write_internal(result: &record::internal::RunResult, out: &Path) -> Self {
+    pub fn save(result: &record::internal::RunResult, out: &Path) -> Self {
         let file = out.join(RESULT);
         // A result that appeared since this run started belongs to a concurrent run.
         set_result_aside(out);

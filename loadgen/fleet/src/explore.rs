@@ -19,10 +19,21 @@ use scenario::finding::{Check, Failure};
 use scenario::internal::Scenario;
 use scenario::shrink::{Case, Runner};
 
-use crate::internal::SearchError;
 use crate::plan::NotStarted;
 use crate::usage::runtime_threads;
-use crate::virtual_time::{Options, Processors, Progress, Wire, simulate_internal};
+use crate::virtual_time::{Options, Processors, Progress, Wire, simulate_scenario};
+
+/// Random fault schedules cannot run on a fleet.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+pub enum SearchError {
+    #[error(
+        "population `{0}` uses the check-in protocol, but schedules are only generated for `pbx` agents; remove it"
+    )]
+    CheckInPopulation(String),
+    #[error("the schedule of seed {seed} cannot run on this fleet: {reason}")]
+    Schedule { seed: u64, reason: String },
+}
 
 /// Runs scenarios, and lets another thread follow or stop the work.
 #[derive(Debug, Default)]
@@ -86,7 +97,7 @@ impl Explorer {
     /// # Errors
     /// If the schedules cannot run on this fleet.
     #[doc(hidden)]
-    pub fn search_internal(
+    pub fn search_schedules(
         &self,
         scenario: &Scenario,
         fleet: &Draft,
@@ -100,7 +111,7 @@ impl Explorer {
         let (first, last) = seeds.into_inner();
         let count = usize::try_from(last - first).map_or(usize::MAX, |it| it.saturating_add(1));
         let case_of = |seed| -> Result<Option<Option<Case>>, SearchError> {
-            let schedule = Schedule::new_internal(seed, scenario, fleet);
+            let schedule = Schedule::generate(seed, scenario, fleet);
             let failures = self
                 .failures(schedule.draft())
                 .map_err(|reason| SearchError::Schedule { seed, reason })?;
@@ -150,9 +161,7 @@ impl Explorer {
     /// Like [`Self::failures`], with the exit status that `loadgen sim` would have.
     fn evaluate(&self, draft: &Draft) -> Result<Option<(Exit, Vec<Failure>)>, String> {
         let progress = Progress::default();
-        let scenario = draft
-            .parse_internal()
-            .map_err(|errors| errors.to_string())?;
+        let scenario = draft.to_scenario().map_err(|errors| errors.to_string())?;
         let number = {
             let mut state = self.state();
             if state.is_stopped {
@@ -170,7 +179,7 @@ impl Explorer {
             versions: BTreeMap::new(),
             commit: None,
         };
-        let run = AssertUnwindSafe(|| simulate_internal(&scenario, &options, &progress));
+        let run = AssertUnwindSafe(|| simulate_scenario(&scenario, &options, &progress));
         let outcome = catch_unwind(run);
         self.state().running.remove(&number);
         match outcome {

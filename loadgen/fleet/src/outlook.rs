@@ -15,7 +15,7 @@ pub use crate::deprecated::scenario::{fault_periods, selected_agents};
 
 /// The fault periods of the whole run, if each pending step without a condition is on time.
 #[doc(hidden)]
-pub fn fault_periods_internal(scenario: &Scenario, timeline: &[Step]) -> Vec<FaultPeriod> {
+pub fn expected_fault_periods(scenario: &Scenario, timeline: &[Step]) -> Vec<FaultPeriod> {
     let unknown = Timestamp::MIN;
     let run = run_info(scenario, scenario.window(), unknown, unknown);
     let mut result = RunResult::new(run, Vec::new());
@@ -31,7 +31,7 @@ pub fn fault_periods_internal(scenario: &Scenario, timeline: &[Step]) -> Vec<Fau
 /// The number of agents that a fault rule selects, or `None` if it names an agent ID. For a rule
 /// with a `share`, it is the expected number.
 #[doc(hidden)]
-pub fn selected_agents_internal(scenario: &Scenario, injection: &Injection) -> Option<u64> {
+pub fn count_selected_agents(scenario: &Scenario, injection: &Injection) -> Option<u64> {
     let rule = resolve_names(injection, &scenario.populations).rule;
     let when = &rule.when;
     if when.agent.is_some() {

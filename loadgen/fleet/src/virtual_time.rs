@@ -16,8 +16,9 @@
 
 mod layout;
 mod observer;
+pub(crate) mod outcome;
 mod partition;
-mod trace;
+pub(crate) mod trace;
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
@@ -42,7 +43,6 @@ pub use fleet_sim::simulation::{Digest, Wire};
 
 use self::partition::Partition;
 pub use self::trace::Trace;
-use crate::internal;
 use crate::metrics::report::{PartReport, ResultMerger, run_info};
 use crate::plan::NotStarted;
 use crate::target::embedded::ControlError;
@@ -170,11 +170,11 @@ fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// # Panics
 /// If an agent or a portal panics.
 #[doc(hidden)]
-pub fn simulate_internal(
+pub fn simulate_scenario(
     scenario: &Scenario,
     options: &Options,
     progress: &Progress,
-) -> Result<internal::SimulationOutcome, NotStarted> {
+) -> Result<outcome::SimulationOutcome, NotStarted> {
     let partitions = layout::partition_count(scenario);
     progress.lock().partitions = vec![Duration::ZERO; partitions];
     // Conditions apply to the whole fleet and a trace must be in time order, so both need all
@@ -424,7 +424,7 @@ impl<'a> RunTotals<'a> {
     }
 
     /// Evaluates the result of a run that has this number of partitions.
-    fn evaluate(self, partitions: usize) -> internal::SimulationOutcome {
+    fn evaluate(self, partitions: usize) -> outcome::SimulationOutcome {
         let digest = Digest::of_parts(self.digests.values().copied());
         let mut result = self.merger.finish();
         result.interrupted =
@@ -451,7 +451,7 @@ impl<'a> RunTotals<'a> {
         ));
         result.notes.insert(format!("digest: {digest}"));
         let decision = self.scenario.evaluate(&mut result);
-        internal::SimulationOutcome {
+        outcome::SimulationOutcome {
             result,
             decision,
             digest,
@@ -488,7 +488,7 @@ mod tests {
                 versions: BTreeMap::new(),
                 commit: None,
             };
-            let outcome = simulate_internal(&scenario, &options, &Progress::default());
+            let outcome = simulate_scenario(&scenario, &options, &Progress::default());
             outcome.map(|it| it.digest).expect("the run starts")
         };
         let (none, two) = (Processors::default(), Processors::default());

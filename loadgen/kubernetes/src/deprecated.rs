@@ -40,7 +40,7 @@ impl Cluster {
         interrupt: watch::Receiver<Interrupt>,
         log: fn(&str),
     ) -> Result<Outcome, String> {
-        let outcome = self.follow_internal(run, interrupt, log).await?;
+        let outcome = self.follow_run(run, interrupt, log).await?;
         Ok(Outcome {
             results: outcome.results.into_iter().map(|it| it.released).collect(),
             problems: outcome.problems,

@@ -57,7 +57,7 @@ impl Cluster {
     /// # Errors
     /// If the run does not exist or the API server stays unreachable. The run may then still be going on.
     #[doc(hidden)]
-    pub async fn follow_internal(
+    pub async fn follow_run(
         &self,
         run: &str,
         interrupt: watch::Receiver<Interrupt>,

@@ -142,13 +142,11 @@ impl Shard<'_> {
     fn work(&mut self, runtime: &Runtime, options: Options) -> Result<usize, String> {
         let assignment = runtime.block_on(self.assignment(&options))?;
         let (scenario, goal) = (
-            assignment
-                .scenario_internal()
-                .map_err(|it| it.to_string())?,
+            assignment.parse_scenario().map_err(|it| it.to_string())?,
             assignment.goal(),
         );
         let prepared = runtime.block_on(async {
-            let preparing = spawn_blocking(move || assignment.prepare_internal(options));
+            let preparing = spawn_blocking(move || assignment.prepare_shard(options));
             while !preparing.is_finished() {
                 self.tick(false).await;
                 self.check_stop()?;
@@ -256,9 +254,9 @@ impl Shard<'_> {
     ) -> Result<RunResult, String> {
         self.status.phase = Phase::Running;
         let (snapshots, mut progress) = (run.snapshots(), Progress::default());
-        let running = spawn_blocking(move || run.wait_internal());
+        let running = spawn_blocking(move || run.wait_for_result());
         while !running.is_finished() {
-            progress.update_internal(scenario, &snapshots.borrow());
+            progress.apply_snapshot(scenario, &snapshots.borrow());
             let steps = match self.index {
                 0 => Steps::decide(
                     scenario,

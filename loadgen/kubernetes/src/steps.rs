@@ -62,7 +62,7 @@ impl Steps {
             waiting: waiting.collect(),
             ..Progress::default()
         };
-        progress.decide_internal(scenario, &[&others]);
+        progress.decide_conditions(scenario, &[&others]);
         let mut flags = vec![0; scenario.timeline.len()];
         for (steps, flag) in [(&progress.performed, PERFORMED), (&progress.met, MET)] {
             steps.iter().for_each(|step| flags[*step] |= flag);

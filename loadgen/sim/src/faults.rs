@@ -64,11 +64,7 @@ impl NodeFaults {
     /// # Errors
     /// If there are too many rules.
     #[doc(hidden)]
-    pub fn inject_internal(
-        &self,
-        injection: Injection,
-        now: Monotonic,
-    ) -> Result<(), TooManyRules> {
+    pub fn add_rule(&self, injection: Injection, now: Monotonic) -> Result<(), TooManyRules> {
         self.rules().add(injection, now.as_ms())?;
         self.0.has_rules.store(true, Relaxed);
         Ok(())

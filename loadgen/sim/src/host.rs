@@ -390,7 +390,7 @@ impl SimHost {
     /// Starts a task and returns its duration in milliseconds. Call [`Self::finish`] after that
     /// time.
     #[doc(hidden)]
-    pub fn begin_internal(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> u64 {
+    pub fn begin_task(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> u64 {
         self.advance(now);
         self.fault = self.choose_task_fault(record, task, now);
         let costs = &self.server.costs;
@@ -486,7 +486,7 @@ impl SimHost {
     /// Applies a task's effects and returns its outcome. A task that the node's state does not
     /// allow fails with a realistic message.
     #[doc(hidden)]
-    pub fn finish_internal(
+    pub fn finish_task(
         &mut self,
         record: &StepRecord,
         task: &Task,
@@ -495,7 +495,7 @@ impl SimHost {
         let fault = self.fault.take();
         if let Some(InjectedTaskFault::Crash(effects)) = fault {
             let scope = CrashScope::Power;
-            self.interrupt_internal(
+            self.interrupt_task(
                 record,
                 task,
                 Interruption {
@@ -560,7 +560,7 @@ impl SimHost {
     /// After a power cut, k3s restarts if it is enabled. Returns the number of durable effects
     /// applied.
     #[doc(hidden)]
-    pub fn interrupt_internal(
+    pub fn interrupt_task(
         &mut self,
         record: &StepRecord,
         task: &Task,
@@ -596,7 +596,7 @@ impl SimHost {
 
     /// Reports the evidence left by an interrupted task, without changing anything (OPS-4).
     #[doc(hidden)]
-    pub fn probe_internal(&self, record: &StepRecord, task: &Task) -> Evidence<TaskOutput> {
+    pub fn probe_task(&self, record: &StepRecord, task: &Task) -> Evidence<TaskOutput> {
         let no_evidence = Evidence::Unclear("this task leaves no evidence".to_owned());
         let Some(operation) = operation(record) else {
             return no_evidence;

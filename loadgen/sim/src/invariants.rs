@@ -319,26 +319,21 @@ impl AgentMonitor {
 
     /// Reports an input before the machine handles it.
     #[doc(hidden)]
-    pub fn input_internal(
-        &mut self,
-        now: Now,
-        input: &Input<Agent>,
-        checkers: &mut InvariantCheckers,
-    ) {
+    pub fn on_input(&mut self, now: Now, input: &Input<Agent>, checkers: &mut InvariantCheckers) {
         self.tap
-            .input_internal(input, |event| checkers.observe(self.agent, now, event));
+            .on_input(input, |event| checkers.observe(self.agent, now, event));
     }
 
     /// Reports an action of the machine.
     #[doc(hidden)]
-    pub fn action_internal(
+    pub fn on_action(
         &mut self,
         now: Now,
         action: &Action<Agent>,
         checkers: &mut InvariantCheckers,
     ) {
         self.tap
-            .action_internal(action, |event| checkers.observe(self.agent, now, event));
+            .on_action(action, |event| checkers.observe(self.agent, now, event));
     }
 
     /// Reports the machine's next wake-up.

@@ -127,7 +127,7 @@ impl<W> Simulation<Vec<W>> {
 #[doc(hidden)]
 impl<W> Simulation<observer::Watches<W>> {
     /// The observer of one agent.
-    pub fn watch_internal(&self, agent: usize) -> &W {
+    pub fn watch_of(&self, agent: usize) -> &W {
         &self.observer.0[agent]
     }
 }

@@ -50,7 +50,7 @@ impl SimSite {
     }
 
     /// The duration of a task on a small server, in milliseconds.
-    pub(crate) fn cost_ms_internal(task: &Task) -> u64 {
+    pub(crate) fn task_cost_ms(task: &Task) -> u64 {
         match task {
             Task::Look(_) | Task::ReadMounts | Task::ReadMailboxes | Task::Clear(_) => 1,
             Task::Stage(_)
@@ -66,12 +66,12 @@ impl SimSite {
 
     /// Like [`Self::cost_ms`], multiplied by a population's `tempo`.
     #[doc(hidden)]
-    pub fn scaled_cost_ms_internal(task: &Task, tempo: f64) -> u64 {
-        (Self::cost_ms_internal(task) as f64 * tempo).round() as u64
+    pub fn scaled_task_cost_ms(task: &Task, tempo: f64) -> u64 {
+        (Self::task_cost_ms(task) as f64 * tempo).round() as u64
     }
 
     #[doc(hidden)]
-    pub fn perform_internal(&mut self, task: &Task) -> TaskOutput {
+    pub fn perform_task(&mut self, task: &Task) -> TaskOutput {
         match task {
             Task::Look(request) => return TaskOutput::Seen(Box::new(self.inspect(request))),
             Task::ReadMounts => return TaskOutput::Mounts(MOUNTS.to_owned()),

@@ -120,7 +120,7 @@ impl Tap {
 
     /// Reports an input before the machine handles it.
     #[doc(hidden)]
-    pub fn input_internal(&mut self, input: &Input<Agent>, mut emit: impl FnMut(&Event)) {
+    pub fn on_input(&mut self, input: &Input<Agent>, mut emit: impl FnMut(&Event)) {
         match input {
             Input::Stored(ticket, result) => {
                 let Some((_, durable)) = self.writing.take_if(|(writing, _)| writing == ticket)
@@ -209,7 +209,7 @@ impl Tap {
 
     /// Reports an action of the machine.
     #[doc(hidden)]
-    pub fn action_internal(&mut self, action: &Action<Agent>, mut emit: impl FnMut(&Event)) {
+    pub fn on_action(&mut self, action: &Action<Agent>, mut emit: impl FnMut(&Event)) {
         match action {
             Action::Store(ticket, durable) => {
                 self.writing = Some((*ticket, Arc::clone(durable)));

@@ -48,7 +48,7 @@ pub(super) async fn launch(
         }
         is_started.set(true);
         tokio::select! {
-            outcome = cluster.follow_internal(name, interrupt.subscribe(), log) => Some(outcome),
+            outcome = cluster.follow_run(name, interrupt.subscribe(), log) => Some(outcome),
             _ = has_hung_up.wait_for(|it| *it) => None,
         }
     };

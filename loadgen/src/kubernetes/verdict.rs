@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use agent_drive::files::{Durability, replace};
 use console::output::{one_line, print_diagnostic};
 use console::run::{SavedResult, conclude, create_result_directory, interrupted, not_started};
-use fleet::distributed::merge_internal;
+use fleet::distributed::merge_shards;
 use fleet_kubernetes::internal::Outcome;
 use record::internal::RunResult;
 use record::{Decision, Exit};
@@ -53,10 +53,10 @@ impl Verdict {
                 ));
             }
         }
-        match merge_internal(results) {
+        match merge_shards(results) {
             Ok((mut result, decision)) => {
                 result.notes.extend(problems);
-                let saved = SavedResult::write_internal(&result, &out);
+                let saved = SavedResult::save(&result, &out);
                 Self::Evaluated(Box::new(result), saved, decision)
             }
             Err(error) => Self::Aborted(vec![error.to_string()]),

@@ -120,7 +120,7 @@ impl Portal {
 
     /// Selects the fault for a new connection from `from`: a TLS fault or a refused connection.
     #[doc(hidden)]
-    pub fn select_connection_fault_internal(&self, from: IpAddr, now: PortalNow) -> Option<Fault> {
+    pub fn connection_fault(&self, from: IpAddr, now: PortalNow) -> Option<Fault> {
         if !self.has_faults.load(Relaxed) {
             return None;
         }
@@ -253,7 +253,7 @@ fn enroll_sender(body: &[u8]) -> Sender {
 impl RequestFaults {
     /// The faults, in the order of their rules.
     #[doc(hidden)]
-    pub fn faults_internal(&self) -> impl Iterator<Item = &Fault> {
+    pub fn applied_faults(&self) -> impl Iterator<Item = &Fault> {
         self.triggered.iter().map(|triggered| &triggered.rule.fault)
     }
 
@@ -314,7 +314,7 @@ impl RequestFaults {
     /// Whether a fault ends the connection before the whole response is sent. Call this after
     /// [`Self::corrupt`].
     pub fn is_truncated(&self) -> bool {
-        self.faults_internal().any(|fault| fault.cut().is_some())
+        self.applied_faults().any(|fault| fault.cut().is_some())
     }
 
     /// Applies the faults that change the portal's state before it processes the request.
@@ -366,7 +366,7 @@ impl RequestFaults {
             explanation: Box::new(self.explanation()),
         };
         // These faults are mutually exclusive, so at most one matches.
-        let content = self.faults_internal().find_map(|fault| match fault {
+        let content = self.applied_faults().find_map(|fault| match fault {
             Fault::Problem(problem) => {
                 let latest = || portal.releases().latest().clone();
                 let time = portal.instant(self.shifted_now(now)).time;
@@ -387,7 +387,7 @@ impl RequestFaults {
 
     /// Whether a fault will tamper with the Manager's snapshot.
     pub fn has_snapshot_fault(&self) -> bool {
-        self.faults_internal()
+        self.applied_faults()
             .any(|fault| matches!(fault, Fault::Snapshot(_)))
     }
 
@@ -410,7 +410,7 @@ impl RequestFaults {
     pub fn corrupt(&mut self, portal: &Portal, encoded: &mut EncodedResponse, now: PortalNow) {
         let portal_time = self.shifted_now(now).wall;
         let date = self
-            .faults_internal()
+            .applied_faults()
             .fold(portal_time, |date, fault| match fault {
                 Fault::DateOffsetMs(offset_ms) => {
                     Timestamp::from_unix_ms(date.unix_ms().saturating_add(*offset_ms))
@@ -447,7 +447,7 @@ impl RequestFaults {
     /// Drops faults that make no difference on the wire, such as a cut or bit flip past the end of
     /// the response, or chunking of an empty body.
     fn drop_invisible_faults(&mut self, portal: &Portal, encoded: &EncodedResponse) {
-        let Some(script) = Script::of_internal(self.faults_internal()) else {
+        let Some(script) = Script::from_faults(self.applied_faults()) else {
             return;
         };
         let bytes = encoded.to_http1();
@@ -458,11 +458,11 @@ impl RequestFaults {
         let steps: Vec<Step> = steps.collect();
         let mut index = 0;
         while let Some(triggered) = self.triggered.get(index) {
-            let others = self.faults_internal().enumerate();
+            let others = self.applied_faults().enumerate();
             let others =
                 others.filter_map(|(other_index, it)| (other_index != index).then_some(it));
-            let others = Script::of_internal(others).unwrap_or_default();
-            let is_invisible = Script::of_internal([&triggered.rule.fault]).is_some()
+            let others = Script::from_faults(others).unwrap_or_default();
+            let is_invisible = Script::from_faults([&triggered.rule.fault]).is_some()
                 && others.steps(bytes.clone()).eq(steps.iter().cloned());
             match is_invisible {
                 true => portal.revert_injection(&self.triggered.remove(index)),

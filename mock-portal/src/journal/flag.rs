@@ -20,7 +20,7 @@ use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::internal::check_in::CheckInReport;
+use super::check_in::CheckInReport;
 
 pub use crate::deprecated::in_journal_flag::*;
 

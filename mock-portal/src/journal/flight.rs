@@ -23,8 +23,8 @@ use super::flag::{BodyFields, RequestTiming, report_hash};
 use super::{Entry, Flag, Journal, Line, Match, Node, Page, Ring, StoredBody};
 use crate::agent_api::{Aborted, BODY_TIME_MAX, read_body};
 use crate::clock::Clock;
-use crate::internal::tap::{Capture, Messages, Tap};
 use crate::reset_gate::Pass;
+use crate::tap::{Capture, Messages, Tap};
 
 /// The sequence number of a request that has not ended.
 pub(super) const IN_FLIGHT: u64 = 0;
@@ -258,7 +258,7 @@ impl Flight<'_> {
             messages.content = content.cloned();
             messages.faults = faults
                 .iter()
-                .flat_map(|it| it.faults_internal())
+                .flat_map(|it| it.applied_faults())
                 .cloned()
                 .collect();
         }

@@ -198,7 +198,7 @@ mod tests {
         let mut response = Response::new(());
         response
             .extensions_mut()
-            .insert(Script::of_internal(faults).expect("the faults are wire faults"));
+            .insert(Script::from_faults(faults).expect("the faults are wire faults"));
         progress.request_answered(&mut response);
 
         let started_at = Instant::now();

@@ -7,6 +7,8 @@
 //! plaintext secret therefore rejects only the operation, not the document in the same response. No
 //! kind runs arbitrary commands (OPS-5).
 
+pub(crate) mod kind;
+
 use std::fmt;
 use std::sync::Arc;
 

@@ -10,8 +10,8 @@ use record::fleet::OperationEnd;
 use record::series::Gauge;
 use record::{Evaluation, Micros, Outcome};
 
+use crate::expect::{Evidence, Headcount, Limit, PeakLimit, Time, TimeRange};
 use crate::internal;
-use crate::internal::expect::{Evidence, Headcount, Limit, PeakLimit, Time, TimeRange};
 use crate::share::Share;
 
 /// A pass criterion of a scenario, with its scope.

@@ -9,12 +9,12 @@ use protocol::internal::{Unrepresentable, released_enum};
 use protocol::pbx::operation::Step;
 use serde_json::Value;
 
-use crate::internal;
-use crate::internal::fault::kind::{
+use crate::fault::catalog::{
     Bit, Clock, Cut, Disk, Document, Fetch, Framing, Http, Json, Manifest, Operation, Problem,
     Redirect, Slow, Snapshot, Task, TaskPhase, Tls,
 };
-use crate::internal::fault::{FaultSite, NamePatterns, Profile, RuleDuration};
+use crate::fault::{FaultSite, NamePatterns, Profile, RuleDuration};
+use crate::internal;
 use crate::node::Cost;
 use crate::population::Population;
 use crate::share::Share;
@@ -315,7 +315,7 @@ impl Profile {
     /// The rules with which a portal of this profile starts. Random ones are omitted unless
     /// `include_random` is set.
     pub fn rules(self, include_random: bool) -> Vec<Injection> {
-        let rules = self.rules_internal(include_random).into_iter();
+        let rules = self.initial_rules(include_random).into_iter();
         rules
             .map(|it| it.try_into().expect("profiles use only released faults"))
             .collect()

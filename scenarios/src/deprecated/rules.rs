@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::fault::{Fault, FaultRule, Injection, ROUND_TRIP};
+use crate::fault::FaultSite;
+use crate::fault::active::{ClearedFlag, FaultContext, FaultId, TooManyRules};
 use crate::internal;
-use crate::internal::fault::FaultSite;
-use crate::internal::fault::rules::{ClearedFlag, FaultContext, FaultId, TooManyRules};
 
 /// The active fault rules and their injection counts.
 #[derive(Debug, Clone, Default)]

@@ -18,14 +18,14 @@ use super::fault::{Injection, ROUND_TRIP};
 use super::timeline::{Action, TimelineEntry};
 use crate::capacity::Outage;
 use crate::draft::Draft;
+use crate::expect::Evidence;
 use crate::internal;
-use crate::internal::expect::Evidence;
-use crate::internal::scenario::{GeneratorLimits, Overrides};
-use crate::internal::skip::Skip;
 use crate::invariants::{InvariantId, InvariantSet, PortalKind};
 use crate::periods::FaultPeriod;
 use crate::population::Population;
 use crate::portal::PortalSpec;
+use crate::scenario::{GeneratorLimits, Overrides};
+use crate::skip::Skip;
 use crate::validation::ValidationErrors;
 
 /// A fully validated scenario.
@@ -371,7 +371,7 @@ impl Draft {
     /// # Errors
     /// If `source` is not TOML.
     pub fn new(scenario: &Scenario, source: &str) -> Result<Self, String> {
-        Self::new_internal(&scenario.outline(), source).map_err(|it| it.to_string())
+        Self::from_source(&scenario.outline(), source).map_err(|it| it.to_string())
     }
 
     /// Validates the draft.
@@ -379,6 +379,6 @@ impl Draft {
     /// # Errors
     /// If it is not a valid scenario.
     pub fn parse(&self) -> Result<Scenario, ValidationErrors> {
-        self.parse_internal()?.try_into()
+        self.to_scenario()?.try_into()
     }
 }

@@ -7,10 +7,10 @@ use record::timeline::Capability;
 
 use super::fault::Injection;
 use crate::internal;
-use crate::internal::timeline::{Condition, OperationSpec, ReleaseSpec};
 use crate::population::Population;
 use crate::portal::{DocumentSpec, SiteSpec};
 use crate::share::Share;
+use crate::timeline::{Condition, OperationSpec, ReleaseSpec};
 
 /// One step of the timeline.
 #[derive(Debug, Clone, PartialEq)]

@@ -19,8 +19,8 @@ use record::result::Protocol;
 use record::series::Gauge;
 
 use super::{FromToml, Node, Reader, table_fields};
-use crate::internal::timeline::ServerSelector;
 use crate::portal::ClearText;
+use crate::timeline::ServerSelector;
 use crate::validation::{Suggestion, sanitize};
 
 /// The longest duration in a scenario: 31 days.

@@ -88,7 +88,7 @@ fn expectation_times(draft: &Draft) -> Vec<String> {
 
 /// Replaces relative times by their values, so that the steps that they name can be moved and removed.
 pub(super) fn make_absolute(draft: &mut Draft) {
-    let Ok(scenario) = draft.parse_internal() else {
+    let Ok(scenario) = draft.to_scenario() else {
         return;
     };
     let mut pointers = expectation_times(draft);

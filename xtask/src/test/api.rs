@@ -16,7 +16,7 @@ use crate::project::{Project, parallel_map};
 use crate::tools;
 
 /// The commits of the releases whose Rust API is kept, oldest first.
-pub(super) const RELEASES: [&str; 2] = ["56cd946", "bf4ae28"];
+pub(super) const RELEASES: [&str; 3] = ["56cd946", "bf4ae28", "0d5f136"];
 /// The commit of the latest release.
 const RELEASE: &str = RELEASES[RELEASES.len() - 1];
 

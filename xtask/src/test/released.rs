@@ -1,7 +1,8 @@
 //! The `released` tier: compiles code that was written against each release with today's libraries. Unlike `api`, it notices a
 //! changed type and a call that became ambiguous.
 //!
-//! In a copy of the workspace, the release's tests, examples and programs replace today's.
+//! In a copy of the workspace, the release's tests, examples and programs replace today's. Unlike other programs, they also use hidden
+//! items, so `xtask/released/COMMIT.sed` applies the later renames of those.
 
 use std::fs;
 use std::path::Path;
@@ -33,6 +34,7 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
     let current = packages(&copy)?;
     for release in RELEASES {
         let source = export(project, release, &work.join(release))?;
+        rename_hidden_items(project, release, &source)?;
         for old in packages(&source)? {
             let new = current
                 .iter()
@@ -77,6 +79,22 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
         failed: 0,
         description: format!("releases: {}", RELEASES.join(", ")),
     }))
+}
+
+fn rename_hidden_items(project: &Project, release: &str, source: &Path) -> Result<()> {
+    let script = project.root.join(format!("xtask/released/{release}.sed"));
+    if script.exists() {
+        let mut rename = Command::new("find");
+        rename
+            .arg(source)
+            .args(["-name", "*.rs", "-exec", "sed", "-i", "-f"])
+            .arg(script)
+            .args(["{}", "+"]);
+        project
+            .run("released rename", &mut rename)?
+            .ensure_success("cannot rename the hidden items")?;
+    }
+    Ok(())
 }
 
 fn packages(root: &Path) -> Result<Vec<Package>> {

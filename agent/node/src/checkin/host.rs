@@ -206,7 +206,7 @@ impl<'a> Host<'a> {
     ///
     /// # Errors
     /// Fails if an existing file cannot be read.
-    pub(crate) async fn inspect_internal(&self, query: &InspectRequest) -> io::Result<HostState> {
+    pub(crate) async fn inspect_state(&self, query: &InspectRequest) -> io::Result<HostState> {
         let mut host_state = HostState::default();
         let owners = Owners::of(&self.0.root);
         for path in &query.files {
@@ -376,9 +376,7 @@ impl<'a> Host<'a> {
                 if query.nginx {
                     self.cache_nginx_build().await;
                 }
-                return Ok(TaskOutput::Seen(Box::new(
-                    self.inspect_internal(query).await?,
-                )));
+                return Ok(TaskOutput::Seen(Box::new(self.inspect_state(query).await?)));
             }
             Task::MakeFolders(directories) => self.create_directories(directories)?,
             Task::Stage(files) => self.stage(files)?,

@@ -180,7 +180,7 @@ async fn preview_service(
         return Ok(preview);
     };
     let host_state = host
-        .inspect_internal(&query)
+        .inspect_state(&query)
         .await
         .map_err(|error| error.to_string())?;
     let desired = (managed.wants)(snapshot, facts, &host_state).map_err(to_message)?;

@@ -42,6 +42,6 @@ impl Host<'_> {
     /// # Errors
     /// Fails if an existing file cannot be read.
     pub async fn inspect(&self, query: &InspectRequest) -> io::Result<HostState> {
-        Ok(self.inspect_internal(&query.clone().into()).await?.into())
+        Ok(self.inspect_state(&query.clone().into()).await?.into())
     }
 }

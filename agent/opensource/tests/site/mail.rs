@@ -67,7 +67,7 @@ fn edit_mail(host: &Host, edit: impl FnOnce(&mut Value)) {
     });
     edit(&mut mail);
     let mail = serde_json::from_value(mail).unwrap();
-    host.portal.manager.put_mail_internal(mail);
+    host.portal.manager.set_mail(mail);
 }
 
 /// Sends a message and returns the server's SMTP status code.

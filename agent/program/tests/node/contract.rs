@@ -215,28 +215,28 @@ impl SimulatedHost {
 
 impl Host for SimulatedHost {
     fn perform(&mut self, task: &Recorded<Task>) -> Result<TaskOutput, String> {
-        let cost_ms = self.host.begin_internal(task.record(), task, self.now);
+        let cost_ms = self.host.begin_task(task.record(), task, self.now);
         self.now = self.now.plus_ms(cost_ms);
-        match self.host.finish_internal(task.record(), task, self.now) {
+        match self.host.finish_task(task.record(), task, self.now) {
             TaskOutcome::Told(result) => result.map_err(|failure| failure.message),
             TaskOutcome::WentDown => Err(REBOOTED.to_owned()),
         }
     }
 
     fn interrupt(&mut self, task: &Recorded<Task>, point: &InterruptPoint<'_>) {
-        self.host.begin_internal(task.record(), task, self.now);
+        self.host.begin_task(task.record(), task, self.now);
         let interruption = Interruption {
             effects: point.effects,
             fall: CrashScope::Program,
         };
         let applied = self
             .host
-            .interrupt_internal(task.record(), task, interruption, self.now);
+            .interrupt_task(task.record(), task, interruption, self.now);
         assert_eq!(applied, point.effects, "{}", point.blocked_path);
     }
 
     fn evidence(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
-        self.host.probe_internal(task.record(), task)
+        self.host.probe_task(task.record(), task)
     }
 
     fn add_other_server(&mut self, serves: bool) {

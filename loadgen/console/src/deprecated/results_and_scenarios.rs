@@ -6,7 +6,7 @@ use record::RunResult;
 use scenario::Scenario;
 
 use crate::options::ScenarioOptions;
-use crate::read::{LoadError, scenario_with_source_internal};
+use crate::read::{LoadError, load_scenario_with_source};
 use crate::run::SavedResult;
 
 /// Loads and validates the scenario, and applies the command-line overrides.
@@ -16,13 +16,13 @@ pub fn scenario(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
 
 /// Like [`scenario()`], and also returns the source text including its secrets.
 pub fn scenario_with_source(options: &ScenarioOptions) -> Result<(Scenario, String), LoadError> {
-    let (scenario, source) = scenario_with_source_internal(options)?;
+    let (scenario, source) = load_scenario_with_source(options)?;
     Ok((scenario.try_into().map_err(LoadError::Mistakes)?, source))
 }
 
 impl SavedResult {
     /// Writes the result file and its reports to `out`.
     pub fn write(result: &RunResult, out: &Path) -> Self {
-        Self::write_internal(&result.clone().into(), out)
+        Self::save(&result.clone().into(), out)
     }
 }

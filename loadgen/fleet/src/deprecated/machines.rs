@@ -12,13 +12,13 @@ impl MetricsCollector {
     /// Records an input before the engine handles it.
     pub fn input(&mut self, index: usize, now: Now, input: &Input<pbx::Agent>) {
         let input = &internal::pbx::Agent::input_from_released(input);
-        self.input_internal(index, now, input);
+        self.on_input(index, now, input);
     }
 
     /// Records an action that the engine requested.
     pub fn action(&mut self, index: usize, now: Now, action: &Action<pbx::Agent>) {
         let action = &internal::pbx::Agent::action_from_released(action);
-        self.action_internal(index, now, action);
+        self.on_action(index, now, action);
     }
 }
 

@@ -49,7 +49,7 @@ pub fn prepare_with(
     options: Options,
     external: &ExternalOptions,
 ) -> Result<PreparedRun, NotStarted> {
-    run::prepare_with_internal(scenario.successor().map_err(usage)?, options, external)
+    run::prepare_run(scenario.successor().map_err(usage)?, options, external)
 }
 
 /// Validates the target options, and divides the fleet and its tokens into `count` assignments. It
@@ -62,7 +62,7 @@ pub fn assign(
     external: &ExternalOptions,
     count: u64,
 ) -> Result<Vec<Assignment>, NotStarted> {
-    distributed::assign_internal(
+    distributed::assign_shards(
         &scenario.successor().map_err(usage)?,
         source,
         options,
@@ -79,7 +79,12 @@ pub fn prepare_shard(
     external: &ExternalOptions,
     id: ShardId,
 ) -> Result<PreparedShard, NotStarted> {
-    distributed::prepare_shard_internal(scenario.successor().map_err(usage)?, options, external, id)
+    distributed::prepare_independent_shard(
+        scenario.successor().map_err(usage)?,
+        options,
+        external,
+        id,
+    )
 }
 
 /// Adds up the counters and histograms of shards exactly, and evaluates the sum. With a shard missing, it cannot pass.
@@ -88,7 +93,7 @@ pub fn prepare_shard(
 /// If the results are not shards of one run, or one is given twice.
 pub fn merge(shards: Vec<RunResult>) -> Result<(RunResult, Decision), String> {
     let (merged, decision) =
-        distributed::merge_internal(shards.into_iter().map(Into::into).collect())
+        distributed::merge_shards(shards.into_iter().map(Into::into).collect())
             .map_err(|it| it.to_string())?;
     Ok((merged.released, decision))
 }
@@ -112,7 +117,7 @@ pub fn simulate(
     progress: &virtual_time::Progress,
 ) -> Result<SimulationOutcome, NotStarted> {
     let outcome =
-        virtual_time::simulate_internal(&scenario.successor().map_err(usage)?, options, progress)?;
+        virtual_time::simulate_scenario(&scenario.successor().map_err(usage)?, options, progress)?;
     Ok(SimulationOutcome {
         result: outcome.result.released,
         decision: outcome.decision,
@@ -122,19 +127,19 @@ pub fn simulate(
 
 /// The fault periods of the whole run, if each pending step without a condition is on time.
 pub fn fault_periods(scenario: &Scenario, timeline: &[Step]) -> Vec<FaultPeriod> {
-    outlook::fault_periods_internal(&scenario.outline(), timeline)
+    outlook::expected_fault_periods(&scenario.outline(), timeline)
 }
 
 /// The number of agents that a fault rule selects, or `None` if it names an agent ID. For a rule
 /// with a `share`, it is the expected number.
 pub fn selected_agents(scenario: &Scenario, injection: &Injection) -> Option<u64> {
-    outlook::selected_agents_internal(&scenario.outline(), &injection.clone().into())
+    outlook::count_selected_agents(&scenario.outline(), &injection.clone().into())
 }
 
 impl Run {
     /// The scenario that is running.
     pub fn scenario(&self) -> Arc<Scenario> {
-        let scenario = Arc::unwrap_or_clone(self.scenario_internal());
+        let scenario = Arc::unwrap_or_clone(self.running_scenario());
         Arc::new(
             scenario
                 .try_into()
@@ -147,7 +152,7 @@ impl Run {
     /// # Panics
     /// If the run's thread panicked.
     pub fn wait(self) -> (RunResult, Decision) {
-        let (result, decision) = self.wait_internal();
+        let (result, decision) = self.wait_for_result();
         (result.released, decision)
     }
 }
@@ -155,7 +160,7 @@ impl Run {
 impl Assignment {
     /// Parses the assignment's scenario. Fails if this version does not support it.
     pub fn scenario(&self) -> Result<Scenario, String> {
-        self.scenario_internal()
+        self.parse_scenario()
             .and_then(Scenario::try_from)
             .map_err(|it| it.to_string())
     }
@@ -165,7 +170,7 @@ impl Assignment {
         // Fails if the run could not return its scenario.
         self.scenario()
             .map_err(|it| NotStarted::Preflight(vec![it]))?;
-        self.prepare_internal(options)
+        self.prepare_shard(options)
     }
 }
 
@@ -179,7 +184,7 @@ impl Plan {
         settings: Settings,
     ) -> Result<(Self, Scenario, Vec<String>), String> {
         let (plan, scenario, notes) =
-            Self::new_internal(scenario.outline(), settings).map_err(|it| it.to_string())?;
+            Self::for_scenario(scenario.outline(), settings).map_err(|it| it.to_string())?;
         Ok((
             plan,
             Scenario::try_from(scenario).map_err(|it| it.to_string())?,
@@ -191,12 +196,12 @@ impl Plan {
 impl Progress {
     /// Updates the progress from the shard's latest snapshot.
     pub fn update(&mut self, scenario: &Scenario, snapshot: &Snapshot) {
-        self.update_internal(&scenario.outline(), snapshot);
+        self.apply_snapshot(&scenario.outline(), snapshot);
     }
 
     /// On shard 0, evaluates the waiting conditions for the whole fleet.
     pub fn decide(&mut self, scenario: &Scenario, others: &[&Progress]) {
-        self.decide_internal(&scenario.outline(), others);
+        self.decide_conditions(&scenario.outline(), others);
     }
 }
 
@@ -213,14 +218,14 @@ impl Explorer {
         seeds: RangeInclusive<u64>,
         keep_going: bool,
     ) -> Result<Search, String> {
-        self.search_internal(&scenario.outline(), fleet, seeds, keep_going)
+        self.search_schedules(&scenario.outline(), fleet, seeds, keep_going)
             .map_err(|it| it.to_string())
     }
 }
 
 impl Forecast {
     pub fn of(scenario: &Scenario) -> Self {
-        Self::of_internal(&scenario.outline())
+        Self::for_scenario(&scenario.outline())
     }
 }
 
@@ -233,7 +238,7 @@ impl PopulationConfig {
         release_keys: &Arc<ReleaseKeys>,
         faults: &NodeFaults,
     ) -> Self {
-        Self::new_internal(&scenario.outline(), population, release_keys, faults)
+        Self::for_population(&scenario.outline(), population, release_keys, faults)
     }
 }
 
@@ -247,6 +252,6 @@ impl Trace {
         node: &str,
         writer: impl Write + Send + 'static,
     ) -> Result<Self, String> {
-        Self::history_internal(&scenario.outline(), node, writer).map_err(|it| it.to_string())
+        Self::for_node(&scenario.outline(), node, writer).map_err(|it| it.to_string())
     }
 }

@@ -4,17 +4,33 @@ use std::fmt;
 use std::time::Duration;
 
 use agent_core::limits::Limits;
+use record::Micros;
 use record::capacity::{Measurement, Purpose};
 use record::evaluation::grouped;
 use record::shard::ShardId;
 use scenario::capacity::{Outage, Search};
-use scenario::internal::Scenario;
+use scenario::internal::{NoScalableExpectation, Scenario};
 use serde::{Deserialize, Serialize};
 
 use super::agent::Size;
-use crate::internal::PlanError;
 use crate::plan::forecast::sync_interval;
 use crate::plan::population::split;
+
+/// A capacity search cannot be planned.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+pub enum PlanError {
+    #[error("{option}: at most 24h is allowed")]
+    TooLong { option: &'static str },
+    #[error("{option}: at least {minimum} is needed, because agents sync every {interval}")]
+    TooShort {
+        option: &'static str,
+        minimum: Micros,
+        interval: Micros,
+    },
+    #[error(transparent)]
+    Scenario(#[from] NoScalableExpectation),
+}
 
 /// The longest duration that an option may name.
 const DURATION_MAX: Duration = Duration::from_hours(24);
@@ -74,7 +90,7 @@ impl Plan {
     /// # Errors
     /// If an option is out of range, or no expectation applies.
     #[doc(hidden)]
-    pub fn new_internal(
+    pub fn for_scenario(
         scenario: Scenario,
         settings: Settings,
     ) -> Result<(Self, Scenario, Vec<String>), PlanError> {
@@ -127,7 +143,7 @@ impl Plan {
                 .map(|it| format!("expected at each size: {}", it.text())),
         );
         lines.extend(outage.map(|it| {
-            let [duration, within] = [it.lasts, it.within].map(record::Micros::from);
+            let [duration, within] = [it.lasts, it.within].map(Micros::from);
             format!("expected at each size: {} of the agents recover within {within} of a {duration} outage", it.share)
         }));
         if scenario.populations.iter().any(|it| it.tempo != 1.0) {

@@ -6,7 +6,7 @@
 //! also carry the messages of each shard's [`Exchange`].
 
 mod exchange;
-mod merge;
+pub(crate) mod merge;
 mod peers;
 mod throttling;
 
@@ -27,7 +27,7 @@ use tokio::sync::watch;
 pub use self::exchange::{Exchange, Message};
 pub(super) use self::exchange::{ReportSum, Summable};
 #[doc(hidden)]
-pub use self::merge::merge_internal;
+pub use self::merge::merge_shards;
 pub use self::peers::{Peers, Progress};
 use self::throttling::Throttling;
 use super::assembly::keep_clusters_whole;
@@ -96,7 +96,7 @@ pub struct Start {
 /// makes no request to the target, which may be reachable only from the shards. `source` is the
 /// text from which `scenario` was parsed.
 #[doc(hidden)]
-pub fn assign_internal(
+pub fn assign_shards(
     scenario: &Scenario,
     source: &str,
     options: &Options,
@@ -144,18 +144,18 @@ impl Assignment {
 
     /// Parses the assignment's scenario. Fails if this version does not support it.
     #[doc(hidden)]
-    pub fn scenario_internal(&self) -> Result<Scenario, scenario::ValidationErrors> {
+    pub fn parse_scenario(&self) -> Result<Scenario, scenario::ValidationErrors> {
         Scenario::parse_with(&self.name, &self.source, self.overrides.clone())
     }
 
     /// Prepares the shard on this machine. The assignment's target replaces that of `options`.
     #[doc(hidden)]
-    pub fn prepare_internal(self, mut options: Options) -> Result<PreparedShard, NotStarted> {
-        let scenario = self.scenario_internal().map_err(preflight_failed)?;
+    pub fn prepare_shard(self, mut options: Options) -> Result<PreparedShard, NotStarted> {
+        let scenario = self.parse_scenario().map_err(preflight_failed)?;
         let (plan, scenario) = match self.goal {
             Goal::Capacity(settings) => {
                 let (plan, scenario, _) =
-                    Plan::new_internal(scenario, settings).map_err(preflight_failed)?;
+                    Plan::for_scenario(scenario, settings).map_err(preflight_failed)?;
                 (Some(plan), scenario)
             }
             Goal::Run | Goal::AbortOnFailure => (None, scenario),
@@ -186,7 +186,7 @@ impl Assignment {
 /// Prepares a shard that has no contact with the others. All shards get the same options and
 /// tokens.
 #[doc(hidden)]
-pub fn prepare_shard_internal(
+pub fn prepare_independent_shard(
     scenario: Scenario,
     options: Options,
     external: &ExternalOptions,

@@ -147,7 +147,7 @@ impl Node {
         match interrupted.map(|boxed| *boxed) {
             Some((record, task)) => {
                 self.host()
-                    .interrupt_internal(&record, &task, remnants.task, now);
+                    .interrupt_task(&record, &task, remnants.task, now);
             }
             None => self.host().crash(remnants.task.fall, now),
         }
@@ -230,11 +230,11 @@ impl TaskRunner<Agent> for Node {
         task: &Recorded<Task>,
         _: impl FnMut(Vec<LogLine>) + Send,
     ) -> Result<TaskOutput, TaskFailure> {
-        let cost_ms = self.host().begin_internal(task.record(), task, self.now());
+        let cost_ms = self.host().begin_task(task.record(), task, self.now());
         *lock(&self.0.running) = Some(Box::new((task.record().clone(), Task::clone(task))));
         self.sleep_ms(cost_ms).await;
         *lock(&self.0.running) = None;
-        let outcome = self.host().finish_internal(task.record(), task, self.now());
+        let outcome = self.host().finish_task(task.record(), task, self.now());
         if matches!(**task, Task::ArmRollback { .. } | Task::CommitProgram) {
             self.0.armed.notify_one();
         }
@@ -252,7 +252,7 @@ impl TaskRunner<Agent> for Node {
     }
 
     async fn probe_task(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
-        self.host().probe_internal(task.record(), task)
+        self.host().probe_task(task.record(), task)
     }
 }
 

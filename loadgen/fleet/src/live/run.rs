@@ -53,7 +53,7 @@ pub struct PreparedRun {
 
 /// Like [`prepare`], with options for an external target.
 #[doc(hidden)]
-pub fn prepare_with_internal(
+pub fn prepare_run(
     scenario: Scenario,
     options: Options,
     external: &ExternalOptions,
@@ -170,7 +170,7 @@ pub struct Run {
 impl Run {
     /// The scenario that is running.
     #[doc(hidden)]
-    pub fn scenario_internal(&self) -> Arc<Scenario> {
+    pub fn running_scenario(&self) -> Arc<Scenario> {
         Arc::clone(&self.scenario)
     }
 
@@ -205,7 +205,7 @@ impl Run {
     /// # Panics
     /// If the run's thread panicked.
     #[doc(hidden)]
-    pub fn wait_internal(self) -> (RunResult, Decision) {
+    pub fn wait_for_result(self) -> (RunResult, Decision) {
         match self.thread.join() {
             Ok(outcome) => outcome,
             Err(panic) => std::panic::resume_unwind(panic),

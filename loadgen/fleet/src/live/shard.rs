@@ -271,7 +271,7 @@ impl Shard {
         let manifest_cache = ManifestCache::default();
         let build_context =
             |(population, outages): (&Population, &watch::Sender<Outage>)| PopulationContext {
-                kind: PopulationConfig::new_internal(
+                kind: PopulationConfig::for_population(
                     &self.scenario,
                     population,
                     &self.release_keys,

@@ -65,7 +65,7 @@ pub struct ArrivalForecast {
 
 impl Forecast {
     #[doc(hidden)]
-    pub fn of_internal(scenario: &Scenario) -> Self {
+    pub fn for_scenario(scenario: &Scenario) -> Self {
         let mut starts: BTreeMap<u64, StartsInSecond> = BTreeMap::new();
         for population in &scenario.populations {
             let syncs = sync_rate(population, 1);
@@ -172,7 +172,7 @@ mod tests {
              [[population]]\nname = \"slow\"\ncount = 60\n\
              {document}\n[[expect]]\nenrolled = {{ exactly = \"all\" }}\n"
         );
-        Forecast::of_internal(&Scenario::parse("some", &text).unwrap_or_else(|e| panic!("{e}")))
+        Forecast::for_scenario(&Scenario::parse("some", &text).unwrap_or_else(|e| panic!("{e}")))
     }
 
     #[test]

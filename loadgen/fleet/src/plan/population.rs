@@ -244,7 +244,7 @@ pub struct PopulationConfig {
 impl PopulationConfig {
     /// Creates the settings for one population of `scenario`, whose portal signs releases with
     /// `release_keys`.
-    pub(crate) fn new_internal(
+    pub(crate) fn for_population(
         scenario: &Scenario,
         population: &Population,
         release_keys: &Arc<ReleaseKeys>,

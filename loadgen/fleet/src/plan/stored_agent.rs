@@ -108,7 +108,7 @@ impl NodeRestorer<'_> {
             },
             attempt: 1,
         };
-        match self.host.finish_internal(&record, &task, self.now) {
+        match self.host.finish_task(&record, &task, self.now) {
             TaskOutcome::Told(result) => result.map_err(|failure| failure.message),
             TaskOutcome::WentDown => Err("the node went down".to_owned()),
         }

@@ -59,7 +59,7 @@ fn hosts_share_state(scenario: &Scenario) -> bool {
     };
     let portal = &scenario.portal;
     portal.check_in_keys
-        || (portal.profile.rules_internal(portal.chance).iter()).any(counts_connections)
+        || (portal.profile.initial_rules(portal.chance).iter()).any(counts_connections)
         || (scenario.timeline.iter())
             .any(|entry| matches!(&entry.action, Action::Inject(it) if counts_connections(it)))
 }

@@ -129,10 +129,10 @@ impl Observer for PartitionObserver {
         collector.boot(index, now, durable);
     }
 
-    fn input_internal(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
+    fn on_input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
         self.trace_event(agent, now.monotonic, || Entry::input(input));
         let (collector, index) = self.collector(agent);
-        collector.input_internal(index, now, input);
+        collector.on_input(index, now, input);
     }
 
     fn response(&mut self, agent: usize, body: &ResponseBody, host: &mut SimHost) {
@@ -142,14 +142,14 @@ impl Observer for PartitionObserver {
         }
     }
 
-    fn action_internal(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
+    fn on_action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
         self.trace_event(agent, now.monotonic, || Entry::action(action));
         if let Action::Note(event) = action {
             let (node, at_ms) = (&self.names[agent], now.monotonic.as_ms());
             error_span!(target: "agent_drive", "agent", %node, at_ms).in_scope(|| log_event(event));
         }
         let (collector, index) = self.collector(agent);
-        collector.action_internal(index, now, action);
+        collector.on_action(index, now, action);
     }
 
     fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>) {
@@ -163,7 +163,7 @@ impl Observer for PartitionObserver {
         self.trace_event(agent, at, || Entry::fault(name));
     }
 
-    fn check_in_internal(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
+    fn on_check_in(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
         self.record_check_in(agent, now, event);
     }
 

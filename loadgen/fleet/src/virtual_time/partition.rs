@@ -165,7 +165,7 @@ impl<'a> Partition<'a> {
             populations.iter().zip(self.ranges.clone()).enumerate()
         {
             let faults = &self.simulation.settings().node_faults;
-            let config = Arc::new(PopulationConfig::new_internal(
+            let config = Arc::new(PopulationConfig::for_population(
                 self.scenario,
                 population,
                 &context.release_keys,

@@ -14,8 +14,14 @@ use scenario::internal::Scenario;
 use serde::Serialize;
 
 pub(super) use self::entry::Entry;
-use crate::internal::UnknownAgent;
 use crate::plan::names::{name_prefix, scenario_names};
+
+#[derive(Debug, thiserror::Error)]
+#[error("the run has no agent {node:?}; its agents are {}", ranges.join(", "))]
+pub struct UnknownAgent {
+    node: String,
+    ranges: Vec<String>,
+}
 
 /// Receives the events of a run. Each is written before it is handled, so after a panic the last
 /// line shows the cause.
@@ -57,7 +63,7 @@ impl Trace {
     /// # Errors
     /// If the scenario has no such node. The message lists the names that it has.
     #[doc(hidden)]
-    pub fn history_internal(
+    pub fn for_node(
         scenario: &Scenario,
         node: &str,
         writer: impl Write + Send + 'static,

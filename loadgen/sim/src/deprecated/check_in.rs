@@ -41,16 +41,16 @@ pub(crate) fn with_event(event: Event<'_>, observe: impl FnOnce(CheckInEvent<'_>
 impl SimSite {
     /// The duration of a task on a small server, in milliseconds.
     pub fn cost_ms(task: &Task) -> u64 {
-        Self::cost_ms_internal(&task.clone().into())
+        Self::task_cost_ms(&task.clone().into())
     }
 
     /// Like [`Self::cost_ms`], multiplied by a population's `tempo`.
     pub fn scaled_cost_ms(task: &Task, tempo: f64) -> u64 {
-        Self::scaled_cost_ms_internal(&task.clone().into(), tempo)
+        Self::scaled_task_cost_ms(&task.clone().into(), tempo)
     }
 
     pub fn perform(&mut self, task: &Task) -> TaskOutput {
-        self.perform_internal(&task.clone().into())
+        self.perform_task(&task.clone().into())
             .try_into()
             .expect("a released task has a released output")
     }

@@ -15,7 +15,7 @@ impl NodeFaults {
     /// # Errors
     /// If there are too many rules.
     pub fn inject(&self, injection: Injection, now: Monotonic) -> Result<(), TooManyRules> {
-        self.inject_internal(injection.into(), now)
+        self.add_rule(injection.into(), now)
     }
 }
 
@@ -23,6 +23,6 @@ impl Schedule {
     /// Generates a schedule for the populations and the initial document of `scenario`, whose file
     /// is `fleet`.
     pub fn new(seed: u64, scenario: &Scenario, fleet: &Draft) -> Self {
-        Self::new_internal(seed, &scenario.outline(), fleet)
+        Self::generate(seed, &scenario.outline(), fleet)
     }
 }

@@ -29,13 +29,13 @@ impl SimHost {
     /// Starts a task and returns its duration in milliseconds. Call [`Self::finish`] after that
     /// time.
     pub fn begin(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> u64 {
-        self.begin_internal(record, &task.clone().into(), now)
+        self.begin_task(record, &task.clone().into(), now)
     }
 
     /// Applies a task's effects and returns its outcome. A task that the node's state does not
     /// allow fails with a realistic message.
     pub fn finish(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> TaskOutcome {
-        match self.finish_internal(record, &task.clone().into(), now) {
+        match self.finish_task(record, &task.clone().into(), now) {
             outcome::TaskOutcome::Told(result) => {
                 TaskOutcome::Told(result.and_then(|it| Ok(it.try_into()?)))
             }
@@ -53,12 +53,12 @@ impl SimHost {
         interruption: Interruption,
         now: Monotonic,
     ) -> u32 {
-        self.interrupt_internal(record, &task.clone().into(), interruption, now)
+        self.interrupt_task(record, &task.clone().into(), interruption, now)
     }
 
     /// Reports the evidence left by an interrupted task, without changing anything (OPS-4).
     pub fn probe(&self, record: &StepRecord, task: &Task) -> Evidence<TaskOutput> {
-        self.probe_internal(record, &task.clone().into())
+        self.probe_task(record, &task.clone().into())
             .into_released()
     }
 }
@@ -67,13 +67,13 @@ impl AgentMonitor {
     /// Reports an input before the machine handles it.
     pub fn input(&mut self, now: Now, input: &Input<Agent>, checkers: &mut InvariantCheckers) {
         let input = &internal::Agent::input_from_released(input);
-        self.input_internal(now, input, checkers);
+        self.on_input(now, input, checkers);
     }
 
     /// Reports an action of the machine.
     pub fn action(&mut self, now: Now, action: &Action<Agent>, checkers: &mut InvariantCheckers) {
         let action = &internal::Agent::action_from_released(action);
-        self.action_internal(now, action, checkers);
+        self.on_action(now, action, checkers);
     }
 }
 
@@ -81,13 +81,13 @@ impl Tap {
     /// Reports an input before the machine handles it.
     pub fn input(&mut self, input: &Input<Agent>, emit: impl FnMut(&Event)) {
         let input = &internal::Agent::input_from_released(input);
-        self.input_internal(input, emit);
+        self.on_input(input, emit);
     }
 
     /// Reports an action of the machine.
     pub fn action(&mut self, action: &Action<Agent>, emit: impl FnMut(&Event)) {
         let action = &internal::Agent::action_from_released(action);
-        self.action_internal(action, emit);
+        self.on_action(action, emit);
     }
 }
 
@@ -101,6 +101,6 @@ impl Nodes {
         simulation: &mut Simulation<Vec<W>>,
         watch: impl FnMut(usize, &NodeSpec) -> W,
     ) -> Result<Range<usize>, ControlError> {
-        self.join_internal(simulation, watch)
+        self.add_to(simulation, watch)
     }
 }

@@ -73,8 +73,8 @@ impl Fixture {
         let record = record(&task);
         self.now = self
             .now
-            .plus_ms(self.host.begin_internal(&record, &task, self.now));
-        match self.host.finish_internal(&record, &task, self.now) {
+            .plus_ms(self.host.begin_task(&record, &task, self.now));
+        match self.host.finish_task(&record, &task, self.now) {
             TaskOutcome::Told(result) => result.map_err(|failure| failure.message),
             TaskOutcome::WentDown => Err("the node went down".to_owned()),
         }
@@ -82,13 +82,13 @@ impl Fixture {
 
     fn crash_in(&mut self, task: &Task, effects: u32, scope: CrashScope) {
         let record = record(task);
-        self.host.begin_internal(&record, task, self.now);
+        self.host.begin_task(&record, task, self.now);
         let interruption = Interruption {
             effects,
             fall: scope,
         };
         self.host
-            .interrupt_internal(&record, task, interruption, self.now);
+            .interrupt_task(&record, task, interruption, self.now);
     }
 
     fn keys(&mut self, slot: KeySlot) -> KeyHandle {
@@ -327,7 +327,7 @@ fn restore_resets_data_and_stops_k3s_started_by_reboot() {
     let error = fixture.run(restore(&missing)).unwrap_err();
     assert!(error.contains("no snapshot weekly"), "{error}");
     let record = record(&restore(&missing));
-    let evidence = fixture.host.probe_internal(&record, &restore(&missing));
+    let evidence = fixture.host.probe_task(&record, &restore(&missing));
     assert_eq!(evidence, Evidence::NotStarted);
     fixture.run(stop(&snapshot)).unwrap();
     fixture.host.crash(CrashScope::Power, fixture.now);
@@ -367,7 +367,7 @@ fn probe_reports_evidence_after_crash_during_restore() {
         };
         fixture.crash_in(&restore, effects, scope);
         assert_eq!(
-            fixture.host.probe_internal(&record(&restore), &restore),
+            fixture.host.probe_task(&record(&restore), &restore),
             expected
         );
     }
@@ -405,10 +405,7 @@ fn crash_while_clearing_datastore_leaves_evidence_and_no_new_cluster() {
         let clear = Task::ClearDatastore(params);
         fixture.crash_in(&clear, effects, CrashScope::Power);
         // The power cut has started k3s while the other server is up.
-        assert_eq!(
-            fixture.host.probe_internal(&record(&clear), &clear),
-            expected
-        );
+        assert_eq!(fixture.host.probe_task(&record(&clear), &clear), expected);
         fixture.host.crash(CrashScope::Power, fixture.now);
         other.host.crash(CrashScope::Power, fixture.now);
         let is_joining = fixture.host.observe(fixture.now).k3s.unit == UnitState::Activating;
@@ -420,7 +417,7 @@ fn crash_while_clearing_datastore_leaves_evidence_and_no_new_cluster() {
     let (mut fixture, _, params) = two_servers();
     let clear = Task::ClearDatastore(params);
     fixture.host.has_datastore = false;
-    let evidence = fixture.host.probe_internal(&record(&clear), &clear);
+    let evidence = fixture.host.probe_task(&record(&clear), &clear);
     assert!(matches!(evidence, Evidence::Unclear(_)), "{evidence:?}");
 }
 
@@ -633,7 +630,7 @@ fn probe_reports_evidence_after_crash_during_reboot() {
     for (effects, scope, expected, entry) in rows {
         let (mut fixture, reboot) = staged();
         fixture.crash_in(&reboot, effects, scope);
-        let actual = match fixture.host.probe_internal(&record(&reboot), &reboot) {
+        let actual = match fixture.host.probe_task(&record(&reboot), &reboot) {
             Evidence::NotStarted => ("not started", None),
             Evidence::Completed(TaskOutput::Booted(booted)) => ("booted", Some(booted.entry)),
             Evidence::Unclear(_) => ("unclear", None),
@@ -730,14 +727,14 @@ fn k3s_restart_takes_api_down_and_completes_after_crash() {
     let cost_ms =
         fixture
             .host
-            .begin_internal(&record(&Task::RestartK3s), &Task::RestartK3s, started_at);
+            .begin_task(&record(&Task::RestartK3s), &Task::RestartK3s, started_at);
     let midway = started_at.plus_ms(cost_ms / 2);
     assert_eq!(fixture.host.observe(midway).k3s.api, ApiState::Down);
     let finished_at = started_at.plus_ms(cost_ms);
     let outcome =
         fixture
             .host
-            .finish_internal(&record(&Task::RestartK3s), &Task::RestartK3s, finished_at);
+            .finish_task(&record(&Task::RestartK3s), &Task::RestartK3s, finished_at);
     assert_eq!(outcome, TaskOutcome::Told(Ok(TaskOutput::Plain)));
     assert_eq!(fixture.host.observe(finished_at).k3s.api, ApiState::Down);
     let ready = finished_at.plus_ms(costs.api_ready_ms);

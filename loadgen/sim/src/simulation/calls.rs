@@ -211,9 +211,7 @@ impl<O: Observer> Simulation<O> {
         let (reused, from) = (link.has_connection, link.address.into());
         let failure = if self.portal.is_closed(now.monotonic_ms) {
             Some(Outcome::ConnectRefused)
-        } else if !reused
-            && let Some(Fault::Tls(_)) = self.portal.select_connection_fault_internal(from, now)
-        {
+        } else if !reused && let Some(Fault::Tls(_)) = self.portal.connection_fault(from, now) {
             Some(Outcome::Tls)
         } else {
             None

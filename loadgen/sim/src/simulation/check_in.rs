@@ -163,7 +163,7 @@ impl<O: Observer> Simulation<O> {
 
     fn report(&mut self, agent: usize, event: CheckInEvent<'_>) {
         let now = self.host_now(agent);
-        self.observer.check_in_internal(agent, now, event);
+        self.observer.on_check_in(agent, now, event);
         self.digest.check_in(agent, now, event);
     }
 
@@ -282,7 +282,7 @@ impl<O: Observer> Simulation<O> {
     ) {
         let allowed_ms = super::millis(deadline.since(self.clock.now()));
         let host = self.host_mut(agent);
-        let cost_ms = SimSite::scaled_cost_ms_internal(&task, host.spec.tempo);
+        let cost_ms = SimSite::scaled_task_cost_ms(&task, host.spec.tempo);
         host.task = (cost_ms <= allowed_ms).then_some(task);
         let kind = EventKind::HostTaskEnds(ticket);
         self.schedule_after(agent, cost_ms.min(allowed_ms), kind);
@@ -293,7 +293,7 @@ impl<O: Observer> Simulation<O> {
         let output = host
             .task
             .take()
-            .map(|task| host.spec.site.perform_internal(&task));
+            .map(|task| host.spec.site.perform_task(&task));
         let timed_out = || TaskFailure {
             message: "the task timed out and was cancelled".to_owned(),
             log_tail: Vec::new(),

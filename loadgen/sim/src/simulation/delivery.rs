@@ -155,7 +155,7 @@ mod tests {
     }
 
     fn deliver(faults: &[Fault]) -> Delivery {
-        Delivery::of(Script::of_internal(faults), sample_response(), false)
+        Delivery::of(Script::from_faults(faults), sample_response(), false)
     }
 
     #[test]
@@ -201,7 +201,7 @@ mod tests {
             );
         }
         let reused = Delivery::of(
-            Script::of_internal(&[Fault::Reset(Cut::After)]),
+            Script::from_faults(&[Fault::Reset(Cut::After)]),
             sample_response(),
             true,
         );

@@ -95,7 +95,7 @@ impl<O: Observer> Simulation<O> {
             let Some(action) = machine.poll_action() else {
                 break;
             };
-            self.observer.action_internal(agent, now, &action);
+            self.observer.on_action(agent, now, &action);
             self.digest.action(agent, now, &action);
             let immediate = match action {
                 Action::Observe(ticket) => {
@@ -105,7 +105,7 @@ impl<O: Observer> Simulation<O> {
                     Some(Input::Opened(ticket, node.host.open(&values)))
                 }
                 Action::Probe(ticket, task) => {
-                    let evidence = node.host.probe_internal(task.record(), &task);
+                    let evidence = node.host.probe_task(task.record(), &task);
                     Some(Input::Probed(ticket, evidence))
                 }
                 Action::Call(ticket, call) => {

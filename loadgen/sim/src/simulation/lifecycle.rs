@@ -243,7 +243,7 @@ impl SimNode {
         match self.running.take() {
             Some((task, true)) => {
                 self.host
-                    .interrupt_internal(task.record(), &task, interruption, now.monotonic);
+                    .interrupt_task(task.record(), &task, interruption, now.monotonic);
             }
             Some((_, false)) | None => self.host.crash(interruption.fall, now.monotonic),
         }
@@ -259,7 +259,7 @@ impl SimNode {
         match self.running.take() {
             Some((task, true)) => {
                 self.host
-                    .interrupt_internal(task.record(), &task, interruption, now.monotonic);
+                    .interrupt_task(task.record(), &task, interruption, now.monotonic);
             }
             Some((_, false)) | None => self.host.crash(interruption.fall, now.monotonic),
         }

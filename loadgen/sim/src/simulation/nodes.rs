@@ -64,7 +64,7 @@ impl Nodes {
     /// # Errors
     /// If the portal does not issue the tokens.
     #[doc(hidden)]
-    pub fn join_internal<W>(
+    pub fn add_to<W>(
         &self,
         simulation: &mut Simulation<impl Observer + AsMut<Vec<W>>>,
         mut watch: impl FnMut(usize, &NodeSpec) -> W,

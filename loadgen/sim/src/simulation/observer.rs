@@ -27,7 +27,7 @@ pub trait Observer {
     }
 
     #[doc(hidden)]
-    fn input_internal(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
+    fn on_input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
         if let Ok(input) = Agent::released_input(input) {
             self.input(agent, now, &input);
         }
@@ -44,7 +44,7 @@ pub trait Observer {
     }
 
     #[doc(hidden)]
-    fn action_internal(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
+    fn on_action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
         if let Ok(action) = Agent::released_action(action) {
             self.action(agent, now, &action);
         }
@@ -59,7 +59,7 @@ pub trait Observer {
     }
 
     #[doc(hidden)]
-    fn check_in_internal(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
+    fn on_check_in(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
         released::with_event(event, |event| self.check_in(agent, now, event));
     }
 
@@ -97,7 +97,7 @@ pub(super) fn notify_input(
     input: &Input<Agent>,
     host: &mut SimHost,
 ) {
-    observer.input_internal(agent, now, input);
+    observer.on_input(agent, now, input);
     if let Input::Reply(_, Ok(Reply::Done(body))) = input {
         observer.response(agent, body, host);
     }
@@ -142,11 +142,11 @@ impl<W: Watch<Agent>> Observer for Watches<W> {
         self.0[agent].boot(now, durable);
     }
 
-    fn input_internal(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
+    fn on_input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
         self.0[agent].input(now, input);
     }
 
-    fn action_internal(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
+    fn on_action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
         self.0[agent].action(now, action);
     }
 

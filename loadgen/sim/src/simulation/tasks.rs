@@ -46,7 +46,7 @@ impl<O: Observer> Simulation<O> {
                 EventKind::Performed(ticket, TaskEnd::Failed),
             );
         }
-        let cost_ms = node.host.begin_internal(task.record(), &task, now);
+        let cost_ms = node.host.begin_task(task.record(), &task, now);
         node.running = Some((task, true));
         node.task_deadline = deadline.0;
         if let Some(interruption) = planned {
@@ -91,7 +91,7 @@ impl<O: Observer> Simulation<O> {
         };
         let result = match task_end {
             TaskEnd::Completed => {
-                let outcome = node.host.finish_internal(task.record(), &task, now);
+                let outcome = node.host.finish_task(task.record(), &task, now);
                 if let (Work::Operation { .. }, Some(plan)) =
                     (&task.record().work, &mut node.crash_plan)
                 {
@@ -113,7 +113,7 @@ impl<O: Observer> Simulation<O> {
             TaskEnd::CrashAfter => {
                 // The agent crashes before it receives the result, whether the task succeeded or
                 // failed.
-                match node.host.finish_internal(task.record(), &task, now) {
+                match node.host.finish_task(task.record(), &task, now) {
                     host::outcome::TaskOutcome::Told(_) => self.crash(agent),
                     host::outcome::TaskOutcome::WentDown => self.reboot(agent),
                 }

@@ -69,7 +69,7 @@ impl Harness {
         };
         let (mut names, mut id) = (Vec::new(), None);
         nodes
-            .join_internal(&mut simulation, |_, spec| {
+            .add_to(&mut simulation, |_, spec| {
                 let config = &spec.facts.config;
                 names.push(config.node_name.clone());
                 id = Some(config.cluster_id.clone());
@@ -231,12 +231,12 @@ impl Watch<Agent> for InvariantWatch {
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
         self.monitor
-            .input_internal(now, input, &mut self.checkers.borrow_mut());
+            .on_input(now, input, &mut self.checkers.borrow_mut());
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
         self.monitor
-            .action_internal(now, action, &mut self.checkers.borrow_mut());
+            .on_action(now, action, &mut self.checkers.borrow_mut());
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {

@@ -74,7 +74,7 @@ impl Lab {
         let mut names: Vec<NodeName> = Vec::new();
         for nodes in populations {
             nodes
-                .join_internal(&mut simulation, |_, spec| {
+                .add_to(&mut simulation, |_, spec| {
                     let Config {
                         cluster_id,
                         node_name,
@@ -113,7 +113,7 @@ impl Lab {
 
     /// Whether an agent has stopped sending requests.
     pub(crate) fn is_idle(&self, agent: usize) -> bool {
-        self.simulation.watch_internal(agent).has_given_up
+        self.simulation.watch_of(agent).has_given_up
             || self.simulation.durable(agent).idle.is_some()
     }
 
@@ -270,7 +270,7 @@ impl Lab {
 
     pub(crate) fn agents_of(&self, cluster: &ClusterId) -> impl Iterator<Item = usize> {
         let agents = 0..self.simulation.agent_count();
-        agents.filter(move |agent| self.simulation.watch_internal(*agent).cluster == *cluster)
+        agents.filter(move |agent| self.simulation.watch_of(*agent).cluster == *cluster)
     }
 }
 
@@ -436,7 +436,7 @@ impl Watch<Agent> for AgentObserver {
             self.responses += 1;
         }
         self.monitor
-            .input_internal(now, input, &mut self.checkers.borrow_mut());
+            .on_input(now, input, &mut self.checkers.borrow_mut());
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
@@ -458,7 +458,7 @@ impl Watch<Agent> for AgentObserver {
             self.peak_calls = self.peak_calls.max(self.recent_calls.len());
         }
         self.monitor
-            .action_internal(now, action, &mut self.checkers.borrow_mut());
+            .on_action(now, action, &mut self.checkers.borrow_mut());
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {

@@ -131,7 +131,7 @@ pub(crate) fn check(lab: &Lab) -> EndStates {
     let simulation = &lab.simulation;
     let mut end_states = EndStates::default();
     for agent in 0..simulation.agent_count() {
-        let observer = simulation.watch_internal(agent);
+        let observer = simulation.watch_of(agent);
         assert!(
             observer.peak_calls <= 20,
             "{} calls in ten seconds",
@@ -215,7 +215,7 @@ fn assert_converged(lab: &Lab, agent: usize, durable: &Durable) {
         "{agent} has applied {} instead of {}: {}",
         durable.applied_generation,
         lab.generation,
-        lab.simulation.watch_internal(agent).last_report
+        lab.simulation.watch_of(agent).last_report
     );
     let operation = &durable.operation;
     assert!(
@@ -229,7 +229,7 @@ fn assert_converged(lab: &Lab, agent: usize, durable: &Durable) {
 
 /// Asserts that the agent's report and the cluster match the add-ons of the last document.
 fn assert_addons_converged(lab: &Lab, agent: usize) {
-    let observer = lab.simulation.watch_internal(agent);
+    let observer = lab.simulation.watch_of(agent);
     let Some(reported) = &observer.last_addons else {
         return;
     };
@@ -418,7 +418,7 @@ fn everything_succeeds_without_faults() {
     }
     assert!(fault_counts(&lab).is_empty());
     for agent in 0..5 {
-        let observer = lab.simulation.watch_internal(agent);
+        let observer = lab.simulation.watch_of(agent);
         // 90 minutes of syncs at intervals of 25 to 35 s, plus a few other calls.
         assert!(
             (150..400).contains(&observer.calls),
@@ -449,7 +449,7 @@ fn sync_5_k3s_restarts_for_drop_in_when_window_opens() {
     ] {
         lab.run_until_minute(minute).unwrap();
         for agent in 0..3 {
-            let report = &lab.simulation.watch_internal(agent).last_report;
+            let report = &lab.simulation.watch_of(agent).last_report;
             assert!(report.contains(pending), "minute {minute}: {report}");
         }
     }

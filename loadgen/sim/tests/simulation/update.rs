@@ -32,7 +32,7 @@ fn settled_version(lab: &mut Lab, case: &str) -> String {
     assert_eq!(durable.update, None, "{case}");
     assert_eq!(host.rolls_back_at(), None, "{case}");
     assert!(durable.in_force, "{case}");
-    let report = &lab.simulation.watch_internal(0).last_report;
+    let report = &lab.simulation.watch_of(0).last_report;
     let running = host.agent_version().to_string();
     assert!(report.contains(&running), "{case}: {report}");
     running
@@ -81,7 +81,7 @@ fn upd_3_defective_binary_is_rolled_back() {
             "{case}"
         );
         let expected_text = format!("rolled_back_from: Some({:?})", "1.6.0");
-        let report = &lab.simulation.watch_internal(0).last_report;
+        let report = &lab.simulation.watch_of(0).last_report;
         let was_rolled_back = ban_reason == Some(BanReason::RolledBack);
         assert_eq!(
             report.contains("rolled_back_from: Some"),

@@ -13,9 +13,7 @@ use crate::request::PortalNow;
 impl Portal {
     /// Selects the fault for a new connection from `from`: a TLS fault or a refused connection.
     pub fn select_connection_fault(&self, from: IpAddr, now: PortalNow) -> Option<Fault> {
-        self.select_connection_fault_internal(from, now)?
-            .try_into()
-            .ok()
+        self.connection_fault(from, now)?.try_into().ok()
     }
 }
 
@@ -24,7 +22,7 @@ impl RequestFaults {
     pub fn faults(&self) -> impl Iterator<Item = &Fault> {
         // Faults are only ever removed, so the first call converts all of them.
         let by_name = self.released.get_or_init(|| {
-            let named = self.names().zip(self.faults_internal());
+            let named = self.names().zip(self.applied_faults());
             named
                 .filter_map(|(name, fault)| Some((name.to_owned(), fault.clone().try_into().ok()?)))
                 .collect()
@@ -50,6 +48,6 @@ impl Script {
     /// them alike.
     pub fn of<'a>(faults: impl IntoIterator<Item = &'a Fault>) -> Option<Self> {
         let faults: Vec<_> = faults.into_iter().cloned().map(Into::into).collect();
-        Self::of_internal(&faults)
+        Self::from_faults(&faults)
     }
 }

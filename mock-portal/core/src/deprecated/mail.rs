@@ -77,7 +77,7 @@ impl Manager {
     /// Replaces the mail configuration. The current holder keeps the claim.
     pub fn put_mail(&self, input: MailInput) -> MailView {
         let DatabaseInput { host, port, name } = input.database;
-        released(self.put_mail_internal(internal::MailInput {
+        released(self.set_mail(internal::MailInput {
             hostname: input.hostname,
             domains: input.domains,
             accounts: input.accounts,
@@ -92,11 +92,11 @@ impl Manager {
     }
 
     pub fn mail(&self) -> MailView {
-        released(self.mail_internal())
+        released(self.mail_config())
     }
 
     /// Releases the mail claim. The next eligible host to check in takes it.
     pub fn release_mail(&self) -> MailView {
-        released(self.release_mail_internal())
+        released(self.release_mail_claim())
     }
 }

@@ -143,8 +143,8 @@ impl std::fmt::Debug for Relay {
 impl Passage<'_> {
     /// The faults that apply. A fault is dropped as soon as it turns out to have no effect.
     #[doc(hidden)]
-    pub fn faults_internal(&self) -> impl Iterator<Item = &Fault> {
-        self.faults.faults_internal()
+    pub fn applied_faults(&self) -> impl Iterator<Item = &Fault> {
+        self.faults.applied_faults()
     }
 
     /// The names of the rules behind [`Self::faults`].

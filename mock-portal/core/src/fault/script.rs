@@ -62,7 +62,7 @@ impl RequestFaults {
     /// The delivery script, which applies until its rules are removed. `None` if no fault affects
     /// delivery.
     pub fn script(&self) -> Option<Script> {
-        let mut script = Script::of_internal(self.faults_internal())?;
+        let mut script = Script::from_faults(self.applied_faults())?;
         script.removal_flags = self.removal_flags().cloned().collect();
         Some(script)
     }
@@ -82,7 +82,7 @@ impl Script {
     /// which is decided before there is a response. Neither sends any byte, so the script treats
     /// them alike.
     #[doc(hidden)]
-    pub fn of_internal<'a>(faults: impl IntoIterator<Item = &'a Fault>) -> Option<Self> {
+    pub fn from_faults<'a>(faults: impl IntoIterator<Item = &'a Fault>) -> Option<Self> {
         let mut script = Self::default();
         for fault in faults {
             match fault {
@@ -443,7 +443,7 @@ mod tests {
     const BODY: &str = "{\"a\": 12}";
 
     fn steps(faults: &[Fault]) -> Steps {
-        let script = Script::of_internal(faults).expect("the faults affect delivery");
+        let script = Script::from_faults(faults).expect("the faults affect delivery");
         script.steps(format!("{HEAD}{BODY}").into_bytes())
     }
 
@@ -462,9 +462,9 @@ mod tests {
 
     #[test]
     fn non_wire_faults_produce_no_script() {
-        assert_eq!(Script::of_internal(&[]), None);
+        assert_eq!(Script::from_faults(&[]), None);
         assert_eq!(
-            Script::of_internal(&[Fault::Revoke, Fault::Page(502)]),
+            Script::from_faults(&[Fault::Revoke, Fault::Page(502)]),
             None
         );
     }
@@ -509,7 +509,7 @@ mod tests {
         let (sent, end) = play(&[Fault::FlipBit(Bit::OfByte(HEAD.len() as u64))]);
         assert_eq!((sent, end), (format!("{HEAD}z{}", &BODY[1..]), None));
         let half = Share::new(0.5).unwrap();
-        let script = Script::of_internal(&[Fault::FlipBit(Bit::Behind(half))]).unwrap();
+        let script = Script::from_faults(&[Fault::FlipBit(Bit::Behind(half))]).unwrap();
         let steps: Vec<Step> = script.steps(b"abcd".to_vec()).collect();
         assert_eq!(steps, [Step::Send(b"ab\xe3d".to_vec())]);
     }
@@ -595,7 +595,7 @@ mod tests {
         ];
         assert_eq!(chunked, expected.concat());
 
-        let script = Script::of_internal(&[Fault::Http(Http::Writes)]).unwrap();
+        let script = Script::from_faults(&[Fault::Http(Http::Writes)]).unwrap();
         let steps = script.steps([head, body].concat().into_bytes());
         let lengths = steps.map(|step| match step {
             Step::Send(piece) => piece.len(),

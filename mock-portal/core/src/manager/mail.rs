@@ -4,6 +4,8 @@
 //! mailboxes are on its disk, so no other host may take over automatically, even if a program later
 //! goes missing on the holder.
 
+pub(crate) mod config;
+
 use protocol::checkin::snapshot::{
     DkimKey, Mail, MailDatabase, PlaintextSecret, Relayhost, Unsubscribe, UnsubscribeKey,
 };
@@ -13,8 +15,8 @@ use protocol::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use self::config::DatabaseDialect;
 use super::{Manager, ManagerState};
-use crate::internal::{self, DatabaseDialect};
 use crate::secret::{not_redacted, redacted};
 
 pub use crate::deprecated::mail::{DatabaseInput, MailInput, MailView};
@@ -62,7 +64,7 @@ pub struct MailHost {
     pub since: Timestamp,
 }
 
-impl internal::MailInput {
+impl config::MailInput {
     fn section(&self, seed: &[u8]) -> Mail {
         let keys = self.domains.iter().map(|domain| DkimKey {
             domain: domain.name.clone(),
@@ -110,7 +112,7 @@ impl internal::MailInput {
 impl Manager {
     /// Replaces the mail configuration. The current holder keeps the claim.
     #[doc(hidden)]
-    pub fn put_mail_internal(&self, input: internal::MailInput) -> internal::MailView {
+    pub fn set_mail(&self, input: config::MailInput) -> config::MailView {
         let Mail {
             relayhost,
             dkim,
@@ -134,13 +136,13 @@ impl Manager {
     }
 
     #[doc(hidden)]
-    pub fn mail_internal(&self) -> internal::MailView {
+    pub fn mail_config(&self) -> config::MailView {
         self.state().mail_view()
     }
 
     /// Releases the mail claim. The next eligible host to check in takes it.
     #[doc(hidden)]
-    pub fn release_mail_internal(&self) -> internal::MailView {
+    pub fn release_mail_claim(&self) -> config::MailView {
         let mut state = self.state();
         for host in state.agents.values_mut() {
             host.mail_host_since = None;
@@ -180,7 +182,7 @@ impl Manager {
 }
 
 impl ManagerState {
-    fn mail_view(&self) -> internal::MailView {
+    fn mail_view(&self) -> config::MailView {
         let host = self.agents.values().find_map(|host| {
             Some(MailHost {
                 site: host.site_id,
@@ -188,7 +190,7 @@ impl ManagerState {
                 since: host.mail_host_since?,
             })
         });
-        internal::MailView {
+        config::MailView {
             mail: self.mail.clone(),
             host,
         }

@@ -136,21 +136,21 @@ pub(super) fn put_mail(
     request: &ControlRequest,
 ) -> Result<CallOutput, ControlApiError> {
     let input: MailInput = parse::body(&request.body, &MAIL)?;
-    let view = api.manager.put_mail_internal(input);
+    let view = api.manager.set_mail(input);
     let domains = view.mail.as_ref().map(|mail| mail.domains.len());
     tracing::info!(domains, "mail set");
     json_response(&view)
 }
 
 pub(super) fn mail(api: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiError> {
-    json_response(&api.manager.mail_internal())
+    json_response(&api.manager.mail_config())
 }
 
 pub(super) fn release_mail(
     api: &ControlApi,
     _: &ControlRequest,
 ) -> Result<CallOutput, ControlApiError> {
-    let view = api.manager.release_mail_internal();
+    let view = api.manager.release_mail_claim();
     tracing::info!("mail host released");
     json_response(&view)
 }

@@ -150,12 +150,12 @@ impl port::Host<Agent> for Host {
         task: &Recorded<Task, Work>,
         _: impl FnMut(Vec<LogLine>) + Send,
     ) -> Result<TaskOutput, TaskFailure> {
-        let cost_ms = SimSite::scaled_cost_ms_internal(task, self.0.tempo);
+        let cost_ms = SimSite::scaled_task_cost_ms(task, self.0.tempo);
         let clock = self.0.clock;
         clock
             .sleep_until(clock.now().monotonic.plus_ms(cost_ms))
             .await;
-        Ok(lock(&self.0.site).perform_internal(task))
+        Ok(lock(&self.0.site).perform_task(task))
     }
 
     async fn probe(&self, _: &Recorded<Task, Work>) -> Evidence<TaskOutput> {

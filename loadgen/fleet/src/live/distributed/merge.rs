@@ -4,11 +4,35 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use record::capacity::Capacity;
 use record::internal::RunResult;
+use record::shard::ShardId;
 use record::{Decision, Evaluation, Micros};
+use scenario::ValidationErrors;
 use scenario::internal::Scenario;
 
 use super::throttling;
-use crate::internal::MergeError;
+
+/// Results cannot be merged.
+#[derive(Debug, thiserror::Error)]
+pub enum MergeError {
+    #[error("there are no results to merge")]
+    Empty,
+    #[error("only results of shards can be merged; see `loadgen run --shard`")]
+    NotAShard,
+    #[error("shard {0} is given twice")]
+    Duplicate(ShardId),
+    #[error("not parts of one run: the number of shards differs")]
+    ShardCount,
+    #[error(
+        "not parts of one run: the shards started {0} apart; give all of them the same --start-at"
+    )]
+    StartSkew(Micros),
+    #[error("not parts of one run: only some shards ran a capacity search")]
+    PartialSearch,
+    #[error(transparent)]
+    Mismatch(#[from] record::MergeError),
+    #[error("cannot read the results' scenario: {0}")]
+    Scenario(ValidationErrors),
+}
 
 /// Shards that started further apart did not load the target together.
 const START_SKEW_MS_MAX: u64 = 1_000;
@@ -18,7 +42,7 @@ const START_SKEW_MS_MAX: u64 = 1_000;
 /// # Errors
 /// If the results are not shards of one run, or one is given twice.
 #[doc(hidden)]
-pub fn merge_internal(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision), MergeError> {
+pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision), MergeError> {
     let mut notes = BTreeMap::<String, BTreeSet<u64>>::new();
     let (mut indexes, mut counts) = (BTreeSet::new(), BTreeSet::new());
     let (mut identities, mut shared) = (BTreeSet::new(), 0);

@@ -38,7 +38,7 @@ pub struct Peers {
 impl Progress {
     /// Updates the progress from the shard's latest snapshot.
     #[doc(hidden)]
-    pub fn update_internal(&mut self, scenario: &Scenario, snapshot: &Snapshot) {
+    pub fn apply_snapshot(&mut self, scenario: &Scenario, snapshot: &Snapshot) {
         let total = snapshot.account.total();
         self.at = snapshot.at;
         self.enrolled = snapshot.gauges[Gauge::Enrolled];
@@ -66,7 +66,7 @@ impl Progress {
 
     /// On shard 0, evaluates the waiting conditions for the whole fleet.
     #[doc(hidden)]
-    pub fn decide_internal(&mut self, scenario: &Scenario, others: &[&Progress]) {
+    pub fn decide_conditions(&mut self, scenario: &Scenario, others: &[&Progress]) {
         for (number, own) in &self.waiting {
             let total = own
                 + others
@@ -100,9 +100,9 @@ mod tests {
             ..Progress::default()
         };
         let mut first = with(5);
-        first.decide_internal(&scenario, &[&with(2)]);
+        first.decide_conditions(&scenario, &[&with(2)]);
         assert!(first.met.is_empty());
-        first.decide_internal(&scenario, &[&with(3)]);
+        first.decide_conditions(&scenario, &[&with(3)]);
         assert_eq!(first.met, [0].into());
     }
 }

@@ -88,7 +88,7 @@ impl WorkerRequest<Shard> for InjectAtNodes {
     async fn done_by(self, shard: &mut Shard) -> Self::Answer {
         let injection = Injection::from_json(&self.0).map_err(|error| error.to_string())?;
         let now = shard.clock.now().monotonic;
-        let injected = shard.faults.inject_internal(injection, now);
+        let injected = shard.faults.add_rule(injection, now);
         injected.map_err(|error| error.to_string())
     }
 }

@@ -184,11 +184,11 @@ impl Watch<Agent> for AgentRecorder {
     }
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
-        self.collector().input_internal(self.index, now, input);
+        self.collector().on_input(self.index, now, input);
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
-        self.collector().action_internal(self.index, now, action);
+        self.collector().on_action(self.index, now, action);
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {

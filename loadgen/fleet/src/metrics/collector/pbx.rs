@@ -25,26 +25,26 @@ impl MetricsCollector {
 
     /// Records an input before the engine handles it.
     #[doc(hidden)]
-    pub fn input_internal(&mut self, index: usize, now: Now, input: &Input<Agent>) {
+    pub fn on_input(&mut self, index: usize, now: Now, input: &Input<Agent>) {
         if let Input::Reply(_, Ok(Reply::Done(response))) = input {
             self.handle_response(index, response, run_time(now.monotonic));
         }
         if let Input::Reply(_, reply) = input {
             self.list_portal_error(index, reply);
         }
-        self.checker_handles[index].input_internal(now, input, &mut self.referees);
+        self.checker_handles[index].on_input(now, input, &mut self.referees);
     }
 
     /// Records an action that the engine requested.
     #[doc(hidden)]
-    pub fn action_internal(&mut self, index: usize, now: Now, action: &Action<Agent>) {
+    pub fn on_action(&mut self, index: usize, now: Now, action: &Action<Agent>) {
         match action {
             Action::Call(_, call) => self.handle_request(index, &call.request, now.monotonic),
             Action::Note(event) => self.handle_log_event(index, event, run_time(now.monotonic)),
             Action::Exit => self.agents[index].exits = true,
             _ => {}
         }
-        self.checker_handles[index].action_internal(now, action, &mut self.referees);
+        self.checker_handles[index].on_action(now, action, &mut self.referees);
     }
 
     /// Records the engine's next wake-up.

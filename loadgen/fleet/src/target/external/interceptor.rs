@@ -211,7 +211,7 @@ impl<S: Signer> AgentInterceptor<S> {
                 }
             };
         let script = passage.finish(&mut response, now());
-        if passage.faults_internal().any(|fault| {
+        if passage.applied_faults().any(|fault| {
             matches!(
                 fault,
                 Fault::FlipBit(_) | Fault::Document(Document::Foreign | Document::OtherKey)
@@ -225,7 +225,7 @@ impl<S: Signer> AgentInterceptor<S> {
             later: transfer_time,
         } = Delivery::of(script.clone(), response, was_open);
         let is_altered = passage
-            .faults_internal()
+            .applied_faults()
             .any(|fault| !matches!(fault, Fault::Delay(_) | Fault::Pause | Fault::Clock(_)));
         match real_status {
             Some(_) if delivered.is_err() => self.attribute(delay, Origin::Fault),
@@ -281,9 +281,7 @@ impl<S: Signer> AgentInterceptor<S> {
         }
         if self.shared.uses_tls
             && !connection.is_open()
-            && rules
-                .select_connection_fault_internal(self.address.into(), now)
-                .is_some()
+            && rules.connection_fault(self.address.into(), now).is_some()
         {
             return Err(injected(Outcome::Tls));
         }

@@ -165,7 +165,7 @@ impl FleetControl for Partition<'_> {
     async fn inject_at_nodes(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
         let faults = &self.simulation.settings().node_faults;
         Ok(faults
-            .inject_internal(injection, self.stepped_at)
+            .add_rule(injection, self.stepped_at)
             .map_err(ControlError::embedded))
     }
 

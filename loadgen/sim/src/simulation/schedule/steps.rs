@@ -41,7 +41,7 @@ impl Schedule {
     /// Generates a schedule for the populations and the initial document of `scenario`, whose file
     /// is `fleet`.
     #[doc(hidden)]
-    pub fn new_internal(seed: u64, scenario: &Scenario, fleet: &Draft) -> Self {
+    pub fn generate(seed: u64, scenario: &Scenario, fleet: &Draft) -> Self {
         let mut rng = SeededRng::new(seed, 1, Purpose::Profile);
         let populations = || scenario.populations.iter();
         let arrival = populations().map(|it| it.start_of(it.count - 1)).max();
@@ -402,12 +402,12 @@ mod tests {
         for name in ["steady", "two-servers", "soak", "ramp-to-1000"] {
             let source = shipped::find(name).unwrap().text;
             let scenario = Scenario::parse(name, source).unwrap();
-            let fleet = Draft::new_internal(&scenario, source).unwrap();
+            let fleet = Draft::from_source(&scenario, source).unwrap();
             let mut timelines = BTreeSet::new();
             for seed in 0..100 {
-                let draft = Schedule::new_internal(seed, &scenario, &fleet).draft;
-                assert_eq!(draft, Schedule::new_internal(seed, &scenario, &fleet).draft);
-                assert_eq!(draft.parse_internal().unwrap().agents(), scenario.agents());
+                let draft = Schedule::generate(seed, &scenario, &fleet).draft;
+                assert_eq!(draft, Schedule::generate(seed, &scenario, &fleet).draft);
+                assert_eq!(draft.to_scenario().unwrap().agents(), scenario.agents());
                 timelines.insert(draft.get("/timeline").unwrap().to_string());
             }
             assert_eq!(timelines.len(), 100, "{name}");

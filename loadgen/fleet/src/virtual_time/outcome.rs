@@ -1,0 +1,14 @@
+//! The outcome of a virtual run.
+
+use fleet_sim::simulation::Digest;
+use record::Decision;
+use record::internal::RunResult;
+
+#[derive(Debug)]
+pub struct SimulationOutcome {
+    /// The evaluated result.
+    pub result: RunResult,
+    pub decision: Decision,
+    /// A hash of the events of all state machines. Two runs with the same digest were identical.
+    pub digest: Digest,
+}

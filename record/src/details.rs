@@ -1,0 +1,91 @@
+//! Measurements that the released result and snapshot have no fields for.
+
+use std::collections::BTreeMap;
+
+use protocol::endpoint::Endpoint;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::agents::AgentName;
+use crate::histogram::Histogram;
+use crate::label::ByLabel;
+use crate::request_log::RequestLog;
+use crate::samples::Samples;
+
+/// Further measurements. Each is omitted if it is empty.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Details {
+    /// For each repeated fault, how often it had triggered at the start of its second, third and later repetitions.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub counts_at_repeats: BTreeMap<String, Vec<u64>>,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub traffic: Traffic,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub requests: RequestLog,
+}
+
+/// The body bytes of the requests that got a response, in a live run.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Traffic {
+    /// Request bodies.
+    pub sent: ByLabel<Endpoint, u64>,
+    /// Response bodies.
+    pub received: ByLabel<Endpoint, u64>,
+}
+
+impl Details {
+    pub fn add(&mut self, other: Self) {
+        self.traffic.add(&other.traffic);
+        self.requests.add(other.requests);
+        for (name, theirs) in other
+            .counts_at_repeats
+            .into_iter()
+            .filter(|(_, it)| !it.is_empty())
+        {
+            let ours = self.counts_at_repeats.entry(name).or_default();
+            ours.resize(ours.len().max(theirs.len()), 0);
+            ours.iter_mut()
+                .zip(theirs)
+                .for_each(|(ours, theirs)| *ours = ours.saturating_add(theirs));
+        }
+    }
+}
+
+impl Traffic {
+    pub fn record(&mut self, endpoint: Endpoint, sent: usize, received: usize) {
+        self.sent[endpoint] += sent as u64;
+        self.received[endpoint] += received as u64;
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        self.sent.add(&other.sent);
+        self.received.add(&other.received);
+    }
+}
+
+/// What the dashboard shows besides a snapshot.
+#[derive(Debug, Clone, Default)]
+pub struct Dashboard {
+    /// The response times of successful requests after the warm-up.
+    pub responses: ByLabel<Endpoint, Histogram>,
+    pub traffic: Traffic,
+    /// The versions of the agents in the snapshot's page.
+    pub versions: BTreeMap<AgentName, String>,
+}
+
+impl Dashboard {
+    pub fn new(samples: &Samples, traffic: Traffic) -> Self {
+        let mut dashboard = Self {
+            traffic,
+            ..Self::default()
+        };
+        for (endpoint, _, cell) in samples
+            .cells()
+            .filter(|(_, outcome, _)| outcome.is_success())
+        {
+            dashboard.responses[endpoint].add(&cell.response);
+        }
+        dashboard
+    }
+}

@@ -1,0 +1,100 @@
+//! The result with the fields that the released type lacks.
+
+use std::ops::{Deref, DerefMut};
+
+use schemars::Schema;
+use serde::{Deserialize, Serialize};
+
+use crate::details::Details;
+use crate::invariant::UNCHECKED;
+use crate::result::{self, MergeError, PopulationPart, ReadError, RunInfo};
+
+/// The whole content of `result.json`. Code that only reads released fields can take [`result::RunResult`] instead.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct RunResult {
+    #[serde(flatten)]
+    pub released: result::RunResult,
+    /// Whether some of the portal's content could not be checked.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub unchecked_content: bool,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub details: Details,
+}
+
+impl RunResult {
+    pub fn new(run: RunInfo, populations: Vec<PopulationPart>) -> Self {
+        Self {
+            released: result::RunResult::new(run, populations),
+            unchecked_content: false,
+            details: Details::default(),
+        }
+    }
+
+    /// See [`result::RunResult::merge`].
+    pub fn merge(&mut self, other: Self) -> Result<(), MergeError> {
+        self.released.merge(other.released)?;
+        self.unchecked_content |= other.unchecked_content;
+        self.details.add(other.details);
+        Ok(())
+    }
+
+    /// Parses and validates a result file of any release.
+    pub fn read(text: &[u8]) -> Result<Self, ReadError> {
+        // Parsed separately, because `flatten` would lose the paths in errors.
+        #[derive(Deserialize)]
+        struct Additions {
+            #[serde(default)]
+            unchecked_content: bool,
+            #[serde(default)]
+            details: Details,
+        }
+        let mut result = Self::from(result::RunResult::read(text)?);
+        let additions: Additions = serde_json::from_slice(text)?;
+        result.unchecked_content |= additions.unchecked_content;
+        result.details = additions.details;
+        Ok(result)
+    }
+
+    pub fn to_text(&self) -> String {
+        serde_json::to_string(self).expect("a result always serializes to JSON")
+    }
+
+    pub fn schema() -> Schema {
+        let mut schema = result::schema();
+        schema.ensure_object()["properties"]["unchecked_content"] = serde_json::json!({
+            "description": "Whether some of the portal's content could not be checked. The notes say which.",
+            "type": "boolean",
+        });
+        let inlined =
+            schemars::generate::SchemaSettings::default().with(|it| it.inline_subschemas = true);
+        schema.ensure_object()["properties"]["details"] =
+            inlined.into_generator().subschema_for::<Details>().into();
+        schema
+    }
+}
+
+/// Version 0.2.0 recorded unchecked content only in the notes.
+#[doc(hidden)]
+impl From<result::RunResult> for RunResult {
+    fn from(released: result::RunResult) -> Self {
+        Self {
+            unchecked_content: released.notes.iter().any(|it| it.contains(UNCHECKED)),
+            details: Details::default(),
+            released,
+        }
+    }
+}
+
+impl Deref for RunResult {
+    type Target = result::RunResult;
+
+    fn deref(&self) -> &Self::Target {
+        &self.released
+    }
+}
+
+impl DerefMut for RunResult {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.released
+    }
+}

@@ -1,0 +1,210 @@
+//! Human-readable descriptions of an expectation, its limit and the period that it covers.
+
+use protocol::endpoint::Endpoint;
+use record::evaluation::{Quantity, grouped};
+use record::label::Label as _;
+use record::micros::Micros;
+
+use super::expectation::Expected;
+use super::{Evidence, Headcount, Limit, PeakLimit, Time};
+
+impl Expected {
+    /// A human-readable description.
+    pub fn text(&self) -> String {
+        format!("{}{}", self.during(), self.text_without_range())
+    }
+
+    /// The description without the time range.
+    fn text_without_range(&self) -> String {
+        match self {
+            Expected::Latency {
+                of,
+                endpoint,
+                outcome,
+                percentile,
+                at_most,
+                ..
+            } => {
+                let at_most = Micros::from(*at_most);
+                let requests = requests(*endpoint);
+                match of {
+                    Time::Lateness => {
+                        format!("{percentile} % of requests start at most {at_most} late")
+                    }
+                    Time::Connect => {
+                        format!("{percentile} % of connections are made within {at_most}")
+                    }
+                    Time::Service => {
+                        format!(
+                            "{percentile} % of {requests} end `{outcome}` within {at_most} of being sent"
+                        )
+                    }
+                    Time::Response => {
+                        format!(
+                            "{percentile} % of {requests} with outcome `{outcome}` finish within {at_most} of being due"
+                        )
+                    }
+                }
+            }
+            Expected::Count {
+                endpoint,
+                outcome,
+                limit,
+                ..
+            } => {
+                let amount = limit.describe(|count| grouped(*count));
+                format!("{amount} {} end `{outcome}`", requests(*endpoint))
+            }
+            Expected::Share {
+                endpoint,
+                outcome,
+                limit,
+                ..
+            } => {
+                let amount = limit.describe(ToString::to_string);
+                format!("{amount} of {} end `{outcome}`", requests(Some(*endpoint)))
+            }
+            Expected::Throughput {
+                endpoint, limit, ..
+            } => {
+                let amount = limit.describe(|rate| Quantity::PerSecond(*rate).to_string());
+                format!("{amount} of {} succeed", requests(Some(*endpoint)))
+            }
+            Expected::Enrolled { limit } => {
+                format!("{} agents are enrolled", limit.describe_count())
+            }
+            Expected::Convergence { share, within } => {
+                let within = Micros::from(*within);
+                format!("{share} of the agents apply a new document within {within}")
+            }
+            Expected::Staleness {
+                percentile,
+                at_most,
+                ..
+            } => {
+                let at_most = Micros::from(*at_most);
+                match *percentile >= 100.0 {
+                    true => {
+                        format!("no agent goes longer than {at_most} without a successful sync")
+                    }
+                    false => format!(
+                        "{percentile} % of the gaps between successful syncs are at most {at_most}"
+                    ),
+                }
+            }
+            Expected::SyncDeficit { at_most, .. } => {
+                format!("at most {at_most} of the expected syncs are missing")
+            }
+            Expected::Operations { kind, state, limit } => {
+                format!(
+                    "{} `{kind}` operations end as `{state}`",
+                    limit.describe_count()
+                )
+            }
+            Expected::Updated { to, limit } => {
+                format!(
+                    "{} agents have updated themselves to {to}",
+                    limit.describe_count()
+                )
+            }
+            Expected::Results { once } => {
+                let amount = Limit::Exactly(*once).describe_count();
+                format!("{amount} operation results reach the portal exactly once")
+            }
+            Expected::Recovery {
+                after,
+                share,
+                within,
+            } => {
+                let (after, within) = (Micros::from(*after), Micros::from(*within));
+                format!("after {after}, {share} of the agents recover within {within}")
+            }
+            Expected::Agents { state, limit, .. } => {
+                let never = match limit {
+                    Limit::AtMost(share) => format!("more than {share}"),
+                    Limit::AtLeast(share) | Limit::Exactly(share) => format!("less than {share}"),
+                };
+                format!("at no time are {never} of the agents `{}`", state.label())
+            }
+            Expected::Retries {
+                endpoint, at_most, ..
+            } => {
+                let ratio = Quantity::Ratio(*at_most);
+                let requests = requests(*endpoint);
+                format!("there are at most {ratio} as many {requests} as successes")
+            }
+            Expected::Peak { at_most, .. } => match at_most {
+                PeakLimit::Times(times, steady) => {
+                    let (ratio, steady) = (Quantity::Ratio(*times), steady.to_string());
+                    let text = format!("the peak rate is at most {ratio} the mean rate {steady}");
+                    format!("{}, allowing for randomness", text.trim_end())
+                }
+                PeakLimit::OfFleet(share) => {
+                    format!(
+                        "at most {share} of the agents send in any second, allowing for randomness"
+                    )
+                }
+            },
+            Expected::DuplicateIdentities { at_most: 0 } => {
+                "no agent has a duplicate identity".to_owned()
+            }
+            Expected::DuplicateIdentities { at_most } => {
+                format!("at most {} identities are duplicates", grouped(*at_most))
+            }
+        }
+    }
+
+    /// Describes the period that the measured value covers.
+    pub(super) fn period_text(&self, evidence: &Evidence<'_>) -> String {
+        match self {
+            Expected::Recovery { after, within, .. } => {
+                let (after, until) = (Micros::from(*after), Micros::from(*after + *within));
+                format!("{} to {}", after.format_elapsed(), until.format_elapsed())
+            }
+            _ if self.covers_partial_run() => {
+                let window = self.window(evidence.window);
+                format!(
+                    "{} to {}",
+                    window.from.format_elapsed(),
+                    window.until.format_elapsed()
+                )
+            }
+            Expected::Enrolled { .. }
+            | Expected::Operations { .. }
+            | Expected::Updated { .. }
+            | Expected::Results { .. }
+            | Expected::DuplicateIdentities { .. } => "at the end".to_owned(),
+            _ => "whole run".to_owned(),
+        }
+    }
+}
+
+impl<T> Limit<T> {
+    fn describe(&self, format_value: impl Fn(&T) -> String) -> String {
+        match self {
+            Limit::AtLeast(limit) => format!("at least {}", format_value(limit)),
+            Limit::AtMost(limit) => format!("at most {}", format_value(limit)),
+            Limit::Exactly(limit) => format!("exactly {}", format_value(limit)),
+        }
+    }
+}
+
+impl Limit<Headcount> {
+    fn describe_count(&self) -> String {
+        match self {
+            Limit::AtLeast(Headcount::All) | Limit::Exactly(Headcount::All) => "all".to_owned(),
+            Limit::AtMost(Headcount::All) => "any number of".to_owned(),
+            limit => limit.describe(|headcount| match headcount {
+                Headcount::All => "all".to_owned(),
+                Headcount::Count(count) => grouped(*count),
+            }),
+        }
+    }
+}
+
+fn requests(endpoint: Option<Endpoint>) -> String {
+    match endpoint {
+        Some(endpoint) => format!("{} requests", endpoint.label()),
+        None => "requests".to_owned(),
+    }
+}

@@ -1,0 +1,220 @@
+//! The verdict on one expectation, during and after a run.
+
+use record::evaluation::{Bound, Evaluation, Quantity, grouped};
+use record::fleet::{Kind, OperationEnd, PopulationMetrics};
+use record::micros::Micros;
+use record::verdict::Verdict;
+
+use super::expectation::{Expectation, Expected};
+use super::{Evidence, Limit, PeakLimit};
+use crate::share::Share;
+
+impl Expectation {
+    /// Describes the expectation, including its population.
+    pub fn text(&self) -> String {
+        let text = match self.each.len() {
+            0 => self.expected.text(),
+            count => format!(
+                "{}, and likewise in all {count} repetitions",
+                self.expected.text()
+            ),
+        };
+        match &self.population {
+            None => text,
+            Some(name) => format!("population `{name}`: {text}"),
+        }
+    }
+
+    /// Returns `pass`, `fail` or `no_data`, regardless of `allow_empty`. A failure is `no_data` if
+    /// random variation explains it in a reduced fleet, or if operations cut off by the end of the
+    /// run could have prevented it.
+    pub fn evaluate(&self, evidence: &Evidence<'_>) -> Evaluation {
+        if let Some(worst) = self.worst_repetition(|it| it.evaluate(evidence)) {
+            return worst;
+        }
+        self.within_population(evidence, |evidence| self.evaluate_in_scope(evidence))
+    }
+
+    /// Calls `read` with the evidence of the expectation's population, or of the whole fleet if it names none.
+    pub(super) fn within_population<T>(
+        &self,
+        evidence: &Evidence<'_>,
+        read: impl FnOnce(&Evidence<'_>) -> T,
+    ) -> T {
+        let Some(name) = &self.population else {
+            return read(evidence);
+        };
+        let empty = PopulationMetrics::default();
+        let PopulationMetrics { requests, fleet } =
+            evidence.fleet.populations.get(name).unwrap_or(&empty);
+        read(&Evidence {
+            window: evidence.window,
+            agents: fleet.agents,
+            updatable: fleet.agents,
+            account: &requests.account,
+            samples: &requests.samples,
+            excerpts: &requests.excerpts,
+            series: &requests.series,
+            fleet,
+        })
+    }
+
+    fn evaluate_in_scope(&self, evidence: &Evidence<'_>) -> Evaluation {
+        let mut measured = self.expected.measure(evidence);
+        let mut period = self.expected.period_text(evidence);
+        let bound = self.expected.bound(evidence);
+        if let Some(unfinished) = self.expected.undecided_operations(&bound, evidence) {
+            measured = None;
+            period = format!(
+                "{} unfinished when the run ended; run longer",
+                grouped(unfinished)
+            );
+        }
+        let may_be_random = |it| self.expected.may_be_random(it, evidence, self.agents);
+        let verdict = match bound.verdict(measured) {
+            Verdict::Fail if measured.is_some_and(may_be_random) => Verdict::NoData,
+            verdict => verdict,
+        };
+        Evaluation {
+            text: self.text(),
+            verdict,
+            figure: measured,
+            of: measured.and_then(|_| self.expected.total(evidence)),
+            bound,
+            place: period,
+            broke: match verdict {
+                Verdict::Fail => self.expected.locate_violation(&bound, evidence),
+                _ => None,
+            },
+        }
+    }
+
+    /// Evaluates a run that ended early. A failure is `no_data` if the rest of the run could have
+    /// turned it into a pass.
+    pub fn evaluate_cut_short(&self, evidence: &Evidence<'_>) -> Evaluation {
+        if let Some(worst) = self.worst_repetition(|it| it.evaluate_cut_short(evidence)) {
+            return worst;
+        }
+        let evaluation = self.evaluate(evidence);
+        let now = evidence.window.until;
+        let is_pending =
+            self.expected.is_pending(now) && !self.expected.is_failure_final(&evaluation, now);
+        match evaluation.verdict {
+            Verdict::Fail if is_pending => Evaluation {
+                verdict: Verdict::NoData,
+                figure: None,
+                of: None,
+                broke: None,
+                ..evaluation
+            },
+            _ => evaluation,
+        }
+    }
+
+    /// Evaluates a running test. The verdict is `fail` only once the expectation can no longer
+    /// pass.
+    pub fn evaluate_so_far(&self, evidence: &Evidence<'_>) -> Evaluation {
+        if let Some(worst) = self.worst_repetition(|it| it.evaluate_so_far(evidence)) {
+            return worst;
+        }
+        let mut evaluation = self.evaluate(evidence);
+        let now = evidence.window.until;
+        let is_pending = match evaluation.verdict {
+            Verdict::Fail => !self.expected.is_failure_final(&evaluation, now),
+            Verdict::Pass if !matches!(self.expected, Expected::Recovery { .. }) => {
+                self.expected.during().to.is_none_or(|to| now < to.into())
+            }
+            _ => self.expected.is_pending(now),
+        };
+        if is_pending {
+            evaluation.verdict = Verdict::SoFar;
+            evaluation.broke = None;
+        }
+        if !self.expected.covers_partial_run() {
+            evaluation.place = "so far".to_owned();
+        }
+        evaluation
+    }
+}
+
+impl Expected {
+    /// The number of cut-off operations, if they alone keep the expectation from passing.
+    fn undecided_operations(&self, bound: &Bound, evidence: &Evidence<'_>) -> Option<u64> {
+        let (Expected::Operations { kind, state, .. }, Quantity::Count(required)) =
+            (self, bound.limit())
+        else {
+            return None;
+        };
+        let ended = evidence.fleet.operations[Kind::from(kind)][*state];
+        let cut_off = evidence.fleet.cut_off[Kind::from(kind)];
+        let is_short = !bound.holds(Quantity::Count(ended)) && ended < required;
+        (*state != OperationEnd::Unfinished && is_short && ended + cut_off >= required)
+            .then_some(cut_off)
+    }
+
+    /// Whether a failure at `now` is certain to remain one for the rest of the run.
+    fn is_failure_final(&self, failed: &Evaluation, now: Micros) -> bool {
+        let is_over =
+            |to: Option<std::time::Duration>| to.is_some_and(|to| Micros::from(to) <= now);
+        let is_exceeded = failed
+            .figure
+            .is_some_and(|measured| !Bound::AtMost(failed.bound.limit()).holds(measured));
+        match self {
+            Expected::Peak {
+                at_most: PeakLimit::Times(_, steady),
+                ..
+            } => is_over(steady.to),
+            _ if is_over(self.during().to) => true,
+            Expected::Count { .. } => is_exceeded,
+            Expected::Operations { state, .. } => is_exceeded && *state != OperationEnd::Unfinished,
+            Expected::Latency { percentile, .. } | Expected::Staleness { percentile, .. } => {
+                *percentile >= 100.0
+            }
+            Expected::Share { limit, .. } => {
+                [Limit::AtLeast(Share::ALL), Limit::AtMost(Share::NONE)].contains(limit)
+            }
+            Expected::Recovery { .. } => !self.is_pending(now),
+            Expected::Agents { .. }
+            | Expected::Peak { .. }
+            | Expected::DuplicateIdentities { .. } => true,
+            Expected::Throughput { .. }
+            | Expected::Enrolled { .. }
+            | Expected::Convergence { .. }
+            | Expected::SyncDeficit { .. }
+            | Expected::Updated { .. }
+            | Expected::Results { .. }
+            | Expected::Retries { .. } => false,
+        }
+    }
+
+    /// Whether the expected events may still occur after `now`, so that neither a pass nor a
+    /// failure is certain.
+    fn is_pending(&self, now: Micros) -> bool {
+        let start = self.during().from.map(Micros::from);
+        if start.is_some_and(|start| now <= start) {
+            return true;
+        }
+        match self {
+            Expected::Enrolled { .. } | Expected::Convergence { .. } | Expected::Results { .. } => {
+                true
+            }
+            Expected::Recovery { after, within, .. } => now < Micros::from(*after + *within),
+            Expected::Count { limit, during, .. } => {
+                let is_over = during.to.is_some_and(|to| Micros::from(to) <= now);
+                !matches!(limit, Limit::AtMost(_)) && !is_over
+            }
+            Expected::Operations { limit, .. } | Expected::Updated { limit, .. } => {
+                !matches!(limit, Limit::AtMost(_))
+            }
+            Expected::Latency { .. }
+            | Expected::Share { .. }
+            | Expected::Throughput { .. }
+            | Expected::Staleness { .. }
+            | Expected::SyncDeficit { .. }
+            | Expected::Agents { .. }
+            | Expected::Retries { .. }
+            | Expected::Peak { .. }
+            | Expected::DuplicateIdentities { .. } => false,
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The kinds of expectation.
+
+use std::time::Duration;
+
+use protocol::endpoint::Endpoint;
+use protocol::id::AgentVersion;
+use protocol::pbx::operation::OperationKind;
+use record::fleet::OperationEnd;
+use record::outcome::Outcome;
+use record::series::Gauge;
+
+use super::{Headcount, Limit, PeakLimit, TimeRange};
+use crate::share::Share;
+
+/// A pass criterion of a scenario, with its scope.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Expectation {
+    pub expected: Expected,
+    /// Whether the run can pass if there is no data to evaluate.
+    pub allow_empty: bool,
+    /// The number of agents in scope according to the scenario file, before `--agents` scales it.
+    pub agents: u64,
+    /// The population to evaluate. `None` means the whole fleet.
+    pub population: Option<String>,
+    /// For `recovery` with `each`, the value of `after` in every repetition.
+    pub each: Vec<Duration>,
+}
+
+/// The kind of an expectation, with its parameters.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Expected {
+    /// An upper limit on a latency percentile.
+    Latency {
+        of: Time,
+        /// For service and response times, the endpoint. `None` means all.
+        endpoint: Option<Endpoint>,
+        /// For service and response times, the outcome of the measured requests.
+        outcome: Outcome,
+        /// The percentile, above 1 and at most 100.
+        percentile: f64,
+        at_most: Duration,
+        during: TimeRange,
+    },
+    /// A limit on the number of requests with an outcome.
+    Count {
+        /// `None` means all endpoints.
+        endpoint: Option<Endpoint>,
+        outcome: Outcome,
+        limit: Limit<u64>,
+        during: TimeRange,
+    },
+    /// A limit on the share of an endpoint's requests with an outcome.
+    Share {
+        endpoint: Endpoint,
+        outcome: Outcome,
+        limit: Limit<Share>,
+        during: TimeRange,
+    },
+    /// A limit on the rate of successful requests.
+    Throughput {
+        endpoint: Endpoint,
+        /// Successes per second.
+        limit: Limit<f64>,
+        during: TimeRange,
+    },
+    /// A limit on the number of enrolled agents at the end of the run.
+    Enrolled { limit: Limit<Headcount> },
+    /// At least `share` of the agents apply each document `within` this time after it is set.
+    Convergence { share: Share, within: Duration },
+    /// An upper limit on the gaps between an agent's successful syncs.
+    Staleness {
+        /// The percentile of the gaps.
+        percentile: f64,
+        at_most: Duration,
+        during: TimeRange,
+    },
+    /// An upper limit on the share of expected syncs that is missing.
+    SyncDeficit { at_most: Share, during: TimeRange },
+    /// A limit on the number of operations of one kind that end in `state`.
+    Operations {
+        kind: OperationKind,
+        state: OperationEnd,
+        limit: Limit<Headcount>,
+    },
+    /// A limit on the number of agents that updated to version `to` and did not roll back.
+    Updated {
+        to: AgentVersion,
+        limit: Limit<Headcount>,
+    },
+    /// The number of operation results that reach the portal exactly once.
+    Results { once: Headcount },
+    /// At least `share` of the agents sync successfully `within` this time after a given point.
+    Recovery {
+        /// The point in time, since the start of the run.
+        after: Duration,
+        share: Share,
+        within: Duration,
+    },
+    /// A limit on the share of agents in `state`, which applies to every second.
+    Agents {
+        state: Gauge,
+        limit: Limit<Share>,
+        during: TimeRange,
+    },
+    /// An upper limit on the number of requests per success.
+    Retries {
+        /// `None` means all endpoints.
+        endpoint: Option<Endpoint>,
+        at_most: f64,
+        during: TimeRange,
+    },
+    /// An upper limit on the number of requests in the busiest second.
+    Peak {
+        at_most: PeakLimit,
+        during: TimeRange,
+    },
+    /// An upper limit on the number of identities beyond one per agent.
+    DuplicateIdentities { at_most: u64 },
+}
+
+/// The kind of latency. The four kinds are recorded separately.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Time {
+    /// From the scheduled to the actual start. This delay is caused by the generator.
+    Lateness,
+    /// Name resolution, TCP and TLS.
+    Connect,
+    /// From the first byte sent to the last byte received.
+    Service,
+    /// From the scheduled start to the last byte received.
+    Response,
+}
+
+impl Expected {
+    /// The expectation's time range. It is unbounded for kinds that cannot have one.
+    pub(crate) fn during(&self) -> TimeRange {
+        match self {
+            Expected::Latency { during, .. }
+            | Expected::Count { during, .. }
+            | Expected::Share { during, .. }
+            | Expected::Throughput { during, .. }
+            | Expected::Staleness { during, .. }
+            | Expected::SyncDeficit { during, .. }
+            | Expected::Agents { during, .. }
+            | Expected::Retries { during, .. }
+            | Expected::Peak { during, .. } => *during,
+            Expected::Enrolled { .. }
+            | Expected::Convergence { .. }
+            | Expected::Operations { .. }
+            | Expected::Updated { .. }
+            | Expected::Results { .. }
+            | Expected::Recovery { .. }
+            | Expected::DuplicateIdentities { .. } => TimeRange::default(),
+        }
+    }
+
+    /// Whether the measured value covers only part of the run, for example because it excludes the
+    /// warm-up.
+    pub(super) fn covers_partial_run(&self) -> bool {
+        match self {
+            Expected::Latency { .. }
+            | Expected::Share { .. }
+            | Expected::Throughput { .. }
+            | Expected::SyncDeficit { .. }
+            | Expected::Agents { .. }
+            | Expected::Recovery { .. }
+            | Expected::Retries { .. }
+            | Expected::Peak { .. } => true,
+            Expected::Count { during, .. } | Expected::Staleness { during, .. } => {
+                !during.is_unbounded()
+            }
+            Expected::Convergence { .. }
+            | Expected::Enrolled { .. }
+            | Expected::Operations { .. }
+            | Expected::Updated { .. }
+            | Expected::Results { .. }
+            | Expected::DuplicateIdentities { .. } => false,
+        }
+    }
+}

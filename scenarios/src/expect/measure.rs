@@ -1,0 +1,636 @@
+//! Computes the measured value of an expectation, and locates its violation.
+//!
+//! Request metrics use exact counts, for a time range as well as for the whole run. Agent states
+//! and the time of a violation come from the per-second series. A request belongs to the time range
+//! and the second in which it ended.
+
+use std::time::Duration;
+
+use protocol::endpoint::Endpoint;
+use record::agents::AgentName;
+use record::counters::EndpointCounters;
+use record::evaluation::{Bound, Quantity, ViolationDetails};
+use record::fleet::{Kind, OperationEnd, Recovery, Syncs};
+use record::histogram::Histogram;
+use record::label::ByLabel;
+use record::latencies::{LatencyKind, are_distinguishable};
+use record::micros::{Micros, Window};
+use record::offenders::{Period, ViolationKind, ViolationRule};
+use record::outcome::Outcome;
+use record::samples::{Samples, WindowMetrics};
+use record::series::Gauge;
+use record::statistics::Peak;
+use record::worst::WorstAgents;
+
+use super::expectation::Expected;
+use super::significance::BusiestSecond;
+use super::{Evidence, Limit, PeakLimit, Time};
+
+impl Expected {
+    /// The measured value, or `None` without data.
+    pub(super) fn measure(&self, evidence: &Evidence<'_>) -> Option<Quantity> {
+        let fleet = evidence.fleet;
+        match self {
+            Expected::Latency {
+                of,
+                endpoint,
+                outcome,
+                percentile,
+                at_most,
+                ..
+            } => {
+                let durations = durations(self.samples(evidence)?, *of, *endpoint, *outcome);
+                let value = percentile_against(&durations, *percentile, (*at_most).into());
+                value.map(Quantity::Micros)
+            }
+            Expected::Count { during, .. } if during.is_unbounded() => {
+                let outcomes = self.request_counters(evidence).ended;
+                let value = self.measure_outcomes(&outcomes, evidence.window);
+                value.or_else(|| self.zero_if_started(evidence))
+            }
+            Expected::Count { .. }
+            | Expected::Share { .. }
+            | Expected::Throughput { .. }
+            | Expected::Retries { .. } => {
+                let outcomes = outcome_counts(self.samples(evidence)?, self.endpoint());
+                let value = self.measure_outcomes(&outcomes, self.window(evidence.window));
+                value.or_else(|| self.zero_if_started(evidence))
+            }
+            Expected::Peak { .. } | Expected::Agents { .. } => {
+                self.measure_in_series(self.window(evidence.window), evidence)
+            }
+            Expected::Enrolled { .. } => {
+                (fleet.agents > 0).then_some(Quantity::Count(fleet.enrolled))
+            }
+            Expected::Convergence { within, .. } => {
+                let reached = fleet.convergence.share_within((*within).into());
+                reached.map(Quantity::Share)
+            }
+            Expected::Staleness { percentile, .. } => {
+                let staleness = &self.syncs(evidence)?.staleness;
+                let gap = staleness.quantile(percentile / 100.0);
+                gap.map(Quantity::Micros)
+            }
+            Expected::SyncDeficit { .. } => self.syncs(evidence)?.deficit().map(Quantity::Share),
+            Expected::Updated { to, .. } => {
+                let updated = fleet.updated.get(to.as_str());
+                // If no agent tried to update, a minimum fails, but a maximum has no data.
+                let zero = Quantity::Count(0);
+                let is_violated = fleet.agents > 0 && !self.bound(evidence).holds(zero);
+                updated
+                    .map(|updated| Quantity::Count(*updated))
+                    .or(is_violated.then_some(zero))
+            }
+            Expected::Operations { kind, state, .. } => {
+                let states = &fleet.operations[Kind::from(kind)];
+                (states.total() > 0).then(|| Quantity::Count(states[*state]))
+            }
+            Expected::Results { .. } => {
+                (fleet.results.total() > 0).then_some(Quantity::Count(fleet.results.once))
+            }
+            Expected::Recovery { after, within, .. } => {
+                let recovery = evidence.recovery(*after)?;
+                let recovered = recovery.share_within((*within).into());
+                recovered.map(Quantity::Share)
+            }
+            Expected::DuplicateIdentities { .. } => {
+                let has_enrolled =
+                    evidence.account.endpoint(Endpoint::Enroll).ended[Outcome::Ok] > 0;
+                let is_known = fleet.enrolled > 0 || has_enrolled;
+                is_known.then_some(Quantity::Count(fleet.duplicate_identities))
+            }
+        }
+    }
+
+    /// The limit to compare the measured value with.
+    pub(super) fn bound(&self, evidence: &Evidence<'_>) -> Bound {
+        let total = self.total(evidence).unwrap_or(0);
+        match self {
+            Expected::Latency { at_most, .. } | Expected::Staleness { at_most, .. } => {
+                Bound::AtMost(Quantity::Micros((*at_most).into()))
+            }
+            Expected::Count { limit, .. } => limit.map(Quantity::Count).bound(),
+            Expected::Share { limit, .. } | Expected::Agents { limit, .. } => {
+                limit.map(|s| Quantity::Share(s.get())).bound()
+            }
+            Expected::Throughput { limit, .. } => limit.map(Quantity::PerSecond).bound(),
+            Expected::Enrolled { limit }
+            | Expected::Operations { limit, .. }
+            | Expected::Updated { limit, .. } => {
+                limit.map(|head| Quantity::Count(head.of(total))).bound()
+            }
+            Expected::Results { once } => Bound::Exactly(Quantity::Count(once.of(total))),
+            Expected::Convergence { share, .. } | Expected::Recovery { share, .. } => {
+                Bound::AtLeast(Quantity::Share(share.get()))
+            }
+            Expected::SyncDeficit { at_most, .. } => Bound::AtMost(Quantity::Share(at_most.get())),
+            Expected::Retries { at_most, .. } => Bound::AtMost(Quantity::Ratio(*at_most)),
+            Expected::Peak { at_most, .. } => {
+                let allowed = self.peak_limit(evidence).map(BusiestSecond::with_allowance);
+                Bound::AtMost(match at_most {
+                    PeakLimit::Times(times, _) => Quantity::Ratio(allowed.unwrap_or(*times)),
+                    PeakLimit::OfFleet(share) => {
+                        Quantity::Share(allowed.unwrap_or_else(|| share.get()))
+                    }
+                })
+            }
+            Expected::DuplicateIdentities { at_most } => Bound::AtMost(Quantity::Count(*at_most)),
+        }
+    }
+
+    /// The total, for values that are reported as "N of total".
+    pub(super) fn total(&self, evidence: &Evidence<'_>) -> Option<u64> {
+        match self {
+            Expected::Enrolled { .. } => Some(evidence.agents),
+            Expected::Updated { .. } => Some(evidence.updatable),
+            Expected::Operations { kind, .. } => {
+                Some(evidence.fleet.operations[Kind::from(kind)].total())
+            }
+            Expected::Results { .. } => Some(evidence.expected_results()),
+            _ => None,
+        }
+    }
+
+    /// Locates a violation: the first second that violates `bound` on its own, or the agents
+    /// responsible.
+    pub(super) fn locate_violation(
+        &self,
+        bound: &Bound,
+        evidence: &Evidence<'_>,
+    ) -> Option<ViolationDetails> {
+        let (series, fleet) = (evidence.series, evidence.fleet);
+        let window = self.window(evidence.window);
+        let violates = |step: &Window| {
+            let value = self.measure_in_series(*step, evidence);
+            value.is_some_and(|value| !bound.holds(value))
+        };
+        // If the limit tolerates some offenders, the first one does not mark the time of the
+        // violation.
+        let first_violation = |agents: &WorstAgents, allowed: u64| {
+            (agents.since()).filter(|_| bound.limit() == Quantity::Count(allowed))
+        };
+        let step = match self {
+            Expected::Enrolled { .. } => {
+                return match bound.limit() {
+                    Quantity::Count(required) if fleet.enrolled < required => {
+                        ViolationDetails::from_agents(&fleet.not_enrolled)
+                    }
+                    _ => ViolationDetails::from_agents(fleet.not_enrolled.complement()?),
+                };
+            }
+            Expected::Staleness { .. } | Expected::Convergence { .. } => {
+                return ViolationDetails::from_agents(self.offenders(evidence)?);
+            }
+            Expected::Recovery { after, within, .. } => {
+                let late = evidence.recovery(*after)?.slower_than((*within).into());
+                return ViolationDetails::new(Some((*after + *within).into()), late);
+            }
+            Expected::DuplicateIdentities { .. } => {
+                return ViolationDetails::new(
+                    first_violation(&fleet.doubled, 0),
+                    names_and_count(&fleet.doubled),
+                );
+            }
+            // The deficit is a sum over the window, so the violation has no single time.
+            Expected::SyncDeficit { .. } => {
+                return ViolationDetails::from_agents(&self.syncs(evidence)?.missing);
+            }
+            Expected::Results { .. } => return ViolationDetails::from_agents(&fleet.not_once),
+            Expected::Operations { kind, state, .. } => {
+                let end_states = &fleet.unsuccessful[Kind::from(kind)];
+                return match (state, shortfall_of(bound, self.measure(evidence)?)) {
+                    (OperationEnd::Succeeded, Some(shortfall)) => {
+                        let mut all = WorstAgents::default();
+                        end_states.iter().for_each(|(_, agents)| all.add(agents));
+                        let required = self.total(evidence)?;
+                        ViolationDetails::new(
+                            first_violation(&all, required),
+                            (all.names(), shortfall),
+                        )
+                    }
+                    // Too many operations succeeded, or too few failed.
+                    (OperationEnd::Succeeded, None) | (_, Some(_)) => {
+                        ViolationDetails::from_agents(
+                            end_states[OperationEnd::Succeeded].complement()?,
+                        )
+                    }
+                    (_, None) => ViolationDetails::new(
+                        first_violation(&end_states[*state], 0),
+                        names_and_count(&end_states[*state]),
+                    ),
+                };
+            }
+            Expected::Updated { to, .. } => {
+                let others = fleet.not_updated.get(to.as_str())?;
+                return match shortfall_of(bound, self.measure(evidence)?) {
+                    Some(shortfall) => {
+                        ViolationDetails::new(others.since(), (others.names(), shortfall))
+                    }
+                    None => ViolationDetails::from_agents(others.complement()?),
+                };
+            }
+            // Find the bucket in which the count exceeded the limit.
+            Expected::Count {
+                endpoint,
+                outcome,
+                limit: Limit::AtMost(max) | Limit::Exactly(max),
+                ..
+            } => {
+                let mut sum = 0;
+                series.steps(window).find(|step| {
+                    sum += series.ended_during(*step, *endpoint)[*outcome];
+                    sum > *max
+                })
+            }
+            // The time series has the latencies of successes only.
+            Expected::Latency { outcome, .. } if *outcome != Outcome::Ok => None,
+            Expected::Latency { .. } => series.latencies().steps(window).find(violates),
+            Expected::Peak { .. } => {
+                let peak = self.peak_limit(evidence)?;
+                let max = peak.with_allowance() * peak.baseline * series.width_seconds() as f64;
+                series
+                    .steps(window)
+                    .find(|step| series.started_during(*step) as f64 > max)
+            }
+            Expected::Share { .. }
+            | Expected::Throughput { .. }
+            | Expected::Agents { .. }
+            | Expected::Retries { .. } => series.steps(window).find(violates),
+            Expected::Count { .. } => None,
+        };
+        // If the count is too low, the agents that contributed to it are not offenders.
+        let too_few = shortfall_of(bound, self.measure(evidence)?);
+        let offenders = self.offenders(evidence).filter(|_| too_few.is_none());
+        let at = step.map(|step| step.from);
+        // If the time series cannot locate the violation, use the offenders' timestamp.
+        let at = at.or(offenders.and_then(WorstAgents::since));
+        ViolationDetails::new(at, offenders.map_or_else(Default::default, names_and_count))
+    }
+
+    /// The agents that violated the expectation.
+    fn offenders<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a WorstAgents> {
+        let now = evidence.window.until;
+        let criterion = self.violation_criterion(evidence.window)?;
+        let mut offenders = evidence.fleet.unwanted.iter();
+        let offenders = offenders.find(|offenders| offenders.of.truncated_at(now) == criterion)?;
+        Some(&offenders.agents)
+    }
+
+    /// The per-agent behaviour that violates the expectation, given the measurement `window`.
+    /// `None` if violations cannot be attributed to agents, as with a minimum count.
+    pub(crate) fn violation_criterion(&self, window: Window) -> Option<ViolationRule> {
+        let kind = match *self {
+            Expected::Latency {
+                of,
+                outcome,
+                at_most,
+                ..
+            } => match of {
+                // Lateness is caused by the generator.
+                Time::Lateness => return None,
+                Time::Connect => ViolationKind::Connect(at_most.into()),
+                Time::Service => ViolationKind::Service(outcome, at_most.into()),
+                Time::Response => ViolationKind::Response(outcome, at_most.into()),
+            },
+            Expected::Count {
+                outcome,
+                limit: Limit::AtMost(_) | Limit::Exactly(_),
+                ..
+            }
+            | Expected::Share {
+                outcome,
+                limit: Limit::AtMost(_),
+                ..
+            } => ViolationKind::Ended(outcome),
+            Expected::Share { outcome, .. } if outcome.is_success() => ViolationKind::Unsuccessful,
+            Expected::Retries { .. } => ViolationKind::Unsuccessful,
+            Expected::Agents { state, limit, .. } => match limit {
+                Limit::AtMost(_) => ViolationKind::Is(state),
+                Limit::AtLeast(_) | Limit::Exactly(_) => ViolationKind::IsNot(state),
+            },
+            Expected::Staleness { at_most, .. } => ViolationKind::WithoutSync(at_most.into()),
+            Expected::Convergence { within, .. } => ViolationKind::WithoutDocument(within.into()),
+            _ => return None,
+        };
+        let during = match self {
+            _ if !self.during().is_unbounded() => Period::Part(self.window(window)),
+            Expected::Count { .. } | Expected::Staleness { .. } | Expected::Convergence { .. } => {
+                Period::Run
+            }
+            _ => Period::Window,
+        };
+        Some(ViolationRule {
+            endpoint: self.endpoint(),
+            what: kind,
+            during,
+        })
+    }
+
+    /// The measured value in `window` according to the time series, or `None` without data.
+    fn measure_in_series(&self, window: Window, evidence: &Evidence<'_>) -> Option<Quantity> {
+        // The window is empty if it is entirely within the warm-up.
+        if window.from >= window.until {
+            return None;
+        }
+        match self {
+            Expected::Latency {
+                of,
+                endpoint,
+                percentile,
+                at_most,
+                ..
+            } => {
+                let metric = match of {
+                    Time::Lateness => LatencyKind::Lateness,
+                    Time::Service => LatencyKind::Service(*endpoint),
+                    Time::Response => LatencyKind::Response(*endpoint),
+                    Time::Connect => return None,
+                };
+                let latencies = evidence.series.latencies();
+                let value = latencies.quantile(metric, window, percentile / 100.0)?;
+                let limit = Micros::from(*at_most);
+                // A value that the series cannot distinguish from the limit passes.
+                Some(Quantity::Micros(match are_distinguishable(value, limit) {
+                    true => value,
+                    false => value.min(limit),
+                }))
+            }
+            Expected::Peak { at_most, .. } => {
+                let peak = self.peak(window, evidence)?;
+                let agents = evidence.remaining_agents();
+                match at_most {
+                    PeakLimit::Times(..) => Some(Quantity::Ratio(peak.ratio)),
+                    PeakLimit::OfFleet(_) => {
+                        (agents > 0).then(|| Quantity::Share(peak.per_second / agents as f64))
+                    }
+                }
+            }
+            // No agent can converge if no document was ever set.
+            Expected::Agents {
+                state: Gauge::Converged,
+                ..
+            } if evidence.fleet.convergence.owed == 0 => None,
+            Expected::Agents { state, limit, .. } => {
+                let shares = evidence.series.shares_during(window, *state);
+                let worst = match limit {
+                    Limit::AtMost(_) => shares.reduce(f64::max),
+                    Limit::AtLeast(_) | Limit::Exactly(_) => shares.reduce(f64::min),
+                };
+                worst.map(Quantity::Share)
+            }
+            _ => {
+                let outcomes = evidence.series.ended_during(window, self.endpoint());
+                let value = self.measure_outcomes(&outcomes, window);
+                value.or_else(|| self.zero_if_started(evidence))
+            }
+        }
+    }
+
+    /// Computes the measured value from the outcome counts in `window`. `None` if no request ended,
+    /// or if the expectation does not measure outcomes.
+    fn measure_outcomes(
+        &self,
+        outcomes: &ByLabel<Outcome, u64>,
+        window: Window,
+    ) -> Option<Quantity> {
+        // Requests aborted by the end of the run have no real outcome.
+        let completed = outcomes.total() - outcomes[Outcome::Aborted];
+        let succeeded = outcomes.iter().filter(|(outcome, _)| outcome.is_success());
+        let succeeded: u64 = succeeded.map(|(_, count)| count).sum();
+        match self {
+            // A count of zero is meaningful only if some requests ended.
+            Expected::Count { outcome, .. } => {
+                (outcomes.total() > 0).then(|| Quantity::Count(outcomes[*outcome]))
+            }
+            Expected::Share { outcome, .. } => (completed > 0)
+                .then(|| Quantity::Share(outcomes[*outcome] as f64 / completed as f64)),
+            // `zero_if_started` handles the case in which no request ended.
+            Expected::Throughput { .. } if completed > 0 => {
+                window.rate(succeeded).map(Quantity::PerSecond)
+            }
+            Expected::Retries { at_most, .. } => {
+                // Without a success, the first one needs at least one more request. That lower
+                // bound can prove a failure, but never a pass.
+                let requests = if succeeded == 0 {
+                    completed + 1
+                } else {
+                    completed
+                };
+                let ratio = requests as f64 / succeeded.max(1) as f64;
+                let is_known = succeeded > 0 || (completed > 0 && ratio > *at_most);
+                is_known.then_some(Quantity::Ratio(ratio))
+            }
+            _ => None,
+        }
+    }
+
+    /// For a minimum count or rate without completed requests: zero, provided that the run started
+    /// any such request.
+    fn zero_if_started(&self, evidence: &Evidence<'_>) -> Option<Quantity> {
+        let zero = match self {
+            Expected::Throughput {
+                limit: Limit::AtLeast(_) | Limit::Exactly(_),
+                ..
+            } => Quantity::PerSecond(0.0),
+            Expected::Count {
+                limit: Limit::AtLeast(_) | Limit::Exactly(1..),
+                ..
+            } => Quantity::Count(0),
+            _ => return None,
+        };
+        (self.request_counters(evidence).started > 0).then_some(zero)
+    }
+
+    /// The request counters of the expectation's endpoint, or their total.
+    fn request_counters(&self, evidence: &Evidence<'_>) -> EndpointCounters {
+        match self.endpoint() {
+            Some(endpoint) => evidence.account.endpoint(endpoint).clone(),
+            None => evidence.account.total(),
+        }
+    }
+
+    /// The busiest second in `window`.
+    fn peak(&self, window: Window, evidence: &Evidence<'_>) -> Option<Peak> {
+        let steady = match self {
+            Expected::Peak {
+                at_most: PeakLimit::Times(_, steady),
+                ..
+            } => steady.resolve(evidence.window),
+            _ => window,
+        };
+        Peak::of(window, steady, evidence.series)
+    }
+
+    /// The limit on the busiest second. `None` without data, or if this is not a peak expectation.
+    pub(super) fn peak_limit(&self, evidence: &Evidence<'_>) -> Option<BusiestSecond> {
+        let Expected::Peak { at_most, .. } = self else {
+            return None;
+        };
+        let peak = self.peak(self.window(evidence.window), evidence)?;
+        Some(match at_most {
+            PeakLimit::Times(times, _) => BusiestSecond {
+                limit: *times,
+                baseline: peak.mean_per_second,
+            },
+            PeakLimit::OfFleet(share) => BusiestSecond {
+                limit: share.get(),
+                baseline: evidence.remaining_agents() as f64,
+            },
+        })
+    }
+
+    /// The endpoint that is measured. `None` means all.
+    pub(super) fn endpoint(&self) -> Option<Endpoint> {
+        match self {
+            Expected::Latency { endpoint, .. }
+            | Expected::Count { endpoint, .. }
+            | Expected::Retries { endpoint, .. } => *endpoint,
+            Expected::Share { endpoint, .. } | Expected::Throughput { endpoint, .. } => {
+                Some(*endpoint)
+            }
+            _ => None,
+        }
+    }
+
+    /// The period that the measured value covers, given the measurement `window`.
+    pub(super) fn window(&self, window: Window) -> Window {
+        self.during().resolve(match self {
+            Expected::Count { .. } | Expected::Staleness { .. } => Window {
+                from: Micros::ZERO,
+                ..window
+            },
+            _ => window,
+        })
+    }
+
+    /// The period for which the recorder must store separate samples, if any, given the measurement
+    /// `window`.
+    pub(crate) fn excerpt(&self, window: Window) -> Option<Window> {
+        let uses_series = matches!(self, Expected::Agents { .. } | Expected::Peak { .. });
+        (!self.during().is_unbounded() && !uses_series).then(|| self.window(window))
+    }
+
+    /// The request samples in the expectation's time range. `None` if the range is empty or was not
+    /// recorded.
+    pub(super) fn samples<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a Samples> {
+        match self.during().is_unbounded() {
+            true => (evidence.window.length() > Micros::ZERO).then_some(evidence.samples),
+            false => Some(&self.find_excerpt(evidence)?.samples),
+        }
+    }
+
+    /// The sync statistics in the expectation's time range. `None` if the range is empty or was not
+    /// recorded.
+    pub(super) fn syncs<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a Syncs> {
+        match self.during().is_unbounded() {
+            true => Some(&evidence.fleet.syncs),
+            false => Some(&self.find_excerpt(evidence)?.syncs),
+        }
+    }
+
+    /// The separate samples of the expectation's time range.
+    fn find_excerpt<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a WindowMetrics> {
+        let window = self.window(evidence.window);
+        // In an unfinished run, compare only the part of the range that has elapsed.
+        let now = evidence.window.until;
+        let mut excerpts = evidence.excerpts.iter();
+        let matching = excerpts.find(|excerpt| excerpt.window.truncated_at(now) == window);
+        matching.filter(|_| window.length() > Micros::ZERO)
+    }
+}
+
+/// The amount by which a count is below its limit, if it is.
+fn shortfall_of(bound: &Bound, value: Quantity) -> Option<u64> {
+    match (bound.limit(), value) {
+        (Quantity::Count(required), Quantity::Count(actual)) => required
+            .checked_sub(actual)
+            .filter(|shortfall| *shortfall > 0),
+        _ => None,
+    }
+}
+
+fn names_and_count(agents: &WorstAgents) -> (Vec<AgentName>, u64) {
+    (agents.names(), agents.agents())
+}
+
+impl Evidence<'_> {
+    /// The results of finished operations, plus those that lost agents will never deliver.
+    fn expected_results(&self) -> u64 {
+        let fleet = self.fleet;
+        let queued: u64 = fleet.operations.values().map(ByLabel::total).sum();
+        match fleet.lost {
+            0 => fleet.results.total(),
+            _ => fleet
+                .results
+                .total()
+                .max(queued.saturating_sub(fleet.cut_off.total())),
+        }
+    }
+
+    /// The fleet without its lost agents, which would dilute a peak.
+    fn remaining_agents(&self) -> u64 {
+        self.fleet.agents.saturating_sub(self.fleet.lost)
+    }
+
+    /// The recovery statistics for the point in time `after`.
+    fn recovery(&self, after: Duration) -> Option<&Recovery> {
+        let mut recoveries = self.fleet.recoveries.iter();
+        recoveries.find(|recovery| recovery.after == after.into())
+    }
+}
+
+/// The outcome counts of the requests in `samples`, for one endpoint or for all.
+pub(super) fn outcome_counts(
+    samples: &Samples,
+    endpoint: Option<Endpoint>,
+) -> ByLabel<Outcome, u64> {
+    let mut counts: ByLabel<Outcome, u64> = ByLabel::default();
+    let cells = samples.cells();
+    for (_, outcome, cell) in cells
+        .filter(|(cell_endpoint, ..)| endpoint.is_none_or(|selected| selected == *cell_endpoint))
+    {
+        counts[outcome] += cell.count;
+    }
+    counts
+}
+
+/// The latency histogram that an expectation selects.
+pub(super) fn durations(
+    samples: &Samples,
+    kind: Time,
+    endpoint: Option<Endpoint>,
+    outcome: Outcome,
+) -> Histogram {
+    match kind {
+        Time::Lateness => samples.lateness.clone(),
+        Time::Connect => {
+            let mut all = samples.connections.full.clone();
+            all.add(&samples.connections.resumed);
+            all
+        }
+        Time::Service | Time::Response => {
+            let mut all = Histogram::new();
+            let cells = samples.cells().filter(|(e, o, _)| {
+                endpoint.is_none_or(|endpoint| *e == endpoint) && *o == outcome
+            });
+            for (_, _, cell) in cells {
+                all.add(match kind {
+                    Time::Service => &cell.service,
+                    Time::Lateness | Time::Connect | Time::Response => &cell.response,
+                });
+            }
+            all
+        }
+    }
+}
+
+/// A percentile, capped at `limit` if it meets the limit, because the histogram rounds up in the
+/// third digit.
+fn percentile_against(durations: &Histogram, percentile: f64, limit: Micros) -> Option<Micros> {
+    let value = durations.quantile(percentile / 100.0)?;
+    let rank = (durations.count() as f64 * (percentile / 100.0)).ceil() as u64;
+    match durations.count_within(limit) >= rank {
+        true => Some(value.min(limit)),
+        false => Some(value),
+    }
+}

@@ -1,0 +1,53 @@
+//! An expectation that must hold after each repetition of a step.
+
+use record::evaluation::Quantity;
+use record::{Evaluation, Verdict};
+
+use super::expectation::{Expectation, Expected};
+
+impl Expectation {
+    /// One plain expectation for each repetition, or else a copy of this one.
+    pub(crate) fn repetitions(&self) -> Vec<Self> {
+        let plain = Self {
+            each: Vec::new(),
+            ..self.clone()
+        };
+        match self.expected {
+            Expected::Recovery { share, within, .. } if !self.each.is_empty() => self
+                .each
+                .iter()
+                .map(|&after| Self {
+                    expected: Expected::Recovery {
+                        after,
+                        share,
+                        within,
+                    },
+                    ..plain.clone()
+                })
+                .collect(),
+            _ => vec![plain],
+        }
+    }
+
+    /// The evaluation of the worst repetition. `None` without `each`.
+    pub(super) fn worst_repetition(
+        &self,
+        evaluate: impl Fn(&Self) -> Evaluation,
+    ) -> Option<Evaluation> {
+        self.each.first()?;
+        let rank = |it: &Evaluation| match it.verdict {
+            Verdict::Fail => 0,
+            Verdict::Pass => 2,
+            _ => 1,
+        };
+        let share = |it: &Evaluation| match it.figure {
+            Some(Quantity::Share(share)) => share,
+            _ => 1.0,
+        };
+        let evaluations = self.repetitions().into_iter().map(|it| evaluate(&it));
+        let mut worst =
+            evaluations.min_by(|a, b| rank(a).cmp(&rank(b)).then(share(a).total_cmp(&share(b))))?;
+        worst.text += &format!(" (the worst of {} repetitions)", self.each.len());
+        Some(worst)
+    }
+}

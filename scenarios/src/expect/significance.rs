@@ -1,0 +1,151 @@
+//! Decides whether random variation can explain a failed expectation.
+//!
+//! Limits are chosen for the fleet size in the scenario file. In a smaller fleet (`--agents`), each
+//! agent is a larger share, so a single injected fault can exceed a limit although nothing is
+//! wrong. A peak limit allows for random variation at any fleet size, unless there are too few
+//! requests to decide.
+
+use record::evaluation::Quantity;
+use record::outcome::Outcome;
+
+use super::expectation::Expected;
+use super::measure::{durations, outcome_counts};
+use super::{Evidence, Limit};
+use crate::share::Share;
+
+/// A result with a lower probability than this is not attributed to random variation.
+const SIGNIFICANCE_LEVEL: f64 = 0.01;
+
+/// A limit on the busiest second: `limit` times `baseline` requests.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct BusiestSecond {
+    pub(super) limit: f64,
+    pub(super) baseline: f64,
+}
+
+impl BusiestSecond {
+    /// The number of standard deviations that random variation may add to the busiest of many
+    /// seconds.
+    const DEVIATIONS: f64 = 4.0;
+
+    /// Whether the allowance would exceed the limit itself, in which case a higher peak is
+    /// inconclusive.
+    fn has_too_few_requests(self) -> bool {
+        self.limit * self.baseline < Self::DEVIATIONS * Self::DEVIATIONS
+    }
+
+    /// The limit including the allowance for random variation.
+    pub(super) fn with_allowance(self) -> f64 {
+        match self.has_too_few_requests() {
+            true => self.limit,
+            false => self.limit + Self::DEVIATIONS * (self.limit / self.baseline).sqrt(),
+        }
+    }
+}
+
+impl Expected {
+    /// Whether random variation in so few agents or requests can explain `measured`, assuming that
+    /// each one meets the limit on average. The limit was chosen for `configured_agents`. Absolute
+    /// counts, and shares of 0 or 1, get no such allowance.
+    pub(super) fn may_be_random(
+        &self,
+        measured: Quantity,
+        evidence: &Evidence<'_>,
+        configured_agents: u64,
+    ) -> bool {
+        if let Some(busiest) = self.peak_limit(evidence) {
+            return busiest.has_too_few_requests();
+        }
+        let probability = self.probability(measured, evidence);
+        evidence.agents < configured_agents
+            && probability.is_some_and(|it| it >= SIGNIFICANCE_LEVEL)
+    }
+
+    /// The probability of a result at least as bad as `measured`, or `None` if the expectation does
+    /// not limit a share.
+    fn probability(&self, measured: Quantity, evidence: &Evidence<'_>) -> Option<f64> {
+        let agents = evidence.agents;
+        let share = match measured {
+            Quantity::Share(share) => Some(share),
+            _ => None,
+        };
+        let (share, total, limit) = match self {
+            Expected::Latency {
+                of,
+                endpoint,
+                outcome,
+                percentile,
+                at_most,
+                ..
+            } => {
+                let durations = durations(self.samples(evidence)?, *of, *endpoint, *outcome);
+                let (within, total) =
+                    (durations.count_within((*at_most).into()), durations.count());
+                let limit = Limit::AtLeast(percentile / 100.0);
+                (within as f64 / total as f64, total, limit)
+            }
+            Expected::Share { limit, .. } => {
+                let outcomes = outcome_counts(self.samples(evidence)?, self.endpoint());
+                let total = outcomes.total() - outcomes[Outcome::Aborted];
+                (share?, total, limit.map(Share::get))
+            }
+            Expected::Agents { limit, .. } => (share?, agents, limit.map(Share::get)),
+            Expected::Convergence { share: min, .. } | Expected::Recovery { share: min, .. } => {
+                (share?, agents, Limit::AtLeast(min.get()))
+            }
+            _ => return None,
+        };
+        let hits = (share * total as f64).round() as u64;
+        Some(match limit {
+            Limit::AtLeast(min) | Limit::Exactly(min) => binomial_cdf(hits, total, min),
+            // Use the complementary event.
+            Limit::AtMost(max) => binomial_cdf(total.saturating_sub(hits), total, 1.0 - max),
+        })
+    }
+}
+
+/// The probability of at most `successes` in `trials` independent trials.
+fn binomial_cdf(successes: u64, trials: u64, probability: f64) -> f64 {
+    if successes >= trials || probability <= 0.0 {
+        return 1.0;
+    }
+    if probability >= 1.0 {
+        return 0.0;
+    }
+    // Use logarithms, because the first terms underflow for many trials.
+    let odds = (probability / (1.0 - probability)).ln();
+    let mut term = trials as f64 * (1.0 - probability).ln();
+    let mut sum = term.exp();
+    for k in 0..successes {
+        term += ((trials - k) as f64 / (k + 1) as f64).ln() + odds;
+        sum += term.exp();
+    }
+    sum
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn binomial_cdf_matches_known_values() {
+        let rows = [
+            // At a rate of 5 %, no hit is likely in one or six trials, and unlikely in a hundred.
+            (0, 1, 0.05, 0.95),
+            (0, 6, 0.05, 0.735),
+            (0, 100, 0.05, 0.006),
+            (5, 10, 0.5, 0.623),
+            (450, 1_000, 0.5, 0.001),
+            (9, 10, 1.0, 0.0),
+            (10, 10, 1.0, 1.0),
+            (0, 10, 0.0, 1.0),
+        ];
+        for (successes, trials, share, expected) in rows {
+            let probability = binomial_cdf(successes, trials, share);
+            assert!(
+                (probability - expected).abs() < 0.0005,
+                "{successes} of {trials}: {probability}"
+            );
+        }
+    }
+}

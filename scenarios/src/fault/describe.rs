@@ -1,0 +1,283 @@
+//! Describes a fault rule in words: what happens, with its main parameter, and to which requests or nodes.
+
+use record::evaluation::grouped;
+
+use super::catalog::Fault;
+use super::catalog::{
+    Bit, Clock, Cut, Disk, Document, Fetch, Manifest, Operation, Problem, ResponsePart, RetryAfter,
+    Snapshot, Task, TaskPhase, Tls,
+};
+use super::rule::{FaultRule, Pattern};
+use super::{FaultSite, NamePatterns};
+use crate::form::leaf::duration_text;
+use crate::node::Cost;
+use crate::validation::sanitize;
+
+/// Longer lists of names are abbreviated.
+const NAMES_MAX: usize = 3;
+
+impl FaultRule {
+    /// The rule's effect and selection, without its name and duration: `HTTP 426 protocol_too_old on sync requests`. Names are
+    /// in backticks.
+    pub fn description(&self) -> String {
+        let when = &self.when;
+        let mut text = effect(&self.fault);
+        if let Some(endpoint) = when.endpoint {
+            text += &format!(" on {} requests", endpoint.label());
+        }
+        if let Some(step) = &when.step {
+            text += &format!(" in step `{step}`");
+        }
+        let labels = when.label.iter().flatten();
+        let labels = labels.map(|(key, value)| format!("{key}={value}"));
+        let targets = [
+            when.share.map(|it| format!("about {it} of the agents")),
+            when.agent.as_ref().map(|it| format!("agent `{it}`")),
+            when.population
+                .as_ref()
+                .map(|it| format!("population `{it}`")),
+            when.node.as_ref().map(|it| patterns("node", it)),
+            (when.label.is_some()).then(|| format!("nodes labelled {}", list(labels.collect()))),
+            when.cluster.as_ref().map(|it| patterns("cluster", it)),
+        ];
+        let targets: Vec<_> = targets.into_iter().flatten().collect();
+        if !targets.is_empty() {
+            text += &format!(" for {}", targets.join(" among "));
+        }
+        let event = match self.fault.site() {
+            FaultSite::Task => "task",
+            FaultSite::Fetch => "download",
+            FaultSite::File => "write",
+            FaultSite::Start => "boot",
+            _ => "request",
+        };
+        let limits = [
+            match (when.from.unwrap_or(1), when.to) {
+                (1, None) => None,
+                (from, None) => Some(format!("from {event} {from} on")),
+                (from, Some(to)) if from == to => Some(format!("only {event} {from}")),
+                (from, Some(to)) => Some(format!("{event}s {from} to {to}")),
+            },
+            (when.every.filter(|it| *it > 1)).map(|it| format!("1 in {it} {event}s")),
+            when.probability.map(|it| format!("with probability {it}")),
+            self.times.map(|times| match times {
+                1 => "once per agent".to_owned(),
+                _ => format!("up to {} times per agent", grouped(times)),
+            }),
+            (!when.after.is_zero())
+                .then(|| format!("starting after {}", duration_text(when.after))),
+        ];
+        for limit in limits.into_iter().flatten() {
+            text += &format!(", {limit}");
+        }
+        text
+    }
+}
+
+fn effect(fault: &Fault) -> String {
+    let fixed = match fault {
+        Fault::Delay(cost) => return format!("delay of {}", delay(*cost)),
+        Fault::BootDelay(cost) => return format!("boot delay of {}", delay(*cost)),
+        Fault::Reset(at) => return format!("connection reset {}", position(*at)),
+        Fault::Close(at) => return format!("connection closed {}", position(*at)),
+        Fault::Hang(at) => return format!("connection stalled {}", position(*at)),
+        Fault::Slow(slow) => {
+            let part = match slow.part {
+                ResponsePart::All => "response",
+                ResponsePart::Head => "response headers",
+                ResponsePart::Body => "response body",
+            };
+            let (piece, every) = (bytes(slow.bytes), duration_text(slow.every));
+            return format!("slow {part} ({piece} every {every})");
+        }
+        Fault::FlipBit(Bit::OfByte(byte)) => return format!("flipped bit in response byte {byte}"),
+        Fault::FlipBit(Bit::Behind(share)) => {
+            return format!("flipped bit after {share} of the response");
+        }
+        Fault::Framing(it) => return format!("invalid HTTP response (`{}`)", it.word()),
+        Fault::Http(it) => return format!("unusual but valid HTTP response (`{}`)", it.word()),
+        Fault::Json(it) => return format!("altered response JSON (`{}`)", it.word()),
+        Fault::Problem(it) => return problem(it),
+        Fault::Page(status) => return format!("HTTP {status} from a proxy"),
+        Fault::Redirect(it) => return format!("HTTP {} redirect", it.status),
+        Fault::ContentType(it) if it.is_empty() => "response without Content-Type",
+        Fault::ContentType(it) => return format!("response with Content-Type `{}`", sanitize(it)),
+        Fault::Clock(it) => return format!("portal clock {}", clock(it)),
+        Fault::NodeClock(it) => return format!("node clock {}", clock(it)),
+        Fault::DateOffsetMs(ms) => return format!("Date header {}", offset(*ms)),
+        Fault::FlipBit(Bit::Anywhere) => "flipped bit in a random response byte",
+        Fault::Refuse => "portal refuses connections",
+        Fault::Revoke => "agent revoked",
+        Fault::Pause => "response withheld",
+        Fault::Partition => "portal unreachable",
+        Fault::ApiDown => "Kubernetes API down",
+        Fault::Unhealthy => "workloads unavailable after booting a new image",
+        Fault::Tls(Tls::Expired) => "expired TLS certificate",
+        Fault::Tls(Tls::NotYetValid) => "TLS certificate not yet valid",
+        Fault::Tls(Tls::OtherName) => "TLS certificate for another name",
+        Fault::Tls(Tls::UnknownAuthority) => "TLS certificate from an unknown CA",
+        Fault::Tls(Tls::Closed) => "connection closed during the TLS handshake",
+        Fault::Tls(Tls::Plain) => "plain HTTP on the TLS port",
+        Fault::Document(Document::Stale) => "document with an older generation",
+        Fault::Document(Document::Ahead) => "document with a future generation",
+        Fault::Document(Document::Foreign) => "another cluster's document",
+        Fault::Document(Document::ClearSecret) => "document with a plaintext secret",
+        Fault::Document(Document::OtherKey) => "document with a secret sealed to another key",
+        Fault::Document(Document::UnknownAddon) => "document with an unknown add-on",
+        Fault::Operation(Operation::Again) => "finished operation assigned again",
+        Fault::Operation(Operation::Second) => "second operation assigned while one is running",
+        Fault::Operation(Operation::Withdrawn) => "running operation withdrawn",
+        Fault::Operation(Operation::Unknown) => "operation of an unknown kind",
+        Fault::Operation(Operation::WeakKey) => "access request with a weak key",
+        Fault::Manifest(Manifest::OtherKey) => "manifest signed by an unknown key",
+        Fault::Manifest(Manifest::Tampered) => "tampered manifest",
+        Fault::Manifest(Manifest::OtherVersion) => "manifest of another release",
+        Fault::Snapshot(Snapshot::FlappingTag) => "snapshot with a new ETag every time",
+        Fault::Snapshot(Snapshot::OddTag) => "snapshot with punctuation in its ETag",
+        Fault::Snapshot(Snapshot::WeakTag) => "snapshot with a weak ETag",
+        Fault::Snapshot(Snapshot::NoNginx) => "snapshot without the nginx section",
+        Fault::Snapshot(Snapshot::OtherSite) => "another site's snapshot",
+        Fault::Task(Task::Fails) => "node task fails",
+        Fault::Task(Task::Repeats) => "node task runs twice",
+        Fault::Crash(TaskPhase::Before) => "power loss before a task",
+        Fault::Crash(TaskPhase::Inside) => "power loss during a task",
+        Fault::Crash(TaskPhase::After) => "power loss after a task",
+        Fault::Fetch(Fetch::OtherHash) => "download with the wrong SHA-256",
+        Fault::Disk(Disk::Full) => "disk full",
+        Fault::Disk(Disk::ReadOnly) => "disk read-only",
+    };
+    fixed.to_owned()
+}
+
+fn problem(problem: &Problem) -> String {
+    let details = [
+        problem.release.as_ref().map(|it| format!("release {it}")),
+        problem.retry_after.as_ref().map(|it| match it {
+            RetryAfter::Lines(lines) if lines.is_empty() => "no Retry-After".to_owned(),
+            RetryAfter::Lines(lines) => format!("Retry-After {}", list(lines.clone())),
+            RetryAfter::Date(..) => "Retry-After as a date".to_owned(),
+        }),
+        (problem.portal_time_offset_ms != 0)
+            .then(|| format!("portal time {}", offset(problem.portal_time_offset_ms))),
+        problem.empty.then(|| "no body".to_owned()),
+    ];
+    let details: Vec<_> = details.into_iter().flatten().collect();
+    let response = format!("HTTP {} {}", problem.code.status(), problem.code.as_str());
+    match details.is_empty() {
+        true => response,
+        false => format!("{response} ({})", details.join(", ")),
+    }
+}
+
+fn delay(cost: Cost) -> String {
+    match cost {
+        Cost::Fixed(duration) => duration_text(duration),
+        Cost::Uniform { from, to } => format!("{} to {}", duration_text(from), duration_text(to)),
+        Cost::Normal(it) | Cost::LogNormal(it) => {
+            let [median, p99] = [it.median, it.p99].map(duration_text);
+            format!("about {median} (p99 {p99})")
+        }
+    }
+}
+
+fn position(cut: Cut) -> String {
+    match cut {
+        Cut::Before => "before processing".to_owned(),
+        Cut::After => "after processing".to_owned(),
+        Cut::Anywhere => "at a random point of the response".to_owned(),
+        Cut::Byte(count) => format!("after {} of the response", bytes(count)),
+        Cut::Part(share) => format!("after {share} of the response"),
+    }
+}
+
+fn bytes(count: u64) -> String {
+    match count {
+        1 => "1 byte".to_owned(),
+        _ => format!("{} bytes", grouped(count)),
+    }
+}
+
+fn offset(ms: i64) -> String {
+    let size = duration_text(std::time::Duration::from_millis(ms.unsigned_abs()));
+    format!("{size} {}", if ms < 0 { "behind" } else { "ahead" })
+}
+
+fn clock(clock: &Clock) -> String {
+    match (clock.offset_ms, clock.drift_ppm) {
+        (ms, 0) => offset(ms),
+        (0, ppm) => format!("drifting by {ppm} ppm"),
+        (ms, ppm) => format!("{} and drifting by {ppm} ppm", offset(ms)),
+    }
+}
+
+fn patterns(noun: &str, patterns: &NamePatterns) -> String {
+    let names = patterns.0.iter().map(Pattern::text);
+    let plural = if patterns.count() == Some(1) { "" } else { "s" };
+    format!("{noun}{plural} {}", list(names.collect()))
+}
+
+fn list(names: Vec<String>) -> String {
+    let shown = names.iter().take(NAMES_MAX);
+    let shown: Vec<_> = shown.map(|it| format!("`{}`", sanitize(it))).collect();
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::fault::rule::Injection;
+
+    #[test]
+    fn describes_effect_and_selection() {
+        let rows = [
+            (
+                "fault.problem.code = 'protocol_too_old'\nwhen.endpoint = 'sync'",
+                "HTTP 426 protocol_too_old on sync requests",
+            ),
+            (
+                "fault.problem = { code = 'too_many_requests', retry_after = '7', empty = true }\ntimes = 1",
+                "HTTP 429 too_many_requests (Retry-After `7`, no body), once per agent",
+            ),
+            (
+                "fault = 'refuse'\nwhen.after = '5s'",
+                "portal refuses connections, starting after 5s",
+            ),
+            (
+                "fault.page = 502\nwhen = { share = 0.5, node = 'a-*', probability = 0.1 }",
+                "HTTP 502 from a proxy for about 50 % of the agents among nodes `a-*`, with probability 10 %",
+            ),
+            (
+                "fault.delay.uniform = ['1s', '90s']\nwhen = { from = 2, to = 9, every = 3 }",
+                "delay of 1s to 1m30s, requests 2 to 9, 1 in 3 requests",
+            ),
+            (
+                "fault.reset.byte = 1\nwhen.cluster = ['a', 'b', 'c#', 'd', 'e']",
+                "connection reset after 1 byte of the response for clusters `a`, `b`, `c#` and 2 more",
+            ),
+            (
+                "fault.node_clock = { offset_ms = -90000, drift_ppm = 50 }\nwhen.node = 'a-1'",
+                "node clock 1m30s behind and drifting by 50 ppm for node `a-1`",
+            ),
+            (
+                "fault.disk = 'full'\nwhen.from = 3\ntimes = 2",
+                "disk full, from write 3 on, up to 2 times per agent",
+            ),
+        ];
+        for (rule, expected) in rows {
+            let rule = Injection::parse("rule", &format!("name = 'x'\n{rule}"))
+                .unwrap()
+                .rule;
+            assert_eq!(rule.description(), expected);
+            assert_eq!(rule.text(), format!("fault `x`: {expected}, for 10m"));
+        }
+    }
+
+    #[test]
+    fn names_cannot_control_a_terminal() {
+        let rule = "name = 'x'\nfault = 'pause'\nwhen.node = \"a\\u001b[2J\"";
+        let text = Injection::parse("rule", rule).unwrap().rule.description();
+        assert!(text.contains("[2J") && !text.contains('\u{1b}'), "{text}");
+    }
+}

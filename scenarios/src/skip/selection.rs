@@ -1,0 +1,245 @@
+//! The steps, expectations and invariants that a run skips because its external target lacks a capability, or because its
+//! agents are processes.
+
+use protocol::pbx::operation::OperationKind;
+use record::evaluation::Evaluation;
+use record::label::Label as _;
+use record::timeline::{Capability, Unavailable};
+use record::verdict::Verdict;
+use serde_json::{Value, json};
+
+use crate::PortalKind;
+use crate::expect::expectation::{Expectation, Expected};
+use crate::form::leaf::{Keyword, duration_text, impl_keyword, read_keyword};
+use crate::form::{FromToml, Node, Reader};
+use crate::invariants::InvariantId;
+use crate::scenario::validated::Scenario;
+use crate::timeline::entry::Action;
+
+impl_keyword!(
+    Capability,
+    "capability",
+    Capability::all()
+        .iter()
+        .map(|it| (it.label(), *it))
+        .collect()
+);
+
+/// A scenario together with the capabilities that its target lacks.
+#[derive(Debug, Clone, Copy)]
+pub struct Skips<'s, 'a> {
+    scenario: &'s Scenario,
+    unavailable: &'a Unavailable,
+}
+
+/// The reason why a step, expectation or invariant is skipped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Skip<'a> {
+    /// The cause and the remedy.
+    pub reason: &'a str,
+    /// Whether the run can pass without it.
+    pub is_optional: bool,
+}
+
+impl Scenario {
+    /// Determines which parts are skipped at a target that lacks these capabilities.
+    pub fn skips<'a>(&self, unavailable: &'a Unavailable) -> Skips<'_, 'a> {
+        Skips {
+            scenario: self,
+            unavailable,
+        }
+    }
+}
+
+impl Action {
+    /// The capability that this action needs, or `None` for faults.
+    pub fn capability(&self) -> Option<Capability> {
+        match self {
+            Action::SetDocument { .. } => Some(Capability::Document),
+            Action::SetSite { .. } => Some(Capability::Site),
+            Action::Operation(_) => Some(Capability::Operation),
+            Action::Revoke { .. } => Some(Capability::Revoke),
+            Action::ResetPortal | Action::RestartPortal { .. } => Some(Capability::Restart),
+            Action::Release(_) => Some(Capability::Release),
+            Action::Inject(_) | Action::Clear(_) | Action::Crash { .. } => None,
+        }
+    }
+
+    /// The release whose manifest agents need in order to follow this action.
+    fn needed_release(&self) -> Option<&str> {
+        match self {
+            Action::SetDocument { document, .. } => Some(document.release.as_str()),
+            Action::Operation(operation) if operation.kind == OperationKind::ClusterUpgrade => {
+                operation.params.get("release")?.as_str()
+            }
+            _ => None,
+        }
+    }
+}
+
+impl<'a> Skips<'_, 'a> {
+    fn lacks(self, capability: Capability) -> Option<Skip<'a>> {
+        Some(Skip {
+            reason: self.unavailable.get(&capability)?,
+            is_optional: self.scenario.optional.contains(&capability),
+        })
+    }
+
+    /// Why a timeline action is skipped, if it is.
+    pub fn step(self, action: &Action) -> Option<Skip<'a>> {
+        if let Some(reason) = self.scenario.processes.step(action) {
+            return Some(Skip::required(reason));
+        }
+        self.lacks(action.capability()?).or_else(|| {
+            let needed = action.needed_release()?;
+            let mut steps = self.scenario.timeline.iter();
+            let is_new = steps.any(|step| publishes(&step.action, needed));
+            self.lacks(Capability::Release)
+                .filter(|_| is_new)
+                .or_else(|| self.lacks(Capability::ReleaseKey))
+        })
+    }
+
+    /// Why an expectation is skipped, if it is. `has_documents` is false if no agent received a document.
+    pub fn expectation(self, expectation: &Expectation, has_documents: bool) -> Option<Skip<'a>> {
+        let steps = self
+            .scenario
+            .timeline
+            .iter()
+            .filter(|step| expectation.depends_on(step));
+        let lacks_first_document = self.scenario.portal.document.is_some() && !has_documents;
+        let needs = [
+            (
+                Capability::Document,
+                lacks_first_document && expectation.measures_convergence(),
+            ),
+            (Capability::ReleaseKey, expectation.needs_manifests()),
+            (
+                Capability::Operation,
+                matches!(expectation.expected, Expected::Results { .. }),
+            ),
+        ];
+        let direct = needs
+            .into_iter()
+            .filter(|(_, is_needed)| *is_needed)
+            .filter_map(|(capability, _)| self.lacks(capability));
+        let Scenario {
+            processes,
+            timeline,
+            ..
+        } = self.scenario;
+        let skip = steps
+            .filter_map(|step| self.step(&step.action))
+            .chain(direct)
+            .chain(
+                processes
+                    .expectation(expectation, timeline)
+                    .map(Skip::required),
+            )
+            .min_by_key(|skip| skip.is_optional)?;
+        Some(Skip {
+            is_optional: skip.is_optional || expectation.allow_empty,
+            ..skip
+        })
+    }
+
+    /// Why an invariant checker will have no events to check, if a skipped step is the cause.
+    pub(crate) fn invariant(self, invariant: InvariantId) -> Option<Skip<'a>> {
+        if let Some(reason) = self.scenario.processes.invariant(invariant) {
+            return Some(Skip::required(reason));
+        }
+        let step = |capability| {
+            let actions = self.scenario.timeline.iter().map(|step| &step.action);
+            actions
+                .filter(|action| action.capability() == Some(capability))
+                .find_map(|action| self.step(action))
+        };
+        let document = || {
+            self.lacks(Capability::Document)
+                .or_else(|| self.lacks(Capability::ReleaseKey))
+        };
+        match invariant.get() {
+            2 | 3 | 11 => step(Capability::Operation),
+            5 => step(Capability::Revoke),
+            7 | 8 | 9 | 13 => self
+                .scenario
+                .portal
+                .document
+                .as_ref()
+                .and_then(|_| document()),
+            _ => None,
+        }
+    }
+
+    /// Describes each skipped step.
+    pub(crate) fn steps(self) -> impl Iterator<Item = (String, Skip<'a>)> {
+        let steps = self
+            .scenario
+            .timeline
+            .iter()
+            .zip(self.scenario.step_texts());
+        steps.filter_map(move |(step, text)| {
+            let skip = self.step(&step.action)?;
+            Some((
+                format!(
+                    "skipped step at {}: {text} ({})",
+                    duration_text(step.at),
+                    skip.reason
+                ),
+                skip,
+            ))
+        })
+    }
+
+    /// The lines to print at preflight.
+    pub fn preflight(self) -> Vec<String> {
+        let expectations = self.scenario.expect.iter().filter_map(|expectation| {
+            let skip = self.expectation(expectation, true)?;
+            Some((
+                format!(
+                    "skipped expectation: {} ({})",
+                    expectation.text(),
+                    skip.reason
+                ),
+                skip,
+            ))
+        });
+        let (mut lines, skips): (Vec<_>, Vec<_>) = self.steps().chain(expectations).unzip();
+        if let (Some(_), Some(skip)) = (
+            &self.scenario.portal.document,
+            self.lacks(Capability::Document),
+        ) {
+            lines.insert(0, format!("the scenario's first document is not set ({}); agents follow the portal's own documents", skip.reason));
+        }
+        if skips.iter().any(|skip| !skip.is_optional) {
+            lines.push(
+                "this run cannot end in PASS, because it skips part of the scenario".to_owned(),
+            );
+        }
+        lines.extend(self.scenario.unexercised_invariants(self));
+        let required = self.scenario.required_invariants(PortalKind::Embedded);
+        lines.extend(self.scenario.processes.untested(&required));
+        lines
+    }
+}
+
+impl Skip<'_> {
+    fn required(reason: &'static str) -> Self {
+        Self {
+            reason,
+            is_optional: false,
+        }
+    }
+
+    /// Replaces the verdict of `evaluation` with `skipped`.
+    pub fn apply(self, evaluation: &mut Evaluation) {
+        evaluation.verdict = Verdict::Skipped;
+        (evaluation.figure, evaluation.of, evaluation.broke) = (None, None, None);
+        self.reason.clone_into(&mut evaluation.place);
+    }
+}
+
+/// Whether `action` publishes the release `version`.
+fn publishes(action: &Action, version: &str) -> bool {
+    matches!(action, Action::Release(release) if release.version.as_str() == version)
+}

@@ -1,0 +1,650 @@
+//! Computes the time of every step: resolves relative times and expands `repeat`.
+//!
+//! A step waits in a work list until the times that it refers to are known. The end of a fault also depends on the steps that
+//! clear it, whose times may be relative too. Fault ends are therefore fixed last, the earliest first, and verified against the
+//! complete timeline.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::fault::RuleDuration;
+use crate::fault::rule::Injection;
+use crate::form::leaf::{Positive, Span, duration_text};
+use crate::form::time::{Edge, EndTime, Relative, StartTime, TimePoint};
+use crate::form::{Located, Reader, Slot};
+use crate::raw;
+use crate::validation::Suggestion;
+
+/// The maximum number of steps that all `repeat`s together expand to.
+const REPEATED_STEPS_MAX: u64 = 10_000;
+/// The maximum size of those steps' actions, if they were written out.
+const REPEATED_BYTES_MAX: u64 = 8 << 20;
+/// The maximum number of faults to whose end other steps refer.
+const FAULT_ENDS_MAX: usize = 1_000;
+
+/// A time, and the index of the step in the file, which orders steps with the same time.
+type Position = (Duration, usize);
+
+/// The rules that a step removes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Removal<'a> {
+    Named(&'a str),
+    All,
+    /// A reset removes the portal's rules, and leaves those of the nodes.
+    AtPortal,
+}
+
+/// What is known about one step of the file.
+#[derive(Debug, Clone, Default)]
+struct Step {
+    start: Option<Duration>,
+    /// The time of each repetition. Empty while unknown.
+    times: Vec<Duration>,
+    /// The end that other steps were scheduled by, or `Duration::MAX` for a fault whose end is unknown.
+    end: Option<Duration>,
+    /// The step that this one waits for.
+    blocked_by: Option<usize>,
+}
+
+/// The times of a timeline's steps.
+pub(crate) struct Schedule<'a> {
+    entries: &'a [Located<raw::Entry>],
+    /// The duration of the run, if it is valid.
+    pub(crate) duration: Option<&'a Located<Duration>>,
+    /// Each name's step, and the delay from the step's time to the start of what the name stands for.
+    names: BTreeMap<&'a str, (usize, Duration)>,
+    /// Whether all names could be read. If not, an unknown name is a follow-up error.
+    has_all_names: bool,
+    steps: Vec<Step>,
+    removals: BTreeMap<Removal<'a>, BTreeSet<Position>>,
+    /// The earliest time of the removals that wait for a condition.
+    conditional_removals: BTreeMap<Removal<'a>, Duration>,
+    waiting: BTreeMap<(usize, Edge), Vec<usize>>,
+    /// The steps to advance next, in reverse order.
+    ready: Vec<usize>,
+    /// The scheduled faults for whose end a step waits.
+    open_faults: BTreeSet<usize>,
+    repeated_steps: u64,
+    repeated_bytes: u64,
+}
+
+fn action_of(entry: &raw::Entry) -> Option<&raw::Action> {
+    entry.action.valid().map(|at| &at.value)
+}
+
+fn injection_of(entry: &raw::Entry) -> Option<&Injection> {
+    match action_of(entry)? {
+        raw::Action::Inject(inject) => Some(&inject.injection),
+        _ => None,
+    }
+}
+
+fn is_conditional(entry: &raw::Entry) -> bool {
+    !matches!(entry.once, Slot::Absent)
+}
+
+impl<'a> Schedule<'a> {
+    pub(crate) fn new(
+        timeline: &'a Slot<Vec<Located<raw::Entry>>>,
+        duration: Option<&'a Located<Duration>>,
+        reader: &mut Reader,
+    ) -> Self {
+        let entries = timeline.valid().map_or(&[][..], |at| &at.value);
+        let is_unreadable =
+            |at: &Located<raw::Entry>| at.value.name.is_invalid() || at.value.action.is_invalid();
+        let mut schedule = Self {
+            entries,
+            duration,
+            names: BTreeMap::new(),
+            has_all_names: !timeline.is_invalid() && !entries.iter().any(is_unreadable),
+            steps: vec![Step::default(); entries.len()],
+            removals: BTreeMap::new(),
+            conditional_removals: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            ready: (0..entries.len()).rev().collect(),
+            open_faults: BTreeSet::new(),
+            repeated_steps: 0,
+            repeated_bytes: 0,
+        };
+        schedule.collect_names(reader);
+        schedule.solve(reader);
+        schedule
+    }
+
+    /// The times of step `index` of the file. Empty if an error was reported.
+    pub(crate) fn times(&self, index: usize) -> &[Duration] {
+        &self.steps[index].times
+    }
+
+    /// Resolves a time outside the timeline.
+    pub(crate) fn start_time(&self, time: Slot<StartTime>, reader: &mut Reader) -> Slot<Span> {
+        time.and_then(|at| self.resolve(at, reader).map(Span))
+    }
+
+    /// Like [`Self::start_time`], for a time that must be after the start of the run.
+    pub(crate) fn end_time(&self, time: Slot<EndTime>, reader: &mut Reader) -> Slot<Positive> {
+        time.and_then(|at| {
+            let time = self.resolve(at, reader)?;
+            if time.is_zero() {
+                reader.report_at(
+                    at,
+                    "is the start of the run, which leaves nothing to evaluate",
+                    None,
+                );
+                return None;
+            }
+            Some(Positive(time))
+        })
+    }
+
+    /// The value of a relative time in each repetition of its step.
+    pub(crate) fn each_time(
+        &self,
+        at: &Located<StartTime>,
+        reader: &mut Reader,
+    ) -> Option<Vec<Duration>> {
+        let TimePoint::Relative(relative) = &at.value else {
+            let fix = Suggestion::Write("it like \"outage.end\"".to_owned());
+            reader.report_at(
+                at,
+                "`each` needs the start or the end of a repeated step",
+                Some(fix),
+            );
+            return None;
+        };
+        let (index, delay) = self.look_up(relative, at, reader)?;
+        if self.times(index).len() > FAULT_ENDS_MAX {
+            reader.report_at(
+                at,
+                format!("`each` is limited to {FAULT_ENDS_MAX} repetitions"),
+                None,
+            );
+            return None;
+        }
+        let time = |start: &Duration| {
+            let base = match relative.edge {
+                Edge::Start => *start + delay,
+                Edge::End => self
+                    .end_from(index, *start)?
+                    .map_err(|reason| report_no_end(relative, reason, at, reader))
+                    .ok()?,
+            };
+            shift(base, relative, at, reader)
+        };
+        self.times(index).iter().map(time).collect()
+    }
+
+    fn resolve<T: Copy + Into<Duration>>(
+        &self,
+        at: &Located<TimePoint<T>>,
+        reader: &mut Reader,
+    ) -> Option<Duration> {
+        let relative = match &at.value {
+            TimePoint::Absolute(time) => return Some((*time).into()),
+            TimePoint::Relative(relative) => relative,
+        };
+        let (index, delay) = self.look_up(relative, at, reader)?;
+        let base = match relative.edge {
+            Edge::Start => self.steps[index].start? + delay,
+            Edge::End => self
+                .end_of(index)?
+                .map_err(|reason| report_no_end(relative, reason, at, reader))
+                .ok()?,
+        };
+        shift(base, relative, at, reader)
+    }
+
+    fn collect_names(&mut self, reader: &mut Reader) {
+        let entries = self.entries;
+        for (index, at) in entries.iter().enumerate() {
+            if let Some(Injection { rule, .. }) = injection_of(&at.value) {
+                self.names
+                    .entry(&rule.name)
+                    .or_insert((index, rule.when.after));
+            }
+        }
+        for (index, at) in entries.iter().enumerate() {
+            if let Some(name) = at.value.name.valid()
+                && self
+                    .names
+                    .entry(&name.value.0)
+                    .or_insert((index, Duration::ZERO))
+                    .0
+                    != index
+            {
+                let message = format!("another step or fault is named `{}`", name.value.0);
+                reader.report_at(
+                    name,
+                    message,
+                    Some(Suggestion::Write("a unique name".to_owned())),
+                );
+            }
+        }
+    }
+
+    /// Finds the step that a time refers to. Reports unknown names, and times that depend on the run.
+    fn look_up<T>(
+        &self,
+        relative: &Relative,
+        at: &Located<T>,
+        reader: &mut Reader,
+    ) -> Option<(usize, Duration)> {
+        let name = &relative.name;
+        let Some(&(index, delay)) = self.names.get(name.as_str()) else {
+            if self.has_all_names {
+                reader.report_unknown(at, "step or fault", name, self.names.keys().copied());
+            }
+            return None;
+        };
+        let entry = &self.entries[index].value;
+        if is_conditional(entry) {
+            let message = format!(
+                "the time of `{name}` is not known in advance, because it waits for a condition"
+            );
+            let fix = format!(
+                "`at` in place of `once` in `{name}`, or a time since the start of the run"
+            );
+            reader.report_at(at, message, Some(Suggestion::Write(fix)));
+            return None;
+        }
+        let runs_on_agents = matches!(
+            action_of(entry)?,
+            raw::Action::Operation(_)
+                | raw::Action::SetDocument(_)
+                | raw::Action::SetSite(_)
+                | raw::Action::Release(_)
+        );
+        if relative.edge == Edge::End && runs_on_agents {
+            let message = format!(
+                "the end of `{name}` is not known in advance, because it depends on the agents"
+            );
+            reader.report_at(
+                at,
+                message,
+                Some(Suggestion::Write(format!("`{name}.start` with an offset"))),
+            );
+            return None;
+        }
+        Some((index, delay))
+    }
+
+    /// The end of a step's last repetition, given the removals that are scheduled so far. `None` if the step has no time yet.
+    fn end_of(&self, index: usize) -> Option<Result<Duration, &'static str>> {
+        self.end_from(index, *self.steps[index].times.last()?)
+    }
+
+    /// Like [`Self::end_of`], for the repetition that starts at `last`.
+    fn end_from(&self, index: usize, last: Duration) -> Option<Result<Duration, &'static str>> {
+        let entry = &self.entries[index].value;
+        let rule = match action_of(entry)? {
+            raw::Action::Inject(inject) => &inject.injection.rule,
+            raw::Action::Crash(crash) => {
+                return Some(Ok(
+                    last + crash.lasts.valid().map_or(Duration::ZERO, |it| it.value.0)
+                ));
+            }
+            _ => return Some(Ok(last)),
+        };
+        let is_open_ended = self.is_open_ended(index);
+        let expiry = match rule.lasts {
+            RuleDuration::For(lasts) => Some(last + lasts),
+            RuleDuration::UntilCleared => None,
+        };
+        let cleared = self.cleared_from(index, last);
+        // A rule without `lasts` that a later step clears lasts until that step.
+        let expiry = expiry.filter(|_| !(is_open_ended && cleared.is_some()));
+        let at_portal = (!rule.fault.site().is_at_node()).then_some(Removal::AtPortal);
+        let reset = at_portal.and_then(|removal| self.next_removal(removal, (last, index)));
+        let end = [expiry, cleared, reset].into_iter().flatten().min();
+        let removals = [Removal::Named(&rule.name), Removal::All]
+            .into_iter()
+            .chain(at_portal);
+        let conditional = removals
+            .filter_map(|it| self.conditional_removals.get(&it).copied())
+            .min();
+        let may_be_extended = is_open_ended && cleared.is_none();
+        if conditional
+            .is_some_and(|earliest| may_be_extended || end.is_none_or(|end| earliest < end))
+        {
+            return Some(Err("a step with `once` may clear it"));
+        }
+        Some(end.ok_or("it lasts until it is cleared, and no later step clears it"))
+    }
+
+    /// Whether a fault has no duration of its own.
+    fn is_open_ended(&self, index: usize) -> bool {
+        injection_of(&self.entries[index].value).is_some_and(|it| {
+            it.rule.lasts == RuleDuration::UntilCleared || it.written["lasts"].is_null()
+        })
+    }
+
+    /// The time of the first step that clears the last repetition of a fault.
+    fn cleared_at(&self, index: usize) -> Option<Duration> {
+        self.cleared_from(index, *self.steps[index].times.last()?)
+    }
+
+    fn cleared_from(&self, index: usize, start: Duration) -> Option<Duration> {
+        let entries = self.entries;
+        let name = &injection_of(&entries[index].value)?.rule.name;
+        let after = (start, index);
+        let removals = [Removal::Named(name), Removal::All].into_iter();
+        removals
+            .filter_map(|removal| self.next_removal(removal, after))
+            .min()
+    }
+
+    fn next_removal(&self, removal: Removal<'a>, after: Position) -> Option<Duration> {
+        Some(self.removals.get(&removal)?.range(after..).next()?.0)
+    }
+
+    fn solve(&mut self, reader: &mut Reader) {
+        let mut fixed = Vec::new();
+        loop {
+            while let Some(index) = self.ready.pop() {
+                self.advance(index, reader);
+            }
+            if fixed.len() + self.open_faults.len() > FAULT_ENDS_MAX {
+                let message = format!(
+                    "steps refer to the ends of more than {FAULT_ENDS_MAX} faults; use `repeat`"
+                );
+                return reader.report_at(&self.entries[0], message, None);
+            }
+            // The step that clears an open-ended fault may still be waiting for another fault's end.
+            let urgency = |index: &usize| {
+                let may_be_extended =
+                    self.is_open_ended(*index) && self.cleared_at(*index).is_none();
+                (
+                    may_be_extended,
+                    self.end_of(*index)
+                        .and_then(Result::ok)
+                        .unwrap_or(Duration::MAX),
+                )
+            };
+            let Some(index) = self.open_faults.iter().copied().min_by_key(urgency) else {
+                break;
+            };
+            self.open_faults.remove(&index);
+            let end = self.end_of(index).and_then(Result::ok);
+            self.steps[index].end = Some(end.unwrap_or(Duration::MAX));
+            fixed.push(index);
+            self.wake(index, Edge::End);
+        }
+        for index in fixed {
+            let end = self.steps[index].end.filter(|end| *end != Duration::MAX);
+            if end.is_some() && self.end_of(index).and_then(Result::ok) != end {
+                let message = "other steps refer to the end of this fault, but the step that clears it depends on that end \
+                               or has `once`";
+                let fix = "a `lasts` that ends before that step, or a fixed time for that step";
+                reader.report_at(
+                    &self.entries[index],
+                    message,
+                    Some(Suggestion::Write(fix.to_owned())),
+                );
+            }
+        }
+        self.report_cycles(reader);
+    }
+
+    fn wake(&mut self, index: usize, edge: Edge) {
+        self.ready
+            .extend(self.waiting.remove(&(index, edge)).unwrap_or_default());
+    }
+
+    /// Computes a step's times. Returns `None` if it must wait for another step, or has an error.
+    fn advance(&mut self, index: usize, reader: &mut Reader) -> Option<()> {
+        let entries = self.entries;
+        let entry = &entries[index].value;
+        self.steps[index].blocked_by = None;
+        let start = match (self.steps[index].start, &entry.at) {
+            (Some(start), _) => start,
+            (None, Slot::Invalid) => return None,
+            (None, Slot::Absent) => Duration::ZERO,
+            (None, Slot::Valid(at)) => {
+                let start = self.resolve_or_wait(index, at, reader)?;
+                self.check_in_run(start, "", at, reader)?;
+                start
+            }
+        };
+        self.steps[index].start = Some(start);
+        self.wake(index, Edge::Start);
+        let times = match &entry.repeat {
+            Slot::Invalid => return None,
+            Slot::Absent => vec![start],
+            Slot::Valid(repeat) => self.repetitions(index, start, repeat, reader)?,
+        };
+        let removal = match action_of(entry) {
+            Some(raw::Action::Clear(name)) => Some(Removal::Named(&name.0)),
+            Some(raw::Action::ClearFaults) => Some(Removal::All),
+            Some(raw::Action::ResetPortal) => Some(Removal::AtPortal),
+            _ => None,
+        };
+        match removal {
+            Some(removal) if is_conditional(entry) => {
+                let earliest = self.conditional_removals.entry(removal).or_insert(start);
+                *earliest = start.min(*earliest);
+            }
+            Some(removal) => {
+                let positions = times.iter().map(|time| (*time, index));
+                self.removals.entry(removal).or_default().extend(positions);
+            }
+            None => {}
+        }
+        self.steps[index].times = times;
+        if injection_of(entry).is_none() {
+            self.steps[index].end = self.end_of(index).and_then(Result::ok);
+        }
+        self.wake(index, Edge::End);
+        Some(())
+    }
+
+    /// Resolves a time of step `waiter`, or queues the step until the time is known.
+    fn resolve_or_wait<T: Copy + Into<Duration>>(
+        &mut self,
+        waiter: usize,
+        at: &Located<TimePoint<T>>,
+        reader: &mut Reader,
+    ) -> Option<Duration> {
+        if let TimePoint::Relative(relative) = &at.value {
+            let (index, _) = self.look_up(relative, at, reader)?;
+            let step = &self.steps[index];
+            let known = match relative.edge {
+                Edge::Start => step.start,
+                Edge::End => step.end,
+            };
+            if known.is_none() {
+                if relative.edge == Edge::End && !step.times.is_empty() {
+                    self.open_faults.insert(index);
+                }
+                self.steps[waiter].blocked_by = Some(index);
+                self.waiting
+                    .entry((index, relative.edge))
+                    .or_default()
+                    .push(waiter);
+                return None;
+            }
+            if let (Edge::End, Some(end)) =
+                (relative.edge, known.filter(|end| *end != Duration::MAX))
+            {
+                return shift(end, relative, at, reader);
+            }
+        }
+        self.resolve(at, reader)
+    }
+
+    /// Reports a step that is not before the end of the run. `subject` precedes its time in the message.
+    fn check_in_run<T>(
+        &self,
+        time: Duration,
+        subject: &str,
+        at: &Located<T>,
+        reader: &mut Reader,
+    ) -> Option<()> {
+        let Some(duration) = self.duration.filter(|duration| time >= duration.value) else {
+            return Some(());
+        };
+        let (time, end) = (duration_text(time), duration_text(duration.value));
+        let message = format!("{subject}{time} is not before the end of the run, {end}");
+        reader.report_at(&at.location_with(duration), message, None);
+        None
+    }
+
+    fn repetitions(
+        &mut self,
+        index: usize,
+        start: Duration,
+        repeat: &Located<raw::Repeat>,
+        reader: &mut Reader,
+    ) -> Option<Vec<Duration>> {
+        let entries = self.entries;
+        let entry = &entries[index].value;
+        let every = repeat.value.every.valid()?.value.0;
+        if let Some(reason) = repeat_conflict(entry, &repeat.value, every) {
+            reader.report_at(repeat, reason, None);
+            return None;
+        }
+        let count_before = |end: Duration| {
+            let count = end
+                .saturating_sub(start)
+                .as_micros()
+                .div_ceil(every.as_micros());
+            u64::try_from(count).unwrap_or(u64::MAX)
+        };
+        let (count, location) = match (&repeat.value.times, &repeat.value.until) {
+            (Slot::Invalid, _) | (_, Slot::Invalid) => return None,
+            (Slot::Valid(times), _) => (times.value.get(), repeat.location()),
+            (_, Slot::Valid(until)) => {
+                let end = self.resolve_or_wait(index, until, reader)?;
+                if end <= start {
+                    let (end, start) = (duration_text(end), duration_text(start));
+                    reader.report_at(
+                        until,
+                        format!("{end} is not after the step's first time, {start}"),
+                        None,
+                    );
+                    return None;
+                }
+                (count_before(end), repeat.location())
+            }
+            _ => (
+                count_before(self.duration?.value),
+                repeat.location_with(self.duration?),
+            ),
+        };
+        let bytes = entry.action_bytes;
+        let steps = self.repeated_steps.saturating_add(count);
+        let bytes = self
+            .repeated_bytes
+            .saturating_add(bytes.saturating_mul(count));
+        if steps > REPEATED_STEPS_MAX || bytes > REPEATED_BYTES_MAX {
+            let message = format!(
+                "expands to {count} steps; all repeated steps together are limited to {REPEATED_STEPS_MAX} steps and {} MiB",
+                REPEATED_BYTES_MAX >> 20
+            );
+            let fix = "a longer `every`, or end it earlier with `times` or `until`";
+            reader.report_at(&location, message, Some(Suggestion::Write(fix.to_owned())));
+            return None;
+        }
+        (self.repeated_steps, self.repeated_bytes) = (steps, bytes);
+        let count = u32::try_from(count).ok()?;
+        let times: Vec<Duration> = (0..count).map(|number| start + every * number).collect();
+        self.check_in_run(*times.last()?, "the last repetition at ", repeat, reader)?;
+        Some(times)
+    }
+
+    /// Reports each cycle among the steps that still wait. The others wait for a step with an error.
+    fn report_cycles(&self, reader: &mut Reader) {
+        let name_of = |index: usize| {
+            let entry = &self.entries[index].value;
+            let name = entry.name.valid().map(|name| &name.value.0);
+            let name = name.or(injection_of(entry).map(|it| &it.rule.name));
+            format!("`{}`", name.map_or("", String::as_str))
+        };
+        let mut is_visited = vec![false; self.steps.len()];
+        for first in 0..self.steps.len() {
+            let (mut path, mut next) = (Vec::new(), Some(first));
+            while let Some(index) = next.filter(|index| !is_visited[*index]) {
+                is_visited[index] = true;
+                path.push(index);
+                next = self.steps[index].blocked_by;
+            }
+            if let Some(entry) = path.iter().position(|index| Some(*index) == next) {
+                let mut names: Vec<String> = path[entry..]
+                    .iter()
+                    .take(10)
+                    .map(|index| name_of(*index))
+                    .collect();
+                if path.len() - entry > names.len() {
+                    names.push("…".to_owned());
+                }
+                names.push(name_of(path[entry]));
+                let message = format!("its time depends on itself: {}", names.join(" -> "));
+                let fix = "a time since the start of the run for one of these steps";
+                reader.report_at(
+                    &self.entries[path[entry]],
+                    message,
+                    Some(Suggestion::Write(fix.to_owned())),
+                );
+            }
+        }
+    }
+}
+
+/// The reason why a step cannot repeat as written, if there is one.
+fn repeat_conflict(entry: &raw::Entry, repeat: &raw::Repeat, every: Duration) -> Option<String> {
+    if is_conditional(entry) {
+        return Some(
+            "cannot be combined with `once`, whose time is not known in advance; use `at` alone"
+                .to_owned(),
+        );
+    }
+    if repeat.times.valid().is_some() && repeat.until.valid().is_some() {
+        return Some("has both `times` and `until`; only one is allowed".to_owned());
+    }
+    let (key, length) = match action_of(entry)? {
+        raw::Action::Release(_) => {
+            return Some("does not apply to `release`: a version is published once".to_owned());
+        }
+        raw::Action::Inject(inject) => match inject.injection.rule.lasts {
+            RuleDuration::For(lasts) if !inject.injection.written["lasts"].is_null() => {
+                ("lasts", lasts)
+            }
+            _ => ("when.after", inject.injection.rule.when.after),
+        },
+        _ => return None,
+    };
+    (length >= every).then(|| {
+        let (length, every) = (duration_text(length), duration_text(every));
+        format!("`every` is {every}, but the fault's `{key}` is {length}; `every` must be longer")
+    })
+}
+
+fn report_no_end<T>(relative: &Relative, reason: &str, at: &Located<T>, reader: &mut Reader) {
+    let message = format!(
+        "the end of `{}` is not known in advance: {reason}",
+        relative.name
+    );
+    let fix = "a `clear` step with a fixed time, or `lasts`";
+    reader.report_at(at, message, Some(Suggestion::Write(fix.to_owned())));
+}
+
+/// Applies the offset of `relative` to `base`.
+fn shift<T>(
+    base: Duration,
+    relative: &Relative,
+    at: &Located<T>,
+    reader: &mut Reader,
+) -> Option<Duration> {
+    if relative.is_before && relative.offset > base {
+        let message = format!(
+            "is {} before the start of the run",
+            duration_text(relative.offset - base)
+        );
+        reader.report_at(at, message, None);
+    }
+    let time = match relative.is_before {
+        true => base.checked_sub(relative.offset)?,
+        false => base + relative.offset,
+    };
+    reader.resolved_times.insert(relative.clone(), time);
+    Some(time)
+}
