@@ -13,7 +13,6 @@ mod documents;
 mod exported;
 mod history;
 mod operations;
-mod paged;
 mod pbx;
 #[cfg(feature = "portal")]
 mod process;
@@ -46,7 +45,6 @@ use scenario::internal::{Expected, Scenario};
 use self::agent::{AgentState, AgentViolations, SyncCoverage};
 pub(crate) use self::agent::{Interference, Origin};
 pub use self::agent_recorder::AgentRecorder;
-use self::paged::Paged;
 use crate::content::Checker;
 use crate::metrics::agent_problems::AgentProblems;
 use crate::metrics::history::Histories;
@@ -69,7 +67,7 @@ pub struct MetricsCollector {
     pub referees: InvariantCheckers,
     pub(crate) content: Checker,
     has_release_keys: bool,
-    agents: Paged<AgentState>,
+    agents: Vec<AgentState>,
     /// Each agent's handle to the invariant checkers.
     checker_handles: Vec<AgentMonitor>,
     window: Window,
@@ -136,7 +134,7 @@ impl MetricsCollector {
             content: Checker::default(),
             has_release_keys: !context.release_keys.is_empty(),
             referees: InvariantCheckers::new(context),
-            agents: Paged::new(),
+            agents: Vec::new(),
             checker_handles: Vec::new(),
             window,
             convergence_from: Micros::ZERO,
