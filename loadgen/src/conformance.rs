@@ -9,8 +9,8 @@ use console::Usage;
 use console::options::ExternalArgs;
 use console::output::print_diagnostic;
 use console::run::{create_listener, interrupted, not_started, prepare, unless_interrupted};
+use fleet::conformance::{NOT_COVERED, Session, cases};
 use fleet::credentials::TokenCommand;
-use fleet::live::conformance::{NOT_COVERED, Session, cases};
 use fleet::run::NotStarted;
 use record::Exit;
 

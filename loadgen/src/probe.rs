@@ -12,8 +12,8 @@ use console::run::{
     create_listener, decision_json, interrupted, not_started, prepare, print_verdict,
     unless_interrupted,
 };
+use fleet::conformance::probe::{Probe, Report, Status};
 use fleet::credentials::TokenCommand;
-use fleet::live::conformance::probe::{Probe, Report, Status};
 use fleet::run::NotStarted;
 use record::Exit;
 use serde_json::json;

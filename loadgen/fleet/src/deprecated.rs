@@ -96,6 +96,7 @@ pub(crate) mod in_identities {
 }
 
 pub(crate) mod in_live {
+    pub use crate::conformance;
     #[deprecated(since = "0.2.0", note = "use `manifest_cache`")]
     pub mod shelf {
         pub use crate::manifest_cache::*;

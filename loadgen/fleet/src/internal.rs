@@ -9,7 +9,7 @@ pub use crate::virtual_time::outcome::SimulationOutcome;
 pub use crate::virtual_time::trace::UnknownAgent;
 #[cfg(feature = "portal")]
 pub use crate::{
-    live::conformance::agent::{
+    conformance::agent::{
         AgentCase, AgentSuite, SuiteEvent, SuiteOptions, agent_cases, not_covered,
     },
     live::processes::prepare_processes,

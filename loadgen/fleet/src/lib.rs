@@ -14,9 +14,11 @@
 //! | `timeline` | the interpreter that performs a scenario's steps on any backend |
 //! | [`outlook`] | the expected fault periods of a run in progress, for the dashboard |
 //! | [`live`] | runs over real connections, with the embedded and the external backend |
+//! | [`conformance`] | checks of a portal or an agent against the rules, and the probe for dialects |
 //! | [`virtual_time`] | runs without a clock or connections, with the virtual backend |
 //! | [`explore`] | searching random schedules for failures, and shrinking them |
 
+pub mod conformance;
 mod content;
 mod deprecated;
 pub mod explore;

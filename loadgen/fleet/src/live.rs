@@ -7,13 +7,12 @@ mod agent;
 mod assembly;
 mod backend;
 pub mod capacity;
-pub mod conformance;
 mod coordinator;
 pub mod distributed;
-mod external;
+pub(crate) mod external;
 pub mod manifest_cache;
 pub mod node;
-mod options;
+pub(crate) mod options;
 #[cfg(feature = "portal")]
 pub(crate) mod processes;
 pub mod run;

@@ -8,7 +8,7 @@ use clap::Args;
 use console::options::yes_or_no;
 use console::output::print_line;
 use console::run::{decision_json, print_verdict, report_write_failure};
-use fleet::live::conformance::{Basis, Check, Finding, decide};
+use fleet::conformance::{Basis, Check, Finding, decide};
 use record::{Exit, Verdict};
 use serde::Serialize;
 use serde_json::json;

@@ -29,13 +29,13 @@ use crate::target::external::adapter::{Adapter, ControlSource};
 use crate::target::external::calls::ControlClient;
 
 /// An external target whose options and files are valid.
-pub(super) struct ValidatedTarget {
-    pub(super) address: TargetAddress,
-    pub(super) is_loopback: bool,
-    pub(super) client: Client,
+pub(crate) struct ValidatedTarget {
+    pub(crate) address: TargetAddress,
+    pub(crate) is_loopback: bool,
+    pub(crate) client: Client,
     control: Option<(ControlSource, http::HeaderMap)>,
     /// Empty without `--tokens`.
-    pub(super) tokens: Vec<TokenLine>,
+    pub(crate) tokens: Vec<TokenLine>,
     identities: Option<Identities>,
     pub(super) identities_dir: Option<PathBuf>,
     /// The lock on `identities_dir`.
@@ -85,7 +85,7 @@ impl PortableTarget {
 
 impl ValidatedTarget {
     /// Validates the external target, if the options name one.
-    pub(super) fn from_options(
+    pub(crate) fn from_options(
         options: &Options,
         external: &ExternalOptions,
         scenario: &Scenario,
@@ -117,7 +117,7 @@ impl ValidatedTarget {
         }
     }
 
-    pub(super) fn validate(
+    pub(crate) fn validate(
         portal: &ExternalPortal,
         options: &Options,
         external: &ExternalOptions,
@@ -250,7 +250,7 @@ impl ValidatedTarget {
 
 impl ValidatedTarget {
     /// Reaches the target and its adapter.
-    pub(super) async fn probe(
+    pub(crate) async fn probe(
         &mut self,
         scenario: &Scenario,
         within: Duration,

@@ -18,7 +18,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout_at};
 
 use super::{SuiteEvent, SuiteOptions};
-use crate::live::conformance::{Check, failed, precondition, untested};
+use crate::conformance::{Check, failed, precondition, untested};
 use crate::plan::secrets::canaries;
 use crate::plan::{NotStarted, preflight_failed};
 use crate::process::command::{Build, quoted};

@@ -5,7 +5,7 @@ use protocol::problem::ProblemCode;
 use serde_json::{Value, json};
 
 use super::bench::{Bench, REACTION_SECONDS, problem};
-use crate::live::conformance::{Check, ensure};
+use crate::conformance::{Check, ensure};
 
 /// The case after which no other can run.
 pub(super) const LAST: &str = "revoked";

@@ -5,9 +5,9 @@ use protocol::internal::{HeaderField, HeaderValues};
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::time::UnixSeconds;
 
-use crate::live::conformance::message::{Request, canonical_route};
+use crate::conformance::message::{Request, canonical_route};
 
-pub(in crate::live::conformance) fn path(dialect: &Dialect, request: &Request) -> String {
+pub(in crate::conformance) fn path(dialect: &Dialect, request: &Request) -> String {
     let query = request.path.find('?').map_or("", |at| &request.path[at..]);
     match canonical_route(&request.path) {
         Some(route) => route.path(dialect) + query,
@@ -16,7 +16,7 @@ pub(in crate::live::conformance) fn path(dialect: &Dialect, request: &Request) -
 }
 
 /// Keeps the whitespace after the opening brace and at the end, and the size of a body that was padded to the limit.
-pub(in crate::live::conformance) fn body(dialect: &Dialect, request: &Request) -> Vec<u8> {
+pub(in crate::conformance) fn body(dialect: &Dialect, request: &Request) -> Vec<u8> {
     let canonical = request.body.as_bytes();
     let (Some(message), Some(fields)) = (
         request.message.filter(|it| dialect.translates(*it)),
@@ -37,7 +37,7 @@ pub(in crate::live::conformance) fn body(dialect: &Dialect, request: &Request) -
 }
 
 /// The values of the signature headers. A value that is malformed in the canonical form is sent as it is.
-pub(in crate::live::conformance) fn headers<'a>(
+pub(in crate::conformance) fn headers<'a>(
     dialect: &'a Dialect,
     request: &Request,
 ) -> Vec<(&'a str, String)> {
@@ -72,7 +72,7 @@ pub(in crate::live::conformance) fn headers<'a>(
 }
 
 /// The bytes that an agent signs for this request at the time `at`.
-pub(in crate::live::conformance) fn signed_bytes(
+pub(in crate::conformance) fn signed_bytes(
     dialect: &Dialect,
     request: &Request,
     agent_id: &str,

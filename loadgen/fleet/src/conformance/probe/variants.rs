@@ -6,7 +6,7 @@ use protocol::endpoint::Endpoint;
 use serde_json::Value;
 
 use super::settings::Settings;
-use crate::live::conformance::{Finding, failed, untested};
+use crate::conformance::{Finding, failed, untested};
 
 pub(super) const NAMINGS: [&str; 2] = ["snake_case", "camelCase"];
 

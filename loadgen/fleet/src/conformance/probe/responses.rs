@@ -12,8 +12,8 @@ use serde_json::{Map, Value, json};
 
 use super::settings::{ROOT, Settings, join};
 use super::variants::NAMINGS;
-use crate::live::conformance::message::Keys;
-use crate::live::conformance::{Check, Finding, failed};
+use crate::conformance::message::Keys;
+use crate::conformance::{Check, Finding, failed};
 
 const ENCODINGS: [&str; 4] = ["base64", "hex", "base64url", "base64url_padded"];
 

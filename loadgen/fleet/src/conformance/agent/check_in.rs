@@ -7,7 +7,7 @@ use record::Outcome;
 use serde_json::{Value, json};
 
 use super::bench::Bench;
-use crate::live::conformance::{Check, ensure, failed, precondition, untested};
+use crate::conformance::{Check, ensure, failed, precondition, untested};
 use crate::process::exchange::Exchange;
 
 super::cases! {

@@ -8,7 +8,7 @@ use protocol::pbx::operation::OperationEvent;
 use serde_json::{Value, json};
 
 use super::bench::{Bench, REACTION_SECONDS, lost_response, problem};
-use crate::live::conformance::{Check, ensure, precondition, untested};
+use crate::conformance::{Check, ensure, precondition, untested};
 
 super::cases! {
     "event-order", Public, "OPS-1", "reports the steps of a key rotation in order" => rotates(None);

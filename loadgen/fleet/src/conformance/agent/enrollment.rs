@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::bench::{Bench, REACTION_SECONDS, lost_response, problem};
 use super::responses::too_many_requests;
-use crate::live::conformance::Check;
+use crate::conformance::Check;
 
 super::cases! {
     "enroll-retry-after", Public, "ENR-9", "waits as long as a 429 says" => waits();

@@ -11,7 +11,7 @@ use protocol::pbx::sync::SyncReport;
 use serde_json::{Value, json};
 
 use super::bench::Bench;
-use crate::live::conformance::{Check, ensure, precondition, untested};
+use crate::conformance::{Check, ensure, precondition, untested};
 
 super::cases! {
     "document", Public, "ANS-1", "fetches the manifest, and applies each new document" => applies();

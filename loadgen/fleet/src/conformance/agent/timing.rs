@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::bench::{Bench, problem};
-use crate::live::conformance::{Check, ensure};
+use crate::conformance::{Check, ensure};
 
 super::cases! {
     "sync", Public, "SIGN-1", "enrolls, and sends valid signed reports" => syncs();
