@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use fleet::embedded::EmbeddedPortal;
 use fleet::shard::Shard;
-use fleet::worker::{Program, serve};
+use fleet::worker::Program;
 use record::Exit;
 
 use crate::Usage;
@@ -38,8 +38,8 @@ fn own_binary() -> PathBuf {
 /// If the process was not started by a run.
 pub fn work(options: WorkerOptions) -> Result<Exit, Usage> {
     let result = match options.part {
-        WorkerPart::Agents => serve::<Shard>(),
-        WorkerPart::Portal => serve::<EmbeddedPortal>(),
+        WorkerPart::Agents => Shard::serve_process(),
+        WorkerPart::Portal => EmbeddedPortal::serve_process(),
     };
     result.map(|()| Exit::Held).map_err(|error| {
         Usage(format!(

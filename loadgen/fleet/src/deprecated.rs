@@ -6,6 +6,7 @@
 pub(crate) mod machines;
 pub(crate) mod scenario;
 pub(crate) mod shard_setup;
+pub(crate) mod worker;
 
 use crate::collector::AgentRecorder;
 use crate::collector::MetricsCollector;

@@ -14,15 +14,15 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::process::{Child, ChildStdin, ChildStdout};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use crate::usage::{self, ProcessUsage};
 
 pub use crate::deprecated::in_worker::*;
+pub use crate::deprecated::worker::{Worker, WorkerRequest, serve};
 
 /// The timeout for a response. The slowest response is the final report, which adds up all metrics.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,98 +31,52 @@ const EXIT_NO_THREADS: i32 = 1;
 /// How long a process may take to exit after its output has closed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A component that executes commands, in this process or in a subprocess.
-pub trait Worker: Sized + Send {
+/// A worker: a component that executes commands, in this process or in a subprocess.
+pub(crate) trait Service: Sized + Send {
     /// The argument that selects this worker in a subprocess, and the name of its threads.
     const NAME: &'static str;
-    /// The worker's configuration.
-    type Setup: Serialize + DeserializeOwned + Send;
+    type Setup: Serialize + DeserializeOwned;
     /// The value that the worker returns once it has started.
-    type Ready: Serialize + DeserializeOwned + Send;
+    type Ready: Serialize + DeserializeOwned;
+    /// Why the worker did not start.
+    type Error: Display;
     /// The enum of all commands that the worker accepts.
-    type Order: Serialize + DeserializeOwned + Send;
+    type Commands: Serialize + DeserializeOwned;
 
-    /// Starts the worker.
-    fn begin(
-        setup: Self::Setup,
-    ) -> impl Future<Output = Result<(Self, Self::Ready), String>> + Send;
-
-    /// Starts the worker in a subprocess.
-    #[doc(hidden)]
-    fn begin_from_json(
-        setup: &str,
-    ) -> impl Future<Output = serde_json::Result<Result<(Self, Self::Ready), String>>> {
-        async { Ok(Self::begin(serde_json::from_str(setup)?).await) }
-    }
+    async fn launch(setup: Self::Setup) -> Result<(Self, Self::Ready), Self::Error>;
 
     /// Executes a command, and returns its response as JSON.
-    fn obey(
-        &mut self,
-        command: Self::Order,
-    ) -> impl Future<Output = serde_json::Result<String>> + Send;
-
-    /// Runs a command that is not part of [`Self::Order`], and returns its response as JSON.
-    ///
-    /// # Errors
-    /// If the worker has no command of this name, or the arguments do not fit it.
-    fn run_internal(
-        &mut self,
-        name: &str,
-        arguments: Value,
-    ) -> impl Future<Output = serde_json::Result<String>> + Send {
-        let _ = arguments;
-        std::future::ready(Err(unknown_command(name)))
-    }
-}
-
-/// A command for use within this crate. The public command enums are exhaustive, so they cannot
-/// gain variants.
-pub(crate) trait InternalCommand<W>: Serialize + DeserializeOwned + Send {
-    /// Unique among the worker's commands.
-    const NAME: &'static str;
-    type Response: Serialize + DeserializeOwned;
-
-    fn run(self, worker: &mut W) -> impl Future<Output = Self::Response> + Send;
-
-    /// Runs the command for [`Worker::run_internal`].
-    async fn run_json(arguments: Value, worker: &mut W) -> serde_json::Result<String> {
-        serde_json::to_string(&serde_json::from_value::<Self>(arguments)?.run(worker).await)
-    }
-}
-
-pub(crate) fn unknown_command(name: &str) -> serde_json::Error {
-    serde::de::Error::custom(format!("unknown command {name}"))
+    async fn execute(&mut self, command: Self::Commands) -> serde_json::Result<String>;
 }
 
 /// A command for the worker `W`.
-pub trait WorkerRequest<W: Worker>: Into<W::Order> + Send {
-    /// The command's response.
-    type Answer: Serialize + DeserializeOwned;
+#[doc(hidden)]
+pub trait Command<W>: Send {
+    type Response: Serialize + DeserializeOwned;
 
-    /// Executes the command on `worker`.
-    fn done_by(self, worker: &mut W) -> impl Future<Output = Self::Answer> + Send;
+    fn run(self, worker: &mut W) -> impl Future<Output = Self::Response> + Send;
 }
 
-/// Defines a worker's command enum, with one variant for each request type.
+/// Defines a worker's command enum, with one variant for each [`Command`].
 macro_rules! worker_commands {
-    ($(#[$doc:meta])* pub enum $Order:ident of $Worker:ty { $($Request:ident),+ $(,)? }) => {
+    ($(#[$doc:meta])* $visibility:vis enum $Commands:ident of $Worker:ty { $($Command:ident),+ $(,)? }) => {
         $(#[$doc])*
         #[derive(serde::Serialize, serde::Deserialize)]
-        pub enum $Order {
-            $($Request($Request)),+
+        $visibility enum $Commands {
+            $($Command($Command)),+
         }
 
-        $(impl From<$Request> for $Order {
-            fn from(request: $Request) -> Self {
-                Self::$Request(request)
+        $(impl From<$Command> for $Commands {
+            fn from(command: $Command) -> Self {
+                Self::$Command(command)
             }
         })+
 
-        impl $Order {
-            async fn done_by(self, worker: &mut $Worker) -> serde_json::Result<String> {
+        impl $Commands {
+            async fn run(self, worker: &mut $Worker) -> serde_json::Result<String> {
                 match self {
-                    $(Self::$Request(request) => {
-                        serde_json::to_string(&$crate::worker::WorkerRequest::done_by(request, worker).await)
+                    $(Self::$Command(command) => {
+                        serde_json::to_string(&$crate::worker::Command::run(command, worker).await)
                     })+
                 }
             }
@@ -130,6 +84,18 @@ macro_rules! worker_commands {
     };
 }
 pub(crate) use worker_commands;
+
+/// A worker's process did not start.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartError {
+    #[error("the {worker}: {source}")]
+    Spawn { worker: String, source: io::Error },
+    #[error(transparent)]
+    Lost(#[from] WorkerLost),
+    /// The process reported this [`Service::Error`].
+    #[error("the {worker}: {message}")]
+    Setup { worker: String, message: String },
+}
 
 /// A worker exited or stopped responding during a run. Its metrics are lost.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -180,72 +146,18 @@ pub struct WorkerProcess {
     responses: Lines<BufReader<ChildStdout>>,
 }
 
-impl<W: Worker> WorkerHandle<W> {
-    /// Starts a worker in this process.
-    pub async fn in_process(setup: W::Setup) -> Result<(Self, W::Ready), String> {
-        let (worker, ready) = W::begin(setup).await?;
-        Ok((Self::Here(worker), ready))
-    }
-
-    /// Starts a worker in a subprocess. `number` is the number of its shard.
-    pub async fn subprocess(
-        program: &Program,
-        number: usize,
-        setup: &W::Setup,
-    ) -> Result<(Self, W::Ready), String> {
-        Self::subprocess_among(1, program, number, setup).await
-    }
-
-    /// Like [`Self::subprocess`], for one of `shards` processes that share this machine.
-    pub(crate) async fn subprocess_among(
-        shards: usize,
-        program: &Program,
-        number: usize,
-        setup: &impl Serialize,
-    ) -> Result<(Self, W::Ready), String> {
-        let label = format!("{} of shard {number}", W::NAME);
-        let failed = |reason: &dyn Display| format!("the {label}: {reason}");
-        let environment = environment(shards, usage::runtime_threads());
-        let mut process = WorkerProcess::start(program, W::NAME, &label, environment)
-            .map_err(|error| failed(&error))?;
-        let ready: Result<W::Ready, String> = process
-            .request(setup)
-            .await
-            .map_err(|lost| lost.to_string())?;
-        Ok((
-            Self::There(Box::new(process)),
-            ready.map_err(|reason| failed(&reason))?,
-        ))
-    }
-
+impl<W> WorkerHandle<W> {
     /// Sends a command, and waits for its response.
-    pub async fn request<A: WorkerRequest<W>>(
-        &mut self,
-        request: A,
-    ) -> Result<A::Answer, WorkerLost> {
-        match self {
-            Self::Here(worker) => Ok(request.done_by(worker).await),
-            Self::There(process) => {
-                process
-                    .request(&InputLine::<W>::Order(request.into()))
-                    .await
-            }
-        }
-    }
-
-    pub(crate) async fn run<C: InternalCommand<W>>(
+    pub(crate) async fn send<C: Command<W>>(
         &mut self,
         command: C,
-    ) -> Result<C::Response, WorkerLost> {
+    ) -> Result<C::Response, WorkerLost>
+    where
+        W: Service<Commands: From<C>>,
+    {
         match self {
             Self::Here(worker) => Ok(command.run(worker).await),
-            Self::There(process) => {
-                let arguments =
-                    serde_json::to_value(command).map_err(|error| process.lost_error(error))?;
-                process
-                    .request(&InputLine::<W>::Internal(C::NAME.to_owned(), arguments))
-                    .await
-            }
+            Self::There(process) => process.send(W::Commands::from(command)).await,
         }
     }
 
@@ -254,14 +166,12 @@ impl<W: Worker> WorkerHandle<W> {
         match self {
             Self::Here(_) => Ok(None),
             Self::There(process) => process
-                .request(&InputLine::<W>::Usage { count_files })
+                .request(&InputLine::<()>::Usage { count_files })
                 .await
                 .map(Some),
         }
     }
-}
 
-impl<W> WorkerHandle<W> {
     /// Stops the worker. A subprocess is waited for, so that external tools attribute its resource
     /// usage to the run.
     pub async fn end(self) {
@@ -280,12 +190,9 @@ impl<W> WorkerHandle<W> {
 
 /// A line that a worker process reads after its setup.
 #[derive(Serialize, Deserialize)]
-#[serde(bound = "")]
-enum InputLine<W: Worker> {
+enum InputLine<C> {
     /// A command for the worker.
-    Order(W::Order),
-    /// The name and arguments of an [`InternalCommand`].
-    Internal(String, Value),
+    Order(C),
     /// A request for the process's resource usage.
     Usage {
         /// Whether to count open files, which is slow.
@@ -307,13 +214,38 @@ fn environment(shards: usize, cores: usize) -> Vec<(&'static str, String)> {
 }
 
 impl WorkerProcess {
-    fn start(
+    /// Starts the worker of shard `number`, which is one of `shards` on this machine.
+    pub(crate) async fn launch<S: Service>(
+        program: &Program,
+        (number, shards): (usize, usize),
+        setup: &S::Setup,
+    ) -> Result<(Box<Self>, S::Ready), StartError> {
+        let worker = format!("{} of shard {number}", S::NAME);
+        let environment = environment(shards, usage::runtime_threads());
+        let mut process = match Self::spawn(program, S::NAME, &worker, environment) {
+            Ok(process) => process,
+            Err(source) => return Err(StartError::Spawn { worker, source }),
+        };
+        match process.request::<Result<S::Ready, String>>(setup).await? {
+            Ok(ready) => Ok((Box::new(process), ready)),
+            Err(message) => Err(StartError::Setup { worker, message }),
+        }
+    }
+
+    pub(crate) async fn send<T: DeserializeOwned>(
+        &mut self,
+        command: impl Serialize,
+    ) -> Result<T, WorkerLost> {
+        self.request(&InputLine::Order(command)).await
+    }
+
+    fn spawn(
         program: &Program,
         name: &str,
         label: &str,
         environment: Vec<(&str, String)>,
     ) -> io::Result<Self> {
-        let mut process = Command::new(&program.path)
+        let mut process = tokio::process::Command::new(&program.path)
             .arg0(&program.name)
             .args(&program.arguments)
             .arg(name)
@@ -403,7 +335,7 @@ fn describe_exit(status: ExitStatus) -> String {
 ///
 /// # Errors
 /// If threads cannot be started, an input line is not a command, or a response cannot be written.
-pub fn serve<W: Worker>() -> io::Result<()> {
+pub(crate) fn serve_process<W: Service>() -> io::Result<()> {
     // Sets the name that `ps` shows, because the process was not started under its own name.
     #[cfg(target_os = "linux")]
     if let Ok(name) = std::ffi::CString::new(format!("loadgen-{}", W::NAME)) {
@@ -435,24 +367,21 @@ pub fn serve<W: Worker>() -> io::Result<()> {
     }
 }
 
-fn serve_lines<W: Worker>(runtime: &Runtime) -> io::Result<()> {
+fn serve_lines<W: Service>(runtime: &Runtime) -> io::Result<()> {
     let mut lines = io::stdin().lock().lines();
     let Some(setup) = lines.next() else {
         return Ok(());
     };
-    let mut worker = match runtime.block_on(W::begin_from_json(&setup?))? {
+    let mut worker = match runtime.block_on(W::launch(serde_json::from_str(&setup?)?)) {
         Ok((worker, ready)) => {
             write_line(&serde_json::to_string(&Ok::<_, String>(ready))?)?;
             worker
         }
-        Err(reason) => return write_line(&serde_json::to_string(&Err::<W::Ready, _>(reason))?),
+        Err(error) => return write_line(&serde_json::to_string(&Err::<(), _>(error.to_string()))?),
     };
     for line in lines {
         let response = match serde_json::from_str(&line?)? {
-            InputLine::<W>::Order(command) => runtime.block_on(worker.obey(command)),
-            InputLine::Internal(name, arguments) => {
-                runtime.block_on(worker.run_internal(&name, arguments))
-            }
+            InputLine::Order(command) => runtime.block_on(worker.execute(command)),
             InputLine::Usage { count_files } => serde_json::to_string(&usage::process(count_files)),
         };
         write_line(&response?)?;

@@ -20,7 +20,7 @@ use crate::plan::{NotStarted, preflight_failed};
 use crate::target::embedded::{EmbeddedPortal, MakeTokens, PortalSetup};
 use crate::timeline::interpreter::Interpreter;
 use crate::timeline::selection::Selection;
-use crate::worker::{Program, Worker, WorkerHandle};
+use crate::worker::{Program, Service, WorkerHandle, WorkerProcess};
 
 /// Replaces engines by real processes, in a run that is not split.
 pub(super) trait ProcessSetup {
@@ -66,11 +66,7 @@ impl Assembly<'_> {
             if let Some(processes) = processes {
                 processes.configure(&mut settings);
             }
-            let start = async |setup| {
-                EmbeddedPortal::start(setup, settings)
-                    .await
-                    .map_err(|it| it.to_string())
-            };
+            let start = async |setup| EmbeddedPortal::start(setup, settings).await;
             let (mut portal, ready) = self.start_worker(number, setup, start).await?;
             messages.push(format!("portal: embedded, {}", ready.base_url));
             messages.push(format!(
@@ -89,7 +85,7 @@ impl Assembly<'_> {
                     (0, _) => Vec::new(),
                     (count, Protocol::CheckIn) => vec![None; count as usize],
                     (_, Protocol::Pbx) => portal
-                        .request(request)
+                        .send(request)
                         .await
                         .map_err(preflight_failed)?
                         .map_err(preflight_failed)?
@@ -157,7 +153,7 @@ impl Assembly<'_> {
                 .await?;
             let prepared = shard
                 .agents
-                .request(UseExternal(Box::new(validated.client.clone())))
+                .send(UseExternal(Box::new(validated.client.clone())))
                 .await;
             prepared
                 .map_err(preflight_failed)?
@@ -221,9 +217,7 @@ impl Assembly<'_> {
             rosters,
             identities,
         };
-        let (agents, clusters) = self
-            .start_worker(number, setup, async |it| Shard::new(it))
-            .await?;
+        let (agents, clusters) = self.start_worker(number, setup, Shard::launch).await?;
         // Hosts that check in have no cluster.
         let by_population = self.scenario.populations.iter().zip(clusters);
         let by_population = by_population.map(|(population, clusters)| match population.protocol {
@@ -241,22 +235,24 @@ impl Assembly<'_> {
     }
 
     /// Starts a worker, in a process of its own if the run is split.
-    async fn start_worker<W: Worker, S: serde::Serialize>(
+    async fn start_worker<W: Service>(
         &self,
         number: usize,
-        setup: S,
-        begin_here: impl AsyncFnOnce(S) -> Result<(W, W::Ready), String>,
+        setup: W::Setup,
+        start_here: impl AsyncFnOnce(W::Setup) -> Result<(W, W::Ready), W::Error>,
     ) -> Result<(WorkerHandle<W>, W::Ready), NotStarted> {
-        let handle = match (self.resources.shards, self.program) {
+        match (self.resources.shards, self.program) {
             (1.., Some(program)) => {
-                WorkerHandle::subprocess_among(self.resources.parts(), program, number, &setup)
-                    .await
+                let shard = (number, self.resources.parts());
+                let launched = WorkerProcess::launch::<W>(program, shard, &setup).await;
+                let (process, ready) = launched.map_err(preflight_failed)?;
+                Ok((WorkerHandle::There(process), ready))
             }
-            (0, _) | (_, None) => begin_here(setup)
-                .await
-                .map(|(worker, ready)| (WorkerHandle::Here(worker), ready)),
-        };
-        handle.map_err(preflight_failed)
+            (0, _) | (_, None) => {
+                let (worker, ready) = start_here(setup).await.map_err(preflight_failed)?;
+                Ok((WorkerHandle::Here(worker), ready))
+            }
+        }
     }
 }
 

@@ -119,8 +119,8 @@ impl<P> FleetControl for Backend<'_, P> {
             template,
             generations: generations.clone(),
         };
-        self.agents.run(content).await?;
-        self.agents.request(DocumentsSet { generations, at }).await
+        self.agents.send(content).await?;
+        self.agents.send(DocumentsSet { generations, at }).await
     }
 
     async fn expect_snapshots(
@@ -128,11 +128,11 @@ impl<P> FleetControl for Backend<'_, P> {
         tags: Vec<Vec<Option<EntityTag>>>,
     ) -> Result<(), WorkerLost> {
         let (at, _) = self.now();
-        self.agents.request(SitesDescribed { tags, at }).await
+        self.agents.send(SitesDescribed { tags, at }).await
     }
 
     async fn skip_document(&mut self, agents: Vec<Vec<u64>>) -> Result<(), WorkerLost> {
-        self.agents.run(SkipDocument(agents)).await
+        self.agents.send(SkipDocument(agents)).await
     }
 
     async fn expect_revocation(
@@ -140,14 +140,14 @@ impl<P> FleetControl for Backend<'_, P> {
         agents: Vec<Vec<u64>>,
     ) -> Result<Vec<AgentId>, WorkerLost> {
         self.agents
-            .request(ExpectRevocation(Identify { agents }))
+            .send(ExpectRevocation(Identify { agents }))
             .await
     }
 
     async fn confirm_revocation(&mut self, identities: Vec<AgentId>) -> Result<(), WorkerLost> {
         let (at, _) = self.now();
         self.agents
-            .run(ConfirmRevocation(identities.into_iter().collect(), at))
+            .send(ConfirmRevocation(identities.into_iter().collect(), at))
             .await
     }
 
@@ -157,7 +157,7 @@ impl<P> FleetControl for Backend<'_, P> {
         duration: Duration,
     ) -> Result<u64, WorkerLost> {
         self.agents
-            .request(CutPower {
+            .send(CutPower {
                 agents,
                 lasts: duration,
             })
@@ -165,16 +165,13 @@ impl<P> FleetControl for Backend<'_, P> {
     }
 
     async fn inject_at_nodes(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
-        let added = self
-            .agents
-            .request(InjectAtNodes(injection.written))
-            .await?;
+        let added = self.agents.send(InjectAtNodes(injection.written)).await?;
         Ok(added.map_err(ControlError::embedded))
     }
 
     async fn clear_at_nodes(&mut self, name: Option<&str>) -> Result<usize, WorkerLost> {
         self.agents
-            .request(ClearAtNodes(name.map(str::to_owned)))
+            .send(ClearAtNodes(name.map(str::to_owned)))
             .await
     }
 }
@@ -183,71 +180,71 @@ impl PortalControl for Backend<'_, WorkerHandle<EmbeddedPortal>> {
     async fn injection_count(&mut self, name: &str) -> Result<u64, WorkerLost> {
         let at_portal = self
             .portal
-            .request(Count)
+            .send(Count)
             .await?
             .struck
             .remove(name)
             .unwrap_or(0);
-        Ok(at_portal + self.agents.run(CountInjections(name.to_owned())).await?)
+        Ok(at_portal + self.agents.send(CountInjections(name.to_owned())).await?)
     }
 
     async fn set_documents(
         &mut self,
         request: SetClusterDocuments,
     ) -> Result<Vec<ControlResult<Generation>>, WorkerLost> {
-        self.portal.run(request).await
+        self.portal.send(request).await
     }
 
     async fn describe_sites(
         &mut self,
         request: DescribeSites,
     ) -> Result<Vec<ControlResult<EntityTag>>, WorkerLost> {
-        self.portal.request(request).await
+        self.portal.send(request).await
     }
 
     async fn post_operations(
         &mut self,
         operations: Vec<NewOperation>,
     ) -> Result<Vec<ControlResult<OperationId>>, WorkerLost> {
-        self.portal.request(PostOperations(operations)).await
+        self.portal.send(PostOperations(operations)).await
     }
 
     async fn look_up_operations(
         &mut self,
         ids: Vec<OperationId>,
     ) -> Result<Vec<ControlResult<Lookup>>, WorkerLost> {
-        let lookups = self.portal.run(InspectOperations(ids)).await?;
+        let lookups = self.portal.send(InspectOperations(ids)).await?;
         Ok(lookups.into_iter().map(Ok).collect())
     }
 
     async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<ControlError>, WorkerLost> {
-        self.portal.request(Revoke(agents)).await
+        self.portal.send(Revoke(agents)).await
     }
 
     async fn publish(&mut self, release: Publish) -> Result<ControlResult, WorkerLost> {
-        self.portal.request(release).await
+        self.portal.send(release).await
     }
 
     async fn reset(&mut self) -> Result<ControlResult, WorkerLost> {
-        self.portal.request(Reset).await.map(Ok)
+        self.portal.send(Reset).await.map(Ok)
     }
 
     async fn restart(&mut self, with_data: bool) -> Result<ControlResult, WorkerLost> {
-        self.portal.request(Restart { with_data }).await
+        self.portal.send(Restart { with_data }).await
     }
 
     async fn inject(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
-        self.portal.request(Inject(injection.written)).await
+        self.portal.send(Inject(injection.written)).await
     }
 
     async fn clear(&mut self, name: Option<&str>) -> Result<ControlResult, WorkerLost> {
-        self.portal.request(Clear(name.map(str::to_owned))).await
+        self.portal.send(Clear(name.map(str::to_owned))).await
     }
 }
 
 impl PortalControl for Backend<'_, External> {
     async fn injection_count(&mut self, name: &str) -> Result<u64, WorkerLost> {
-        self.agents.run(CountInjections(name.to_owned())).await
+        self.agents.send(CountInjections(name.to_owned())).await
     }
 
     async fn set_documents(
@@ -290,7 +287,7 @@ impl PortalControl for Backend<'_, External> {
         self.portal.floor = self.portal.floor.max(manifest.floor);
         let at_relay = self
             .agents
-            .request(UpdateRelay::Publish(Box::new(release)))
+            .send(UpdateRelay::Publish(Box::new(release)))
             .await?;
         Ok(match self.portal.is_first {
             true => {
@@ -320,13 +317,13 @@ impl PortalControl for Backend<'_, External> {
 
     async fn inject(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
         self.agents
-            .request(UpdateRelay::Inject(Inject(injection.written)))
+            .send(UpdateRelay::Inject(Inject(injection.written)))
             .await
     }
 
     async fn clear(&mut self, name: Option<&str>) -> Result<ControlResult, WorkerLost> {
         self.agents
-            .request(UpdateRelay::Clear(Clear(name.map(str::to_owned))))
+            .send(UpdateRelay::Clear(Clear(name.map(str::to_owned))))
             .await
     }
 }

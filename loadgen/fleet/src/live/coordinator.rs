@@ -239,7 +239,7 @@ impl Coordinator {
         };
         let at = SharedInstant::after(ahead);
         self.clock = SystemClock::starting_at(at.instant());
-        self.broadcast(async |shard| shard.agents.request(Begin { at }).await)
+        self.broadcast(async |shard| shard.agents.send(Begin { at }).await)
             .await;
         wall_time(self.clock)
     }

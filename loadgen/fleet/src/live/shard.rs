@@ -27,7 +27,6 @@ use protocol::verified::ReleaseKeys;
 use record::result::{IndexRange, Protocol};
 use scenario::Population;
 use scenario::internal::Scenario;
-use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -40,6 +39,7 @@ pub(super) use self::progress::ShowWithVersions;
 pub use self::progress::{Look, Scrape, ShardSample, ShardTotals, Show, Violations, Weigh};
 pub use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
 pub(super) use self::results::{AttachHistories, CollectDetails, CountInjections};
+use self::setup::{Setup, SetupError};
 pub(super) use self::steps::SkipDocument;
 pub use self::steps::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
@@ -54,10 +54,11 @@ pub use crate::plan::roster::{ClusterServers, Roster};
 pub use crate::target::address::TargetAddress;
 use crate::target::external::interceptor::Interception;
 use crate::usage::{self, ThreadGroup};
-use crate::worker::{InternalCommand as _, Worker, unknown_command, worker_commands};
+use crate::worker::{Service, serve_process, worker_commands};
 
 pub use crate::deprecated::in_shard::*;
 pub use crate::deprecated::shard_setup::ShardSetup;
+pub use crate::deprecated::worker::ShardOrder;
 
 /// The agents of a shard.
 pub struct Shard {
@@ -112,60 +113,45 @@ pub(super) struct PendingAgent {
 type RunProcess =
     dyn FnOnce(Arc<PopulationContext>, AgentRecorder) -> BoxFuture<'static, ()> + Send + Sync;
 
-impl Worker for Shard {
+impl Service for Shard {
     const NAME: &'static str = ThreadGroup::Agents.thread_name();
-    type Setup = ShardSetup;
+    type Setup = Setup;
     /// Its clusters, by population.
     type Ready = Vec<Vec<ClusterServers>>;
-    type Order = ShardOrder;
+    type Error = SetupError;
+    type Commands = ShardCommand;
 
-    async fn begin(setup: ShardSetup) -> Result<(Self, Self::Ready), String> {
-        Self::new(setup.successor().map_err(|it| it.to_string())?)
+    async fn launch(setup: Setup) -> Result<(Self, Self::Ready), SetupError> {
+        Self::new(setup)
     }
 
-    async fn begin_from_json(
-        setup: &str,
-    ) -> serde_json::Result<Result<(Self, Self::Ready), String>> {
-        serde_json::from_str(setup).map(Self::new)
-    }
-
-    async fn obey(&mut self, command: ShardOrder) -> serde_json::Result<String> {
-        command.done_by(self).await
-    }
-
-    async fn run_internal(&mut self, name: &str, arguments: Value) -> serde_json::Result<String> {
-        match name {
-            ExpectContent::NAME => ExpectContent::run_json(arguments, self).await,
-            ConfirmRevocation::NAME => ConfirmRevocation::run_json(arguments, self).await,
-            CollectContent::NAME => CollectContent::run_json(arguments, self).await,
-            SkipDocument::NAME => SkipDocument::run_json(arguments, self).await,
-            AttachHistories::NAME => AttachHistories::run_json(arguments, self).await,
-            CollectDetails::NAME => CollectDetails::run_json(arguments, self).await,
-            CountInjections::NAME => CountInjections::run_json(arguments, self).await,
-            ShowWithVersions::NAME => ShowWithVersions::run_json(arguments, self).await,
-            Drain::NAME => Drain::run_json(arguments, self).await,
-            _ => Err(unknown_command(name)),
-        }
+    async fn execute(&mut self, command: ShardCommand) -> serde_json::Result<String> {
+        command.run(self).await
     }
 }
 
 impl Shard {
-    pub(super) fn new(setup: setup::Setup) -> Result<(Self, Vec<Vec<ClusterServers>>), String> {
+    /// Runs this process as a shard until its input closes.
+    #[doc(hidden)]
+    pub fn serve_process() -> std::io::Result<()> {
+        serve_process::<Self>()
+    }
+
+    fn new(setup: Setup) -> Result<(Self, Vec<Vec<ClusterServers>>), SetupError> {
         usage::raise_files_limit();
         let release_keys = Arc::new(setup.portal.release_keys()?);
         let context = Context {
             release_keys: Arc::clone(&release_keys),
             canaries: setup.canaries.into(),
         };
-        let identities = match &setup.identities {
-            None => None,
-            Some(directory) => {
-                Some(Identities::open(directory).map_err(|error| error.to_string())?)
-            }
-        };
+        let identities = setup
+            .identities
+            .as_deref()
+            .map(Identities::open)
+            .transpose()?;
         let mut shard = Self {
             rosters: setup.rosters.iter().map(Roster::range).collect(),
-            transport: setup.portal.transport()?,
+            transport: setup.portal.default_transport()?,
             check_in_transport: setup
                 .portal
                 .transport_up_to(protocol::checkin::RESPONSE_BYTES_MAX)?,
@@ -216,9 +202,8 @@ impl Shard {
                     Protocol::Pbx => {
                         agent_spec(scenario.seed, population, index, token, identities.as_ref())?
                     }
-                    Protocol::CheckIn => {
-                        AgentSpec::on_site(scenario.seed, population, index, site)?
-                    }
+                    Protocol::CheckIn => AgentSpec::on_site(scenario.seed, population, index, site)
+                        .map_err(SetupError::Name)?,
                 };
                 // All agents of a cluster share a collector, so that the invariant checkers see the
                 // whole cluster.
@@ -308,7 +293,7 @@ fn agent_spec(
     index: u64,
     token: Option<TokenLine>,
     identities: Option<&Identities>,
-) -> Result<AgentSpec, String> {
+) -> Result<AgentSpec, SetupError> {
     match (token, identities) {
         (Some(token), None) => Ok(AgentSpec::new(seed, population, index, token)),
         (Some(token), Some(identities)) => {
@@ -320,22 +305,17 @@ fn agent_spec(
                 Some(identities) => identities.load(seed, population, index),
                 None => Ok(None),
             };
-            let missing = || {
-                format!(
-                    "agent {index} of `{}` has neither a token nor an identity",
-                    population.name
-                )
-            };
-            stored
-                .map_err(|error| error.to_string())?
-                .ok_or_else(missing)
+            stored?.ok_or_else(|| SetupError::NoCredentials {
+                index,
+                population: population.name.clone(),
+            })
         }
     }
 }
 
 worker_commands! {
     /// A command for a shard.
-    pub enum ShardOrder of Shard {
+    pub(crate) enum ShardCommand of Shard {
         Begin,
         DocumentsSet,
         SitesDescribed,
@@ -365,5 +345,14 @@ worker_commands! {
         OpenWindow,
         CloseWindow,
         UnfinishedRequests,
+        ExpectContent,
+        ConfirmRevocation,
+        CollectContent,
+        SkipDocument,
+        AttachHistories,
+        CollectDetails,
+        CountInjections,
+        ShowWithVersions,
+        Drain,
     }
 }

@@ -108,10 +108,10 @@ impl ShardHandle {
             interpreter,
         } = self;
         let mut view = AgentView {
-            accepted: agents.request(Taken).await?,
-            active: agents.request(ActiveOperations(at)).await?,
+            accepted: agents.send(Taken).await?,
+            active: agents.send(ActiveOperations(at)).await?,
             at,
-            content: agents.run(CollectContent).await?,
+            content: agents.send(CollectContent).await?,
         };
         let mut late_errors = Vec::new();
         if let Target::External(portal) = target {
@@ -158,11 +158,11 @@ impl ShardHandle {
         };
         // The user may have queued operations by other means.
         if matches!(target, Target::External(_)) && !interpreter.has_queued_operations() {
-            operations = agents.request(CountOperations(at)).await?;
+            operations = agents.send(CountOperations(at)).await?;
         }
         let mut report = PartReport {
-            shard: agents.request(Report { at, finals }).await?,
-            operations: agents.run(AttachHistories(operations)).await?,
+            shard: agents.send(Report { at, finals }).await?,
+            operations: agents.send(AttachHistories(operations)).await?,
             portal: None,
             portal_cpu_us: None,
             timeline: Vec::new(),
@@ -170,7 +170,7 @@ impl ShardHandle {
             unchecked_content: false,
             details: Details {
                 counts_at_repeats: std::mem::take(&mut interpreter.counts_at_repeats),
-                ..agents.run(CollectDetails).await?
+                ..agents.send(CollectDetails).await?
             },
         };
         if let Target::Embedded(portal) = target {
@@ -183,7 +183,7 @@ impl ShardHandle {
                 false => Invariant::OF_RESPONSES.to_vec(),
             });
             report.portal = Some(counters);
-            report.portal_cpu_us = Some(portal.request(CpuTime).await?);
+            report.portal_cpu_us = Some(portal.send(CpuTime).await?);
         }
         report.shard.referees.extend(content.reports());
         report.notes.extend(content.notes());
@@ -199,10 +199,10 @@ async fn stable_counters(
     portal: &mut WorkerHandle<EmbeddedPortal>,
     clock: SystemClock,
 ) -> Result<PortalCounters, WorkerLost> {
-    let mut previous = portal.request(Count).await?;
+    let mut previous = portal.send(Count).await?;
     for _ in 0..50 {
         clock.sleep_until(clock.now().monotonic.plus_ms(100)).await;
-        let current = portal.request(Count).await?;
+        let current = portal.send(Count).await?;
         if current == previous {
             break;
         }

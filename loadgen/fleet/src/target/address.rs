@@ -1,12 +1,14 @@
 //! The address of a target, and the transport that reaches it.
 
+use agent_drive::base_url::InvalidUrl;
 use agent_drive::client::Client;
-use agent_drive::tls::{Trust, client_config};
+use agent_drive::tls::{TlsConfigError, Trust, client_config};
+use agent_drive::transport::InvalidHost;
 use agent_drive::{BaseUrl, Settings, Timeouts, Transport};
 use protocol::checkin::{self};
 use protocol::dialect::Dialect;
-use protocol::sign::{SigningPublicKey, VerifyingKey};
-use protocol::verified::ReleaseKeys;
+use protocol::sign::{SigningPublicKey, VerifyingKey, WeakKey};
+use protocol::verified::{ReleaseKeys, TooManyKeys};
 use serde::{Deserialize, Serialize};
 
 /// The URL and credentials of a portal or Manager.
@@ -24,33 +26,54 @@ pub struct TargetAddress {
     pub api_key: Option<String>,
 }
 
+/// A part of a [`TargetAddress`] is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AddressError {
+    #[error(transparent)]
+    Url(#[from] InvalidUrl),
+    #[error(transparent)]
+    Host(#[from] InvalidHost),
+    #[error(transparent)]
+    Tls(#[from] TlsConfigError),
+    #[error(transparent)]
+    WeakKey(#[from] WeakKey),
+    #[error(transparent)]
+    TooManyKeys(#[from] TooManyKeys),
+}
+
 impl TargetAddress {
     /// Builds the transport to this target.
     ///
     /// # Errors
     /// If the URL or the CA certificate is invalid.
     pub fn transport(&self) -> Result<Transport, String> {
+        self.default_transport().map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn default_transport(&self) -> Result<Transport, AddressError> {
         self.transport_up_to(self.response_bytes_max())
     }
 
     /// Like [`Self::transport`], with this limit on the size of a response.
-    pub(crate) fn transport_up_to(&self, response_bytes_max: usize) -> Result<Transport, String> {
+    pub(crate) fn transport_up_to(
+        &self,
+        response_bytes_max: usize,
+    ) -> Result<Transport, AddressError> {
         let trust = match &self.ca_pem {
-            Some(pem) => Trust::only_pem(pem.as_bytes()).map_err(|error| error.to_string())?,
+            Some(pem) => Trust::only_pem(pem.as_bytes())?,
             None => Trust::Platform,
         };
         let base = match self.is_manager {
             true => BaseUrl::parse_manager(&self.url),
             false => BaseUrl::parse(&self.url, &Dialect::default()),
-        };
-        let base = base.map_err(|error| error.to_string())?;
-        let tls = client_config(&trust).map_err(|error| error.to_string())?;
+        }?;
+        let tls = client_config(&trust)?;
         let settings = Settings {
             proxy: None,
             time_outs: Timeouts::default(),
             answer_bytes_max: response_bytes_max,
         };
-        Transport::new(base, &tls, settings).map_err(|error| error.to_string())
+        Ok(Transport::new(base, &tls, settings)?)
     }
 
     /// The transport to an external target, with the user's client options.
@@ -72,10 +95,9 @@ impl TargetAddress {
         }
     }
 
-    pub(crate) fn release_keys(&self) -> Result<ReleaseKeys, String> {
+    pub(crate) fn release_keys(&self) -> Result<ReleaseKeys, AddressError> {
         let keys = self.release_keys.iter().map(VerifyingKey::parse);
         let keys: Result<Vec<_>, _> = keys.collect();
-        let keys = keys.map_err(|error| error.to_string())?;
-        ReleaseKeys::new(keys).map_err(|error| error.to_string())
+        Ok(ReleaseKeys::new(keys?)?)
     }
 }

@@ -72,7 +72,7 @@ impl Coordinator {
     /// A violation in any part of the fleet decides the verdict.
     async fn has_violations(&mut self, totals: &ShardTotals) -> bool {
         let violated = self
-            .broadcast(async |shard| shard.agents.request(Violations).await)
+            .broadcast(async |shard| shard.agents.send(Violations).await)
             .await;
         !violated.concat().is_empty()
             || !totals.fleet.responses.violations.is_empty()

@@ -77,7 +77,7 @@ impl Coordinator {
         let paused = StartPaused {
             with_outages: plan.outage.is_some(),
         };
-        self.broadcast(async |shard| shard.agents.request(paused).await)
+        self.broadcast(async |shard| shard.agents.send(paused).await)
             .await;
         let started_at = self.begin().await;
         let notify = {
@@ -253,7 +253,7 @@ impl Searcher<'_> {
             ramp,
         ));
         self.run
-            .broadcast(async |shard| shard.agents.request(resize.clone()).await)
+            .broadcast(async |shard| shard.agents.send(resize.clone()).await)
             .await;
         (self.running, self.enrolled) = (agents, self.enrolled.max(agents));
         self.wait_until(self.second + ramp_seconds).await
@@ -315,7 +315,7 @@ impl Searcher<'_> {
         let until = Micros::from_seconds(end);
         self.run.window.until = until;
         self.run
-            .broadcast(async |shard| shard.agents.request(CloseWindow(until)).await)
+            .broadcast(async |shard| shard.agents.send(CloseWindow(until)).await)
             .await;
         is_on_time &= end == from + longest || !has_passed(self.run, end);
         self.wait_until(end - 1).await?;
@@ -324,7 +324,7 @@ impl Searcher<'_> {
             self.tick().await?;
             let unfinished = self
                 .run
-                .broadcast(async |shard| shard.agents.request(UnfinishedRequests).await)
+                .broadcast(async |shard| shard.agents.send(UnfinishedRequests).await)
                 .await;
             if unfinished.iter().all(|count| *count == 0) {
                 break;
@@ -340,7 +340,7 @@ impl Searcher<'_> {
             after_outage: self.plan.outage.is_some(),
         };
         self.run
-            .broadcast(async |shard| shard.agents.request(open).await)
+            .broadcast(async |shard| shard.agents.send(open).await)
             .await;
     }
 

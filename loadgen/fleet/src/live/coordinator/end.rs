@@ -20,7 +20,7 @@ impl Coordinator {
         while self.drain().await > 0 && self.now() < deadline && !self.must_end_at_once() {
             self.wait_poll_interval().await;
         }
-        self.broadcast(async |shard| shard.agents.request(End).await)
+        self.broadcast(async |shard| shard.agents.send(End).await)
             .await;
         let stopping_since = self.now();
         loop {
@@ -41,20 +41,20 @@ impl Coordinator {
             }
             self.wait_poll_interval().await;
         }
-        self.broadcast(async |shard| shard.agents.request(Stop).await)
+        self.broadcast(async |shard| shard.agents.send(Stop).await)
             .await;
     }
 
     /// Keeps agents from starting requests, and returns the number in flight.
     async fn drain(&mut self) -> u64 {
-        let counts = self.broadcast(async |shard| shard.agents.run(Drain).await);
+        let counts = self.broadcast(async |shard| shard.agents.send(Drain).await);
         counts.await.into_iter().sum()
     }
 
     /// Counts the agents that have not stopped, and notes those that panicked.
     async fn running_agents(&mut self) -> u64 {
         let statuses = self
-            .broadcast(async |shard| shard.agents.request(Living).await)
+            .broadcast(async |shard| shard.agents.send(Living).await)
             .await;
         let running = statuses.iter().map(|(running, _)| running).sum();
         self.notes

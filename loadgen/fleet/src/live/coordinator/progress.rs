@@ -43,7 +43,7 @@ impl Coordinator {
         let at = self.now();
         let mut sample = ShardSample::default();
         for part in self
-            .broadcast(async |shard| shard.agents.request(Look { at }).await)
+            .broadcast(async |shard| shard.agents.send(Look { at }).await)
             .await
         {
             sample.add(&part);
@@ -51,7 +51,7 @@ impl Coordinator {
         if self.metrics.receiver_count() > 0 {
             let mut total = Exposition::default();
             for part in self
-                .broadcast(async |shard| shard.agents.request(Scrape).await)
+                .broadcast(async |shard| shard.agents.send(Scrape).await)
                 .await
             {
                 total.add(&part);
@@ -108,7 +108,7 @@ impl Coordinator {
                 are_held: paused,
                 at,
             };
-            self.broadcast(async |shard| shard.agents.request(command).await)
+            self.broadcast(async |shard| shard.agents.send(command).await)
                 .await;
             self.record_pause(at);
             self.paused_since = paused.then_some(at);
@@ -146,7 +146,7 @@ impl Coordinator {
                 at,
             };
             // The next sample reports a lost shard.
-            if let Ok((next, more)) = shard.agents.run(ShowWithVersions(show)).await {
+            if let Ok((next, more)) = shard.agents.send(ShowWithVersions(show)).await {
                 versions.extend(more);
                 query = query.remaining_after(&next);
                 page.add(next);
@@ -203,7 +203,7 @@ impl Coordinator {
         let parts = self
             .broadcast(async |shard| {
                 let _turn = turns.acquire().await;
-                shard.agents.request(Weigh { at }).await
+                shard.agents.send(Weigh { at }).await
             })
             .await;
         for part in parts.iter().flatten() {
@@ -241,7 +241,7 @@ impl Coordinator {
         if self.dashboard.receiver_count() > 0 {
             let mut traffic = Traffic::default();
             for part in self
-                .broadcast(async |shard| shard.agents.run(CollectDetails).await)
+                .broadcast(async |shard| shard.agents.send(CollectDetails).await)
                 .await
             {
                 traffic.add(&part.traffic);

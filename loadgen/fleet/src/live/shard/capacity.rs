@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::Shard;
 use crate::live::agent::Size;
 use crate::metrics::collector::lock;
-use crate::worker::WorkerRequest;
+use crate::worker::Command;
 
 /// Makes agents wait for [`Resize`] instead of their arrival. Must precede [`Begin`](super::Begin).
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -17,10 +17,10 @@ pub struct StartPaused {
     pub with_outages: bool,
 }
 
-impl WorkerRequest<Shard> for StartPaused {
-    type Answer = ();
+impl Command<Shard> for StartPaused {
+    type Response = ();
 
-    async fn done_by(self, shard: &mut Shard) {
+    async fn run(self, shard: &mut Shard) {
         shard
             .sizes
             .resize_with(shard.rosters.len(), watch::Sender::default);
@@ -34,10 +34,10 @@ impl WorkerRequest<Shard> for StartPaused {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Resize(pub(crate) Vec<Size>);
 
-impl WorkerRequest<Shard> for Resize {
-    type Answer = ();
+impl Command<Shard> for Resize {
+    type Response = ();
 
-    async fn done_by(self, shard: &mut Shard) {
+    async fn run(self, shard: &mut Shard) {
         for (sender, size) in shard.sizes.iter().zip(self.0) {
             sender.send_replace(size);
         }
@@ -52,10 +52,10 @@ pub struct OpenWindow {
     pub after_outage: bool,
 }
 
-impl WorkerRequest<Shard> for OpenWindow {
-    type Answer = ();
+impl Command<Shard> for OpenWindow {
+    type Response = ();
 
-    async fn done_by(self, shard: &mut Shard) {
+    async fn run(self, shard: &mut Shard) {
         for collector in &shard.collectors {
             lock(collector).restart_window(self.window, self.after_outage);
         }
@@ -66,10 +66,10 @@ impl WorkerRequest<Shard> for OpenWindow {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct CloseWindow(pub Micros);
 
-impl WorkerRequest<Shard> for CloseWindow {
-    type Answer = ();
+impl Command<Shard> for CloseWindow {
+    type Response = ();
 
-    async fn done_by(self, shard: &mut Shard) {
+    async fn run(self, shard: &mut Shard) {
         for collector in &shard.collectors {
             lock(collector).end_window(self.0);
         }
@@ -80,10 +80,10 @@ impl WorkerRequest<Shard> for CloseWindow {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct UnfinishedRequests;
 
-impl WorkerRequest<Shard> for UnfinishedRequests {
-    type Answer = usize;
+impl Command<Shard> for UnfinishedRequests {
+    type Response = usize;
 
-    async fn done_by(self, shard: &mut Shard) -> usize {
+    async fn run(self, shard: &mut Shard) -> usize {
         shard
             .collectors
             .iter()

@@ -11,7 +11,7 @@ use super::Shard;
 use crate::content::{CheckResults, Template};
 use crate::metrics::collector::lock;
 use crate::plan::roster::by_agent;
-use crate::worker::InternalCommand;
+use crate::worker::Command;
 
 /// Announces the content of a document that the portal has accepted.
 #[derive(Serialize, Deserialize)]
@@ -21,8 +21,7 @@ pub(crate) struct ExpectContent {
     pub(crate) generations: Vec<Vec<Option<Generation>>>,
 }
 
-impl InternalCommand<Shard> for ExpectContent {
-    const NAME: &'static str = "expect_content";
+impl Command<Shard> for ExpectContent {
     type Response = ();
 
     async fn run(self, shard: &mut Shard) {
@@ -43,8 +42,7 @@ impl InternalCommand<Shard> for ExpectContent {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CollectContent;
 
-impl InternalCommand<Shard> for CollectContent {
-    const NAME: &'static str = "collect_content";
+impl Command<Shard> for CollectContent {
     type Response = CheckResults;
 
     async fn run(self, shard: &mut Shard) -> CheckResults {
@@ -62,8 +60,7 @@ impl InternalCommand<Shard> for CollectContent {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ConfirmRevocation(pub(crate) BTreeSet<AgentId>, pub(crate) Micros);
 
-impl InternalCommand<Shard> for ConfirmRevocation {
-    const NAME: &'static str = "confirm_revocation";
+impl Command<Shard> for ConfirmRevocation {
     type Response = ();
 
     async fn run(self, shard: &mut Shard) {

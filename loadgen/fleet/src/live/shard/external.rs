@@ -19,16 +19,16 @@ use crate::plan::names::scenario_names;
 use crate::target::embedded::{Clear, ControlError, Inject, Publish};
 use crate::target::external::interceptor::{Interception, relay_time};
 use crate::target::external::request_ids::RequestIds;
-use crate::worker::WorkerRequest;
+use crate::worker::Command;
 
 /// Prepares a shard for an external target. Must precede [`Begin`](super::Begin).
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct UseExternal(pub Box<Client>);
 
-impl WorkerRequest<Shard> for UseExternal {
-    type Answer = Result<(), String>;
+impl Command<Shard> for UseExternal {
+    type Response = Result<(), String>;
 
-    async fn done_by(self, shard: &mut Shard) -> Self::Answer {
+    async fn run(self, shard: &mut Shard) -> Self::Response {
         let (client, scenario) = (self.0, &shard.scenario);
         shard.transport = shard.address.transport_with(&client)?;
         let credentials: Vec<String> = client
@@ -36,7 +36,8 @@ impl WorkerRequest<Shard> for UseExternal {
             .map(str::to_owned)
             .chain(shard.address.api_key.clone())
             .collect();
-        shard.release_keys = Arc::new(shard.address.release_keys()?.with_dialect(client.dialect()));
+        let release_keys = shard.address.release_keys().map_err(|it| it.to_string())?;
+        shard.release_keys = Arc::new(release_keys.with_dialect(client.dialect()));
         let mut owners = None;
         for collector in &shard.collectors {
             lock(collector).content.use_external(&mut owners);
@@ -93,10 +94,10 @@ pub enum UpdateRelay {
     Publish(Box<Publish>),
 }
 
-impl WorkerRequest<Shard> for UpdateRelay {
-    type Answer = Result<(), ControlError>;
+impl Command<Shard> for UpdateRelay {
+    type Response = Result<(), ControlError>;
 
-    async fn done_by(self, shard: &mut Shard) -> Self::Answer {
+    async fn run(self, shard: &mut Shard) -> Self::Response {
         // Without a relay, the scenario has no rule that this could affect.
         let Some(rules) = shard.relay_rules() else {
             return Ok(());

@@ -16,7 +16,7 @@ use super::tick::timer_tick;
 use super::{PendingAgent, Shard};
 use crate::live::agent::{Clusters, Role, Stage, run_agent};
 use crate::metrics::collector::{AgentRecorder, lock};
-use crate::worker::{InternalCommand, WorkerRequest};
+use crate::worker::Command;
 
 /// Spawns the agents. Each starts at its arrival time, relative to `at`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -25,10 +25,10 @@ pub struct Begin {
     pub at: SharedInstant,
 }
 
-impl WorkerRequest<Shard> for Begin {
-    type Answer = ();
+impl Command<Shard> for Begin {
+    type Response = ();
 
-    async fn done_by(self, shard: &mut Shard) {
+    async fn run(self, shard: &mut Shard) {
         let (tick_ms, phase_ms) = timer_tick(&shard.scenario.populations, &shard.rosters);
         shard.clock = SystemClock::starting_at(self.at.instant()).with_tick(tick_ms, phase_ms);
         let contexts = shard.population_contexts();
@@ -75,10 +75,10 @@ pub struct Hold {
     pub at: Micros,
 }
 
-impl WorkerRequest<Shard> for Hold {
-    type Answer = ();
+impl Command<Shard> for Hold {
+    type Response = ();
 
-    async fn done_by(self, shard: &mut Shard) {
+    async fn run(self, shard: &mut Shard) {
         let at = Duration::from(self.at);
         shard
             .arrivals
@@ -90,8 +90,7 @@ impl WorkerRequest<Shard> for Hold {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Drain;
 
-impl InternalCommand<Shard> for Drain {
-    const NAME: &'static str = "drain";
+impl Command<Shard> for Drain {
     type Response = u64;
 
     async fn run(self, shard: &mut Shard) -> u64 {
@@ -108,10 +107,10 @@ impl InternalCommand<Shard> for Drain {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct End;
 
-impl WorkerRequest<Shard> for End {
-    type Answer = ();
+impl Command<Shard> for End {
+    type Response = ();
 
-    async fn done_by(self, shard: &mut Shard) {
+    async fn run(self, shard: &mut Shard) {
         shard.stage.send_replace(Stage::Ending);
     }
 }
@@ -120,10 +119,10 @@ impl WorkerRequest<Shard> for End {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Living;
 
-impl WorkerRequest<Shard> for Living {
-    type Answer = (u64, Vec<String>);
+impl Command<Shard> for Living {
+    type Response = (u64, Vec<String>);
 
-    async fn done_by(self, shard: &mut Shard) -> (u64, Vec<String>) {
+    async fn run(self, shard: &mut Shard) -> (u64, Vec<String>) {
         let mut panics = Vec::new();
         while let Some(result) = shard.agents.try_join_next() {
             if let Err(error) = result {
@@ -138,10 +137,10 @@ impl WorkerRequest<Shard> for Living {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Stop;
 
-impl WorkerRequest<Shard> for Stop {
-    type Answer = ();
+impl Command<Shard> for Stop {
+    type Response = ();
 
-    async fn done_by(self, shard: &mut Shard) {
+    async fn run(self, shard: &mut Shard) {
         shard.agents.shutdown().await;
     }
 }

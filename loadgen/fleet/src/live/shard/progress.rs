@@ -13,7 +13,7 @@ use crate::metrics::collector::lock;
 use crate::metrics::sum::CollectorTotals;
 use crate::plan::population::clock_offset_ms;
 use crate::usage::{self};
-use crate::worker::{InternalCommand, WorkerRequest};
+use crate::worker::Command;
 
 /// Samples the shard's gauges and counters. The coordinator sends it once a second.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -22,10 +22,10 @@ pub struct Look {
     pub at: Micros,
 }
 
-impl WorkerRequest<Shard> for Look {
-    type Answer = ShardSample;
+impl Command<Shard> for Look {
+    type Response = ShardSample;
 
-    async fn done_by(self, shard: &mut Shard) -> ShardSample {
+    async fn run(self, shard: &mut Shard) -> ShardSample {
         let mut sample = ShardSample::default();
         for collector in &shard.collectors {
             let mut collector = lock(collector);
@@ -49,10 +49,10 @@ pub struct Show {
     pub at: Micros,
 }
 
-impl WorkerRequest<Shard> for Show {
-    type Answer = AgentPage;
+impl Command<Shard> for Show {
+    type Response = AgentPage;
 
-    async fn done_by(self, shard: &mut Shard) -> AgentPage {
+    async fn run(self, shard: &mut Shard) -> AgentPage {
         ShowWithVersions(self).run(shard).await.0
     }
 }
@@ -61,8 +61,7 @@ impl WorkerRequest<Shard> for Show {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ShowWithVersions(pub(crate) Show);
 
-impl InternalCommand<Shard> for ShowWithVersions {
-    const NAME: &'static str = "show_with_versions";
+impl Command<Shard> for ShowWithVersions {
     type Response = (AgentPage, Vec<(AgentName, String)>);
 
     async fn run(self, shard: &mut Shard) -> Self::Response {
@@ -114,12 +113,12 @@ pub struct Weigh {
     pub at: Micros,
 }
 
-impl WorkerRequest<Shard> for Weigh {
-    type Answer = Option<ShardTotals>;
+impl Command<Shard> for Weigh {
+    type Response = Option<ShardTotals>;
 
     /// Copies one collector at a time and sums the copies on a blocking thread, so that agents do
     /// not wait for the result.
-    async fn done_by(self, shard: &mut Shard) -> Option<ShardTotals> {
+    async fn run(self, shard: &mut Shard) -> Option<ShardTotals> {
         shard.files_peak = shard.files_peak.max(usage::open_files());
         let at = self.at;
         let collectors = shard.collectors.clone();
@@ -192,10 +191,10 @@ impl ShardTotals {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Scrape;
 
-impl WorkerRequest<Shard> for Scrape {
-    type Answer = Exposition;
+impl Command<Shard> for Scrape {
+    type Response = Exposition;
 
-    async fn done_by(self, shard: &mut Shard) -> Exposition {
+    async fn run(self, shard: &mut Shard) -> Exposition {
         let mut total = Exposition::default();
         for collector in &shard.collectors {
             lock(collector).export(&mut total);
@@ -208,10 +207,10 @@ impl WorkerRequest<Shard> for Scrape {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Violations;
 
-impl WorkerRequest<Shard> for Violations {
-    type Answer = Vec<u8>;
+impl Command<Shard> for Violations {
+    type Response = Vec<u8>;
 
-    async fn done_by(self, shard: &mut Shard) -> Vec<u8> {
+    async fn run(self, shard: &mut Shard) -> Vec<u8> {
         let reports = shard.collectors.iter().flat_map(|collector| {
             let collector = lock(collector);
             let mut reports = collector.referees.reports(&[].into());

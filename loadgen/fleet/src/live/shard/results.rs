@@ -15,16 +15,16 @@ use super::{Report, Shard, ShardReport};
 use crate::metrics::collector::lock;
 use crate::plan::roster::populations;
 use crate::usage::{self, ThreadGroup};
-use crate::worker::{InternalCommand, WorkerRequest};
+use crate::worker::Command;
 
 /// Returns the operations that the shard's agents accepted, with their state at the agent.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Taken;
 
-impl WorkerRequest<Shard> for Taken {
-    type Answer = Vec<(OperationId, OperationKind, OperationEnd)>;
+impl Command<Shard> for Taken {
+    type Response = Vec<(OperationId, OperationKind, OperationEnd)>;
 
-    async fn done_by(self, shard: &mut Shard) -> Self::Answer {
+    async fn run(self, shard: &mut Shard) -> Self::Response {
         let mut accepted = Vec::new();
         for collector in &shard.collectors {
             accepted.extend(lock(collector).accepted_operations());
@@ -37,10 +37,10 @@ impl WorkerRequest<Shard> for Taken {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct OnTheirWay;
 
-impl WorkerRequest<Shard> for OnTheirWay {
-    type Answer = BTreeSet<OperationId>;
+impl Command<Shard> for OnTheirWay {
+    type Response = BTreeSet<OperationId>;
 
-    async fn done_by(self, shard: &mut Shard) -> Self::Answer {
+    async fn run(self, shard: &mut Shard) -> Self::Response {
         let mut undelivered = BTreeSet::new();
         for collector in &shard.collectors {
             let collector = lock(collector);
@@ -51,10 +51,10 @@ impl WorkerRequest<Shard> for OnTheirWay {
     }
 }
 
-impl WorkerRequest<Shard> for Report {
-    type Answer = ShardReport;
+impl Command<Shard> for Report {
+    type Response = ShardReport;
 
-    async fn done_by(self, shard: &mut Shard) -> ShardReport {
+    async fn run(self, shard: &mut Shard) -> ShardReport {
         let collectors = shard
             .collectors
             .iter()
@@ -77,10 +77,10 @@ impl WorkerRequest<Shard> for Report {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct ActiveOperations(pub Micros);
 
-impl WorkerRequest<Shard> for ActiveOperations {
-    type Answer = BTreeSet<OperationId>;
+impl Command<Shard> for ActiveOperations {
+    type Response = BTreeSet<OperationId>;
 
-    async fn done_by(self, shard: &mut Shard) -> Self::Answer {
+    async fn run(self, shard: &mut Shard) -> Self::Response {
         let mut active = BTreeSet::new();
         for collector in &shard.collectors {
             active.extend(lock(collector).active_operations(self.0).cloned());
@@ -93,10 +93,10 @@ impl WorkerRequest<Shard> for ActiveOperations {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct CountOperations(pub Micros);
 
-impl WorkerRequest<Shard> for CountOperations {
-    type Answer = Fleet;
+impl Command<Shard> for CountOperations {
+    type Response = Fleet;
 
-    async fn done_by(self, shard: &mut Shard) -> Fleet {
+    async fn run(self, shard: &mut Shard) -> Fleet {
         let mut fleet = Fleet::default();
         for collector in &shard.collectors {
             lock(collector).count_operations(self.0, &mut fleet);
@@ -109,8 +109,7 @@ impl WorkerRequest<Shard> for CountOperations {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AttachHistories(pub(crate) Fleet);
 
-impl InternalCommand<Shard> for AttachHistories {
-    const NAME: &'static str = "attach_histories";
+impl Command<Shard> for AttachHistories {
     type Response = Fleet;
 
     async fn run(mut self, shard: &mut Shard) -> Fleet {
@@ -125,8 +124,7 @@ impl InternalCommand<Shard> for AttachHistories {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CountInjections(pub(crate) String);
 
-impl InternalCommand<Shard> for CountInjections {
-    const NAME: &'static str = "count_injections";
+impl Command<Shard> for CountInjections {
     type Response = u64;
 
     async fn run(self, shard: &mut Shard) -> u64 {
@@ -138,8 +136,7 @@ impl InternalCommand<Shard> for CountInjections {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CollectDetails;
 
-impl InternalCommand<Shard> for CollectDetails {
-    const NAME: &'static str = "collect_details";
+impl Command<Shard> for CollectDetails {
     type Response = Details;
 
     async fn run(self, shard: &mut Shard) -> Details {

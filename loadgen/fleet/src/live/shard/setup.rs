@@ -7,8 +7,9 @@ use scenario::Overrides;
 use scenario::internal::Scenario;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::plan::credentials::CredentialError;
 use crate::plan::roster::Roster;
-use crate::target::address::TargetAddress;
+use crate::target::address::{AddressError, TargetAddress};
 
 /// The configuration of a shard.
 #[derive(Serialize, Deserialize)]
@@ -24,6 +25,20 @@ pub(crate) struct Setup {
     pub(crate) rosters: Vec<Roster>,
     /// The directory of stored identities. With `None`, identities are not saved.
     pub(crate) identities: Option<PathBuf>,
+}
+
+/// Why a shard did not start.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SetupError {
+    #[error(transparent)]
+    Target(#[from] AddressError),
+    #[error(transparent)]
+    Identities(#[from] CredentialError),
+    #[error("agent {index} of `{population}` has neither a token nor an identity")]
+    NoCredentials { index: u64, population: String },
+    /// The population yields no valid host name.
+    #[error("{0}")]
+    Name(String),
 }
 
 /// Serializes a scenario for a worker process, as its text (which contains no secrets) and its

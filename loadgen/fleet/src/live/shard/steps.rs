@@ -13,7 +13,7 @@ use super::{AgentSlot, Shard};
 use crate::live::agent::Outage;
 use crate::metrics::collector::lock;
 use crate::plan::roster::by_agent;
-use crate::worker::{InternalCommand, WorkerRequest};
+use crate::worker::Command;
 
 /// Notifies the shard that the portal has a new document for its clusters.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -25,10 +25,10 @@ pub struct DocumentsSet {
     pub at: Micros,
 }
 
-impl WorkerRequest<Shard> for DocumentsSet {
-    type Answer = ();
+impl Command<Shard> for DocumentsSet {
+    type Response = ();
 
-    async fn done_by(self, shard: &mut Shard) {
+    async fn run(self, shard: &mut Shard) {
         let generations = by_agent(&shard.clusters, &self.generations);
         for (slot, generation) in shard.slots.iter().flatten().zip(generations) {
             if let Some(generation) = generation {
@@ -49,10 +49,10 @@ pub struct SitesDescribed {
     pub at: Micros,
 }
 
-impl WorkerRequest<Shard> for SitesDescribed {
-    type Answer = ();
+impl Command<Shard> for SitesDescribed {
+    type Response = ();
 
-    async fn done_by(self, shard: &mut Shard) {
+    async fn run(self, shard: &mut Shard) {
         let slots = shard.slots.iter().zip(self.tags);
         let slots = slots.flat_map(|(slots, tags)| slots.iter().zip(tags));
         for (slot, tag) in slots {
@@ -67,8 +67,7 @@ impl WorkerRequest<Shard> for SitesDescribed {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SkipDocument(pub(crate) Vec<Vec<u64>>);
 
-impl InternalCommand<Shard> for SkipDocument {
-    const NAME: &'static str = "skip_document";
+impl Command<Shard> for SkipDocument {
     type Response = ();
 
     async fn run(self, shard: &mut Shard) {
@@ -82,10 +81,10 @@ impl InternalCommand<Shard> for SkipDocument {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct InjectAtNodes(pub serde_json::Value);
 
-impl WorkerRequest<Shard> for InjectAtNodes {
-    type Answer = Result<(), String>;
+impl Command<Shard> for InjectAtNodes {
+    type Response = Result<(), String>;
 
-    async fn done_by(self, shard: &mut Shard) -> Self::Answer {
+    async fn run(self, shard: &mut Shard) -> Self::Response {
         let injection = Injection::from_json(&self.0).map_err(|error| error.to_string())?;
         let now = shard.clock.now().monotonic;
         let injected = shard.faults.add_rule(injection, now);
@@ -97,11 +96,11 @@ impl WorkerRequest<Shard> for InjectAtNodes {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ClearAtNodes(pub Option<String>);
 
-impl WorkerRequest<Shard> for ClearAtNodes {
+impl Command<Shard> for ClearAtNodes {
     /// The number of rules that were cleared.
-    type Answer = usize;
+    type Response = usize;
 
-    async fn done_by(self, shard: &mut Shard) -> usize {
+    async fn run(self, shard: &mut Shard) -> usize {
         shard.faults.clear(self.0.as_deref())
     }
 }
@@ -115,11 +114,11 @@ pub struct CutPower {
     pub lasts: Duration,
 }
 
-impl WorkerRequest<Shard> for CutPower {
+impl Command<Shard> for CutPower {
     /// The number of affected agents that had started.
-    type Answer = u64;
+    type Response = u64;
 
-    async fn done_by(self, shard: &mut Shard) -> u64 {
+    async fn run(self, shard: &mut Shard) -> u64 {
         let slots = shard.slots_of(&self.agents);
         let started =
             slots.filter(|slot| lock(&shard.collectors[slot.collector]).has_begun(slot.index));
@@ -141,10 +140,10 @@ pub struct Identify {
     pub agents: Vec<Vec<u64>>,
 }
 
-impl WorkerRequest<Shard> for Identify {
-    type Answer = Vec<AgentId>;
+impl Command<Shard> for Identify {
+    type Response = Vec<AgentId>;
 
-    async fn done_by(self, shard: &mut Shard) -> Vec<AgentId> {
+    async fn run(self, shard: &mut Shard) -> Vec<AgentId> {
         let slots = shard.slots_of(&self.agents);
         slots
             .filter_map(|slot| lock(&shard.collectors[slot.collector]).identity(slot.index))
@@ -156,10 +155,10 @@ impl WorkerRequest<Shard> for Identify {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ExpectRevocation(pub Identify);
 
-impl WorkerRequest<Shard> for ExpectRevocation {
-    type Answer = Vec<AgentId>;
+impl Command<Shard> for ExpectRevocation {
+    type Response = Vec<AgentId>;
 
-    async fn done_by(self, shard: &mut Shard) -> Vec<AgentId> {
+    async fn run(self, shard: &mut Shard) -> Vec<AgentId> {
         shard
             .slots_of(&self.0.agents)
             .filter_map(|slot| {
