@@ -22,10 +22,24 @@ pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
     causes.last().unwrap_or(error).to_string()
 }
 
-pub(crate) async fn read_config(context: Option<String>) -> Result<Config, String> {
+/// No client can be built from the configuration.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    /// The kubeconfig or the chosen context is missing or invalid.
+    #[error("{0}")]
+    Context(BoxError),
+    /// There is neither a usable kubeconfig nor a service account.
+    #[error("{}", root_cause(&**.0))]
+    NoConfig(BoxError),
+    /// The certificates, the credentials or the proxy are unusable.
+    #[error("{}", root_cause(&**.0))]
+    Connection(BoxError),
+}
+
+pub(crate) async fn read_config(context: Option<String>) -> Result<Config, ConfigError> {
     match (read_kubeconfig(context.clone()).await, context) {
-        (Err(error), None) => Config::incluster().map_err(|_| root_cause(&*error)),
-        (config, _) => config.map_err(|it| it.to_string()),
+        (Err(error), None) => Config::incluster().map_err(|_| ConfigError::NoConfig(error)),
+        (config, _) => config.map_err(ConfigError::Context),
     }
 }
 
@@ -78,14 +92,14 @@ pub(crate) fn proxy_address(config: &Config) -> Option<String> {
     Some(split_proxy(config.proxy_url.as_ref()?).0.to_owned())
 }
 
-pub(crate) fn build(config: Config) -> Result<Client, String> {
+pub(crate) fn build(config: Config) -> Result<Client, ConfigError> {
     // An error means that a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = match &config.proxy_url {
         Some(proxy) => with_proxy(&config, proxy),
         None => Client::try_from(config).map_err(BoxError::from),
     };
-    client.map_err(|it| root_cause(&*it))
+    client.map_err(ConfigError::Connection)
 }
 
 /// kube's own SOCKS5 support lacks the credentials and the default port, both of which `kubectl` has.

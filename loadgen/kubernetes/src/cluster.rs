@@ -73,8 +73,9 @@ impl Cluster {
         context: Option<String>,
         namespace: Option<String>,
     ) -> Result<Self, String> {
-        let unusable =
-            |reason| format!("cannot use the kubeconfig: {reason}; check KUBECONFIG and --context");
+        let unusable = |reason: client::ConfigError| {
+            format!("cannot use the kubeconfig: {reason}; check KUBECONFIG and --context")
+        };
         let config = client::read_config(context).await.map_err(unusable)?;
         Ok(Self {
             namespace: namespace.unwrap_or_else(|| config.default_namespace.clone()),

@@ -31,19 +31,24 @@ pub(crate) fn split(document: &[u8]) -> Vec<String> {
         .collect()
 }
 
+/// The parts do not form a document.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JoinError {
+    #[error(transparent)]
+    Encoding(#[from] base64::DecodeError),
+    #[error(transparent)]
+    Compression(#[from] std::io::Error),
+}
+
 /// The reverse of [`split`]. The checksum detects a missing or changed part.
-pub(crate) fn join(parts: &[String]) -> Result<Vec<u8>, String> {
+pub(crate) fn join(parts: &[String]) -> Result<Vec<u8>, JoinError> {
     let mut compressed = Vec::new();
     for part in parts {
-        BASE64
-            .decode_vec(part, &mut compressed)
-            .map_err(|it| it.to_string())?;
+        BASE64.decode_vec(part, &mut compressed)?;
     }
     let mut document = Vec::new();
     let mut decoder = GzDecoder::new(compressed.as_slice()).take(DOCUMENT_BYTES_MAX);
-    decoder
-        .read_to_end(&mut document)
-        .map_err(|it| it.to_string())?;
+    decoder.read_to_end(&mut document)?;
     Ok(document)
 }
 

@@ -105,16 +105,37 @@ pub(crate) fn status_key(index: usize) -> String {
     format!("shard-{index}")
 }
 
+/// The run's objects cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StateError {
+    #[error("this ConfigMap does not belong to a loadgen run")]
+    NotARun,
+    #[error(
+        "cannot read `{key}` in the run's ConfigMap: {source}; use the same loadgen version here and in the image"
+    )]
+    Field {
+        key: String,
+        source: serde_json::Error,
+    },
+    #[error("cannot read the Lease {name}: {source}")]
+    Lease {
+        name: Value,
+        source: serde_json::Error,
+    },
+}
+
 impl State {
-    pub(crate) fn parse(object: &Value) -> Result<Self, String> {
-        fn field<T: DeserializeOwned>(object: &Value, key: &str) -> Result<Option<T>, String> {
+    pub(crate) fn parse(object: &Value) -> Result<Self, StateError> {
+        fn field<T: DeserializeOwned>(object: &Value, key: &str) -> Result<Option<T>, StateError> {
             let text = object["data"][key].as_str();
-            text.map(serde_json::from_str).transpose().map_err(|error| {
-                format!("cannot read `{key}` in the run's ConfigMap: {error}; use the same loadgen version here and in the image")
-            })
+            text.map(serde_json::from_str)
+                .transpose()
+                .map_err(|source| StateError::Field {
+                    key: key.to_owned(),
+                    source,
+                })
         }
-        let spec: RunSpec =
-            field(object, RUN)?.ok_or("this ConfigMap does not belong to a loadgen run")?;
+        let spec: RunSpec = field(object, RUN)?.ok_or(StateError::NotARun)?;
         let shards = (0..spec.secrets.len()).map(|index| field(object, &status_key(index)));
         Ok(Self {
             uid: object["metadata"]["uid"]
@@ -128,15 +149,13 @@ impl State {
         })
     }
 
-    pub(crate) fn add_lease(&mut self, lease: &Value) -> Result<(), String> {
+    pub(crate) fn add_lease(&mut self, lease: &Value) -> Result<(), StateError> {
         let annotation = |name: &str| lease["metadata"]["annotations"][name].as_str();
         let shard = annotation(SHARD).and_then(|it| self.shards.get_mut(it.parse::<usize>().ok()?));
         if let (Some(shard), Some(text)) = (shard, annotation(STATUS)) {
-            *shard = serde_json::from_str(text).map_err(|error| {
-                format!(
-                    "cannot read the Lease {}: {error}",
-                    lease["metadata"]["name"]
-                )
+            *shard = serde_json::from_str(text).map_err(|source| StateError::Lease {
+                name: lease["metadata"]["name"].clone(),
+                source,
             })?;
         }
         Ok(())
