@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 pub use self::file::{DialectError, DialectFile};
 use self::format::{Encoding, TimeFormat};
 use self::headers::{HeaderField, HeaderTemplate, SignatureExtras};
+use self::invalid_part::InvalidParts;
 pub use self::messages::Message;
 pub use self::signed::SignedRequest;
 use self::signed::SignedString;
@@ -290,7 +291,13 @@ impl Dialect {
     /// secrets, stay invalid.
     pub fn to_wire(&self, message: Message, canonical: Vec<u8>) -> Vec<u8> {
         let translated = self.plan(message).and_then(|plan| {
-            translate(plan, std::str::from_utf8(&canonical).ok()?, Mode::Write).ok()?
+            translate(
+                plan,
+                std::str::from_utf8(&canonical).ok()?,
+                Mode::Write,
+                None,
+            )
+            .ok()?
         });
         translated.unwrap_or(canonical)
     }
@@ -309,11 +316,11 @@ impl Dialect {
             Message::Error => Mode::ReadError,
             _ => Mode::Read,
         };
-        self.read(message, wire, mode)
+        self.read(message, wire, mode, None)
     }
 
-    /// Translates a sync response for an agent. An error in the document or the operation stays in that part, and is reported
-    /// when the part is parsed (WIRE-5).
+    /// Translates a sync response for an agent. An error in the document or the operation is returned separately, because it
+    /// fails only that part (WIRE-5).
     ///
     /// # Errors
     /// As [`Self::to_canonical`], for the rest of the response.
@@ -321,8 +328,10 @@ impl Dialect {
     pub fn sync_response_to_canonical<'a>(
         &self,
         wire: &'a [u8],
-    ) -> Result<Cow<'a, [u8]>, JsonError> {
-        self.read(Message::SyncResponse, wire, Mode::ReadSync)
+    ) -> Result<(Cow<'a, [u8]>, InvalidParts), JsonError> {
+        let mut invalid = InvalidParts::default();
+        let body = self.read(Message::SyncResponse, wire, Mode::Read, Some(&mut invalid))?;
+        Ok((body, invalid))
     }
 
     fn read<'a>(
@@ -330,6 +339,7 @@ impl Dialect {
         message: Message,
         wire: &'a [u8],
         mode: Mode,
+        invalid: Option<&mut InvalidParts>,
     ) -> Result<Cow<'a, [u8]>, JsonError> {
         let Some(plan) = self.plan(message) else {
             return Ok(wire.into());
@@ -340,7 +350,7 @@ impl Dialect {
                 why: format!("{} bytes; the limit is {BODY_BYTES_MAX}", wire.len()),
             });
         }
-        let translated = translate(plan, json::scan(wire)?.as_str(), mode)?;
+        let translated = translate(plan, json::scan(wire)?.as_str(), mode, invalid)?;
         Ok(translated.map_or(wire.into(), Cow::Owned))
     }
 

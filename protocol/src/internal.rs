@@ -4,6 +4,7 @@
 
 pub use crate::checkin::report::{Daemon, INSECURE_TRANSPORT, Report};
 pub use crate::dialect::headers::{HeaderField, HeaderTemplate, HeaderValues, SignatureExtras};
+pub use crate::dialect::invalid_part::InvalidParts;
 pub use crate::facade::Unrepresentable;
 pub use crate::pbx::operation::kind::{DrainParams, Kind, OperationResult, Params};
 pub use crate::released_enum;

@@ -86,7 +86,15 @@ pub fn nuls(json: &[u8]) -> impl Iterator<Item = usize> {
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline)]
-pub struct RawJson(Arc<RawValue>);
+pub struct RawJson(Arc<RawValue>, #[serde(skip)] Option<Arc<Untranslatable>>);
+
+/// A part of a response that does not fit the dialect.
+#[derive(PartialEq, Eq)]
+struct Untranslatable {
+    error: JsonError,
+    /// The fields that could be translated.
+    rest: RawJson,
+}
 
 impl RawJson {
     /// Serializes a wire type.
@@ -100,11 +108,25 @@ impl RawJson {
     pub fn is_same_as(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
+
+    /// Records that the value does not fit the dialect, and replaces its text.
+    pub(crate) fn reject(&mut self, error: JsonError, placeholder: &serde_json::Value) {
+        let rest = std::mem::replace(self, Self::of(placeholder));
+        self.1 = Some(Arc::new(Untranslatable { error, rest }));
+    }
+
+    /// The text as it was translated, and the error if it is incomplete.
+    pub(crate) fn translation(&self) -> (&RawValue, Result<(), JsonError>) {
+        match &self.1 {
+            None => (&self.0, Ok(())),
+            Some(part) => (&part.rest, Err(part.error.clone())),
+        }
+    }
 }
 
 impl From<Box<RawValue>> for RawJson {
     fn from(raw: Box<RawValue>) -> Self {
-        Self(raw.into())
+        Self(raw.into(), None)
     }
 }
 
@@ -118,7 +140,7 @@ impl Deref for RawJson {
 
 impl PartialEq for RawJson {
     fn eq(&self, other: &Self) -> bool {
-        self.is_same_as(other) || self.get() == other.get()
+        self.is_same_as(other) || (self.get() == other.get() && self.1 == other.1)
     }
 }
 

@@ -1,41 +1,66 @@
 //! Confines a translation error to the document or the operation of a sync response.
 //!
-//! Both are parsed after the response, so that an error in one affects nothing else (WIRE-5). They are raw JSON until then. The
-//! canonical form of a part that cannot be translated therefore has a reserved field with the error, and its parser rejects it.
+//! Both are parsed after the response, so that an error in one affects nothing else (WIRE-5). They are [`RawJson`](crate::json::RawJson) until then,
+//! which also holds the error for their parsers.
 
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 use crate::json::JsonError;
+use crate::pbx::sync::SyncResponse;
 
-/// The reserved field.
-pub(super) const FIELD: &str = "$dialect_error";
-
-/// The value of [`FIELD`].
-#[derive(Serialize, Deserialize)]
-pub(super) struct InvalidPart {
-    pub(super) path: String,
-    pub(super) why: String,
+/// A part of a sync response that is parsed on its own.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Part {
+    Document,
+    Operation,
 }
 
-/// The canonical path of the raw JSON that takes the errors of a field. None if the response is unreadable without the field.
-pub(super) fn containing(field: &[String]) -> Option<&'static [&'static str]> {
-    match (field.first()?.as_str(), field.get(1).map(String::as_str)) {
-        ("desired", _) => Some(&["desired"]),
-        ("operation", None | Some("kind" | "params")) => Some(&["operation", "params"]),
-        _ => None,
+impl Part {
+    /// The part that takes the errors of a canonical field. None if the response is unreadable without the field.
+    pub(super) fn containing(field: &[String]) -> Option<Self> {
+        match (field.first()?.as_str(), field.get(1).map(String::as_str)) {
+            ("desired", _) => Some(Self::Document),
+            ("operation", None | Some("kind" | "params")) => Some(Self::Operation),
+            _ => None,
+        }
+    }
+
+    /// The canonical path of its raw JSON.
+    pub(super) fn path(self) -> &'static [&'static str] {
+        match self {
+            Self::Document => &["desired"],
+            Self::Operation => &["operation", "params"],
+        }
     }
 }
 
-/// Returns the translation error of a document or of an operation's parameters.
-pub(crate) fn check(part: &RawValue) -> Result<(), JsonError> {
-    if !part.get().contains(FIELD) {
-        return Ok(());
+/// The first translation error in each part of a sync response. The canonical form lacks the invalid fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct InvalidParts {
+    pub document: Option<JsonError>,
+    pub operation: Option<JsonError>,
+}
+
+impl InvalidParts {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.document.is_none() && self.operation.is_none()
     }
-    let part: Value = serde_json::from_str(part.get()).unwrap_or_default();
-    match part.get(FIELD).map(InvalidPart::deserialize) {
-        Some(Ok(InvalidPart { path, why })) => Err(JsonError::Shape { path, why }),
-        Some(Err(_)) | None => Ok(()),
+
+    pub(super) fn add(&mut self, part: Part, error: JsonError) {
+        match part {
+            Part::Document => self.document.get_or_insert(error),
+            Part::Operation => self.operation.get_or_insert(error),
+        };
+    }
+
+    /// Attaches the errors to the parts. Their text is replaced, so that no parser can accept a part without its invalid fields.
+    pub(crate) fn attach(self, response: &mut SyncResponse) {
+        if let (Some(error), Some(document)) = (self.document, &mut response.desired) {
+            let fields: Value = serde_json::from_str(document.get()).unwrap_or_default();
+            document.reject(error, &json!({"generation": fields.get("generation")}));
+        }
+        if let (Some(error), Some(offer)) = (self.operation, &mut response.operation) {
+            offer.params.reject(error, &Value::Null);
+        }
     }
 }

@@ -8,10 +8,10 @@ use std::fmt;
 
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use serde_json::Value;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
-use super::invalid_part::{self, InvalidPart};
+use super::invalid_part::{InvalidParts, Part};
 use super::plan::{Conversion, Field, Scope, Side};
 use crate::json::JsonError;
 
@@ -22,24 +22,24 @@ pub(super) enum Mode {
     Write,
     /// Wire to canonical: rejects the message.
     Read,
-    /// Wire to canonical, for a sync response: rejects only the document or the operation that has it (WIRE-5).
-    ReadSync,
     /// Wire to canonical: drops it, so that the other fields of an error remain readable (WIRE-4).
     ReadError,
 }
 
-/// Translates a message. Returns none if it is not a JSON object.
+/// Translates a message. Returns none if it is not a JSON object. For a sync response, `invalid` takes the errors of the document and
+/// the operation (WIRE-5).
 pub(super) fn translate(
     scope: &Scope,
     json: &str,
     mode: Mode,
+    invalid: Option<&mut InvalidParts>,
 ) -> Result<Option<Vec<u8>>, JsonError> {
     let mut node = Node::Text(json.into());
     if node.as_object().is_none() {
         return Ok(None);
     }
     let mut text = Vec::with_capacity(json.len() + 256);
-    mode.scope(scope, node)?.write(&mut text);
+    mode.scope(scope, node, invalid)?.write(&mut text);
     Ok(Some(text))
 }
 
@@ -179,11 +179,16 @@ impl Mode {
     fn source(self) -> Side {
         match self {
             Self::Write => Side::Canonical,
-            Self::Read | Self::ReadSync | Self::ReadError => Side::Wire,
+            Self::Read | Self::ReadError => Side::Wire,
         }
     }
 
-    fn scope<'a>(self, scope: &'a Scope, mut source: Node<'a>) -> Result<Node<'a>, JsonError> {
+    fn scope<'a>(
+        self,
+        scope: &'a Scope,
+        mut source: Node<'a>,
+        mut invalid: Option<&mut InvalidParts>,
+    ) -> Result<Node<'a>, JsonError> {
         if source.as_object().is_none() {
             return Ok(source);
         }
@@ -203,14 +208,14 @@ impl Mode {
         let mut invalid_parts = Vec::new();
         for &index in scope.deepest_first[to].iter().rev() {
             let field = &scope.fields[index];
-            let part = invalid_part::containing(&field.path[to]).filter(|_| self == Self::ReadSync);
+            let part = Part::containing(&field.path[to]).filter(|_| invalid.is_some());
             for value in std::mem::take(&mut removed[index]) {
                 // An offer cannot be read without its kind, so an invalid one stays.
                 let kept = (part.is_some() && field.path[to] == ["operation", "kind"])
                     .then(|| value.clone());
                 let value = match (self.field(scope, field, value), part) {
-                    (Err(JsonError::Shape { path, why }), Some(part)) => {
-                        invalid_parts.push((part, InvalidPart { path, why }));
+                    (Err(error @ JsonError::Shape { .. }), Some(part)) => {
+                        invalid_parts.push((part, error));
                         kept
                     }
                     (result, _) => result?,
@@ -223,10 +228,10 @@ impl Mode {
                 }
             }
         }
-        for (part, error) in invalid_parts.into_iter().rev() {
-            if let Some(entries) = target.descend(part, true) {
-                entries.retain(|(name, _)| name != invalid_part::FIELD);
-                entries.push((invalid_part::FIELD.into(), Node::of(&json!(error))));
+        for (part, error) in invalid_parts {
+            // The error needs an object to be attached to, even if none of its fields was valid.
+            if let (Some(invalid), Some(_)) = (&mut invalid, target.descend(part.path(), true)) {
+                invalid.add(part, error);
             }
         }
         if let (Node::Object(known), Node::Object(unknown)) = (&mut target, source) {
@@ -312,7 +317,7 @@ impl Mode {
         let converted = match conversion {
             _ if node.is_null() => return Ok(node),
             Conversion::Copy | Conversion::Object { .. } => return Ok(node),
-            Conversion::Item(scope) => return self.scope(scope, node),
+            Conversion::Item(scope) => return self.scope(scope, node, None),
             Conversion::List(inner) => {
                 let Node::Text(Cow::Borrowed(text)) = node else {
                     return Ok(node);

@@ -37,7 +37,10 @@ impl ReplyReader {
         if endpoint != Endpoint::Sync || !dialect.success_statuses(endpoint).contains(&status) {
             return read_reply(dialect, endpoint, status, headers, body);
         }
-        let result = canonical_body(dialect, endpoint, status, body).and_then(|body| {
+        let result = canonical_body(dialect, endpoint, status, body).and_then(|(body, invalid)| {
+            if !invalid.is_empty() {
+                return parse_success(endpoint, &body, invalid);
+            }
             if let Some(response) = self
                 .document
                 .as_ref()
@@ -45,7 +48,7 @@ impl ReplyReader {
             {
                 return Ok(ResponseBody::Sync(Arc::new(response)));
             }
-            let response = parse_success(endpoint, &body)?;
+            let response = parse_success(endpoint, &body, invalid)?;
             if let ResponseBody::Sync(response) = &response {
                 self.document.clone_from(&response.desired);
             }

@@ -18,6 +18,7 @@ use super::operation::{EventsResponse, OperationEvents};
 use super::rotate::{RotateKeyRequest, RotateKeyResponse};
 use super::sync::{SyncReport, SyncResponse};
 use crate::dialect::Dialect;
+use crate::dialect::invalid_part::InvalidParts;
 use crate::endpoint::{Endpoint, Route};
 use crate::id::{OperationId, ReleaseVersion};
 use crate::json::{self, JsonError};
@@ -191,7 +192,7 @@ pub fn read_reply(
         return Reply::Refused(error_response::read(dialect, status, headers, body));
     }
     match canonical_body(dialect, endpoint, status, body)
-        .and_then(|body| parse_success(endpoint, &body))
+        .and_then(|(body, invalid)| parse_success(endpoint, &body, invalid))
     {
         Ok(response) => Reply::Done(response),
         Err(error) => Reply::Broken { status, why: error },
@@ -204,22 +205,29 @@ pub(super) fn canonical_body<'a>(
     endpoint: Endpoint,
     status: u16,
     body: &'a [u8],
-) -> Result<Cow<'a, [u8]>, BrokenBody> {
+) -> Result<(Cow<'a, [u8]>, InvalidParts), BrokenBody> {
     if body.len() > BODY_BYTES_MAX {
         return Err(BrokenBody::TooLarge(body.len()));
     }
     if endpoint == Endpoint::Sync && dialect.success_statuses(endpoint).contains(&status) {
         return Ok(dialect.sync_response_to_canonical(body)?);
     }
-    Ok(dialect.response_to_canonical(endpoint, status, body)?.1)
+    let (_, body) = dialect.response_to_canonical(endpoint, status, body)?;
+    Ok((body, InvalidParts::default()))
 }
 
-pub(super) fn parse_success(endpoint: Endpoint, body: &[u8]) -> Result<ResponseBody, BrokenBody> {
+pub(super) fn parse_success(
+    endpoint: Endpoint,
+    body: &[u8],
+    invalid: InvalidParts,
+) -> Result<ResponseBody, BrokenBody> {
     match endpoint {
         Endpoint::Enroll => read_body(body, EnrollResponse::SECRETS)
             .map(|response| ResponseBody::Enroll(Arc::new(response))),
         Endpoint::Sync => {
-            read_body(body, &[]).map(|response| ResponseBody::Sync(Arc::new(response)))
+            let mut response = read_body(body, &[])?;
+            invalid.attach(&mut response);
+            Ok(ResponseBody::Sync(Arc::new(response)))
         }
         Endpoint::Events => read_body(body, &[]).map(ResponseBody::Events),
         Endpoint::Manifest => {

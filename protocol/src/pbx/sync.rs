@@ -19,7 +19,6 @@ use serde_json::{Map, Value};
 use super::ProtocolVersion;
 use super::enroll::BootstrapSecrets;
 use super::operation::{OperationKind, OperationOffer, Step};
-use crate::dialect::invalid_part;
 use crate::hash::Sha256Hex;
 use crate::id::{
     AddonName, AgentVersion, Arch, EntryName, Generation, NodeName, OperationId, ReleaseVersion,
@@ -422,7 +421,23 @@ impl DesiredState {
     /// Parses the raw document from a sync response. A plaintext secret takes precedence over any
     /// other error (SEAL-2).
     pub fn read(raw: &RawValue) -> Result<Self, DocumentError> {
-        invalid_part::check(raw)
+        Self::read_translated(raw, Ok(()))
+    }
+
+    /// Like [`Self::read`], but names the field of a document that does not fit the dialect.
+    #[doc(hidden)]
+    pub fn of(raw: &RawJson) -> Result<Self, DocumentError> {
+        let (text, translation) = raw.translation();
+        Self::read_translated(text, translation)
+    }
+
+    /// Like [`Self::read`], with the outcome of the document's translation.
+    #[doc(hidden)]
+    pub fn read_translated(
+        raw: &RawValue,
+        translation: Result<(), JsonError>,
+    ) -> Result<Self, DocumentError> {
+        translation
             .and_then(|()| json::parse(raw.get().as_bytes()))
             .map_err(|error| Self::classify_error(raw, error))
     }

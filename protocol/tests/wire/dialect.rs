@@ -200,10 +200,14 @@ fn part_errors(
     let Reply::Done(ResponseBody::Sync(response)) = reply else {
         panic!("{object}/{name}: {reply:?}");
     };
-    (
-        DesiredState::read(response.desired.as_ref().unwrap()).err(),
-        response.operation.as_ref().unwrap().params().err(),
-    )
+    let document = response.desired.as_ref().unwrap();
+    let error = DesiredState::of(document).err();
+    // A parser that sees only the text must reject the same documents.
+    assert_eq!(
+        DesiredState::read(document).err().map(|it| it.generation()),
+        error.as_ref().map(DocumentError::generation)
+    );
+    (error, response.operation.as_ref().unwrap().params().err())
 }
 
 // rule WIRE-5
@@ -271,6 +275,15 @@ fn invalid_document_fails_alone_wire_5() {
             "{error}"
         );
         assert_eq!(error.generation().map(|it| it.0), Some(7));
+    }
+}
+
+// rule WIRE-5
+#[test]
+fn no_field_name_is_reserved_wire_5() {
+    for object in ["/desired", "/operation/params"] {
+        let value = json!({"path": "release", "why": "sent by the portal"});
+        assert_eq!(part_errors(object, "$dialect_error", value), (None, None));
     }
 }
 

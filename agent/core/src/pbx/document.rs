@@ -204,7 +204,7 @@ impl DocumentIntake {
         }
         let is_new = earlier_rejection.is_none();
         self.candidate = None;
-        let desired = match DesiredState::read(raw) {
+        let desired = match DesiredState::of(raw) {
             Ok(desired) => desired,
             // rules SEAL-2, FAIL-5: nothing changes.
             Err(error) => {

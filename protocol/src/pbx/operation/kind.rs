@@ -4,7 +4,6 @@ use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::dialect::invalid_part;
 use crate::id::NodeName;
 use crate::json::{self, JsonError, RawJson};
 use crate::pbx::enroll::S3Access;
@@ -172,7 +171,8 @@ impl Params {
     /// Parses the parameters according to the kind. A plaintext secret takes precedence over any
     /// other error (OPS-10).
     pub fn of(offer: &OperationOffer) -> Result<Self, ParamsError> {
-        let bytes = offer.params.get().as_bytes();
+        let (text, translation) = offer.params.translation();
+        let bytes = text.get().as_bytes();
         let kind = Kind::of(&offer.kind).ok_or_else(|| ParamsError::Unsupported {
             kind: crate::id::truncate_for_error(offer.kind.as_str()).to_owned(),
         })?;
@@ -189,15 +189,13 @@ impl Params {
             Kind::NodeDrain => DrainParams::parse(bytes).map(Self::NodeDrain),
             Kind::NodeForget => json::parse(bytes).map(Self::NodeForget),
         };
-        invalid_part::check(&offer.params)
-            .and(params)
-            .map_err(|error| {
-                let params: Value = serde_json::from_str(offer.params.get()).unwrap_or_default();
-                match find_unsealed_secret(&params, kind.secrets()) {
-                    Some(field) => ParamsError::UnsealedSecret { field },
-                    None => ParamsError::Shape { why: error },
-                }
-            })
+        translation.and(params).map_err(|error| {
+            let params: Value = serde_json::from_str(text.get()).unwrap_or_default();
+            match find_unsealed_secret(&params, kind.secrets()) {
+                Some(field) => ParamsError::UnsealedSecret { field },
+                None => ParamsError::Shape { why: error },
+            }
+        })
     }
 
     pub fn kind(&self) -> Kind {

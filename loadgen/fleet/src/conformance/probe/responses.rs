@@ -167,7 +167,7 @@ impl<'a> Response<'a> {
         let Some(raw) = &body.desired else {
             return Ok(false);
         };
-        let document = DesiredState::read(raw)
+        let document = DesiredState::of(raw)
             .map_err(|error| failed("a document that agents can parse", error))?;
         open_all(keys, document.sealed_values()).map(|()| true)
     }

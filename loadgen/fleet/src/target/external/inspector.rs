@@ -9,7 +9,8 @@ use protocol::dialect::Dialect;
 use protocol::endpoint::{Endpoint, Route};
 use protocol::hash::Sha256Hex;
 use protocol::id::{Generation, ReleaseVersion};
-use protocol::json;
+use protocol::internal::InvalidParts;
+use protocol::json::{self, JsonError};
 use protocol::pbx::call::{BrokenBody, Reply, read_reply};
 use protocol::pbx::operation::{OperationOffer, ParamsError};
 use protocol::pbx::sync::{DesiredState, DocumentError};
@@ -36,7 +37,7 @@ pub(super) enum Finding {
 #[derive(Debug, Default)]
 pub(super) struct Inspector {
     /// Most syncs repeat the previous document, which need not be parsed again.
-    last_document: Option<Sha256Hex>,
+    last_document: Option<(Sha256Hex, Option<JsonError>)>,
 }
 
 impl Inspector {
@@ -44,6 +45,7 @@ impl Inspector {
         &mut self,
         route: &Route,
         response: &RawResponse,
+        invalid: &InvalidParts,
         keys: &ReleaseKeys,
     ) -> Vec<Finding> {
         let known: &[&str] = match route.endpoint {
@@ -96,7 +98,7 @@ impl Inspector {
                 findings.extend(
                     field("desired")
                         .into_iter()
-                        .flat_map(|raw| self.document(raw)),
+                        .flat_map(|raw| self.document(raw, invalid.document.clone())),
                 );
                 findings.extend(field("operation").and_then(operation));
             }
@@ -121,12 +123,12 @@ impl Inspector {
         findings
     }
 
-    fn document(&mut self, raw: &RawValue) -> Vec<Finding> {
-        let hash = Sha256Hex::of(raw.get().as_bytes());
-        if self.last_document.replace(hash) == Some(hash) {
+    fn document(&mut self, raw: &RawValue, error: Option<JsonError>) -> Vec<Finding> {
+        let current = (Sha256Hex::of(raw.get().as_bytes()), error.clone());
+        if self.last_document.replace(current.clone()) == Some(current) {
             return Vec::new();
         }
-        let error = match DesiredState::read(raw) {
+        let error = match DesiredState::read_translated(raw, error.map_or(Ok(()), Err)) {
             Ok(document) => return vec![Finding::Document(Some(document.generation))],
             Err(error) => error,
         };

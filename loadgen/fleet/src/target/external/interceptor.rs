@@ -18,6 +18,7 @@ use portal_core::PortalNow;
 use portal_core::fault::relay::{Outgoing, Relay};
 use protocol::dialect::Dialect;
 use protocol::endpoint::{Endpoint, route};
+use protocol::internal::InvalidParts;
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
 use record::internal::RequestTrace;
@@ -70,23 +71,29 @@ fn canonical_response<'a>(
     dialect: &Dialect,
     endpoint: Endpoint,
     response: &'a RawResponse,
-) -> Option<Cow<'a, RawResponse>> {
+) -> Option<(Cow<'a, RawResponse>, InvalidParts)> {
     let is_success = (dialect.success_statuses(endpoint)).contains(&response.status);
     // As for an agent, an invalid document or operation does not make a sync response unreadable.
-    let canonical = match endpoint {
+    let ((status, body), invalid) = match endpoint {
         Endpoint::Sync if is_success => {
-            (dialect.sync_response_to_canonical(&response.body)).map(|body| (200, body))
+            let (body, invalid) = dialect.sync_response_to_canonical(&response.body).ok()?;
+            ((200, body), invalid)
         }
-        _ => dialect.response_to_canonical(endpoint, response.status, &response.body),
+        _ => {
+            let canonical =
+                dialect.response_to_canonical(endpoint, response.status, &response.body);
+            (canonical.ok()?, InvalidParts::default())
+        }
     };
-    match canonical.ok()? {
-        (status, Cow::Borrowed(_)) if status == response.status => Some(Cow::Borrowed(response)),
-        (status, body) => Some(Cow::Owned(RawResponse {
+    let response = match body {
+        Cow::Borrowed(_) if status == response.status => Cow::Borrowed(response),
+        body => Cow::Owned(RawResponse {
             status,
             headers: response.headers.clone(),
             body: body.into_owned().into(),
-        })),
-    }
+        }),
+    };
+    Some((response, invalid))
 }
 
 fn injected(outcome: Outcome) -> NoResponse {
@@ -336,9 +343,9 @@ impl<S: Signer> AgentInterceptor<S> {
         for finding in route.iter().flat_map(|route| {
             // A response that cannot be translated is counted as a failed request.
             let canonical = canonical_response(dialect, route.endpoint, &response);
-            canonical.map_or_else(Vec::new, |response| {
+            canonical.map_or_else(Vec::new, |(response, invalid)| {
                 self.inspector
-                    .inspect(route, &response, &self.shared.release_keys)
+                    .inspect(route, &response, &invalid, &self.shared.release_keys)
             })
         }) {
             self.recorder.record(|collector, index, at| match finding {
