@@ -190,9 +190,17 @@ impl fmt::Display for ValidationError {
         f.write_str(&self.what)?;
         match &self.suggestion {
             None => Ok(()),
-            Some(Suggestion::DidYouMean(name)) => write!(f, "; did you mean `{name}`?"),
-            Some(Suggestion::OneOf(names)) => write!(f, "; expected one of {}", names.join(", ")),
-            Some(Suggestion::Write(text)) => write!(f, "; write {text}"),
+            Some(suggestion) => write!(f, "; {suggestion}"),
+        }
+    }
+}
+
+impl fmt::Display for Suggestion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::DidYouMean(name) => write!(f, "did you mean `{name}`?"),
+            Self::OneOf(names) => write!(f, "expected one of {}", names.join(", ")),
+            Self::Write(text) => write!(f, "write {text}"),
         }
     }
 }

@@ -17,4 +17,5 @@ pub mod checkin {
     pub use crate::checkin::mail::dovecot_escape;
     pub use crate::checkin::managed::{MANAGED, ManagedService};
     pub use crate::checkin::pass::Agent;
+    pub use crate::checkin::probe::{ProbeCause, ProbeFailure};
 }

@@ -3,11 +3,13 @@
 //! Like [`Portal::respond`], each mutating call returns its result and the [`Changes`] that it
 //! made. The server handles HTTP routing and authorization.
 
+mod error;
 mod request;
 mod response;
 
 pub use crate::documents::{AddonInput, DesiredInput, S3Input, SecretsInput};
 pub use crate::hetzner::HetznerServer;
+pub use error::ControlError;
 pub use request::{AgentsQuery, AgentsState, ClockInput, OperationInput, TokensInput};
 pub use response::{
     AgentDetail, AgentKey, AgentState, AgentSummary, AgentsPage, Census, ClockView, CounterLine,
@@ -21,13 +23,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId, ServerId};
-use protocol::json::JsonError;
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::pbx::operation::{OperationKind, ParamsError};
 use protocol::verified::sign_manifest;
 use scenario::fault::FaultId;
 use scenario::internal::{ActiveRule, FaultRule, Injection};
-use scenario::validation::ValidationErrors;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -45,43 +45,6 @@ use crate::state::{Change, Changes, Transaction};
 pub struct Control<'a> {
     portal: &'a Portal,
     now: PortalNow,
-}
-
-/// The reason why a control call failed. Messages suggest a fix where possible.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ControlError {
-    /// 404.
-    #[error("no agent {0}; GET /agents lists them")]
-    UnknownAgent(AgentId),
-    /// 404.
-    #[error("no cluster {0}; POST /tokens creates one")]
-    UnknownCluster(ClusterId),
-    /// 404.
-    #[error("no operation {0}; POST /clusters/{{id}}/operations creates one and returns its ID")]
-    UnknownOperation(OperationId),
-    /// 400.
-    #[error("{member}: {why}")]
-    Invalid {
-        /// The invalid request field.
-        member: String,
-        /// The problem, and the values that are allowed.
-        why: String,
-    },
-    /// 400.
-    #[error("invalid manifest: {0}")]
-    Manifest(JsonError),
-    /// 400.
-    #[error("invalid fault rule: {}", join_errors(.0))]
-    Fault(ValidationErrors),
-    /// 404.
-    #[error("no fault rule {0}; GET /faults lists them")]
-    UnknownFault(String),
-}
-
-/// Joins the validation errors into one line. Each error names its field.
-fn join_errors(errors: &ValidationErrors) -> String {
-    let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
-    messages.join(" | ")
 }
 
 /// The size limit of a document with plaintext secrets. It leaves room for sealing and for an
@@ -646,23 +609,4 @@ fn document_warnings(releases: &Releases, input: &DesiredInput) -> Vec<String> {
         }
     }
     warnings
-}
-
-impl ControlError {
-    fn invalid(field: &str, message: String) -> Self {
-        Self::Invalid {
-            member: field.to_owned(),
-            why: message,
-        }
-    }
-
-    pub fn status(&self) -> u16 {
-        match self {
-            Self::UnknownAgent(_)
-            | Self::UnknownCluster(_)
-            | Self::UnknownOperation(_)
-            | Self::UnknownFault(_) => 404,
-            Self::Invalid { .. } | Self::Manifest(_) | Self::Fault(_) => 400,
-        }
-    }
 }

@@ -604,12 +604,8 @@ impl ControlRequest {
 impl From<ControlError> for ControlApiError {
     fn from(error: ControlError) -> Self {
         const RETRY_HINT: &str = "nothing was changed; correct it and send it again";
-        let text = error.to_string();
-        let (detail, hint) = match &error {
-            // Each validation error includes its own hint.
-            ControlError::Fault(errors) if errors.len() > 1 => (text.as_str(), RETRY_HINT),
-            _ => text.split_once("; ").unwrap_or((&text, RETRY_HINT)),
-        };
+        let (detail, hint) = error.detail_and_hint();
+        let hint = hint.as_deref().unwrap_or(RETRY_HINT);
         match error.status() {
             404 => Self::not_found(detail, hint),
             _ => Self::invalid(detail, hint),

@@ -237,8 +237,12 @@ impl Apply {
                 return self.compare(snapshot, facts, &host_state);
             }
             (Step::Verify(probe), Ok(TaskOutput::Seen(host_state))) => {
-                self.skipped
-                    .extend(host_state.probe_result(probe).and_then(Result::err));
+                self.skipped.extend(
+                    host_state
+                        .probe_result(probe)
+                        .and_then(Result::err)
+                        .map(|it| it.message),
+                );
                 return self.follow_up();
             }
             (Step::Verify(_) | Step::ReleaseLeases, Err(error)) => {

@@ -7,7 +7,7 @@ use protocol::time::Timestamp;
 
 use super::certificate::certificate_files;
 use super::mailboxes::{CollectionPlan, MailboxScan};
-use super::probe::Probe;
+use super::probe::{Probe, ProbeFailure};
 use super::task::{DirectorySpec, File, FileReplacement, FileState, Load};
 use super::volumes::Directory;
 
@@ -116,7 +116,7 @@ pub struct HostState {
     /// The spelling of a domain in its certificate's file name, where it has capitals.
     pub certificate_names: BTreeMap<String, String>,
     /// The result of each probe that the host could perform.
-    pub probes: BTreeMap<Probe, Result<(), String>>,
+    pub probes: BTreeMap<Probe, Result<(), ProbeFailure>>,
     /// The details of each certificate that the host could parse.
     pub certificate_details: BTreeMap<String, CertificateDetails>,
 }
@@ -161,7 +161,7 @@ impl HostState {
         !matches!(self.probes.get(&Probe::Ipv6), Some(Err(_)))
     }
 
-    pub(super) fn probe_result(&self, probe: &Probe) -> Option<Result<(), String>> {
+    pub(super) fn probe_result(&self, probe: &Probe) -> Option<Result<(), ProbeFailure>> {
         self.probes.get(probe).cloned()
     }
 }

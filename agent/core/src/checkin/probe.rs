@@ -3,6 +3,8 @@
 use protocol::checkin::snapshot::PlaintextSecret;
 use serde::{Deserialize, Serialize};
 
+use super::mail::forwarding::VIEW;
+
 /// A check that either passes or fails with a message.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -28,4 +30,47 @@ pub enum Probe {
     DovecotLookup,
     /// A daemon listens on this Unix socket, or does so within a few seconds.
     Listens(String),
+}
+
+/// Why a [`Probe`] failed.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct ProbeFailure {
+    pub cause: ProbeCause,
+    pub message: String,
+}
+
+/// The causes that the agent tells apart.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProbeCause {
+    /// The database has no view for forwarding. MySQL also reports a missing grant in this way.
+    ForwardsMissing,
+    /// PostgreSQL has the view but no grant.
+    ForwardsDenied,
+    Other,
+}
+
+impl ProbeFailure {
+    /// Parses the error of [`Probe::SqlLookup`]. `postmap` has one exit code for all errors, and prints the database's message.
+    pub fn of_postmap(message: &str) -> Self {
+        let cause = match (
+            message.contains(VIEW),
+            message.contains("permission denied"),
+        ) {
+            (true, true) => ProbeCause::ForwardsDenied,
+            (true, false) => ProbeCause::ForwardsMissing,
+            (false, _) => ProbeCause::Other,
+        };
+        let message = message.to_owned();
+        Self { cause, message }
+    }
+}
+
+impl From<String> for ProbeFailure {
+    fn from(message: String) -> Self {
+        let cause = ProbeCause::Other;
+        Self { cause, message }
+    }
 }

@@ -229,10 +229,15 @@ impl From<HostState> for internal::HostState {
             .files
             .extract_if(.., |key, _| key.starts_with(PROBE_PREFIX));
         let probes = probes.filter_map(|(key, state)| {
-            let error = state
-                .content
-                .map(|it| String::from_utf8_lossy(&it).into_owned());
-            Some((probe_of(&key)?, error.map_or(Ok(()), Err)))
+            let probe = probe_of(&key)?;
+            let error = state.content.map(|it| {
+                let message = String::from_utf8_lossy(&it);
+                match probe {
+                    Probe::SqlLookup { .. } => internal::ProbeFailure::of_postmap(&message),
+                    _ => message.into_owned().into(),
+                }
+            });
+            Some((probe, error.map_or(Ok(()), Err)))
         });
         Self {
             probes: probes.collect(),
@@ -269,7 +274,7 @@ impl From<internal::HostState> for HostState {
             certificate_names: successor.certificate_names,
         };
         for (probe, result) in successor.probes {
-            released.set_probe_result(&probe, result);
+            released.set_probe_result(&probe, result.map_err(|it| it.message));
         }
         released
     }

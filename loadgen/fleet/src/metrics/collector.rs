@@ -285,6 +285,7 @@ impl MetricsCollector {
             has_document: false,
             must_wait_until: None,
             site: None,
+            site_is_unknown: false,
             rejection_expected: false,
             converged: false,
             reports_failure: false,

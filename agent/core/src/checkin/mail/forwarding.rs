@@ -12,7 +12,7 @@ use serde_json::json;
 use super::database::SqlTables;
 use crate::checkin::host_task::{HostState, InspectRequest};
 use crate::checkin::mail_settings::MAIN_CF;
-use crate::checkin::probe::Probe;
+use crate::checkin::probe::{Probe, ProbeCause};
 use crate::checkin::render::{RenderError, render_template};
 use crate::checkin::task::File;
 
@@ -23,7 +23,7 @@ const POSTSRSD: &str = "/etc/default/postsrsd";
 const FORWARDS: &str = "/etc/postfix/sql/forwards.cf";
 const FORWARD_ONLY: &str = "/etc/postfix/sql/forward-only.cf";
 
-const VIEW: &str = "mail_forwards_v";
+pub(crate) const VIEW: &str = "mail_forwards_v";
 const FORWARDS_QUERY: &str = "SELECT destination FROM mail_forwards_v WHERE source = '%s'";
 /// An account that keeps a copy has a row with its own address as the destination.
 const FORWARD_ONLY_QUERY: &str = "SELECT 'OK' FROM mail_forwards_v WHERE source = '%s' \
@@ -73,14 +73,13 @@ impl<'a> Forwarding<'a> {
         let was_enabled = host_state.text(MAIN_CF).contains(FORWARDS);
         plan.is_enabled = match host_state.probe_result(&tables.probe(FORWARDS_QUERY)) {
             Some(Ok(())) => true,
-            // PostgreSQL has the view but no grant.
-            Some(Err(error)) if error.contains(VIEW) && error.contains("permission denied") => {
+            Some(Err(error)) if error.cause == ProbeCause::ForwardsDenied => {
                 let problem = format!("mail is not forwarded until {VIEW} is readable: {error}");
                 plan.problems.push(problem);
                 false
             }
-            // An older Manager. MySQL does not distinguish a missing view from a missing grant.
-            Some(Err(error)) if error.contains(VIEW) => false,
+            // An older Manager.
+            Some(Err(error)) if error.cause == ProbeCause::ForwardsMissing => false,
             Some(Err(error)) => {
                 let problem = format!("cannot query the mail database: {error}");
                 plan.problems.push(problem);

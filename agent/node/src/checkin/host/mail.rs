@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use agent_core::checkin::mail::MAIN_CF;
 use agent_core::checkin::mail::forwarding::{SRS_PORTS, uses_postsrsd};
 use agent_core::checkin::probe::Probe;
+use agent_core::internal::checkin::ProbeFailure;
 use protocol::checkin::UnitState;
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -32,9 +33,9 @@ pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Host<'_> {
     /// `None` if the probe could not be performed.
-    pub(super) async fn run_probe(&self, probe: &Probe) -> Option<Result<(), String>> {
+    pub(super) async fn run_probe(&self, probe: &Probe) -> Option<Result<(), ProbeFailure>> {
         let require = |condition: bool, error: &str| condition.then_some(()).ok_or(error.into());
-        match probe {
+        let result = match probe {
             Probe::PostsrsdUsable => Some(self.check_postsrsd().await),
             Probe::PostsrsdRuns => Some(require(
                 self.postsrsd_state().await? == UnitState::Active,
@@ -56,10 +57,11 @@ impl Host<'_> {
                 let directory = self.path(&self.0.facts.mail.state).join("probe");
                 let result = self.look_up(&directory, driver, table).await;
                 let _ = fs::remove_dir_all(&directory);
-                result
+                return result;
             }
             _ => None,
-        }
+        };
+        result.map(|it| it.map_err(ProbeFailure::from))
     }
 
     fn has_sasl_modules(&self) -> bool {
@@ -78,7 +80,7 @@ impl Host<'_> {
         directory: &Path,
         driver: &str,
         table: &str,
-    ) -> Option<Result<(), String>> {
+    ) -> Option<Result<(), ProbeFailure>> {
         let (user, group) = Owners::of(&self.0.root).ids("postfix").ok()?;
         let password = self.0.facts.mail.postfix_password.as_ref();
         let password = password.map(|it| format!("password = {}\n", it.0));
@@ -106,12 +108,15 @@ impl Host<'_> {
         }
         let lookup = child::output(&mut postmap, child::LINES_MAX);
         let Ok(output) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else {
-            return Some(Err("the query timed out".to_owned()));
+            return Some(Err("the query timed out".to_owned().into()));
         };
         // The exit code is 1 both for an unknown key and for an error.
         let stderr = String::from_utf8_lossy(&output.ok()?.stderr).into_owned();
         Some(match lookup_error(&stderr) {
-            Some(error) => Err(self.secrets().redact(error)),
+            Some(error) => Err(ProbeFailure {
+                message: self.secrets().redact(error),
+                ..ProbeFailure::of_postmap(error)
+            }),
             None => Ok(()),
         })
     }

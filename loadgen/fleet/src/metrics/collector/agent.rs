@@ -98,6 +98,8 @@ pub(super) struct AgentState {
     pub(super) must_wait_until: Option<Monotonic>,
     /// For a check-in agent, the entity tag and the generation of its site's newest snapshot.
     pub(super) site: Option<(EntityTag, Generation)>,
+    /// Whether the latest snapshot that a check-in agent received has no site.
+    pub(super) site_is_unknown: bool,
     /// Whether the scenario intends the agent to be rejected.
     pub(super) rejection_expected: bool,
     pub(super) converged: bool,

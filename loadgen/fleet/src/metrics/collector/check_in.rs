@@ -5,7 +5,7 @@ use agent_core::checkin::log_event::RunOutcome;
 use agent_core::internal;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input};
-use protocol::checkin::{CheckInErrorResponse, EntityTag};
+use protocol::checkin::{CheckInErrorResponse, EntityTag, Reply};
 use record::responses::{ErrorKind, Occurrences};
 use record::series::Gauge;
 use record::{Micros, Outcome};
@@ -28,6 +28,9 @@ impl MetricsCollector {
     pub(crate) fn check_in_input(&mut self, index: usize, input: &Input<internal::checkin::Agent>) {
         if let Input::Reply(_, reply) = input {
             self.list_manager_error(index, reply);
+            if let Ok(Reply::Snapshot { snapshot, .. }) = reply {
+                self.agents[index].site_is_unknown = matches!(snapshot.site(), Ok(None));
+            }
         }
     }
 
@@ -69,7 +72,7 @@ impl MetricsCollector {
         else {
             return;
         };
-        let code = match message.starts_with(checkin::UNKNOWN_SITE) {
+        let code = match self.agents[index].site_is_unknown {
             true => "unknown_site",
             false => "other_site",
         };
