@@ -1,7 +1,7 @@
 version: 2
 updates:
   - package-ecosystem: cargo
-    directory: /
+    directories: [/, /e2e/testcontainers]
     schedule:
       interval: weekly
     groups:

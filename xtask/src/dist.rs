@@ -338,6 +338,21 @@ fn pack(
     )
 }
 
+/// Packages a static binary of this machine for a test, and returns the path of the Debian package.
+pub(crate) fn test_package(project: &Project, agent: &Agent, binary: &Path) -> Result<PathBuf> {
+    let directory = project.target.join("xtask/package");
+    let version = stdout_of(binary, TARGET, agent.version_args)?;
+    let [_, package] = pack_binary(
+        project,
+        agent,
+        binary,
+        parse_version(&version)?,
+        TARGET,
+        &directory,
+    )?;
+    Ok(directory.join(package))
+}
+
 /// In Debian's order `1.4.0-rc.1` is later than `1.4.0`, and `1.4.0~rc.1` is earlier.
 fn debian_version(version: &str) -> String {
     version.replace('-', "~")

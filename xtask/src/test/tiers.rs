@@ -12,7 +12,7 @@ use crate::binaries::{Build, ensure_compiled};
 use crate::fuzz::{self, Fuzzer};
 use crate::mutants::{MUTANTS, MutantRunner, ensure_compiled_out, mutants_in_binary};
 use crate::project::{CommandOutput, KILLED, Project, parallel_map};
-use crate::{tidy, tools};
+use crate::{dist, tidy, tools};
 
 /// One tier of tests.
 pub(super) struct Tier {
@@ -200,7 +200,7 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "real-node",
         description: "both agents survive crashes, disk failures and power cuts under systemd (needs root and Docker)",
-        min_count: 23,
+        min_count: 24,
         run: real_node,
     },
     Tier {
@@ -234,6 +234,11 @@ fn format(project: &Project) -> Result<Outcome> {
     let output = project
         .run("format", &mut fmt)?
         .ensure_success("cargo fmt would change files")?;
+    let mut example = Command::new("cargo");
+    example.args(["fmt", "--check", "--manifest-path", TESTCONTAINERS]);
+    project
+        .run("format example", &mut example)?
+        .ensure_success("cargo fmt would change the testcontainers example")?;
     let passed = output
         .text
         .lines()
@@ -576,11 +581,32 @@ fn real_node(project: &Project) -> Result<Outcome> {
     let mut test = Build::Lab.cargo(project, "test");
     test.args(["--test", "node", "--test", "site", "--no-fail-fast"]);
     let output = project.run("real-node", &mut test)?;
-    let parsed = count::cargo_test(&output.text);
     if !output.success {
         show_failures(&output.text);
     }
+    let parsed = count::cargo_test(&(output.text + &testcontainers_example(project)?.text));
     parsed.map(Outcome::Ran).map_err(anyhow::Error::msg)
+}
+
+/// The manifest of a package outside the workspace.
+const TESTCONTAINERS: &str = "e2e/testcontainers/Cargo.toml";
+
+fn testcontainers_example(project: &Project) -> Result<CommandOutput> {
+    let agent = Build::Lab.binary(project, "pbx-agent")?;
+    let mut test = Command::new("cargo");
+    test.args(["test", "--locked", "--manifest-path", TESTCONTAINERS])
+        .env("CARGO_TARGET_DIR", project.target.join("testcontainers"))
+        .env(
+            "PBX_AGENT_PACKAGE",
+            dist::test_package(project, &dist::PBX_AGENT, &agent)?,
+        )
+        .env(
+            "MOCK_PORTAL_BINARY",
+            Build::Lab.binary(project, "mock-portal")?,
+        );
+    project
+        .run("testcontainers", &mut test)?
+        .ensure_success("the testcontainers example failed")
 }
 
 /// The environment variable with the directory of recordings of the original agent and Manager.
