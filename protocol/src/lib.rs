@@ -22,6 +22,7 @@
 //! ```
 
 pub mod checkin;
+#[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 pub mod dialect;
 pub mod endpoint;

@@ -36,5 +36,6 @@ pub use self::evidence::Evidence;
 pub use self::expectation::Time;
 pub use self::limit::{Headcount, Limit, PeakLimit};
 pub use self::time_range::TimeRange;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::expect::{Expectation, Expected};
 pub use crate::deprecated::in_expect::*;

@@ -22,8 +22,10 @@ pub use self::active::{FaultContext, FaultId};
 pub(crate) use self::audit::Audit;
 pub use self::profile::Profile;
 pub use self::rule::{FaultSite, NamePatterns, RuleDuration, name};
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::fault::{Fault, FaultRule, Injection, When};
 pub use crate::deprecated::in_fault::*;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::rules::{ActiveRule, FaultRules, TriggeredFault};
 
 /// The kinds of fault.
@@ -32,6 +34,7 @@ pub mod kind {
         Bit, Clock, Cut, DateForm, Disk, Document, Fetch, Framing, Http, Json, Manifest, Operation,
         Problem, Redirect, ResponsePart, RetryAfter, Slow, Snapshot, Task, TaskPhase, Tls,
     };
+    #[expect(clippy::disallowed_types, reason = "released path")]
     pub use crate::deprecated::fault::Fault;
     pub use crate::deprecated::in_fault_kind::*;
 }
@@ -41,5 +44,6 @@ pub mod rules {
     pub use super::active::{
         AgentIdentifiers, ClearedFlag, FaultContext, FaultId, RULES_MAX, TooManyRules,
     };
+    #[expect(clippy::disallowed_types, reason = "released path")]
     pub use crate::deprecated::rules::{ActiveRule, FaultRules, TriggeredFault};
 }

@@ -5,6 +5,11 @@
 //! are embedded.
 
 pub mod capacity;
+#[expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "defines the facades"
+)]
 mod deprecated;
 pub mod draft;
 pub mod evaluation;
@@ -32,7 +37,9 @@ mod slowdown;
 pub mod timeline;
 pub mod validation;
 
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use expect::{Evidence, Expectation};
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use fault::{Fault, FaultRule, Profile};
 pub use form::leaf::read_duration;
 pub use invariants::{InvariantId, InvariantSet, PortalKind};
@@ -40,8 +47,10 @@ pub use node::{Cost, NodeModel, Spread};
 pub use periods::FaultPeriod;
 pub use population::{Arrival, Population, Stage};
 pub use portal::{DocumentSpec, PortalSpec, SiteSpec};
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use scenario::{GeneratorLimits, Overrides, Scenario, schema};
 pub use share::Share;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use timeline::{Action, Condition, OperationSpec, ReleaseSpec, ServerSelector, TimelineEntry};
 pub use validation::{ValidationError, ValidationErrors};
 

@@ -3,5 +3,6 @@
 pub(crate) mod validated;
 
 pub use self::validated::{GeneratorLimits, Overrides, schema};
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::scenario::Scenario;
 pub use crate::form::syntax::BYTES_MAX;

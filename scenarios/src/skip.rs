@@ -4,4 +4,5 @@ pub(crate) mod processes;
 pub(crate) mod selection;
 
 pub use self::selection::Skip;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::scenario::Skips;

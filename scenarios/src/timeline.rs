@@ -10,4 +10,5 @@ pub use self::entry::{
     ServerSelector,
 };
 pub use crate::deprecated::in_timeline::*;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::timeline::{Action, TimelineEntry};

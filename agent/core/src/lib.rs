@@ -9,6 +9,7 @@
 
 pub mod backoff;
 pub mod checkin;
+#[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 mod effect;
 #[doc(hidden)]

@@ -7,6 +7,7 @@
 pub mod checkin;
 mod child;
 pub mod config;
+#[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 pub mod host;
 pub mod records;

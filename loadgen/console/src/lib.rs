@@ -2,6 +2,7 @@
 //!
 //! `pbx-agent simulate` uses it directly, and `loadgen run` adds the dashboard.
 
+#[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 mod interrupts;
 pub mod mode;

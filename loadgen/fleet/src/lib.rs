@@ -20,6 +20,11 @@
 
 pub mod conformance;
 mod content;
+#[expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "defines the facades"
+)]
 mod deprecated;
 pub mod explore;
 #[doc(hidden)]

@@ -50,6 +50,7 @@ use crate::timeline::agenda::{Agenda, DueStep};
 use crate::usage;
 
 pub use crate::deprecated::in_virtual_time::*;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::scenario::{SimulationOutcome, simulate, unsupported_reason};
 
 /// The differences between virtual time and a live run. Everything else uses the same code,

@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use crate::usage::{self, ProcessUsage};
 
 pub use crate::deprecated::in_worker::*;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::worker::{Worker, WorkerRequest, serve};
 
 /// The timeout for a response. The slowest response is the final report, which adds up all metrics.

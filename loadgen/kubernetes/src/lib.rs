@@ -9,6 +9,7 @@
 
 mod client;
 mod cluster;
+#[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 mod error;
 mod follow;
@@ -25,6 +26,7 @@ mod state;
 mod steps;
 
 pub use cluster::Cluster;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use deprecated::{Outcome, manifests};
 pub use manifest::{JobOptions, Limits, run_name, yaml};
 pub use pod::run_shard;

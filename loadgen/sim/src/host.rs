@@ -64,6 +64,7 @@ use crate::faults::NodeFaults;
 use crate::signing::NodeKey;
 
 pub use crate::deprecated::in_host::*;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::tasks::TaskOutcome;
 
 /// The fixed properties of a server.

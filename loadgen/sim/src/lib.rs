@@ -8,6 +8,11 @@ pub mod addons;
 pub mod boxes;
 pub mod clock;
 pub mod cluster;
+#[expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "defines the facades"
+)]
 mod deprecated;
 pub mod disk;
 pub mod faults;

@@ -87,6 +87,7 @@ use crate::clock::VirtualClock;
 use crate::cluster::SimCluster;
 use crate::host::SimHost;
 
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::check_in::CheckInEvent;
 pub use crate::deprecated::in_simulation::*;
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use record::{RunResult, Verdict};
-use scenario::Scenario;
+use scenario::internal::Scenario;
 
 use super::program::{DOCUMENT, ENROLLED, TestDir, scenario_expecting, small_scenario};
 

@@ -6,6 +6,7 @@
 
 pub mod clock;
 pub mod control;
+#[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 pub mod fault;
 #[doc(hidden)]

@@ -28,6 +28,7 @@ use crate::time::Timestamp;
 use crate::verified::base64_text;
 
 pub use crate::deprecated::in_pbx_operation::*;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::operation::{OperationResult, Params};
 
 open_enum! {

@@ -11,13 +11,14 @@
 use std::sync::Arc;
 
 use protocol::id::Generation;
+use protocol::internal::{OperationResult, Params};
 use protocol::json::{self, JsonError};
 use protocol::limits::DIAGNOSTICS_BYTES_MAX;
 use protocol::pbx::call::Request;
 use protocol::pbx::enroll::{EnrollRequest, EnrollResponse};
 use protocol::pbx::operation::{
     AccessRevokeParams, EventState, InvalidEvents, OperationEvent, OperationEvents, OperationKind,
-    OperationOffer, OperationResult, Params, ParamsError, Step,
+    OperationOffer, ParamsError, Step,
 };
 use protocol::pbx::release::Manifest;
 use protocol::pbx::rotate::{RotateKeyRequest, RotateKeyResponse};

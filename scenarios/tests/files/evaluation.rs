@@ -17,7 +17,8 @@ use record::recorder::Recorder;
 use record::result::{IndexRange, InvariantReport, PopulationPart, Protocol, RunInfo, RunResult};
 use record::samples::Sample;
 use record::verdict::Verdict;
-use scenario::{Evidence, Overrides, Scenario};
+use scenario::internal::Scenario;
+use scenario::{Evidence, Overrides};
 
 const TEXT: &str = r#"
 name = "small"

@@ -12,8 +12,9 @@ use std::time::Duration;
 use protocol::pbx::sync::DesiredState;
 use protocol::seal::Sealed;
 use record::micros::Micros;
+use scenario::internal::{Action, Scenario};
 use scenario::shipped::{find, shipped};
-use scenario::{Action, Arrival, InvariantId, Overrides, PortalKind, Profile, Scenario, schema};
+use scenario::{Arrival, InvariantId, Overrides, PortalKind, Profile, schema};
 use serde_json::Value;
 
 fn parse(text: &str) -> Scenario {

@@ -74,7 +74,8 @@ fn fault_keeps_its_population_until_it_is_sent() {
 #[test]
 fn facade_of_active_rules_follows_their_changes() {
     use scenario::fault::rules::AgentIdentifiers;
-    use scenario::fault::{FaultContext, FaultRules, FaultSite};
+    use scenario::fault::{FaultContext, FaultSite};
+    use scenario::internal::FaultRules;
 
     let scenario = scenario::Scenario::parse("s.toml", TEXT).unwrap();
     let mut rules = FaultRules::with_rules(1, &scenario.fault_rules(), 0);

@@ -7,8 +7,9 @@
 
 use std::time::Duration;
 
-use scenario::expect::Expected;
-use scenario::{Action, Overrides, Scenario, ValidationErrors};
+use scenario::internal::Expected;
+use scenario::internal::{Action, Scenario};
+use scenario::{Overrides, ValidationErrors};
 
 fn text(steps: &str, expect: &str) -> String {
     format!(

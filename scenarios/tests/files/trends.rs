@@ -1,5 +1,6 @@
 //! Tests that a portal that slows down over time is reported, without false positives.
 
+#![expect(clippy::disallowed_types, reason = "also covers the facades")]
 #![expect(clippy::unwrap_used, reason = "a helper that panics fails its test")]
 
 use std::collections::{BTreeMap, BTreeSet};

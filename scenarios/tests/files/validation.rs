@@ -2,8 +2,9 @@
 
 #![expect(clippy::panic, reason = "a panic in a helper fails the calling test")]
 
+use scenario::Overrides;
+use scenario::internal::Scenario;
 use scenario::scenario::BYTES_MAX;
-use scenario::{Overrides, Scenario};
 
 /// A valid scenario that uses every section, as the base for invalid variants.
 const VALID: &str = r#"# Everything, and right.

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::checkin::{HostState, InspectRequest, Task, TaskOutput};
 pub use crate::deprecated::in_checkin_task::*;
 

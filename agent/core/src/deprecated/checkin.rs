@@ -279,3 +279,23 @@ impl From<internal::HostState> for HostState {
         released
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookup_error_of_a_released_host_keeps_its_cause() {
+        let probe = Probe::SqlLookup {
+            driver: "pgsql".to_owned(),
+            table: String::new(),
+        };
+        let mut released = HostState::default();
+        let message = "permission denied for view mail_forwards_v";
+        released.set_probe_result(&probe, Err(message.to_owned()));
+        let successor = internal::HostState::from(released.clone());
+        let failure = successor.probes[&probe].as_ref().unwrap_err();
+        assert_eq!(failure.cause, internal::ProbeCause::ForwardsDenied);
+        assert_eq!(HostState::from(successor), released);
+    }
+}

@@ -20,6 +20,7 @@ pub use super::uid::Uid;
 pub use crate::work::DocumentStep;
 
 pub use crate::deprecated::in_pbx_task::*;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::pbx::{Task, TaskOutput};
 
 /// The purpose of stopping k3s, which determines the preconditions to check first (R37).

@@ -9,10 +9,11 @@ use agent_core::machine::{Evidence, LogLine};
 use agent_core::pbx::diagnostics::{Section, bundle};
 use agent_core::pbx::task::{Account, AccountName, StopReason, SubjectHash, Uid};
 use protocol::id::OperationId;
+use protocol::internal::{OperationResult, Params};
 use protocol::pbx::operation::{
     AccessIssueParams, AccessRevokeParams, ClusterRestoreParams, Consent, EventState, NoParams,
-    NodeParams, OperationEvent, OperationOffer, OperationResult, Params, Reason, Role,
-    ServerRejoinParams, SnapshotSource, Step,
+    NodeParams, OperationEvent, OperationOffer, Reason, Role, ServerRejoinParams, SnapshotSource,
+    Step,
 };
 use protocol::seal::{SealingPublicKey, SealingSecretKey};
 use protocol::time::Timestamp;

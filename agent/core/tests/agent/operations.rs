@@ -7,10 +7,11 @@ use agent_core::machine::{Evidence, Input, LogLine, WakeReason};
 use agent_core::pbx::task::{Bucket, RestoreSource, StopReason};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
+use protocol::internal::{OperationResult, Params};
 use protocol::pbx::enroll::S3Access;
 use protocol::pbx::operation::{
     ClusterRestoreParams, EventState, NoParams, OperationEvent, OperationKind, OperationOffer,
-    OperationResult, Params, Reason, SnapshotSaveParams, SnapshotSource, Step,
+    Reason, SnapshotSaveParams, SnapshotSource, Step,
 };
 use protocol::pbx::sync::OperationState;
 

@@ -10,11 +10,11 @@ use agent_core::seed::{Purpose, Seed, SeededRng};
 use agent_core::time::Monotonic;
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
+use protocol::internal::Params;
 use protocol::json::RawJson;
 use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody, RetryAfter};
 use protocol::pbx::operation::{
-    ClusterRestoreParams, EventsResponse, NoParams, OperationKind, OperationOffer, Params,
-    SnapshotSource,
+    ClusterRestoreParams, EventsResponse, NoParams, OperationKind, OperationOffer, SnapshotSource,
 };
 use protocol::pbx::rotate::RotateKeyResponse;
 use protocol::pbx::sync::{DesiredState, SyncResponse};

@@ -8,9 +8,10 @@ use agent_core::pbx::boot::{BootId, Booted};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::Arch;
+use protocol::internal::Params;
 use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::{
-    ClusterUpgradeParams, EventState, OperationEvent, OperationOffer, Params, Reason, Step,
+    ClusterUpgradeParams, EventState, OperationEvent, OperationOffer, Reason, Step,
 };
 use protocol::pbx::release::{ImageArtifact, Manifest};
 use protocol::problem::ProblemCode;

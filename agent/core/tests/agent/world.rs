@@ -33,10 +33,11 @@ use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, Arch, Generation, ServerId};
+use protocol::internal::Params;
 use protocol::json::RawJson;
 use protocol::pbx::call::{BrokenBody, ErrorResponse, Reply, Request, ResponseBody, RetryAfter};
 use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse, K3sBootstrap, S3Access};
-use protocol::pbx::operation::{OperationEvent, OperationOffer, Params};
+use protocol::pbx::operation::{OperationEvent, OperationOffer};
 use protocol::pbx::release::{AgentRelease, ImageRelease, Manifest, TemplateEngine};
 use protocol::pbx::sync::{
     ApiState, BootReport, DesiredState, HostConfig, IngressMode, K3sReport, MaintenanceWindow,

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use agent_core::checkin::services::{DesiredFiles, ManagedService};
-use agent_core::checkin::task::HostState;
+use agent_core::checkin::services::DesiredFiles;
+use agent_core::internal::checkin::{HostState, ManagedService};
 use protocol::checkin::{RawSnapshot, Service};
 use serde_json::value::RawValue;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use agent_core::checkin::log_event::RunOutcome;
 use agent_core::checkin::probe::Probe;
-use agent_core::checkin::services::ManagedService;
-use agent_core::checkin::task::{File, HostState};
+use agent_core::checkin::task::File;
+use agent_core::internal::checkin::{HostState, ManagedService, ProbeFailure};
 use protocol::checkin::{Group, RawSnapshot, Service};
 use serde_json::{Value, json};
 
@@ -181,7 +181,7 @@ fn mail_7_database_outage_does_not_switch_forwarding() {
     let looks = ManagedService::of(Service::Postfix).looks;
     let request = looks(&RawSnapshot::new(raw).unwrap(), &facts(&[]));
     let request = request.unwrap().unwrap();
-    let lookup = (request.probes()).find(|it| matches!(it, Probe::SqlLookup { .. }));
+    let lookup = (request.probes.into_iter()).find(|it| matches!(it, Probe::SqlLookup { .. }));
     let lookup = lookup.unwrap();
     let mut state = HostState::default();
     for (error, forwards, problems) in [
@@ -195,7 +195,8 @@ fn mail_7_database_outage_does_not_switch_forwarding() {
             0,
         ),
     ] {
-        state.set_probe_result(&lookup, error.map_or(Ok(()), |it| Err(it.to_owned())));
+        let result = error.map_or(Ok(()), |it| Err(ProbeFailure::of_postmap(it)));
+        state.probes.insert(lookup.clone(), result);
         let desired = render(Service::Postfix, &site, &state).unwrap();
         let main = &desired.files[0];
         assert_eq!(

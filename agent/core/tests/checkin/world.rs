@@ -4,16 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use agent_core::checkin::Agent;
 use agent_core::checkin::dnsmasq;
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::{BootFacts, Observation};
 use agent_core::checkin::log_event::{LogEvent, RunOutcome};
 use agent_core::checkin::mail::MailSettings;
 use agent_core::checkin::mailboxes::MailboxScan;
-use agent_core::checkin::task::{
-    File, FileState, HostState, InspectRequest, Load, Task, TaskOutput,
-};
+use agent_core::checkin::task::{File, FileState, Load};
+use agent_core::internal::checkin::{Agent, HostState, InspectRequest, Task, TaskOutput};
 use agent_core::journal::Recorded;
 use agent_core::machine::{Action, Input, Machine as _, StoreFailure, TaskFailure, Unreachable};
 use agent_core::seed::Seed;

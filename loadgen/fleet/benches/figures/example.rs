@@ -10,7 +10,8 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use fleet_sim::simulation::{Nodes, Settings, Simulation};
 use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{SyncReport, SyncResponse};
-use scenario::{Scenario, shipped};
+use scenario::internal::Scenario;
+use scenario::shipped;
 
 /// Returns the scenario whose fleet and document are measured.
 pub(crate) fn steady() -> Result<Scenario> {

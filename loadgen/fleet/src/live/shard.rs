@@ -57,7 +57,9 @@ use crate::usage::{self, ThreadGroup};
 use crate::worker::{Service, serve_process, worker_commands};
 
 pub use crate::deprecated::in_shard::*;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::shard_setup::ShardSetup;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::worker::ShardOrder;
 
 /// The agents of a shard.

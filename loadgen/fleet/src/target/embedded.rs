@@ -43,6 +43,7 @@ use crate::usage::{self, ThreadGroup, check_thread_capacity, runtime_threads};
 use crate::worker::{Service, serve_process, worker_commands};
 
 pub use crate::deprecated::in_embedded::*;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::worker::PortalOrder;
 
 /// A running embedded portal, with its counters from before any reset.

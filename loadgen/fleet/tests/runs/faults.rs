@@ -22,8 +22,8 @@ use mock_portal::serve::{self, ConnectionFaults, Connections, ListenerConfig, Ph
 use mock_portal::wire::{Progress, Script};
 use protocol::dialect::Dialect;
 use record::Outcome;
-use scenario::Fault;
 use scenario::fault::kind::{Bit, Cut, Framing, Http, ResponsePart, Slow};
+use scenario::internal::Fault;
 use tokio::sync::watch;
 
 type FaultSlot = Arc<Mutex<Option<Fault>>>;

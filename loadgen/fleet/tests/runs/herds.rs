@@ -5,6 +5,11 @@
 //! all of them with a hundredth of the agents.
 
 #![expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "also covers the facades"
+)]
+#![expect(
     clippy::unwrap_used,
     reason = "an unwrap in a test reports the failing line"
 )]

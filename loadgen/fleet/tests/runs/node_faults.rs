@@ -10,11 +10,10 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 
-use fleet::virtual_time::{
-    Options, Processors, Progress, SimulationOutcome, Trace, Wire, simulate,
-};
-use scenario::Scenario;
+use fleet::internal::SimulationOutcome;
+use fleet::virtual_time::{Options, Processors, Progress, Trace, Wire, simulate_scenario};
 use scenario::fault::kind::{Disk, Fetch, TaskPhase};
+use scenario::internal::Scenario;
 
 const SAVE: &str = r#"
     [[timeline]]
@@ -83,7 +82,7 @@ fn run(rule: Option<&str>, steps: &str) -> (SimulationOutcome, String) {
         versions: BTreeMap::new(),
         commit: None,
     };
-    let outcome = simulate(&scenario, &options, &Progress::default()).unwrap();
+    let outcome = simulate_scenario(&scenario, &options, &Progress::default()).unwrap();
     trace.finish().unwrap();
     let written = buffer.0.lock().unwrap().clone();
     (outcome, String::from_utf8(written).unwrap())
@@ -208,7 +207,7 @@ fn run_timeline(steps: &[(&str, String)], expect: &str) -> (Scenario, record::Ru
         versions: BTreeMap::new(),
         commit: None,
     };
-    let outcome = simulate(&scenario, &options, &Progress::default()).unwrap();
+    let outcome = simulate_scenario(&scenario, &options, &Progress::default()).unwrap();
     (scenario, outcome.result)
 }
 

@@ -19,6 +19,7 @@ use self::config::DatabaseDialect;
 use super::{Manager, ManagerState};
 use crate::secret::{not_redacted, redacted};
 
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::mail::{DatabaseInput, MailInput, MailView};
 
 /// The original's message size limit, in MiB.

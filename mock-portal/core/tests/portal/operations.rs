@@ -4,8 +4,9 @@
 use portal_core::ControlError;
 use portal_core::control::{OperationInput, OperationStatus};
 use protocol::id::OperationId;
+use protocol::internal::Params;
 use protocol::pbx::call::ResponseBody;
-use protocol::pbx::operation::{EventState, OperationEvent, Params, ParamsError, Reason, Step};
+use protocol::pbx::operation::{EventState, OperationEvent, ParamsError, Reason, Step};
 use protocol::seal::Sealed;
 use serde_json::{Value, json};
 
