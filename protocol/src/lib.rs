@@ -22,9 +22,11 @@
 //! ```
 
 pub mod checkin;
+#[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 pub mod dialect;
 pub mod endpoint;
+mod facade;
 pub mod hash;
 pub mod id;
 #[doc(hidden)]

@@ -9,6 +9,7 @@
 
 pub mod backoff;
 pub mod checkin;
+#[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 mod effect;
 #[doc(hidden)]
@@ -22,6 +23,7 @@ pub mod port;
 mod reason;
 pub mod seed;
 mod severity;
+mod successor;
 pub mod time;
 mod work;
 

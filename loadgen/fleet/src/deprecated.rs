@@ -6,6 +6,7 @@
 pub(crate) mod machines;
 pub(crate) mod scenario;
 pub(crate) mod shard_setup;
+pub(crate) mod worker;
 
 use crate::collector::AgentRecorder;
 use crate::collector::MetricsCollector;
@@ -96,6 +97,7 @@ pub(crate) mod in_identities {
 }
 
 pub(crate) mod in_live {
+    pub use crate::conformance;
     #[deprecated(since = "0.2.0", note = "use `manifest_cache`")]
     pub mod shelf {
         pub use crate::manifest_cache::*;

@@ -328,12 +328,7 @@ impl AgentMonitor {
 
     /// Reports an input before the machine handles it.
     #[doc(hidden)]
-    pub fn input_internal(
-        &mut self,
-        now: Now,
-        input: &Input<Agent>,
-        checkers: &mut InvariantCheckers,
-    ) {
+    pub fn on_input(&mut self, now: Now, input: &Input<Agent>, checkers: &mut InvariantCheckers) {
         let AgentState { node, survival, .. } = &mut checkers.agents[self.agent];
         let mut recorder = CheckRecorder {
             location: node,
@@ -352,12 +347,12 @@ impl AgentMonitor {
         checkers: &mut InvariantCheckers,
     ) {
         self.tap
-            .input_internal(input, |event| checkers.observe(self.agent, now, event));
+            .on_input(input, |event| checkers.observe(self.agent, now, event));
     }
 
     /// Reports an action of the machine.
     #[doc(hidden)]
-    pub fn action_internal(
+    pub fn on_action(
         &mut self,
         now: Now,
         action: &Action<Agent>,
@@ -367,7 +362,7 @@ impl AgentMonitor {
         state.disk.observe_action(action);
         state.survival.observe_action(action);
         self.tap
-            .action_internal(action, |event| checkers.observe(self.agent, now, event));
+            .on_action(action, |event| checkers.observe(self.agent, now, event));
     }
 
     /// Reports the machine's next wake-up.

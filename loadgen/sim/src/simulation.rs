@@ -87,6 +87,7 @@ use crate::clock::VirtualClock;
 use crate::cluster::SimCluster;
 use crate::host::SimHost;
 
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::check_in::CheckInEvent;
 pub use crate::deprecated::in_simulation::*;
 
@@ -127,7 +128,7 @@ impl<W> Simulation<Vec<W>> {
 #[doc(hidden)]
 impl<W> Simulation<observer::Watches<W>> {
     /// The observer of one agent.
-    pub fn watch_internal(&self, agent: usize) -> &W {
+    pub fn watch_of(&self, agent: usize) -> &W {
         &self.observer.0[agent]
     }
 }

@@ -7,6 +7,8 @@
 //! plaintext secret therefore rejects only the operation, not the document in the same response. No
 //! kind runs arbitrary commands (OPS-5).
 
+pub(crate) mod kind;
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -26,6 +28,7 @@ use crate::time::Timestamp;
 use crate::verified::base64_text;
 
 pub use crate::deprecated::in_pbx_operation::*;
+#[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::operation::{OperationResult, Params};
 
 open_enum! {

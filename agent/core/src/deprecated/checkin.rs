@@ -229,10 +229,15 @@ impl From<HostState> for internal::HostState {
             .files
             .extract_if(.., |key, _| key.starts_with(PROBE_PREFIX));
         let probes = probes.filter_map(|(key, state)| {
-            let error = state
-                .content
-                .map(|it| String::from_utf8_lossy(&it).into_owned());
-            Some((probe_of(&key)?, error.map_or(Ok(()), Err)))
+            let probe = probe_of(&key)?;
+            let error = state.content.map(|it| {
+                let message = String::from_utf8_lossy(&it);
+                match probe {
+                    Probe::SqlLookup { .. } => internal::ProbeFailure::of_postmap(&message),
+                    _ => message.into_owned().into(),
+                }
+            });
+            Some((probe, error.map_or(Ok(()), Err)))
         });
         Self {
             probes: probes.collect(),
@@ -269,8 +274,28 @@ impl From<internal::HostState> for HostState {
             certificate_names: successor.certificate_names,
         };
         for (probe, result) in successor.probes {
-            released.set_probe_result(&probe, result);
+            released.set_probe_result(&probe, result.map_err(|it| it.message));
         }
         released
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookup_error_of_a_released_host_keeps_its_cause() {
+        let probe = Probe::SqlLookup {
+            driver: "pgsql".to_owned(),
+            table: String::new(),
+        };
+        let mut released = HostState::default();
+        let message = "permission denied for view mail_forwards_v";
+        released.set_probe_result(&probe, Err(message.to_owned()));
+        let successor = internal::HostState::from(released.clone());
+        let failure = successor.probes[&probe].as_ref().unwrap_err();
+        assert_eq!(failure.cause, internal::ProbeCause::ForwardsDenied);
+        assert_eq!(HostState::from(successor), released);
     }
 }

@@ -72,7 +72,7 @@ impl Harness {
         };
         let (mut names, mut id) = (Vec::new(), None);
         nodes
-            .join_internal(&mut simulation, |_, spec| {
+            .add_to(&mut simulation, |_, spec| {
                 let config = &spec.facts.config;
                 names.push(config.node_name.clone());
                 id = Some(config.cluster_id.clone());
@@ -169,7 +169,7 @@ impl Harness {
         let rule = json!({"name": "k3s", "fault": {"k3s": fault}, "lasts": "until_cleared"});
         let injection = Injection::from_json(&rule).unwrap();
         let faults = &self.simulation.settings().node_faults;
-        faults.inject_internal(injection, self.now()).unwrap();
+        faults.add_rule(injection, self.now()).unwrap();
         self.breaks_k3s = true;
     }
 
@@ -243,12 +243,12 @@ impl Watch<Agent> for InvariantWatch {
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
         self.monitor
-            .input_internal(now, input, &mut self.checkers.borrow_mut());
+            .on_input(now, input, &mut self.checkers.borrow_mut());
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
         self.monitor
-            .action_internal(now, action, &mut self.checkers.borrow_mut());
+            .on_action(now, action, &mut self.checkers.borrow_mut());
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {
