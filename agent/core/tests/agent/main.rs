@@ -23,6 +23,7 @@ mod restart;
 mod rotate;
 mod state_loss;
 mod sync;
+mod undo;
 mod update;
 mod upgrade;
 mod world;

@@ -19,7 +19,9 @@ use protocol::seal::{SealingPublicKey, SealingSecretKey};
 use protocol::time::Timestamp;
 use serde_json::{Value, json};
 
-use crate::world::{START_MS, World, api_down, failure, keys, offer, sealed, secrets};
+use crate::world::{
+    START_MS, VERIFICATION, World, api_down, failure, keys, offer, sealed, secrets,
+};
 
 /// Runs an operation that must succeed, and returns its reported result.
 fn run_to_result(world: &mut World, offer: &OperationOffer) -> Value {
@@ -211,9 +213,13 @@ fn r_60_restore_revokes_access_again() {
     assert_eq!(
         names[3..],
         [
-            "WaitApi",
+            "CheckK3s",
             "ListAccounts",
             "DeleteAccounts",
+            "CheckK3s",
+            "StartK3sAgain",
+            "CheckK3s",
+            "CommitDatastore",
             "ForgetStaleNodes"
         ]
     );
@@ -347,7 +353,11 @@ fn op_12_server_rejoins_cluster() {
     ));
     assert_eq!(
         world.tasks(),
-        ["StopK3s", "ClearDatastore", "StartK3s", "WaitApi"]
+        [
+            &["StopK3s", "ClearDatastore", "StartK3s"][..],
+            &VERIFICATION
+        ]
+        .concat()
     );
 }
 
@@ -355,11 +365,11 @@ fn op_12_server_rejoins_cluster() {
 #[test]
 fn ops_4_clear_datastore_is_probed_after_crash() {
     let rows = [
-        (Evidence::NotStarted, 4, None),
-        (Evidence::Completed(TaskOutput::Plain), 3, None),
+        (Evidence::NotStarted, 7, None),
+        (Evidence::Completed(TaskOutput::Plain), 6, None),
         (
             Evidence::Unclear("neither".into()),
-            1,
+            2,
             Some(Reason::Unclear),
         ),
     ];

@@ -15,7 +15,7 @@ use protocol::pbx::operation::{
 };
 use protocol::pbx::sync::OperationState;
 
-use crate::world::{World, api_down, document, failure, healthy, offer, secrets};
+use crate::world::{VERIFICATION, World, api_down, document, failure, healthy, offer, secrets};
 
 pub(crate) fn save(id: &str) -> OperationOffer {
     offer(
@@ -181,12 +181,11 @@ fn op_2_restores_cluster() {
     assert_eq!(
         world.tasks(),
         [
-            "StopK3s",
-            "ResetRestore",
-            "StartK3s",
-            "WaitApi",
-            "ForgetStaleNodes"
+            &["StopK3s", "ResetRestore", "StartK3s"][..],
+            &VERIFICATION,
+            &["ForgetStaleNodes"]
         ]
+        .concat()
     );
     let last = events.last().unwrap();
     let result = OperationResult::read(
@@ -486,14 +485,14 @@ fn crashed_in_reset(evidence: Evidence<TaskOutput>) -> World {
 // rule OPS-4: a destructive step is probed, and repeated only if it had not started.
 #[test]
 fn ops_4_destructive_step_is_probed_after_crash() {
-    let rest = ["StartK3s", "WaitApi", "ForgetStaleNodes"];
+    let rest = [&["StartK3s"][..], &VERIFICATION, &["ForgetStaleNodes"]].concat();
 
     let mut world = crashed_in_reset(Evidence::NotStarted);
     assert_eq!(
         world.run_operation().last().unwrap().state,
         EventState::Succeeded
     );
-    assert_eq!(world.tasks(), ["ResetRestore", rest[0], rest[1], rest[2]]);
+    assert_eq!(world.tasks(), [&["ResetRestore"][..], &rest].concat());
     assert!(world.node.probed[0].record().work.is_destructive());
 
     let mut world = crashed_in_reset(Evidence::Completed(TaskOutput::Plain));
@@ -521,7 +520,11 @@ fn ops_4_destructive_step_is_probed_after_crash() {
             .unwrap()
             .contains("half a datastore")
     );
-    assert_eq!(world.tasks(), [""; 0], "it is not repeated automatically");
+    assert_eq!(
+        world.tasks(),
+        ["UndoDatastore"],
+        "it is not repeated automatically"
+    );
     world.crash();
     world.offer(&restore("op_1", SnapshotSource::Local));
     world.call();

@@ -9,7 +9,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{Agent, Task, TaskOutput};
+use agent_core::internal::pbx::{Agent, ClusterStatus, K3sStatus, Task, TaskOutput};
 use agent_core::journal::{Ledger, Recorded};
 use agent_core::limits::Limits;
 use agent_core::log_event::LogEvent;
@@ -668,11 +668,11 @@ impl World {
 
     /// The names of the tasks that were performed since the last call.
     pub(crate) fn tasks(&mut self) -> Vec<&'static str> {
-        self.node
-            .performed
-            .drain(..)
-            .map(|task| task_name(&task))
-            .collect()
+        let performed = self.node.performed.drain(..);
+        let mut names: Vec<_> = performed.map(|task| task_name(&task)).collect();
+        // A series of these polls counts as one.
+        names.dedup_by(|a, b| a == b && *a == "CheckK3s");
+        names
     }
 
     /// Completes the blocked task with `result`.
@@ -878,6 +878,16 @@ impl Node {
                 etcd_healthy: true,
                 deployments: Vec::new(),
             })),
+            Task::CheckK3s => TaskOutput::K3sChecked(Box::new(K3sStatus {
+                invocation: Some("1".to_owned()),
+                is_running: true,
+                exit_reason: None,
+                cluster: Ok(ClusterStatus {
+                    controllers_responded: self.is_healthy,
+                    kubelet: None,
+                }),
+                failure: None,
+            })),
             Task::Commit { .. } => TaskOutput::Booted(self.booted.clone()),
             Task::Cordon(_) => TaskOutput::Cordoned {
                 pods: ["a/shop", "a/queue", "a/database"]
@@ -910,6 +920,10 @@ impl Node {
         })
     }
 }
+
+/// The tasks of a successful `wait_api` in a restore or a rejoin.
+pub(crate) const VERIFICATION: [&str; 4] =
+    ["CheckK3s", "StartK3sAgain", "CheckK3s", "CommitDatastore"];
 
 pub(crate) fn task_name(task: &Task) -> &'static str {
     match task {
@@ -959,6 +973,10 @@ pub(crate) fn task_name(task: &Task) -> &'static str {
         Task::Uncordon(_) => "Uncordon",
         Task::ConfirmGone { .. } => "ConfirmGone",
         Task::DeleteNode { .. } => "DeleteNode",
+        Task::CheckK3s => "CheckK3s",
+        Task::StartK3sAgain => "StartK3sAgain",
+        Task::CommitDatastore => "CommitDatastore",
+        Task::UndoDatastore { .. } => "UndoDatastore",
     }
 }
 
