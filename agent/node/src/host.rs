@@ -375,6 +375,12 @@ impl<'a> Node<'a> {
                 let addons = cluster.inspect_addons(query).await?;
                 return Ok(TaskOutput::AddonsSeen(Box::new(addons)));
             }
+            Task::CheckCharts { charts, query } => {
+                let (addons, supervision) = cluster.check_charts(charts, query).await?;
+                let failure = supervision.err().map(|it| it.summary());
+                self.set_problem("cannot retry Helm jobs", failure);
+                return Ok(TaskOutput::AddonsSeen(Box::new(addons)));
+            }
             Task::ApplyAddon { objects, .. } => {
                 let open = |sealed: &Sealed| self.records().open_sealed(sealed);
                 return Ok(TaskOutput::AddonApplied(

@@ -1,5 +1,7 @@
 """Add-on states and hand changes."""
 
+import json
+
 import pytest
 
 from controllers import LONG_AGO
@@ -160,6 +162,37 @@ def test_retries_of_a_broken_chart_are_paced_and_bounded(server):
     want(server, web="3")
     reaches(server, "web", "applied")
     until(lambda: "pbx.io/helm-attempts" not in kube.get(WEB)["metadata"]["annotations"])
+
+
+def test_cycle_reads_only_the_addon_that_waits_for_helm(server):
+    def calls_per_cycle():
+        """Without the probes and the Lease, which an idle cycle has too."""
+        events = [json.loads(line) for line in (server.root / "audit.log").read_text().split("\n")[:-1]]
+        calls = [f"{it['verb']} {it['requestURI'].split('?')[0]}" for it in events]
+        calls = [it for it in calls if not it.endswith(("/version", "/nodes", "/pbx-agent-leader"))]
+        return [cycle.splitlines() for cycle in "\n".join(calls).split("get /readyz\n")[-8:-1]]
+
+    if not server.kube.get("/apis/apps/v1/namespaces/kube-system/deployments/shop"):
+        server.create_available_deployment("shop")
+    want(server, web="3", shop="1")
+    reaches(server, "shop", "applied")
+    want(server, web="3", shop="hanging")
+    reaches(server, "shop", "failed", "Helm did not finish")
+    server.wait_for_syncs(10)
+    cycles = calls_per_cycle()
+    expected = [
+        "list /api/v1/secrets",
+        f"get {CHARTS}/shop",
+        f"get {JOBS}/helm-install-shop",
+        "list /api/v1/namespaces/kube-system/pods",
+        "get /apis/apps/v1/namespaces/kube-system/deployments/shop",
+    ]
+    # The periodic reapply can span two cycles, and the one after it also looks at the Jobs of all charts.
+    assert cycles.count(expected) >= 4, cycles
+    want(server, web="3", shop="2")
+    reaches(server, "shop", "applied")
+    want(server, web="3", shop=None)
+    reaches(server, "shop", "removed")
 
 
 def test_stuck_upgrade_and_exhausted_uninstall_are_failures(server):

@@ -420,6 +420,7 @@ impl SimHost {
             },
             Task::WriteSecrets(_) | Task::EmptyPlatform(_) => 2 * costs.api_call_ms,
             Task::LookAtAddons(_) => 5 * costs.api_call_ms,
+            Task::CheckCharts { .. } => 3 * costs.api_call_ms,
             Task::LetGoOfManifests(addons) => {
                 let mut unskipped = addons
                     .iter()
@@ -683,7 +684,9 @@ impl SimHost {
             Task::WriteSecrets(Secrets::Document(secrets)) => self.write_secrets(secrets, effects),
             Task::WriteDropIns(drop_ins) => self.write_drop_ins(drop_ins, effects),
             Task::LetGoOfManifests(addons) => self.skip_manifests(addons, effects),
-            Task::LookAtAddons(request) => self.read_addons(request, now),
+            Task::LookAtAddons(query) | Task::CheckCharts { query, .. } => {
+                self.read_addons(query, now)
+            }
             Task::ApplyAddon { objects, .. } => self.apply_addon(objects, now, effects),
             Task::EmptyPlatform(platform) => self.empty_platform(platform, now, effects),
             Task::DeleteAddon { objects, .. } => self.delete_addon(objects, now, effects),

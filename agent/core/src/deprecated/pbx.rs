@@ -245,6 +245,7 @@ released_enum! {
         Task::Drain(node, options) => Self::Drain { node, options, grace_period_seconds: None },
     }
     from {
+        internal::Task::CheckCharts { query, .. } => Self::LookAtAddons(query),
         internal::Task::PreviewDrain(node, options) => Self::Drain(node, DrainOptions { uncordon: true, ..options }),
         // A host of the released agent finds the grace period in the stored operation.
         internal::Task::Drain { node, options, .. } => Self::Drain(node, options),

@@ -9,6 +9,7 @@
 //! | `table` | The decision table, which maps facts to a state, a message and one action |
 //! | `order` | Dependency order and cycle detection |
 //! | `plan` | One round: observe the cluster, then evaluate the table for each add-on in order |
+//! | `wait` | The check that replaces a round while add-ons wait for Helm |
 
 mod chart;
 pub mod object;
@@ -17,6 +18,7 @@ mod order;
 mod plan;
 pub mod render;
 mod table;
+mod wait;
 
 pub(super) use plan::AddonReconciler;
 

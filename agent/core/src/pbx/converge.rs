@@ -45,6 +45,8 @@ pub(super) struct Converger {
     /// Whether the cluster was scanned for add-ons since this agent became the leader. The local
     /// records lack add-ons that another agent applied, or whose records were lost (ADD-5).
     has_scanned_cluster: bool,
+    /// Whether `progress` only checks add-ons that wait for Helm, which does not count as a reapply.
+    is_checking_addons: bool,
     /// Whether the report contains the current status of the applied document.
     status_reported: bool,
     pending_restart: Option<Box<PendingRestart>>,
@@ -147,6 +149,7 @@ impl Converger {
             desired: None,
             addons: None,
             has_scanned_cluster: false,
+            is_checking_addons: false,
             status_reported: false,
             pending_restart: None,
             reapply_at: shared.now.monotonic,
@@ -159,6 +162,7 @@ impl Converger {
     /// Starts over, because a new document was accepted.
     pub(super) fn begin(&mut self) {
         self.manifest_error = None;
+        self.is_checking_addons = false;
         self.retry_at = None;
         self.progress = Some(ApplyProgress { last_step: None });
         self.desired = None;
@@ -170,8 +174,8 @@ impl Converger {
 
     /// Starts a cycle after the node was observed. An agent that cannot change the cluster, for
     /// example during a k3s restart or a restore, discards its add-on state and reapplies
-    /// everything as soon as it can. While an add-on is pending, the cluster's configuration is
-    /// applied in every cycle (ADD-12).
+    /// everything as soon as it can. An add-on that waits for Helm is checked in every cycle. While
+    /// one waits for anything else, the cluster's configuration is applied in every cycle (ADD-12).
     pub(super) fn begin_cycle(&mut self, shared: &Shared) {
         if let Some(pending_restart) = &mut self.pending_restart {
             pending_restart.is_deferred = false;
@@ -185,6 +189,15 @@ impl Converger {
             (self.addons.as_deref()).is_some_and(AddonReconciler::wants_every_cycle);
         if !may_change || addons_pending {
             self.reapply_at = shared.now.monotonic;
+        }
+        if self.progress.is_none()
+            && self.reapply_at > shared.now.monotonic
+            && (self.addons.as_deref_mut()).is_some_and(AddonReconciler::begin_check)
+        {
+            self.is_checking_addons = true;
+            self.progress = Some(ApplyProgress {
+                last_step: Some(DocumentStep::WriteSecrets),
+            });
         }
     }
 
@@ -573,7 +586,11 @@ impl Converger {
                 | DocumentStep::WriteSecrets,
             ) => 0,
         };
-        self.reapply_at = shared.now.monotonic.plus_ms(wait_ms);
+        let due = shared.now.monotonic.plus_ms(wait_ms);
+        self.reapply_at = match std::mem::take(&mut self.is_checking_addons) {
+            true => self.reapply_at.min(due),
+            false => due,
+        };
         if !shared.journal.in_force {
             let durable = shared.journal.change();
             durable.in_force = true;

@@ -9,7 +9,7 @@ use protocol::pbx::operation::{DiagCollectResult, DrainOptions, ServerRejoinPara
 use protocol::seal::{Kubeconfig, Sealed, SealingPublicKey};
 use protocol::sign::Signature;
 
-use super::addon::object::Object;
+use super::addon::object::{Object, ObjectId};
 use super::addon::observed::{AddonQuery, AppliedObject, ObservedAddons};
 use super::boot::{Booted, Health, Image, NodeFacts};
 use super::task::{
@@ -214,6 +214,12 @@ pub enum Task {
     /// A dry run of [`Task::Drain`]. Returns [`TaskOutput::Cordoned`] with the pods that it would evict, or
     /// [`TaskOutput::Evicted`] with the pods that would remain.
     PreviewDrain(NodeName, DrainOptions),
+    /// A [`Task::LookAtAddons`] whose output may omit everything except these HelmCharts and the query's Deployments. Also
+    /// paces and retries the charts' failing Helm jobs (ADD-12).
+    CheckCharts {
+        charts: Vec<ObjectId>,
+        query: AddonQuery,
+    },
 }
 
 impl Task {
@@ -258,6 +264,7 @@ impl Task {
             | Self::CheckHealth
             | Self::Commit { .. }
             | Self::LookAtAddons(_)
+            | Self::CheckCharts { .. }
             | Self::LetGoOfManifests(_)
             | Self::ApplyAddon { .. }
             | Self::EmptyPlatform(_)
@@ -300,6 +307,7 @@ impl Task {
             | Self::CheckHealth
             | Self::Commit { .. }
             | Self::LookAtAddons(_)
+            | Self::CheckCharts { .. }
             | Self::LetGoOfManifests(_)
             | Self::ApplyAddon { .. }
             | Self::EmptyPlatform(_)

@@ -121,6 +121,12 @@ impl World {
         let tasks = self.node.performed.drain(..).filter_map(|task| {
             Some(match &*task {
                 Task::LookAtAddons(_) => "look".to_owned(),
+                Task::CheckCharts { charts, query } => {
+                    let charts = charts.iter().map(|it| format!(" {}", it.name()));
+                    let deployments = query.deployments.iter();
+                    let deployments = deployments.map(|it| format!(" deployment/{}", it.name));
+                    format!("check{}", charts.chain(deployments).collect::<String>())
+                }
                 Task::ApplyAddon { addon, objects } => format!("apply {addon} {}", ids(objects)),
                 Task::EmptyPlatform(object) => format!("empty {}", object.id),
                 Task::DeleteAddon { addon, objects } => {
@@ -447,10 +453,10 @@ fn add_6_failed_apply_is_retried_without_blocking_others() {
     assert_eq!(world.states(), ["a applied", "b applied"]);
 }
 
-// rule ADD-12: the agent reconciles in every cycle until the check passes, and evaluates it only
+// rule ADD-12: the agent checks the add-on in every cycle until it is healthy, and evaluates that only
 // after the change was observed.
 #[test]
-fn add_12_reconciles_every_cycle_until_health_check_passes() {
+fn add_12_checks_every_cycle_until_health_check_passes() {
     let mut world = World::enrolled();
     world.node.addons.charts_are_slow = true;
     let release = signed_release(vec![
@@ -472,7 +478,7 @@ fn add_12_reconciles_every_cycle_until_health_check_passes() {
     world.states();
     assert_eq!(
         world.addon_tasks(),
-        ["secrets", "look", "apply a a"],
+        ["check a deployment/a", "look", "apply a a"],
         "a manual change is overwritten immediately"
     );
 
@@ -495,7 +501,10 @@ fn add_12_reconciles_every_cycle_until_health_check_passes() {
     world.addon_tasks();
     world.node.addons.observed.unavailable.clear();
     world.states();
-    assert_eq!(world.addon_tasks(), ["secrets", "look", "apply b b"]);
+    assert_eq!(
+        world.addon_tasks(),
+        ["check a deployment/a", "look", "apply b b"]
+    );
     world.node.addons.find("HelmChart/b").unwrap().status = Status::Chart {
         is_deployed: true,
         failed: None,
@@ -505,6 +514,29 @@ fn add_12_reconciles_every_cycle_until_health_check_passes() {
     world.addon_tasks();
     world.states();
     assert_eq!(world.addon_tasks(), [""; 0], "no work remains");
+}
+
+// rules ADD-12, SYNC-3: the checks do not postpone the periodic reapply.
+#[test]
+fn add_12_checks_only_the_add_on_that_waits_for_helm() {
+    let mut world = World::enrolled();
+    let release = signed_release(vec![
+        addon("slow", &[], &[]),
+        with_health(addon("done", &[], &[])),
+    ]);
+    world.set_addons(1, &release, "done");
+    world.finish_install();
+    world.node.addons.charts_are_slow = true;
+    world.set_addons(2, &release, "done slow");
+    world.finish_install();
+    world.states();
+    assert_eq!(world.addon_tasks(), ["check slow"]);
+
+    world.run_ten_minutes();
+    let mut tasks = world.addon_tasks();
+    tasks.dedup();
+    assert_eq!(tasks[..3], ["check slow", "secrets", "look"]);
+    assert!(tasks[3..].iter().all(|it| it == "check slow"), "{tasks:?}");
 }
 
 // rules ADD-9, ADD-10: conflicting add-ons are never installed at the same time.

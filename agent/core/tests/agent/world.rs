@@ -890,7 +890,9 @@ impl Node {
             Task::ConfirmGone { .. } => TaskOutput::Gone {
                 uid: self.gone_uid.clone(),
             },
-            Task::LookAtAddons(_) => TaskOutput::AddonsSeen(Box::new(self.addons.observed.clone())),
+            Task::LookAtAddons(_) | Task::CheckCharts { .. } => {
+                TaskOutput::AddonsSeen(Box::new(self.addons.observed.clone()))
+            }
             Task::ApplyAddon { objects, .. } => {
                 TaskOutput::AddonApplied(objects.iter().map(|it| self.addons.apply(it)).collect())
             }
@@ -924,6 +926,7 @@ pub(crate) fn task_name(task: &Task) -> &'static str {
         Task::WriteSecrets(_) => "WriteSecrets",
         Task::WriteDropIns(_) => "WriteDropIns",
         Task::LookAtAddons(_) => "LookAtAddons",
+        Task::CheckCharts { .. } => "CheckCharts",
         Task::LetGoOfManifests(_) => "LetGoOfManifests",
         Task::ApplyAddon { .. } => "ApplyAddon",
         Task::EmptyPlatform(_) => "EmptyPlatform",

@@ -64,6 +64,8 @@ pub(super) struct Cluster {
     may_hold_restart_lease: AtomicBool,
     /// When this agent last applied a HelmChart, in Unix seconds.
     chart_applied_at: AtomicI64,
+    /// Whether the charts that wait for Helm were checked since the last observation.
+    has_checked_charts: AtomicBool,
 }
 
 /// A failed request.
@@ -114,6 +116,7 @@ impl Cluster {
             has_peers: false.into(),
             may_hold_restart_lease: true.into(),
             chart_applied_at: 0.into(),
+            has_checked_charts: false.into(),
         }
     }
 

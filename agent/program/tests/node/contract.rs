@@ -70,6 +70,7 @@ macro_rules! tasks {
 
 tasks! {
     MakeKeys ReadServerId StoreBootstrap DropToken WriteK3sConfig StartK3s StopK3s RestartK3s WaitApi WriteSecrets
+    CheckCharts
     WriteDropIns LookAtAddons LetGoOfManifests ApplyAddon EmptyPlatform DeleteAddon SaveSnapshot ConfirmSnapshot
     ResetRestore ForgetStaleNodes PromoteKeys FetchProgram CheckProgram KeepProgram ArmRollback SwapPrograms CommitProgram
     EnsureAccount RequestToken SealKubeconfig ListAccounts DeleteAccounts ListBucket CollectDiagnostics ClearDatastore
@@ -503,6 +504,11 @@ fn configure<H: Host>(scenario: &mut Scenario<'_, H>, secrets: &BootstrapSecrets
         panic!("expected applied objects");
     };
     scenario.expect_ok(Task::LookAtAddons(AddonQuery::default()));
+    let checked = scenario.expect_ok(Task::CheckCharts {
+        charts: vec![id.clone()],
+        query: AddonQuery::default(),
+    });
+    assert!(matches!(checked, TaskOutput::AddonsSeen(seen) if seen.objects[0].id == id));
     let objects = vec![DeletionTarget {
         id,
         uid: applied[0].uid.clone(),

@@ -37,6 +37,7 @@ use super::render::{Inputs, RenderError, render};
 use super::table::{
     AddonAction, ClusterState, Comparison, Decision, Facts, Platform, RelatedAddon, decide,
 };
+use super::wait::HelmWait;
 use crate::log_event::LogEvent;
 use crate::machine::TaskFailure;
 use crate::pbx::durable::AcceptedDocument;
@@ -60,6 +61,10 @@ pub(in crate::pbx) struct AddonReconciler {
     states: Arc<[AddonReport]>,
     /// Whether a round is needed in every cycle (ADD-12).
     recheck: bool,
+    /// Set if those rounds are needed only once a chart or Deployment has changed.
+    wait: Option<Box<HelmWait>>,
+    /// Whether the next task is the check of `wait`.
+    is_checking: bool,
     /// The hash of the last observation, if it required no action.
     settled_hash: Option<u64>,
     /// Whether a round has finished since this agent became the leader.
@@ -76,23 +81,34 @@ impl AddonReconciler {
 
     /// Whether the cluster's configuration must be reapplied in this cycle (ADD-12).
     pub(in crate::pbx) fn wants_every_cycle(&self) -> bool {
-        self.recheck
+        self.recheck && self.wait.is_none()
+    }
+
+    /// Makes the next task check only the add-ons that wait for Helm, and returns whether there are any (ADD-12).
+    pub(in crate::pbx) fn begin_check(&mut self) -> bool {
+        self.is_checking = self.wait.is_some();
+        self.is_checking
     }
 
     /// Discards the round in progress, because a new document was accepted.
     pub(in crate::pbx) fn reset(&mut self) {
-        self.settled_hash = None;
+        self.invalidate();
         self.round = None;
     }
 
     /// Forces a full round, because the cluster's data may have changed, for example in a restore.
     pub(in crate::pbx) fn invalidate(&mut self) {
         self.settled_hash = None;
+        self.wait = None;
+        self.is_checking = false;
     }
 
     /// Returns the round's next task, starting a round if necessary. The task may be issued only
     /// once all state is on disk.
     pub(in crate::pbx) fn task(&mut self, shared: &Shared) -> Task {
+        if let Some(wait) = self.wait.as_deref().filter(|_| self.is_checking) {
+            return wait.task();
+        }
         let round = self.round.get_or_insert_default();
         match &round.stage {
             Stage::Observe => Task::LookAtAddons(observation_query(&shared.journal.addons)),
@@ -119,6 +135,13 @@ impl AddonReconciler {
         desired: &DesiredState,
         result: Result<TaskOutput, TaskFailure>,
     ) -> Result<bool, TaskFailure> {
+        if std::mem::take(&mut self.is_checking) {
+            // After any change, a round follows.
+            return Ok(match (&self.wait, result?) {
+                (Some(wait), TaskOutput::AddonsSeen(observed)) => wait.is_unchanged(&observed),
+                _ => false,
+            });
+        }
         let Some(mut round) = self.round.take() else {
             return Ok(true);
         };
@@ -139,7 +162,8 @@ impl AddonReconciler {
             return Ok(false);
         }
         self.settled_hash = round.settled_hash();
-        self.recheck = round.recheck;
+        self.recheck = !round.waiting.is_empty();
+        self.wait = round.helm_wait(shared, desired).map(Box::new);
         self.has_observed = true;
         let states = round.states;
         for state in states.iter().filter(|state| !self.states.contains(state)) {
@@ -193,7 +217,8 @@ struct Round {
     /// The add-ons that were applied in this round. Their observed state is stale.
     applied: BTreeSet<AddonName>,
     states: Vec<AddonReport>,
-    recheck: bool,
+    /// The add-ons that must be checked again in the next cycle.
+    waiting: Vec<AddonName>,
     has_acted: bool,
 }
 
@@ -239,6 +264,30 @@ impl Round {
             .first_observation_hash
             .is_none_or(|previous| previous == hash);
         (!self.has_acted && is_single_state).then_some(hash)
+    }
+
+    /// The charts and Deployments of the waiting add-ons, if no other change can end their wait.
+    fn helm_wait(&self, shared: &Shared, desired: &DesiredState) -> Option<HelmWait> {
+        self.settled_hash().filter(|_| !self.waiting.is_empty())?;
+        let (mut charts, mut query) = (Vec::new(), AddonQuery::default());
+        for name in &self.waiting {
+            let is_enabled = is_enabled(desired, name);
+            let waits_for_flux = !is_enabled && name.as_str() == PLATFORM_ADDON;
+            if waits_for_flux || self.release_without_chart(shared, name).is_some() {
+                return None;
+            }
+            for (observed, _) in self.objects_of(shared, name) {
+                match observed.id.kind() {
+                    ObjectKind::HelmChart => charts.push(observed.id.clone()),
+                    _ if observed.is_deleting => return None,
+                    _ => {}
+                }
+            }
+            let records = shared.journal.addons.iter();
+            let records = records.filter(|record| is_enabled && record.name == *name);
+            (query.deployments).extend(records.flat_map(|record| record.deployments.clone()));
+        }
+        Some(HelmWait::new(charts, query, &self.observed))
     }
 
     fn handle_result(
@@ -477,7 +526,9 @@ impl Round {
     /// is reported until it is removed.
     fn record_decision(&mut self, desired: &DesiredState, name: AddonName, decision: Decision) {
         self.next += 1;
-        self.recheck |= decision.recheck;
+        if decision.recheck {
+            self.waiting.push(name.clone());
+        }
         if decision.state != AddonState::Removed || spec(desired, &name).is_some() {
             self.states.push(AddonReport {
                 name,
@@ -651,6 +702,15 @@ impl Round {
             .filter(|release| self.observed.releases.contains(release))
     }
 
+    /// helm-controller removes a HelmChart when the uninstall Job completes, which it does even if Helm fails.
+    fn release_without_chart(&self, shared: &Shared, name: &AddonName) -> Option<Release> {
+        let has_chart = |release: &Release| {
+            let mut ids = self.observed.objects.iter().map(|it| &it.id);
+            ids.any(|id| id.kind() == ObjectKind::HelmChart && id.name() == release.name)
+        };
+        self.orphans_of(shared, name).find(|it| !has_chart(it))
+    }
+
     fn is_present(&self, shared: &Shared, name: &AddonName) -> bool {
         self.objects_of(shared, name).next().is_some()
             || self.orphans_of(shared, name).next().is_some()
@@ -670,13 +730,7 @@ impl Round {
                 is_cleared: true,
             });
         }
-        // helm-controller removes a HelmChart when the uninstall Job completes, which it does even
-        // if Helm fails.
-        let has_chart = |release: &Release| {
-            let mut ids = self.observed.objects.iter().map(|it| &it.id);
-            ids.any(|id| id.kind() == ObjectKind::HelmChart && id.name() == release.name)
-        };
-        let orphan = self.orphans_of(shared, name).find(|it| !has_chart(it));
+        let orphan = self.release_without_chart(shared, name);
         cluster_state.failed_uninstall = orphan.map(|Release { name, namespace }| {
             let cause = format!(
                 "it remains after its HelmChart was deleted, for example because a pre-delete hook failed; \

@@ -15,6 +15,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, ResourceExt as _};
+use protocol::pbx::release::DeploymentRef;
 use protocol::seal::{Sealed, Secret};
 use serde_json::{Value, json};
 
@@ -37,44 +38,65 @@ impl Cluster {
         let revisions = self.revisions().await?;
         let mut observed: Vec<ObservedObject> = objects
             .iter()
-            .map(|(id, object)| ObservedObject {
-                addon: object
-                    .labels()
-                    .get(ADDON_LABEL)
-                    .cloned()
-                    .unwrap_or_default(),
-                is_applied: applied_at(object).is_some(),
-                uid: uid(object),
-                fingerprint: fingerprint(object),
-                is_deleting: object.metadata.deletion_timestamp.is_some(),
-                status: match id.kind() {
+            .map(|(id, object)| {
+                let status = match id.kind() {
                     ObjectKind::HelmChartConfig | ObjectKind::Secret => Status::None,
                     ObjectKind::HelmChart => chart_status(object, &jobs, &revisions, now()),
                     ObjectKind::Platform => platform_status(object, &objects),
-                },
-                id: id.clone(),
+                };
+                observed_object(id, object, status)
             })
             .collect();
         observed.sort_by(|a, b| a.id.cmp(&b.id));
+        Ok(ObservedAddons {
+            objects: observed,
+            unavailable: self.unavailable(&query.deployments).await?,
+            releases: self.orphaned(&query.releases, &revisions).await?,
+            applications: self.applications().await?,
+            offers_retry: self.offers_retry().await?,
+        })
+    }
+
+    /// Reads only these charts and the query's Deployments, and supervises the charts' Jobs with the same reads (ADD-12).
+    /// The second result is that of the supervision.
+    pub(in crate::host) async fn check_charts(
+        &self,
+        charts: &[ObjectId],
+        query: &AddonQuery,
+    ) -> Result<(ObservedAddons, Result<()>)> {
+        let api = self.api_of(ObjectKind::HelmChart).await?;
+        let revisions = match charts.is_empty() {
+            true => Vec::new(),
+            false => self.revisions().await?,
+        };
+        let (mut observed, mut supervision) = (ObservedAddons::default(), Ok(()));
+        for id in charts {
+            let Some(chart) = self.find(&api, id.name()).await? else {
+                continue;
+            };
+            let job = self.job_of(&chart).await?;
+            let status = chart_status(&chart, job.as_slice(), &revisions, now());
+            observed.objects.push(observed_object(id, &chart, status));
+            if applied_at(&chart).is_some() {
+                let supervised = self.supervise(&chart, job.as_ref(), &revisions).await;
+                supervision = supervision.and(supervised);
+            }
+        }
+        self.has_checked_charts.store(true, Relaxed);
+        observed.unavailable = self.unavailable(&query.deployments).await?;
+        Ok((observed, supervision))
+    }
+
+    async fn unavailable(&self, deployments: &[DeploymentRef]) -> Result<Vec<DeploymentRef>> {
         let mut unavailable = Vec::new();
-        for deployment in &query.deployments {
-            let current = self
-                .find(
-                    &self.namespaced(&deployment.namespace).await?,
-                    &deployment.name,
-                )
-                .await?;
+        for deployment in deployments {
+            let api = self.namespaced(&deployment.namespace).await?;
+            let current = self.find(&api, &deployment.name).await?;
             if !current.as_ref().is_some_and(is_rolled_out) {
                 unavailable.push(deployment.clone());
             }
         }
-        Ok(ObservedAddons {
-            objects: observed,
-            releases: self.orphaned(&query.releases, &revisions).await?,
-            unavailable,
-            applications: self.applications().await?,
-            offers_retry: self.offers_retry().await?,
-        })
+        Ok(unavailable)
     }
 
     /// Uses no label selector, so that an object is still found after its labels were removed by hand.
@@ -205,6 +227,19 @@ impl Cluster {
             .await?;
         crash_point!("addon.deleted");
         Ok(())
+    }
+}
+
+fn observed_object(id: &ObjectId, object: &DynamicObject, status: Status) -> ObservedObject {
+    let addon = object.labels().get(ADDON_LABEL);
+    ObservedObject {
+        id: id.clone(),
+        addon: addon.cloned().unwrap_or_default(),
+        is_applied: applied_at(object).is_some(),
+        uid: uid(object),
+        fingerprint: fingerprint(object),
+        is_deleting: object.metadata.deletion_timestamp.is_some(),
+        status,
     }
 }
 

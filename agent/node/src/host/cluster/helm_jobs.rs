@@ -132,12 +132,11 @@ fn config_of(job: &Job) -> String {
 impl Cluster {
     /// Supervises the Jobs in each cycle for a while after a chart was applied, even while the
     /// document's tasks are failing or waiting, because a Job loses its log when it fails. The next
-    /// maintenance run reports any errors.
+    /// maintenance run reports any errors. This is not needed in a cycle that checked the waiting charts.
     pub(in crate::host) async fn watch_new_helm_jobs(&self) {
-        if now()
-            .as_second()
-            .abs_diff(self.chart_applied_at.load(Relaxed))
-            < WATCH_SECONDS
+        let applied_at = self.chart_applied_at.load(Relaxed);
+        if !self.has_checked_charts.swap(false, Relaxed)
+            && now().as_second().abs_diff(applied_at) < WATCH_SECONDS
         {
             let _ = tokio::time::timeout(WATCH_TIMEOUT, self.supervise_helm_jobs()).await;
         }
@@ -150,41 +149,54 @@ impl Cluster {
         if charts.is_empty() {
             return Ok(());
         }
-        let (jobs, revisions) = (self.namespaced(KUBE_SYSTEM).await?, self.revisions().await?);
+        let revisions = self.revisions().await?;
         for chart in &charts {
-            let job = match job_name(chart) {
-                Some(name) => self.find(&jobs, name).await?,
-                None => None,
-            };
-            let (attempts, action) = match &job {
-                Some(job) => self.review(chart, job, &revisions).await,
-                None => (Attempts::of(chart), Action::Wait),
-            };
-            let text = (attempts != Attempts::default()).then(|| json!(attempts).to_string());
-            // Comparing the text also removes the fields of other versions.
-            if chart.annotations().get(ATTEMPTS) != text.as_ref() {
-                // The version keeps two supervisors from acting on the same attempt.
-                let metadata = json!({"annotations": {ATTEMPTS: text}, "resourceVersion": chart.resource_version()});
-                if !self
-                    .merge(&api, chart, json!({"metadata": metadata}))
-                    .await?
-                {
-                    continue;
-                }
-            }
-            let Some(job) = job else {
-                continue;
-            };
-            match action {
-                Action::Wait => {}
-                Action::Suspend => {
-                    let patch = json!({"metadata": {"annotations": {PAUSED_AT: now().to_string()}}, "spec": {"suspend": true}});
-                    self.merge(&jobs, &job, patch).await?;
-                }
-                Action::Delete => self.delete(&jobs, &job.name_any(), &uid(&job)).await?,
-            }
+            let job = self.job_of(chart).await?;
+            self.supervise(chart, job.as_ref(), &revisions).await?;
         }
         Ok(())
+    }
+
+    pub(super) async fn job_of(&self, chart: &DynamicObject) -> Result<Option<Job>> {
+        match job_name(chart) {
+            Some(name) => self.find(&self.namespaced(KUBE_SYSTEM).await?, name).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Records a chart's attempts, and suspends or deletes its Job if that is due.
+    pub(super) async fn supervise(
+        &self,
+        chart: &DynamicObject,
+        job: Option<&Job>,
+        revisions: &[Revision],
+    ) -> Result<()> {
+        let (attempts, action) = match job {
+            Some(job) => self.review(chart, job, revisions).await,
+            None => (Attempts::of(chart), Action::Wait),
+        };
+        let text = (attempts != Attempts::default()).then(|| json!(attempts).to_string());
+        // Comparing the text also removes the fields of other versions.
+        if chart.annotations().get(ATTEMPTS) != text.as_ref() {
+            // The version keeps two supervisors from acting on the same attempt.
+            let metadata = json!({"annotations": {ATTEMPTS: text}, "resourceVersion": chart.resource_version()});
+            let api = self.api_of(ObjectKind::HelmChart).await?;
+            if !self
+                .merge(&api, chart, json!({"metadata": metadata}))
+                .await?
+            {
+                return Ok(());
+            }
+        }
+        let jobs = self.namespaced(KUBE_SYSTEM).await?;
+        match (action, job) {
+            (Action::Suspend, Some(job)) => {
+                let patch = json!({"metadata": {"annotations": {PAUSED_AT: now().to_string()}}, "spec": {"suspend": true}});
+                self.merge(&jobs, job, patch).await.map(drop)
+            }
+            (Action::Delete, Some(job)) => self.delete(&jobs, &job.name_any(), &uid(job)).await,
+            (Action::Wait, _) | (_, None) => Ok(()),
+        }
     }
 
     /// Updates a chart's attempts from its Job, and decides what to do with the Job.
