@@ -8,6 +8,7 @@ pub use self::successor::{Port, Successor, TaskRunner, perform_released, probe_r
 
 pub mod pbx {
     pub use crate::pbx::agent::Agent;
+    pub use crate::pbx::enroll::settings::{Correction, EnrollmentSettings};
     pub use crate::pbx::host_task::{Task, TaskOutput};
 }
 

@@ -32,7 +32,7 @@ mod deliver;
 pub mod diagnostics;
 mod document;
 pub mod durable;
-mod enroll;
+pub(crate) mod enroll;
 mod events;
 pub mod facts;
 pub(crate) mod host_task;

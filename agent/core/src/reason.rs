@@ -14,7 +14,7 @@ pub enum IdleReason {
         /// The portal's code, if it gave one.
         code: Option<ProblemCode>,
     },
-    /// The token was rejected three times. A new token requires a new server (ENR-7).
+    /// The token was rejected three times (ENR-7).
     TokenRefused {
         /// The last code; `None` if a crash lost the last response.
         code: Option<ProblemCode>,

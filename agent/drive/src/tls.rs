@@ -9,15 +9,20 @@ mod self_signed;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{
     ClientSessionStore, Resumption, Tls12ClientSessionValue, Tls13ClientSessionValue,
+    WantsClientCert,
 };
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CipherSuite, ClientConfig, NamedGroup, RootCertStore, SupportedCipherSuite};
-use rustls_platform_verifier::{BuilderVerifierExt, Verifier};
+use rustls::{
+    CipherSuite, ClientConfig, ConfigBuilder, NamedGroup, RootCertStore, SupportedCipherSuite,
+    WantsVerifier,
+};
+use rustls_platform_verifier::Verifier;
 
 pub use crate::deprecated::in_tls::*;
 
@@ -58,7 +63,8 @@ impl Trust {
     }
 }
 
-fn parse_certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsConfigError> {
+#[doc(hidden)]
+pub fn parse_certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsConfigError> {
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
     match parsed {
         Ok(certificates) if certificates.is_empty() => Err(TlsConfigError::NoCertificate),
@@ -96,13 +102,9 @@ const PREFERRED_SUITE: CipherSuite = CipherSuite::TLS13_AES_128_GCM_SHA256;
 /// Builds a client configuration with rustls's safe protocol versions, HTTP/1.1 only and no session
 /// resumption. Also suitable for control calls and downloads.
 pub fn client_config(trust: &Trust) -> Result<ClientConfig, TlsConfigError> {
-    let builder = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(TlsConfigError::Roots)?;
-    let builder = match trust {
-        Trust::Platform => builder
-            .with_platform_verifier()
-            .map_err(TlsConfigError::Roots)?,
+    match trust {
+        Trust::Platform => client_config_with(platform_verifier(&[])?),
+        Trust::Also(authorities) => client_config_with(platform_verifier(authorities)?),
         Trust::Only(authorities) => {
             let mut roots = RootCertStore::empty();
             for authority in authorities {
@@ -110,24 +112,44 @@ pub fn client_config(trust: &Trust) -> Result<ClientConfig, TlsConfigError> {
                     .add(authority.clone())
                     .map_err(TlsConfigError::Roots)?;
             }
-            builder.with_root_certificates(roots)
+            Ok(finish(builder()?.with_root_certificates(roots)))
         }
-        Trust::Also(authorities) => {
-            let verifier = Verifier::new_with_extra_roots(authorities.iter().cloned(), provider())
-                .map_err(TlsConfigError::Roots)?;
-            let verifier = self_signed::SelfSigned {
-                verifier,
-                trusted: authorities.clone(),
-            };
-            builder
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(verifier))
-        }
-    };
+    }
+}
+
+/// Like [`client_config`], with the caller's verifier.
+#[doc(hidden)]
+pub fn client_config_with(
+    verifier: Arc<dyn ServerCertVerifier>,
+) -> Result<ClientConfig, TlsConfigError> {
+    let builder = builder()?.dangerous();
+    Ok(finish(builder.with_custom_certificate_verifier(verifier)))
+}
+
+/// Loads the platform's trust store, and adds `authorities`.
+#[doc(hidden)]
+pub fn platform_verifier(
+    authorities: &[CertificateDer<'static>],
+) -> Result<Arc<dyn ServerCertVerifier>, TlsConfigError> {
+    let verifier = Verifier::new_with_extra_roots(authorities.iter().cloned(), provider())
+        .map_err(TlsConfigError::Roots)?;
+    Ok(Arc::new(self_signed::SelfSigned {
+        verifier,
+        trusted: authorities.to_vec(),
+    }))
+}
+
+fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, TlsConfigError> {
+    ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(TlsConfigError::Roots)
+}
+
+fn finish(builder: ConfigBuilder<ClientConfig, WantsClientCert>) -> ClientConfig {
     let mut config = builder.with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     config.resumption = Resumption::disabled();
-    Ok(config)
+    config
 }
 
 /// Makes `config` present a client certificate. `pem` holds the chain and its private key.

@@ -20,6 +20,7 @@
 //! - `bucket`: the S3 bucket that stores snapshots.
 //! - [`slots`]: bootable images and their rollback; `efi`: firmware variables.
 //! - `cluster`: the Kubernetes API of the node's k3s.
+//! - `enrollment`: notices corrected settings.
 //! - `boot`: identifies the booted image.
 //! - `diagnose`: collects diagnostics.
 //! - [`download`]: downloads from servers other than the portal.
@@ -36,6 +37,7 @@ pub mod download;
 mod drain;
 mod efi;
 mod encryption;
+mod enrollment;
 mod join;
 mod k3s;
 mod k3s_log;
@@ -691,6 +693,7 @@ impl port::Host<pbx::Agent> for Node<'_> {
             ..
         } = &*self.0;
         let mut problems = self.0.problems.clone();
+        problems.extend(self.0.private_ca.as_ref().and_then(|ca| ca.problem()));
         if let Err(error) = slots::remove_failed_image(&self.0.root) {
             problems.push(format!("cannot clean up after an upgrade: {error}"));
         }

@@ -9,9 +9,13 @@ mod child;
 pub mod config;
 mod deprecated;
 pub mod host;
+#[doc(hidden)]
+pub mod portal_errors;
 pub mod records;
 mod redact;
 pub mod server_id;
 pub mod state;
 pub mod status;
+#[doc(hidden)]
+pub mod trust;
 pub mod uninstall;

@@ -8,6 +8,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use agent_core::internal::pbx::{Correction, EnrollmentSettings};
 use agent_core::machine::KeyHandle;
 use agent_core::pbx::durable::{
     Durable, EnrollStep, Enrollment, Identity, KeyPairs, LoadStateError,
@@ -32,6 +33,8 @@ pub struct Records<'a> {
     identity: RecordFile<'a>,
     state: RecordFile<'a>,
     identity_record: IdentityRecord,
+    /// Changed enrollment settings, until they are stored.
+    new_settings: Option<EnrollmentSettings>,
 }
 
 /// The state that an agent starts with.
@@ -59,6 +62,9 @@ struct IdentityRecord {
     /// Present until the enrollment is complete.
     #[serde(default)]
     enrollment: Option<Box<Enrollment>>,
+    /// The settings that the enrollment's rejections were for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    enrollment_settings: Option<EnrollmentSettings>,
     /// Oldest first: retired keys, then the active ones, of which there are two during a rotation
     /// (OP-9).
     keys: Vec<Keys>,
@@ -134,6 +140,7 @@ impl<'a> Records<'a> {
             identity,
             state,
             identity_record,
+            new_settings: None,
         };
         if is_backup {
             // Only the backup is left, so write a second copy. If that fails, the next store
@@ -157,12 +164,37 @@ impl<'a> Records<'a> {
             self.store_identity(IdentityRecord {
                 identity: durable.identity.clone(),
                 enrollment: durable.enrollment.clone(),
-                keys: self.identity_record.keys.clone(),
+                ..self.identity_record.clone()
             })?;
         }
         let text = String::from_utf8(durable.to_json()).expect("JSON is UTF-8");
         let record = RawValue::from_string(text).expect("serde_json produces valid JSON");
-        self.state.write(&record)
+        self.state.write(&record)?;
+        // The settings come last, so that after a crash they still differ and the enrollment is reopened again.
+        if self.new_settings.is_some() {
+            self.store_identity(IdentityRecord {
+                enrollment_settings: self.new_settings,
+                ..self.identity_record.clone()
+            })?;
+            self.new_settings = None;
+        }
+        Ok(())
+    }
+
+    /// Reopens the enrollment if `settings` differ from the stored ones, and returns whether it did (ENR-12). The next
+    /// [`Records::store`] writes the change, and the engine sends no request before that.
+    pub(crate) fn reopen_enrollment(
+        &mut self,
+        settings: EnrollmentSettings,
+        durable: &mut Durable,
+    ) -> bool {
+        let previous = self.identity_record.enrollment_settings;
+        self.new_settings = Some(settings).filter(|it| Some(*it) != previous);
+        let correction = settings.reopen(previous.as_ref(), durable);
+        if correction == Some(Correction::Credentials) {
+            self.identity_record.keys.clear();
+        }
+        correction.is_some()
     }
 
     /// Derives key pairs from random seeds and stores them before they are used (ENR-1, R5). On
@@ -512,6 +544,34 @@ mod tests {
         drop(records);
         drop(state_dir);
         node
+    }
+
+    // rule ENR-12: a crash neither loses a correction nor grants its attempts twice.
+    #[test]
+    fn enr_12_settings_are_stored_only_with_the_reopened_enrollment() {
+        let node = enrolling(EnrollStep::Ask);
+        let hash = protocol::hash::Sha256Hex::of(b"corrected");
+        let settings = EnrollmentSettings {
+            credentials: hash,
+            request: hash,
+        };
+        // A directory in place of the backup makes the write of `state.json` fail.
+        let obstacle = node.path("state.json.1");
+        fs::remove_file(&obstacle).unwrap();
+        for (is_writable, is_reopened) in [(false, true), (true, true), (true, false)] {
+            let state_dir = node.state_dir();
+            let (mut records, mut recovered) = Records::open(&state_dir).unwrap();
+            let reopened = records.reopen_enrollment(settings, &mut recovered.durable);
+            assert_eq!(reopened, is_reopened);
+            if !is_writable {
+                fs::create_dir(&obstacle).unwrap();
+            }
+            assert_eq!(records.store(&recovered.durable).is_ok(), is_writable);
+            if !is_writable {
+                fs::remove_dir(&obstacle).unwrap();
+            }
+        }
+        assert_eq!(node.restart().durable.enrollment.unwrap().refusals, 0);
     }
 
     // rules FILE-13, ENR-11: the portal does not repeat an enrollment response.

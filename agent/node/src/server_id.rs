@@ -3,6 +3,7 @@
 //! The provider's server ID is stored at enrollment and compared at each start. A state directory from version 0.1.0 has no
 //! stored ID and adopts the first one that it reads.
 
+use agent_core::pbx::durable::Durable;
 use agent_drive::files::Root;
 use protocol::id::ServerId;
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,13 @@ impl Binding {
     /// The stored binding, if there is one.
     pub fn read(root: &Root) -> Option<Self> {
         serde_json::from_str(state::peek(root, FILE)?.get()).ok()
+    }
+
+    /// The stored binding, unless the enrollment has yet to read the server ID, as after a new token (ENR-12).
+    #[doc(hidden)]
+    pub fn of(root: &Root, durable: &Durable) -> Option<Self> {
+        let enrollment = durable.enrollment.as_deref();
+        Self::read(root).filter(|_| enrollment.is_none_or(|it| it.server_id.is_some()))
     }
 
     pub(crate) fn write(self, state_dir: &StateDir) -> Result<(), StateError> {

@@ -5,35 +5,37 @@
 //! writes nothing to disk. The stored state takes precedence over the report, because it is current
 //! even while the portal is unreachable.
 
+mod phase;
+mod writer;
+
 use std::fs;
 use std::sync::Arc;
 
-use agent_core::log_event::LogEvent;
-use agent_core::machine::{Action, Input, Ticket};
-use agent_core::pbx::Agent;
 use agent_core::pbx::durable::{Durable, EnrollStep, IdleReason};
-use agent_core::port::Watch;
-use agent_core::time::Now;
-use agent_drive::files::{Durability, Root, replace};
+use agent_drive::files::Root;
 use protocol::id::{AgentId, AgentVersion};
-use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{ApiState, DocumentReport, DocumentResult, OperationReport, SyncReport};
-use protocol::text::{mask_urls, printable};
+use protocol::text::mask_urls;
 use protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::phase::PHASE;
+#[doc(hidden)]
+pub use self::phase::Phase;
+pub use self::writer::StatusWriter;
 use crate::config::Config;
 use crate::host::binaries;
 use crate::records::{self, RecoveredState, RecoveryError};
 use crate::server_id::Binding;
 use crate::state::{StateDir, StateError};
+use crate::trust::CaFile;
 
 pub use crate::deprecated::in_status::*;
 
 /// The running agent's last successful sync report.
 pub(crate) const REPORT: &str = "/run/pbx-agent/report.json";
 
-/// Holds the cause while the agent's latest request has failed.
+/// Holds the cause while the agent's latest request or enrollment step has failed.
 pub(crate) const FAILURE: &str = "/run/pbx-agent/failure";
 
 /// The status of the agent on this node.
@@ -101,6 +103,7 @@ impl Status {
                 problems: vec![error.to_string()],
             },
         };
+        let is_state_intact = problems.is_empty();
         let last_sync: Option<LastSync> = fs::read(root.path(REPORT))
             .ok()
             .and_then(|text| serde_json::from_slice(&text).ok());
@@ -122,9 +125,9 @@ impl Status {
                 ));
             }
         }
-        problems.extend(
-            (durable.enrollment.as_deref()).map(|it| describe_enroll_step(it.step).to_owned()),
-        );
+        let ca_file = config.as_ref().and_then(|it| CaFile::of(root, it));
+        let unusable = ca_file.and_then(|it| it.read().err().map(|error| error.to_string()));
+        problems.extend(unusable.filter(|it| !problems.contains(it)));
         let mut undelivered: Vec<_> =
             (durable.undeliverable.iter().map(|it| &it.operation)).collect();
         undelivered.dedup();
@@ -134,19 +137,26 @@ impl Status {
                 .map(|id| format!("events of operation {id} could not be delivered")),
         );
         let has_token = config.as_ref().is_none_or(|it| it.agent.token.is_some());
-        let has_no_identity =
-            identity.is_none() && durable.enrollment.is_none() && problems.is_empty();
+        let has_no_identity = identity.is_none() && is_state_intact;
         let idle_reason = match &durable.idle {
             Some(reason) => Some((idle_code(reason), reason.to_string())),
             None => (has_no_identity && !has_token).then(|| ("no_token", NO_TOKEN.to_owned())),
         };
-        let cloned = Binding::read(root).and_then(Binding::mismatch);
+        let cloned = Binding::of(root, &durable).and_then(Binding::mismatch);
         let (idle_code, idle_reason) = cloned
             .map(|reason| ("cloned_disk", reason))
             .or(idle_reason)
             .unzip();
+        if let Some(enrollment) = durable.enrollment.as_deref() {
+            let text = match idle_code {
+                Some(_) if identity.is_none() => GIVEN_UP,
+                _ => describe_enroll_step(enrollment.step),
+            };
+            problems.push(text.to_owned());
+        }
         let is_running = StateDir::is_locked(root);
-        if is_running != Some(false) {
+        // An idle agent does not retry.
+        if is_running != Some(false) && idle_code.is_none() {
             problems.extend(fs::read_to_string(root.path(FAILURE)).ok());
         }
         if is_running == Some(false) {
@@ -216,6 +226,9 @@ fn document(durable: &Durable, reported: Option<&DocumentReport>) -> Option<Docu
 /// The idle reason of an agent that is not enrolled and cannot enroll.
 const NO_TOKEN: &str = "the agent has no identity and no enrollment token";
 
+const GIVEN_UP: &str =
+    "not enrolled: correct the cause in `idle_reason`, then run `systemctl restart pbx-agent`";
+
 const NOT_RUNNING: &str = "the agent is not running; see `systemctl status pbx-agent`";
 
 /// Describes the current step of an unfinished enrollment (ENR-1 to ENR-6).
@@ -234,66 +247,12 @@ fn describe_enroll_step(step: EnrollStep) -> &'static str {
     }
 }
 
-/// Writes the last successful sync report and the last request failure to files for `status`.
-#[derive(Debug)]
-pub struct StatusWriter {
-    root: Root,
-    in_flight: Option<(Ticket, Arc<SyncReport>)>,
-}
-
-impl StatusWriter {
-    pub fn of(root: &Root) -> Self {
-        Self {
-            root: root.clone(),
-            in_flight: None,
-        }
-    }
-
-    /// Best effort: `status` works without these files.
-    fn write(&self, path: &str, content: &[u8]) {
-        let file = self.root.path(path);
-        let created = file.parent().map_or(Ok(()), fs::create_dir_all);
-        let _ = created.and_then(|()| replace(&file, 0o600, content, Durability::ProgramEnd));
-    }
-}
-
-impl Watch<Agent> for StatusWriter {
-    fn action(&mut self, _: Now, action: &Action<Agent>) {
-        if let Action::Call(ticket, call) = action
-            && let Request::Sync(report) = &call.request
-        {
-            self.in_flight = Some((*ticket, Arc::clone(report)));
-        }
-        if let Action::Note(event @ LogEvent::BackedOff { .. }) = action {
-            self.write(FAILURE, printable(&event.to_string()).as_bytes());
-        }
-    }
-
-    fn input(&mut self, _: Now, input: &Input<Agent>) {
-        if let Input::Reply(..) = input {
-            let _ = fs::remove_file(self.root.path(FAILURE));
-        }
-        let Input::Reply(ticket, Ok(Reply::Done(ResponseBody::Sync(response)))) = input else {
-            return;
-        };
-        let Some((_, report)) = self
-            .in_flight
-            .take_if(|(sent_ticket, _)| sent_ticket == ticket)
-        else {
-            return;
-        };
-        let last_sync = LastSync {
-            answered_at: response.portal_time,
-            report,
-        };
-        let text = serde_json::to_vec(&last_sync).expect("a report serializes to JSON");
-        self.write(REPORT, &text);
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use agent_core::log_event::LogEvent;
+    use agent_core::machine::{Action, Input, Ticket};
     use agent_core::pbx::durable::{AcceptedDocument, IdleReason, RunningOperation, StepData};
+    use agent_core::port::Watch as _;
     use protocol::id::Generation;
     use protocol::json::RawJson;
     use protocol::pbx::operation::{OperationKind, OperationOffer, Step};

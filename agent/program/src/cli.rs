@@ -2,6 +2,7 @@
 //! variable.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
@@ -12,12 +13,18 @@ use console::read::shipped_names;
 const EXAMPLES: &str = "\
 Examples:
   sudo pbx-agent status              print the node's status as JSON
+  sudo pbx-agent status --wait       wait until the node is enrolled and has synced
   pbx-agent version                  print the version and trusted release keys
   sudo pbx-agent uninstall           list the files that --yes removes
   pbx-agent simulate --help          load-test a portal with simulated agents
 
 Exit codes:
   0 done   1 failed   2 wrong usage   3 refused for safety, or another pbx-agent runs";
+
+const STATUS: &str = "\
+Exit codes with --wait:
+  0 ready   1 failed   2 wrong usage   4 idle until an operator acts   5 timed out
+Without --wait, the exit code is 0 in every state of the agent.";
 
 const SIMULATE: &str = "\
 Examples:
@@ -90,7 +97,23 @@ pub(crate) enum AgentCommand {
         dialect: Option<PathBuf>,
     },
     /// Print the agent's status as JSON, without secrets.
-    Status,
+    #[command(after_help = STATUS)]
+    Status {
+        /// First wait until the agent is enrolled and has synced with k3s running, or is idle.
+        #[arg(long, env = "PBX_AGENT_WAIT", value_parser = yes_or_no())]
+        wait: bool,
+        /// Longest wait, such as 90s or 1h30m; 0s checks once.
+        #[arg(
+            long,
+            value_name = "DURATION",
+            default_value = "10m",
+            requires = "wait",
+            allow_hyphen_values = true,
+            env = "PBX_AGENT_TIMEOUT",
+            value_parser = scenario::read_duration
+        )]
+        timeout: Duration,
+    },
     /// List the agent's files, or remove them with --yes. k3s and the cluster are not changed.
     Uninstall {
         /// Remove the files.

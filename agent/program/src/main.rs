@@ -5,6 +5,7 @@ mod build;
 mod cli;
 mod run;
 mod simulate;
+mod status;
 
 use std::fs;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -16,7 +17,6 @@ use agent_node::host::binaries::AgentBinaries;
 use agent_node::host::slots;
 use agent_node::host::systemd::Units;
 use agent_node::state::StateError;
-use agent_node::status::Status;
 use agent_node::uninstall::{self, UninstallError};
 use anyhow::{Context as _, anyhow};
 use clap::CommandFactory as _;
@@ -34,11 +34,17 @@ enum Failure {
     Usage(anyhow::Error),
     /// Exit code 3.
     Unsafe(anyhow::Error),
+    /// Exit code 4.
+    Idle(anyhow::Error),
+    /// Exit code 5.
+    TimedOut(anyhow::Error),
 }
 
 const FAILED: u8 = 1;
 const USAGE: u8 = 2;
 const UNSAFE: u8 = 3;
+const IDLE: u8 = 4;
+const TIMED_OUT: u8 = 5;
 
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
@@ -79,6 +85,8 @@ fn main() -> ExitCode {
         Err(Failure::Failed(error)) => (error, FAILED),
         Err(Failure::Usage(error)) => (error, USAGE),
         Err(Failure::Unsafe(error)) => (error, UNSAFE),
+        Err(Failure::Idle(error)) => (error, IDLE),
+        Err(Failure::TimedOut(error)) => (error, TIMED_OUT),
     };
     // A failure to write to stderr cannot be reported.
     let _ = writeln!(
@@ -97,20 +105,12 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
             require_root("run", root)?;
             run::run(root, dialect.as_deref())
         }
-        AgentCommand::Status => {
+        AgentCommand::Status { wait, timeout } => {
             require_root("status", root)?;
-            let config = read_config(root, &Dialect::default());
-            let trust = (config.as_ref().ok()).and_then(|config| run::trust(root, config).err());
-            let config = config.map_err(|error| format!("{error:#}"));
-            let mut status = Status::of(root, build::version(), config)?;
-            // An unusable CA file would prevent the agent from starting.
-            status
-                .problems
-                .extend(trust.map(|error| format!("{error:#}")));
-            let text =
-                serde_json::to_string_pretty(&status).context("cannot serialize the status")?;
-            // JSON itself escapes only the ASCII control characters.
-            print_line(&escape_controls_in_lines(&text))
+            match wait {
+                true => status::wait(root, timeout),
+                false => status::show(root),
+            }
         }
         AgentCommand::Uninstall { yes } => {
             require_root("uninstall", root)?;
@@ -229,8 +229,8 @@ fn print_line(text: &str) -> Result<(), Failure> {
 /// Sets up logging to stderr. Text logs have timestamps only on a terminal, because systemd's
 /// journal adds its own.
 fn init_logging(filter: &str, format: LogFormat) -> Result<(), Failure> {
-    // Callers log Kubernetes API errors, so silence the client's duplicates.
-    let directives = format!("kube_client=off,{filter}");
+    // Callers log Kubernetes API errors and rejected certificates, so silence the libraries' duplicates.
+    let directives = format!("kube_client=off,rustls_platform_verifier=off,{filter}");
     let filter = command_line::log_filter(&directives).map_err(|error| {
         let message = format!("invalid --log {filter:?}: {error}; use a level such as info");
         Failure::Usage(anyhow!(message))

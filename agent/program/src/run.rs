@@ -1,6 +1,5 @@
 //! `pbx-agent run`: drives the agent on this node until it receives a signal (CMD-1).
 
-use std::fs;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,15 +14,16 @@ use agent_drive::clock::NodeClock;
 use agent_drive::driver::{Driver, World};
 use agent_drive::files::Root;
 use agent_drive::http_portal::{DialectHeaders, HttpPortal};
-use agent_drive::tls::{Trust, client_config};
 use agent_drive::transport::{Settings, Transport};
 use agent_node::config::Config;
 use agent_node::host::download::Downloads;
 use agent_node::host::{Node, binaries, random_bytes};
+use agent_node::portal_errors::PortalErrors;
 use agent_node::records::{Records, RecoveredState};
 use agent_node::server_id::Binding;
 use agent_node::state::StateDir;
 use agent_node::status::StatusWriter;
+use agent_node::trust::{self, CaFile};
 use anyhow::Context as _;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -59,16 +59,6 @@ pub(crate) fn run(root: &Root, dialect: Option<&Path>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The platform's certificate authorities, plus those in the configured `ca_file`.
-pub(crate) fn trust(root: &Root, config: &Config) -> anyhow::Result<Trust> {
-    let Some(file) = &config.ca_file else {
-        return Ok(Trust::Platform);
-    };
-    let path = root.path(file);
-    let text = fs::read(&path).with_context(|| format!("ca_file {}", path.display()))?;
-    Trust::also_pem(&text).with_context(|| format!("ca_file {}", path.display()))
-}
-
 async fn drive<'a>(
     root: &Root,
     state_dir: &'a StateDir,
@@ -78,18 +68,21 @@ async fn drive<'a>(
     records: Records<'a>,
     stored_state: RecoveredState,
 ) -> anyhow::Result<()> {
-    let trust = trust(root, &config)?;
-    let RecoveredState { durable, problems } = stored_state;
+    let tls = trust::client_config(CaFile::of(root, &config))?;
+    let RecoveredState {
+        mut durable,
+        problems,
+    } = stored_state;
     for problem in &problems {
         tracing::warn!("{problem}");
     }
-    let downloads = Downloads::new(&trust, config.proxy.as_deref())?;
+    let downloads = Downloads::with_tls(&tls, config.proxy.as_deref())?;
     let version = facts.agent_version.clone();
     let node = Node::open(
         root, state_dir, records, problems, &config, version, downloads,
     )
     .await?;
-    let tls = client_config(&trust)?;
+    node.review_enrollment(&mut durable, &config, dialect_headers.dialect());
     let settings = Settings {
         proxy: config
             .proxy
@@ -103,9 +96,11 @@ async fn drive<'a>(
     let headers = [(http::header::USER_AGENT, user_agent)]
         .into_iter()
         .collect();
+    let errors = Box::new(PortalErrors::of(&config));
     let transport = Transport::customized(config.portal, &tls, settings, headers, Vec::new())?;
     let world = World {
-        portal: HttpPortal::new(&transport, dialect_headers, node.clone(), ()),
+        portal: HttpPortal::new(&transport, dialect_headers, node.clone(), ())
+            .intercepted_by(Some(errors)),
         host: Port(node.clone()),
         store: Port(node.clone()),
         clock: NodeClock::start(),
@@ -125,7 +120,7 @@ async fn drive<'a>(
     tracing::info!("pbx-agent {} started", build::version());
     let retry_interval = Duration::from_millis(facts.limits.backoff_ms_min);
     let mut is_verified = true;
-    let mut binding = Binding::read(root);
+    let mut binding = Binding::of(root, &durable);
     if binding.is_some() || durable.identity.is_some() {
         match node.verify_server().await {
             Ok(current) => binding = Some(current),
@@ -156,6 +151,7 @@ async fn drive<'a>(
         _ = driver.run_until(&mut stop) => return Ok(()),
     };
     tracing::error!("{reason}");
+    let _status = StatusWriter::idle(root);
     // Exiting would only make systemd restart the agent.
     stop.await;
     Ok(())

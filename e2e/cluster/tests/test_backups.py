@@ -38,6 +38,19 @@ def test_k3s_gets_the_private_ca_only_if_the_bucket_needs_it(server, lab, privat
     until(lambda: "etcd-s3-endpoint-ca" in server.kube.secret("pbx-etcd-s3"))
 
 
+def test_k3s_gets_a_renewed_ca_file_but_not_a_broken_one(server, lab):
+    file = server.root / "etc/pbx-agent/ca.pem"
+    original, before = file.read_text(), server.kube.secret("pbx-etcd-s3")["etcd-s3-endpoint-ca"]
+    added = (lab.directory / "pki/ca.crt").read_text()
+    file.write_text(original + added[:100])
+    has_problem(server, "ca_file")
+    server.converge(secrets=lab.document["secrets"] | {"hcloud_network": "net-2"})
+    assert server.kube.secret("pbx-etcd-s3")["etcd-s3-endpoint-ca"] == before
+    file.write_text(original + added)
+    until(lambda: server.kube.secret("pbx-etcd-s3")["etcd-s3-endpoint-ca"] == before + added)
+    recovers(server)
+
+
 def test_bucket_retention_spares_on_demand_snapshots(server, seaweedfs):
     for at in range(15):
         seaweedfs[0].fput_object("snapshots", f"private/manual-n-1-{at}", __file__)

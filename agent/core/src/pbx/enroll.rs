@@ -15,6 +15,8 @@
 //! The pacer decides when to retry after an error status. This module only decides whether the
 //! error code invalidates the token.
 
+pub(crate) mod settings;
+
 use std::sync::Arc;
 
 use protocol::hash::Sha256Hex;
@@ -69,13 +71,7 @@ impl Enroller {
         if stored.is_none() && shared.journal.identity.is_some() {
             return EnrollStatus::Complete;
         }
-        let stored = stored.unwrap_or(Enrollment {
-            step: EnrollStep::MakeKeys,
-            attempt: 0,
-            keys: None,
-            server_id: None,
-            refusals: 0,
-        });
+        let stored = stored.unwrap_or_else(settings::unstarted);
         let needs_request = stored.step <= EnrollStep::StoreAnswer;
         if needs_request && stored.refusals > TOKEN_REFUSALS_MAX {
             give_up(shared, IdleReason::TokenRefused { code: None });

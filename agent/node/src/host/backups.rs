@@ -1,6 +1,5 @@
 //! The settings of k3s's uploads that depend on the node and the cluster: the bucket's CA and its retention (FILE-17).
 
-use std::fs;
 use std::time::Duration;
 
 use agent_core::pbx::k3s::s3_endpoint;
@@ -14,6 +13,7 @@ use reqwest::Method;
 use super::download::Downloads;
 use super::{Node, TaskError};
 use crate::config::Config;
+use crate::trust::CaFile;
 
 pub(super) const SECRET: &str = "pbx-etcd-s3";
 const CA: &str = "etcd-s3-endpoint-ca";
@@ -26,17 +26,26 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The certificates of `ca_file`.
 pub(super) struct PrivateCa {
-    pem: String,
+    file: CaFile,
     proxy: Option<String>,
 }
 
 impl PrivateCa {
-    /// Takes only the certificates, because the file may also contain a key.
     pub(super) fn of(root: &Root, config: &Config) -> Option<Self> {
-        let text = fs::read(root.path(config.ca_file.as_ref()?)).ok()?;
-        let Ok(Trust::Only(certificates)) = Trust::only_pem(&text) else {
-            return None;
-        };
+        Some(Self {
+            file: CaFile::of(root, config)?,
+            proxy: config.proxy.clone(),
+        })
+    }
+
+    /// Why the file is unusable now. The agent would not start with it.
+    pub(super) fn problem(&self) -> Option<String> {
+        self.file.read().err().map(|error| error.to_string())
+    }
+
+    /// The file's current certificates, without any key. `None` while there is a [`Self::problem`].
+    fn pem(&self) -> Option<String> {
+        let certificates = self.file.read().ok()?;
         let mut pem = String::new();
         for certificate in certificates {
             pem.push_str("-----BEGIN CERTIFICATE-----\n");
@@ -46,10 +55,7 @@ impl PrivateCa {
             }
             pem.push_str("-----END CERTIFICATE-----\n");
         }
-        Some(Self {
-            pem,
-            proxy: config.proxy.clone(),
-        })
+        Some(pem)
     }
 
     /// Whether the system's CAs do not suffice for an endpoint. None if it does not respond.
@@ -111,7 +117,8 @@ impl Node<'_> {
         }
         let ca = match &self.0.private_ca {
             Some(ca) => match ca.is_needed_for(&s3.endpoint).await {
-                Some(is_needed) => is_needed.then(|| ca.pem.clone()),
+                Some(true) => ca.pem().or_else(|| stored.remove(CA)),
+                Some(false) => None,
                 None => stored.remove(CA),
             },
             None => None,

@@ -17,13 +17,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent_drive::files::{self, Durability};
-use agent_drive::tls::{TlsConfigError, Trust, client_config};
+use agent_drive::tls::{Trust, client_config};
 use agent_drive::unmeasured::client_builder;
 use protocol::hash::Sha256Hex;
 use protocol::limits::REQUEST_SECONDS_MAX;
 use protocol::text::{describe_redirect, mask_urls, printable};
 use reqwest::header::LOCATION;
 use reqwest::{Client, Method, Response, StatusCode};
+use rustls::ClientConfig;
 use sha2::{Digest as _, Sha256};
 
 use self::retry::{Failure, with_retries};
@@ -88,9 +89,14 @@ impl Downloads {
     /// # Errors
     /// Fails if the node has no trusted certificates or the proxy URL is invalid.
     pub fn new(trust: &Trust, proxy: Option<&str>) -> Result<Self, DownloadError> {
+        let tls = client_config(trust).map_err(|error| DownloadError::Client(error.to_string()))?;
+        Self::with_tls(&tls, proxy)
+    }
+
+    /// Like [`Downloads::new`], with a TLS configuration that other clients share.
+    #[doc(hidden)]
+    pub fn with_tls(tls: &ClientConfig, proxy: Option<&str>) -> Result<Self, DownloadError> {
         let client_error = |reason: String| DownloadError::Client(reason);
-        let tls = client_config(trust)
-            .map_err(|reason: TlsConfigError| client_error(reason.to_string()))?;
         let builder = || {
             client_builder()
                 .tls_backend_preconfigured(tls.clone())

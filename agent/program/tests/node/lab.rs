@@ -64,7 +64,6 @@ impl Lab {
 
     /// Like [`Lab::new`], with all services on `address` and a portal that uses TLS with a private
     /// CA.
-    #[cfg(feature = "lab")]
     pub(crate) fn secured(address: IpAddr) -> Self {
         Self::build(address, true, Dialect::default())
     }
@@ -362,7 +361,7 @@ impl FileServer {
     }
 }
 
-async fn serve(address: IpAddr, router: Router) -> SocketAddr {
+pub(crate) async fn serve(address: IpAddr, router: Router) -> SocketAddr {
     let listener = TcpListener::bind((address, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async { axum::serve(listener, router).await.unwrap() });

@@ -9,6 +9,7 @@ use reqwest::header::{HeaderMap, RETRY_AFTER};
 
 use super::{DownloadError, error_chain, failed};
 use crate::host::wait;
+use crate::trust::Rejection;
 
 /// The waits between attempts. They fit into the 5 s that the monitor gives the bucket.
 const WAITS: [Duration; 4] = [
@@ -47,7 +48,17 @@ impl Failure {
                 retry_after: Duration::ZERO,
             }
         };
-        let error = failed(label, error_chain(&error.without_url()));
+        let reason = match (Rejection::within(&error), error.url()) {
+            // The label of a bucket has no host, and a download may have been redirected.
+            (Some(rejection), Some(url)) => {
+                format!(
+                    "TLS to {} failed: {rejection}",
+                    url.host_str().unwrap_or_default()
+                )
+            }
+            _ => error_chain(&error.without_url()),
+        };
+        let error = failed(label, reason);
         Self { error, kind }
     }
 

@@ -1,0 +1,178 @@
+//! Writes the files in `/run` from which `status` learns about the running agent.
+
+use std::fs;
+use std::mem;
+use std::sync::Arc;
+
+use agent_core::journal::Work;
+use agent_core::log_event::LogEvent;
+use agent_core::machine::{Action, Input, Ticket, Wake};
+use agent_core::pbx::Agent;
+use agent_core::pbx::durable::{Durable, IdleReason};
+use agent_core::port::Watch;
+use agent_core::time::Now;
+use agent_drive::files::{Durability, Root, replace};
+use protocol::pbx::call::{Reply, Request, ResponseBody};
+use protocol::pbx::sync::{ApiState, SyncReport};
+use protocol::text::printable;
+use protocol::time::Timestamp;
+
+use super::phase::{Phase, PhaseFile};
+use super::{FAILURE, LastSync, REPORT};
+
+/// Writes the last successful sync report, the last failure and the agent's phase to files for `status`.
+#[derive(Debug)]
+pub struct StatusWriter {
+    root: Root,
+    in_flight: Option<(Ticket, Arc<SyncReport>)>,
+    phase: Phase,
+    phase_file: Option<PhaseFile>,
+    /// The agent goes idle after its first request, unless the portal has lifted the revocation (ANS-4).
+    rechecks_revocation: bool,
+    /// The failure file is about a step of the enrollment.
+    has_failed_step: bool,
+}
+
+impl StatusWriter {
+    pub fn of(root: &Root) -> Self {
+        let phase_file = PhaseFile::create(root).inspect_err(|error| {
+            tracing::warn!("cannot create the file that `status --wait` needs: {error}");
+        });
+        let mut writer = Self {
+            root: root.clone(),
+            in_flight: None,
+            phase: Phase::Working,
+            phase_file: phase_file.ok(),
+            rechecks_revocation: false,
+            has_failed_step: false,
+        };
+        writer.clear_failure();
+        writer
+    }
+
+    /// For a process that stays idle without running the engine.
+    #[doc(hidden)]
+    pub fn idle(root: &Root) -> Self {
+        let mut writer = Self::of(root);
+        writer.phase = Phase::Idle;
+        writer.write_phase();
+        writer
+    }
+
+    /// Best effort: `status` works without these files.
+    fn write(&self, path: &str, content: &[u8]) {
+        let file = self.root.path(path);
+        let created = file.parent().map_or(Ok(()), fs::create_dir_all);
+        let _ = created.and_then(|()| replace(&file, 0o600, content, Durability::ProgramEnd));
+    }
+
+    /// A failed write is repeated after the next input.
+    fn write_phase(&mut self) {
+        if let Some(file) = &mut self.phase_file {
+            let _ = file.write(self.phase);
+        }
+    }
+
+    /// Gives the time of the next attempt, because the file is read long after it was written.
+    fn write_retry(&self, cause: &str, now: Now, wait_ms: u64) {
+        let at = Timestamp::from_unix_ms(now.wall.unix_ms().saturating_add_unsigned(wait_ms));
+        let text = format!("{}; next attempt at {at}", printable(cause));
+        self.write(FAILURE, text.as_bytes());
+    }
+
+    fn clear_failure(&mut self) {
+        self.has_failed_step = false;
+        let _ = fs::remove_file(self.root.path(FAILURE));
+    }
+
+    fn handle_event(&mut self, now: Now, event: &LogEvent) {
+        match event {
+            LogEvent::BackedOff {
+                endpoint,
+                status,
+                why,
+                failures,
+                wait_ms,
+            } => {
+                let status = status.map(|it| format!(" {it}")).unwrap_or_default();
+                let cause =
+                    format!("{endpoint} failed{status}: {why} (consecutive failures: {failures})");
+                self.write_retry(&cause, now, *wait_ms);
+            }
+            LogEvent::PortalWait {
+                endpoint,
+                status,
+                wait_ms,
+                ..
+            } => {
+                let cause = format!("{endpoint} failed {status}: the portal sent Retry-After");
+                self.write_retry(&cause, now, *wait_ms);
+            }
+            LogEvent::TaskFailed {
+                work: Work::Enrollment { .. },
+                ..
+            } => {
+                self.has_failed_step = true;
+                self.write(FAILURE, printable(&event.to_string()).as_bytes());
+            }
+            LogEvent::Booted { idle: Some(_), .. }
+            | LogEvent::NoToken
+            | LogEvent::EnrollmentGivenUp { .. }
+            | LogEvent::Revoked { .. } => self.phase = Phase::Idle,
+            LogEvent::RevocationLifted if self.phase == Phase::Idle => self.phase = Phase::Working,
+            _ => {}
+        }
+    }
+}
+
+impl Watch<Agent> for StatusWriter {
+    fn boot(&mut self, _: Now, durable: &Durable) {
+        self.rechecks_revocation = matches!(durable.idle, Some(IdleReason::Revoked { .. }));
+    }
+
+    fn action(&mut self, now: Now, action: &Action<Agent>) {
+        match action {
+            Action::Call(ticket, call) => {
+                if let Request::Sync(report) = &call.request {
+                    self.in_flight = Some((*ticket, Arc::clone(report)));
+                }
+            }
+            Action::Note(event) => self.handle_event(now, event),
+            _ => {}
+        }
+    }
+
+    fn input(&mut self, _: Now, input: &Input<Agent>) {
+        if self.has_failed_step && matches!(input, Input::Performed(_, Ok(_))) {
+            self.clear_failure();
+        }
+        let Input::Reply(ticket, reply) = input else {
+            return;
+        };
+        self.clear_failure();
+        let Some((_, report)) = self.in_flight.take_if(|(sent, _)| sent == ticket) else {
+            return;
+        };
+        self.phase = match mem::take(&mut self.rechecks_revocation) {
+            true => Phase::Idle,
+            false => Phase::Working,
+        };
+        let Ok(Reply::Done(ResponseBody::Sync(response))) = reply else {
+            return;
+        };
+        if report.k3s.api == ApiState::Up {
+            self.phase = Phase::Ready;
+        }
+        let last_sync = LastSync {
+            answered_at: response.portal_time,
+            report,
+        };
+        let text = serde_json::to_vec(&last_sync).expect("a report serializes to JSON");
+        self.write(REPORT, &text);
+    }
+
+    /// By now the engine has logged all consequences of its input.
+    fn wake(&mut self, _: Now, _: Option<Wake>) {
+        self.write_phase();
+    }
+}
