@@ -10,9 +10,13 @@ pub mod config;
 #[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 pub mod host;
+#[doc(hidden)]
+pub mod portal_errors;
 pub mod records;
 mod redact;
 pub mod server_id;
 pub mod state;
 pub mod status;
+#[doc(hidden)]
+pub mod trust;
 pub mod uninstall;

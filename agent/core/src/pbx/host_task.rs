@@ -9,7 +9,7 @@ use protocol::pbx::operation::{DiagCollectResult, DrainOptions, ServerRejoinPara
 use protocol::seal::{Kubeconfig, Sealed, SealingPublicKey};
 use protocol::sign::Signature;
 
-use super::addon::object::Object;
+use super::addon::object::{Object, ObjectId};
 use super::addon::observed::{AddonQuery, AppliedObject, ObservedAddons};
 use super::boot::{Booted, Health, Image, NodeFacts};
 use super::task::{
@@ -228,6 +228,12 @@ pub enum Task {
     ///
     /// It stores the cause first. From then on, the operation's other tasks fail with that cause.
     UndoDatastore { cause: String },
+    /// A [`Task::LookAtAddons`] whose output may omit everything except these HelmCharts and the query's Deployments. Also
+    /// paces and retries the charts' failing Helm jobs (ADD-12).
+    CheckCharts {
+        charts: Vec<ObjectId>,
+        query: AddonQuery,
+    },
 }
 
 impl Task {
@@ -272,6 +278,7 @@ impl Task {
             | Self::CheckHealth
             | Self::Commit { .. }
             | Self::LookAtAddons(_)
+            | Self::CheckCharts { .. }
             | Self::LetGoOfManifests(_)
             | Self::ApplyAddon { .. }
             | Self::EmptyPlatform(_)
@@ -318,6 +325,7 @@ impl Task {
             | Self::CheckHealth
             | Self::Commit { .. }
             | Self::LookAtAddons(_)
+            | Self::CheckCharts { .. }
             | Self::LetGoOfManifests(_)
             | Self::ApplyAddon { .. }
             | Self::EmptyPlatform(_)
