@@ -1,4 +1,4 @@
-//! Removes the agent from a node (RM-1 to RM-3): its units, its hooks and its two directories. k3s and all its
+//! Removes the agent from a node (RM-1 to RM-3): its units, also those on the ESP, its hooks and its two directories. k3s and all its
 //! data are left in place.
 //!
 //! The preview and the removal use the same list, so only listed items are removed.
@@ -12,7 +12,7 @@ use agent_drive::crash_point;
 use agent_drive::files::Root;
 
 use crate::host::binaries::{self, AGENT_UNIT};
-use crate::host::slots::ETC_BACKUP_FILES;
+use crate::host::slots::{ETC_BACKUP_FILES, esp_timer};
 use crate::host::systemd::{UNITS, UnitError, Units};
 use crate::records;
 use crate::server_id::Binding;
@@ -87,6 +87,7 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
     let hooks = ETC_BACKUP_FILES.into_iter().map(|path| root.path(path));
     let hooks = hooks.filter(|path| path.symlink_metadata().is_ok());
     (hooks.map(Leftover::File))
+        .chain(esp_timer::files(root).into_iter().map(Leftover::File))
         .chain(units)
         .chain(report.map(Leftover::File))
         .chain(directories.map(Leftover::Folder))
@@ -140,7 +141,7 @@ pub async fn uninstall(root: &Root, units: &Units) -> Result<Vec<Leftover>, Unin
         return Err(error);
     }
     // One failure must not leave the keys on the node. The binary then stays, so that the command can be repeated.
-    let mut result = Ok(());
+    let mut result = esp_timer::stop(units).await.map_err(UninstallError::from);
     for leftover in &leftovers {
         let removed = remove(leftover, units, result.is_err()).await;
         result = result.and(removed);
@@ -227,6 +228,7 @@ mod tests {
             "/etc/systemd/system/pbx-agent-rollback.timer",
             "/etc/systemd/system/pbx-restore-op_1.service",
             "/etc/systemd/system/pbx-upgrade-return.timer",
+            "/efi/EFI/Linux/pbx-2-amd64.efi.extra.d/systemd.extra-unit.pbx-upgrade-deadline.timer.cred",
             "/etc/pbx-agent/config.yaml",
             "/var/lib/pbx-agent/bin/pbx-agent",
         ];
@@ -241,7 +243,7 @@ mod tests {
         create_files(&root, &[foreign_hook]);
         std::os::unix::fs::symlink("missing", &hook).unwrap();
         let listed = leftovers(&root);
-        assert_eq!(listed.len(), 7, "{listed:?}");
+        assert_eq!(listed.len(), 8, "{listed:?}");
         assert!(ours.iter().all(|file| exists(&root, file)));
 
         let units = Units::of(&root).await.unwrap();

@@ -305,8 +305,6 @@ released_enum! {
         },
         /// From [`Task::CollectDiagnostics`].
         Collected(value: DiagCollectResult),
-        /// From [`Task::InspectNode`].
-        Inspected(value: Box<NodeFacts>),
         /// From [`Task::CheckHealth`].
         Health(value: Box<Health>),
         /// From [`Task::Commit`], and from [`Task::Reboot`] once a probe finds that the node has
@@ -334,6 +332,16 @@ released_enum! {
         /// From [`Task::EmptyPlatform`]: the `SaaSApplication` objects, as `namespace/name`. If there
         /// are any, nothing was applied.
         Applications(value: Vec<String>),
+    }
+    changed {
+        /// From [`Task::InspectNode`].
+        Inspected(Box<NodeFacts>),
+    }
+    into {
+        TaskOutput::Inspected(facts) => Self::Inspected { facts, deadline_obstacle: None },
+    }
+    from {
+        internal::TaskOutput::Inspected { facts, .. } => Self::Inspected(facts),
     }
 }
 

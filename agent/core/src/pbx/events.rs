@@ -74,8 +74,15 @@ pub(super) fn step_started(durable: &mut Durable, at: Timestamp, step: Step) {
 }
 
 /// Records that a step of the running operation has succeeded.
-pub(super) fn step_succeeded(durable: &mut Durable, at: Timestamp, step: Step) {
-    record_event(durable, event(at, Some(step), EventState::Succeeded));
+pub(super) fn step_succeeded(
+    durable: &mut Durable,
+    at: Timestamp,
+    step: Step,
+    warning: Option<&str>,
+) {
+    let mut event = event(at, Some(step), EventState::Succeeded);
+    event.message = warning.map(truncate);
+    record_event(durable, event);
 }
 
 /// Records that a step of the running operation has failed, with the tail of its log (OPS-3).

@@ -382,7 +382,11 @@ pub enum TaskOutput {
     /// From [`Task::CollectDiagnostics`].
     Collected(DiagCollectResult),
     /// From [`Task::InspectNode`].
-    Inspected(Box<NodeFacts>),
+    Inspected {
+        facts: Box<NodeFacts>,
+        /// Why an image that empties `/etc` may start without a deadline.
+        deadline_obstacle: Option<String>,
+    },
     /// From [`Task::CheckHealth`].
     Health(Box<Health>),
     /// From [`Task::Commit`], and from [`Task::Reboot`] once a probe finds that the node has
@@ -429,7 +433,7 @@ impl TaskOutput {
             Self::Accounts(_) => "accounts",
             Self::BucketListed { .. } => "bucket listed",
             Self::Collected(_) => "collected",
-            Self::Inspected(_) => "inspected",
+            Self::Inspected { .. } => "inspected",
             Self::Health(_) => "health",
             Self::Booted(_) => "booted",
             Self::Cordoned { .. } => "cordoned",

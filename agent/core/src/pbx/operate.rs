@@ -11,7 +11,7 @@ use protocol::id::{KeyId, OperationId, ReleaseVersion};
 use protocol::internal::Params;
 use protocol::limits::LOG_TAIL_LINES_MAX;
 use protocol::mutant;
-use protocol::pbx::call::Request;
+use protocol::pbx::call::{Reply, Request};
 use protocol::pbx::operation::{OperationOffer, ParamsError, Reason, Step};
 use protocol::time::Timestamp;
 use protocol::verified::SignedManifest;
@@ -29,7 +29,7 @@ use super::steps::{self, upgrade};
 use crate::journal::{AfterProbe, Recorded, Resume, StepRecord, Work, after_probe, resume_action};
 use crate::limits::RESUMES_MAX;
 use crate::log_event::LogEvent;
-use crate::machine::{Evidence, KeyHandle, LogLine, TaskFailure, Wake, WakeReason};
+use crate::machine::{Evidence, KeyHandle, LogLine, TaskFailure, Unreachable, Wake, WakeReason};
 use crate::time::Monotonic;
 
 /// The sub-state machine that runs operations. Its persisted state is [`RunningOperation`].
@@ -51,6 +51,10 @@ struct StepState {
     log: Vec<LogLine>,
     history: RequestHistory,
     wait: Wait,
+    /// The message for the event of the step's success.
+    warning: Option<String>,
+    /// Recorded only during an upgrade.
+    portal_failures: upgrade::contact::Failures,
 }
 
 /// The condition that the step's next task waits for.
@@ -197,6 +201,10 @@ impl OperationRunner {
             .map_or(Wait::Nothing, |step_state| step_state.wait)
     }
 
+    fn must_probe(&self) -> bool {
+        self.step_state.as_ref().is_some_and(|it| it.probe_first)
+    }
+
     /// The attempt history of the step's request.
     pub(super) fn history(&mut self) -> &mut RequestHistory {
         &mut self.step_state().history
@@ -255,11 +263,7 @@ impl OperationRunner {
             work: work_of(running),
             attempt: running.attempt,
         };
-        let resume = if self
-            .step_state
-            .as_ref()
-            .is_some_and(|step_state| step_state.probe_first)
-        {
+        let resume = if self.must_probe() {
             Resume::Probe
         } else {
             Resume::Run
@@ -278,6 +282,9 @@ impl OperationRunner {
         // The health gate needs the hash of the booted image, which the first observation brings.
         if *task == Task::CheckHealth && shared.conditions.is_none() {
             return true;
+        }
+        if matches!(task, Task::Reboot { .. }) && !self.must_probe() {
+            return !upgrade::contact::may_reboot(shared);
         }
         let is_starting = match self.wait() {
             Wait::Poll(at) if now < at => return true,
@@ -376,7 +383,7 @@ impl OperationRunner {
     }
 
     fn record_output(
-        &self,
+        &mut self,
         shared: &mut Shared,
         output: TaskOutput,
         time: Timestamp,
@@ -390,7 +397,9 @@ impl OperationRunner {
             return Err(message.to_owned().into());
         }
         let limits = Arc::clone(&shared.facts.limits);
-        steps::handle_output(shared.journal.change(), output, time, &limits)
+        self.step_state().warning = upgrade::warning(&output);
+        let sync_problem = self.step_state().portal_failures.sync_problem(shared);
+        steps::handle_output(shared.journal.change(), output, sync_problem, time, &limits)
     }
 
     /// Starts a step and records its event. No task is issued until both are on disk. A step with
@@ -425,7 +434,7 @@ impl OperationRunner {
         let next = remaining
             .nth(if mutant!("skips-a-step") { 2 } else { 1 })
             .copied();
-        events::step_succeeded(durable, time, step);
+        events::step_succeeded(durable, time, step, self.step_state().warning.as_deref());
         shared.log(LogEvent::StepEnded {
             operation,
             step,
@@ -491,6 +500,25 @@ fn work_of(running: &RunningOperation) -> Work {
 
 /// Portal responses for an upgrade (OP-5).
 impl OperationRunner {
+    /// Tracks the contact with the portal, and ends an upgrade that has waited too long to reboot (OP-6).
+    pub(super) fn track_contact(
+        &mut self,
+        shared: &mut Shared,
+        reply: &Result<Reply, Unreachable>,
+        is_host_idle: bool,
+    ) {
+        let step = shared.journal.operation.as_deref().map(|it| it.step);
+        if !matches!(step, Some(Step::Reboot | Step::HealthGate)) {
+            return;
+        }
+        let waits_to_reboot = step == Some(Step::Reboot) && is_host_idle && !self.must_probe();
+        let failures = &mut self.step_state().portal_failures;
+        failures.record(reply);
+        if let Some(message) = failures.reason_to_give_up().filter(|_| waits_to_reboot) {
+            self.fail(shared, message, None, Vec::new());
+        }
+    }
+
     /// The release whose manifest the step needs.
     pub(super) fn wants_manifest(&self, shared: &Shared) -> Option<ReleaseVersion> {
         upgrade::wants_manifest(shared.journal.operation.as_deref()?)

@@ -17,7 +17,7 @@ use protocol::problem::ProblemCode;
 use protocol::sign::SigningKey;
 use protocol::verified::ReleaseKeys;
 
-use crate::world::{World, document, enrolled, facts, manifest, offer, signed, signed_by};
+use crate::world::{World, document, enrolled, facts, failure, manifest, offer, signed, signed_by};
 
 const RELEASE: &str = "2026.12.1";
 
@@ -179,7 +179,10 @@ fn op_6_rollback_fails_upgrade_permanently() {
     // The new entry never booted.
     let mut world = rebooted(old_image());
     let returned = |step| (EventState::Failed, Some(Reason::Returned), Some(step));
-    assert_eq!(outcome(&world.run_operation()), returned(Step::Reboot));
+    let events = world.run_operation();
+    assert_eq!(outcome(&events), returned(Step::Reboot));
+    let message = events.last().unwrap().message.clone().unwrap();
+    assert!(message.contains("did not start"), "{message}");
     assert_eq!(world.tasks(), [""; 0]);
 
     // The new entry booted but stayed unhealthy, so the timer rolled it back.
@@ -206,6 +209,134 @@ fn op_6_rollback_fails_upgrade_permanently() {
         [""; 0],
         "a repeated offer gets the recorded result and does not run"
     );
+}
+
+/// Fails every request for this long.
+fn outage(world: &mut World, minutes: u64) {
+    let end = world.now.monotonic.plus_ms(minutes * 60_000);
+    while world.call().at.monotonic < end {
+        world.unreachable();
+    }
+}
+
+// rule OP-6: the sync that brought the offer came from the old image, and does not count.
+#[test]
+fn op_6_image_that_cannot_reach_the_portal_is_not_committed() {
+    for is_healthy in [true, false] {
+        let mut world = rebooted(new_image());
+        world.node.is_healthy = is_healthy;
+        outage(&mut world, 20);
+        let tasks = world.tasks();
+        assert!(
+            tasks.len() > 100 && tasks.iter().all(|it| *it == "CheckHealth"),
+            "{tasks:?}"
+        );
+        world.node.booted = old_image();
+        world.crash();
+        let events = world.run_operation();
+        assert_eq!(
+            outcome(&events),
+            (
+                EventState::Failed,
+                Some(Reason::Returned),
+                Some(Step::HealthGate)
+            )
+        );
+        let message = events.last().unwrap().message.clone().unwrap();
+        assert!(
+            message.ends_with("has not synced with the portal (connection refused)"),
+            "{message}"
+        );
+        assert_eq!(
+            message.contains("API is not ready"),
+            !is_healthy,
+            "{message}"
+        );
+    }
+}
+
+// rule OP-6: stored passes, such as an earlier release's, prove no sync. Nor does an error response.
+#[test]
+fn op_6_commit_follows_the_first_sync_after_an_outage() {
+    let mut world = rebooted(new_image());
+    outage(&mut world, 5);
+    world.crash();
+    for _ in 0..3 {
+        world.call();
+        world.reject(ProblemCode::Internal);
+    }
+    world.call();
+    assert!(!world.tasks().contains(&"Commit"));
+    assert_eq!(outcome(&world.run_operation()).0, EventState::Succeeded);
+    assert_eq!(world.tasks().last(), Some(&"Commit"));
+}
+
+/// An upgrade whose image is staged after the portal has been unreachable for two minutes.
+fn staged_in_an_outage() -> World {
+    let mut world = awaiting_manifest();
+    world.node.block_on = Some("StageSlot");
+    world.respond(ResponseBody::Manifest(signed(&release())));
+    outage(&mut world, 2);
+    world.unblock_ok_and_block(Some("Reboot"));
+    outage(&mut world, 5);
+    assert!(world.node.blocked.is_none() && world.disk.operation.is_some());
+    world
+}
+
+// rule OP-6: a trial during an outage could only return.
+#[test]
+fn op_6_reboot_waits_for_the_portal() {
+    let mut world = staged_in_an_outage();
+    world.sync();
+    world.respond_ok();
+    let (_, task, _) = world.node.blocked.as_ref().unwrap();
+    assert!(matches!(**task, Task::Reboot { .. }), "{task:?}");
+    // A reboot that logind delays is not given up.
+    outage(&mut world, 60);
+    assert!(world.disk.operation.is_some());
+}
+
+// rule OP-6
+#[test]
+fn op_6_long_outage_fails_the_upgrade_before_its_reboot() {
+    let mut world = staged_in_an_outage();
+    outage(&mut world, 60);
+    assert!(world.node.blocked.is_none() && world.disk.operation.is_none());
+    let events = world.run_operation();
+    assert_eq!(
+        outcome(&events),
+        (EventState::Failed, None, Some(Step::Reboot))
+    );
+    let message = events.last().unwrap().message.clone().unwrap();
+    assert!(message.contains("was not rebooted"), "{message}");
+}
+
+// rule OP-5
+#[test]
+fn op_5_preflight_warns_of_an_image_without_a_deadline() {
+    for obstacle in [None, Some("its initrd does not run systemd")] {
+        let mut world = awaiting_manifest();
+        world.node.deadline_obstacle = obstacle.map(str::to_owned);
+        world
+            .node
+            .failures
+            .push(("FetchImage", failure("no space")));
+        world.respond(ResponseBody::Manifest(signed(&release())));
+        let mut events = world.run_operation();
+        assert_eq!(outcome(&events).2, Some(Step::FetchImage));
+        events.retain(|it| it.state != EventState::Failed && it.message.is_some());
+        assert_eq!(events.len(), usize::from(obstacle.is_some()), "{events:?}");
+        for (event, obstacle) in events.iter().zip(obstacle) {
+            assert_eq!(
+                (event.step, event.state),
+                (Some(Step::Preflight), EventState::Succeeded)
+            );
+            assert!(
+                event.message.as_ref().unwrap().contains(obstacle),
+                "{event:?}"
+            );
+        }
+    }
 }
 
 // rules UPD-4, UPD-6, FAIL-4: an invalid manifest fails the upgrade before the node is changed.

@@ -1,5 +1,5 @@
 //! EFI variables in efivarfs. Each is a file with four bytes of attributes before the value. The
-//! agent uses systemd-boot's variables (the Boot Loader Interface) and one of its own.
+//! agent uses systemd-boot's variables (the Boot Loader Interface), `SecureBoot` and one of its own.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -11,6 +11,8 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 const EFIVARS: &str = "/sys/firmware/efi/efivars";
 /// systemd-boot's vendor GUID.
 const VENDOR: &str = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+/// The GUID of the variables that the UEFI specification defines.
+const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 /// Non-volatile, with boot service and runtime access.
 const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
 
@@ -28,6 +30,8 @@ pub(super) enum Variable {
     Features,
     /// Written and deleted again, to check that the firmware stores variables.
     Probe,
+    /// One byte, which is 1 if the firmware enforces Secure Boot.
+    SecureBoot,
 }
 
 impl Variable {
@@ -39,6 +43,7 @@ impl Variable {
             Self::Entries => "LoaderEntries",
             Self::Features => "LoaderFeatures",
             Self::Probe => "PbxAgentProbe",
+            Self::SecureBoot => "SecureBoot",
         }
     }
 }
@@ -53,7 +58,11 @@ impl Variables {
     }
 
     pub(super) fn path(&self, variable: Variable) -> PathBuf {
-        self.0.join(format!("{}-{VENDOR}", variable.name()))
+        let vendor = match variable {
+            Variable::SecureBoot => GLOBAL,
+            _ => VENDOR,
+        };
+        self.0.join(format!("{}-{vendor}", variable.name()))
     }
 
     /// The raw value, or `None` if the variable is not set.

@@ -88,18 +88,21 @@ impl Node<'_> {
         let (slots, cluster) = (&self.0.slots, &self.0.cluster);
         let k3s_version = cluster.version().await?;
         let status = cluster.status_of(&self.0.name).await?;
-        Ok(TaskOutput::Inspected(Box::new(NodeFacts {
-            booted: slots.booted()?,
-            variables_persist: slots.variables_persist(),
-            knows_one_shot: slots.supports_one_shot(),
-            // On a node that cannot switch images, the two fields above report that.
-            default_entry: slots.default_entry()?,
-            boot_bytes_free: slots.bytes_free().unwrap_or(0),
-            k3s_version,
-            helm_jobs: cluster.helm_jobs().await?,
-            node_ready: status.is_ready,
-            deployments: cluster.rollouts(&self.0.name, self.booted_at()?).await?,
-        })))
+        Ok(TaskOutput::Inspected {
+            deadline_obstacle: slots.deadline_obstacle(&self.0.units).await,
+            facts: Box::new(NodeFacts {
+                booted: slots.booted()?,
+                variables_persist: slots.variables_persist(),
+                knows_one_shot: slots.supports_one_shot(),
+                // On a node that cannot switch images, the two fields above report that.
+                default_entry: slots.default_entry()?,
+                boot_bytes_free: slots.bytes_free().unwrap_or(0),
+                k3s_version,
+                helm_jobs: cluster.helm_jobs().await?,
+                node_ready: status.is_ready,
+                deployments: cluster.rollouts(&self.0.name, self.booted_at()?).await?,
+            }),
+        })
     }
 
     /// While a node starts, a component that does not respond counts as unhealthy rather than as an

@@ -7,8 +7,10 @@
 #[cfg(test)]
 #[path = "../../../../e2e/boot_image.rs"]
 mod boot_image;
+pub(crate) mod esp_timer;
 mod etc_backup;
 mod fallback;
+mod local_ca;
 mod reboot;
 mod uki;
 
@@ -221,6 +223,14 @@ impl Slots {
         Ok(inactive_images)
     }
 
+    /// Why an image that empties `/etc` may start without a deadline. `None` also if no image can empty it.
+    pub(super) async fn deadline_obstacle(&self, units: &Units) -> Option<String> {
+        if !etc_backup::has_overlay(&self.root) {
+            return None;
+        }
+        esp_timer::check(&self.root, units).await.err()
+    }
+
     fn images(&self) -> PathBuf {
         boot::esp(&self.root).join(IMAGES)
     }
@@ -408,21 +418,23 @@ impl Slots {
         crash_point!("upgrade.kept");
         // A record that is left is cleared after the operation.
         let _ = Uncommitted::clear(&self.root);
+        let _ = esp_timer::stop(units).await;
         let _ = units.uninstall(&self.root.path(UNITS), RETURN_UNITS).await;
         crash_point!("upgrade.disarmed");
         Ok(booted)
     }
 
     /// Enables the timer without starting it. It counts from boot, so it could fire immediately in
-    /// the current boot.
+    /// the current boot. A second one goes on the ESP, for an image that does not see this `/etc`.
     async fn arm(&self, entry: &EntryName, seconds: u64, units: &Units) -> Result<(), SlotError> {
         let agent = self.root.path(BIN_DIR).join("pbx-agent");
         let service = fallback::return_service(&agent, &self.variables, entry);
         let timer = fallback::return_timer(seconds);
-        for (unit, text) in [(RETURN_UNIT, service), (RETURN_TIMER, timer)] {
-            units.install(&self.root.path(UNITS), unit, &text).await?;
+        for (unit, text) in [(RETURN_UNIT, &service), (RETURN_TIMER, &timer)] {
+            units.install(&self.root.path(UNITS), unit, text).await?;
         }
-        Ok(units.enable(RETURN_TIMER).await?)
+        units.enable(RETURN_TIMER).await?;
+        esp_timer::install(&self.root, units, entry, &timer, &service).await
     }
 }
 

@@ -115,6 +115,11 @@ trait Manager {
     fn subscribe(&self) -> zbus::Result<()>;
     #[zbus(property(emits_changed_signal = "false"))]
     fn userspace_timestamp_monotonic(&self) -> zbus::Result<u64>;
+    #[zbus(
+        property(emits_changed_signal = "false"),
+        name = "InitRDTimestampMonotonic"
+    )]
+    fn initrd_timestamp_monotonic(&self) -> zbus::Result<u64>;
     #[zbus(signal)]
     fn job_removed(
         &self,
@@ -343,6 +348,15 @@ impl Units {
                     .map(|count| format!("{count} {started:?}")))
             }
         }
+    }
+
+    /// Whether systemd also ran in the initrd of this boot.
+    pub(super) async fn ran_in_initrd(&self) -> Result<bool, UnitError> {
+        let Self::Systemd(bus) = self else {
+            return Ok(false);
+        };
+        let manager = ManagerProxy::builder(bus).cache_properties(CacheProperties::No);
+        Ok(manager.build().await?.initrd_timestamp_monotonic().await? > 0)
     }
 
     /// The time since systemd started, from which `OnStartupSec` counts.

@@ -372,7 +372,7 @@ fn comparable(output: &TaskOutput) -> String {
             "{} {} {} {:?}",
             health.booted.entry, health.api_ready, health.node_ready, health.kubelet_version
         ),
-        TaskOutput::Inspected(facts) => format!(
+        TaskOutput::Inspected { facts, .. } => format!(
             "{} {} {} {} {}",
             facts.booted.entry,
             facts.default_entry,

@@ -18,17 +18,20 @@ impl SimHost {
         let deployments = self.rollouts(now);
         let cluster = self.cluster();
         let is_up = cluster.is_served_by(&self.server.node);
-        Ok(TaskOutput::Inspected(Box::new(NodeFacts {
-            booted: self.slots.booted(),
-            default_entry: self.slots.default().clone(),
-            k3s_version: self.slots.k3s_version().to_owned(),
-            variables_persist: !self.server.quirks.forgets_variables,
-            knows_one_shot: true,
-            boot_bytes_free: self.slots.bytes_free(),
-            helm_jobs: Vec::new(),
-            node_ready: is_up,
-            deployments,
-        })))
+        Ok(TaskOutput::Inspected {
+            deadline_obstacle: None,
+            facts: Box::new(NodeFacts {
+                booted: self.slots.booted(),
+                default_entry: self.slots.default().clone(),
+                k3s_version: self.slots.k3s_version().to_owned(),
+                variables_persist: !self.server.quirks.forgets_variables,
+                knows_one_shot: true,
+                boot_bytes_free: self.slots.bytes_free(),
+                helm_jobs: Vec::new(),
+                node_ready: is_up,
+                deployments,
+            }),
+        })
     }
 
     pub(super) fn fetch_image(

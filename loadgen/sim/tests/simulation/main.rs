@@ -10,3 +10,4 @@ mod mixed;
 mod property;
 mod seeds;
 mod update;
+mod upgrade;

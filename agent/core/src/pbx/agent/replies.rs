@@ -30,6 +30,9 @@ impl Agent {
         if is_from_portal {
             self.shared.last_response_at = Some(self.shared.now.monotonic);
         }
+        let is_host_idle = self.slots.host.is_none();
+        self.operate
+            .track_contact(&mut self.shared, &reply, is_host_idle);
         let mut history = self.take_history(&pending.request);
         let disposition = self.pacer.classify(
             &mut self.shared,

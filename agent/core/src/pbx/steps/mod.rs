@@ -103,6 +103,7 @@ pub(super) fn next_action(
 pub(super) fn handle_output(
     durable: &mut Durable,
     output: TaskOutput,
+    sync_problem: Option<String>,
     time: Timestamp,
     limits: &Limits,
 ) -> Result<Progress, StepFailure> {
@@ -124,7 +125,9 @@ pub(super) fn handle_output(
         StepData::AgentRotateKey { new, .. } => {
             rotate::handle_output(&mut durable.identity, step, new, output, time)
         }
-        StepData::ClusterUpgrade(data) => upgrade::handle_output(step, data, output, limits),
+        StepData::ClusterUpgrade(data) => {
+            upgrade::handle_output(step, data, output, sync_problem, limits)
+        }
         StepData::S3Verify { objects_seen } => bucket::handle_output(objects_seen, output),
         StepData::DiagCollect { collected } => diagnose::handle_output(collected, output),
         StepData::ServerRejoin => servers::handle_rejoin_output(output),

@@ -1,5 +1,5 @@
 //! `cluster.upgrade`: installs an image in the node's second slot, boots it once, and commits it
-//! only if the node is healthy (OP-5, OP-6).
+//! only if the node is healthy and has synced with the portal (OP-5, OP-6).
 //!
 //! The old entry stays the default until `commit`, so a reboot rolls back. The node does this
 //! without the agent: a timer that is armed before the reboot triggers it unless the upgrade is
@@ -9,6 +9,8 @@
 //! An upgrade starts only from the default entry, so that an unverified image never becomes the fallback. The reboot is
 //! recorded before the one-shot entry is set: a power cut may fail an untried upgrade, but never repeats one. A return across a
 //! k3s minor version is reported separately, because the new k3s may have changed the datastore.
+
+pub(in crate::pbx) mod contact;
 
 use protocol::id::{Arch, ReleaseVersion, SnapshotName};
 use protocol::internal::{OperationResult, Params};
@@ -128,17 +130,34 @@ pub(in crate::pbx) fn rejected(message: String) -> StepFailure {
     }
 }
 
+/// The message of a preflight that passes although the node may not return by itself.
+pub(in crate::pbx) fn warning(output: &TaskOutput) -> Option<String> {
+    let TaskOutput::Inspected {
+        deadline_obstacle: Some(obstacle),
+        ..
+    } = output
+    else {
+        return None;
+    };
+    Some(format!(
+        "the running image cannot take a deadline from the ESP ({obstacle}); if the new image cannot either, empties /etc and \
+         stops before its hooks run, only a reset returns the node"
+    ))
+}
+
+/// `sync_problem` is set until this process has synced with the portal.
 pub(super) fn handle_output(
     step: Step,
     upgrade: &mut Upgrade,
     output: TaskOutput,
+    sync_problem: Option<String>,
     limits: &Limits,
 ) -> Result<Progress, StepFailure> {
     let Some(image) = &upgrade.image else {
         return Err(unexpected_output(&output));
     };
     match (step, output) {
-        (Step::Preflight, TaskOutput::Inspected(facts)) => {
+        (Step::Preflight, TaskOutput::Inspected { facts, .. }) => {
             check_preconditions(&facts, image)?;
             if let Some(problem) = temporary_blocker(&facts) {
                 upgrade.looks += 1;
@@ -176,14 +195,21 @@ pub(super) fn handle_output(
         (Step::Commit, TaskOutput::Booted(booted)) if is_unknown(&booted) => {
             wait_for_entry(&booted, upgrade, limits)
         }
-        (Step::Reboot | Step::Commit, TaskOutput::Booted(booted)) => {
+        (Step::Reboot, TaskOutput::Booted(booted)) => match check_new_entry(&booted, upgrade) {
+            Ok(()) => Ok(Progress::Complete),
+            Err(mut failure) => {
+                failure.message += "; the agent did not start on the new image";
+                Err(failure)
+            }
+        },
+        (Step::Commit, TaskOutput::Booted(booted)) => {
             check_new_entry(&booted, upgrade).map(|()| Progress::Complete)
         }
         (Step::HealthGate, TaskOutput::Health(health)) => {
             check_new_entry(&health.booted, upgrade)?;
-            record_health_check(&health, upgrade);
-            match upgrade.passes {
-                HEALTH_PASSES.. => Ok(Progress::Complete),
+            record_health_check(&health, sync_problem, upgrade);
+            match (upgrade.passes, &upgrade.unwell) {
+                (HEALTH_PASSES.., None) => Ok(Progress::Complete),
                 _ => Ok(Progress::ContinueAfter(limits.health_look_ms)),
             }
         }
@@ -322,18 +348,16 @@ fn minor_of(version: &str) -> Option<(u32, u32)> {
     Some((major, minor))
 }
 
-/// Counts a passed health check, or resets the count after a failed one (OP-6).
-fn record_health_check(health: &Health, upgrade: &mut Upgrade) {
-    match health_problem(health, upgrade) {
-        None => {
-            upgrade.passes += 1;
-            upgrade.unwell = None;
-        }
-        Some(problem) => {
-            upgrade.passes = 0;
-            upgrade.unwell = Some(problem);
-        }
-    }
+/// Counts a passed health check, or resets the count after a failed one (OP-6). Checks also count before the first sync,
+/// which is delayed at random.
+fn record_health_check(health: &Health, sync_problem: Option<String>, upgrade: &mut Upgrade) {
+    let problem = health_problem(health, upgrade);
+    upgrade.passes = match problem {
+        None => upgrade.passes + 1,
+        Some(_) => 0,
+    };
+    let problems = problem.into_iter().chain(sync_problem);
+    upgrade.unwell = problems.reduce(|first, second| format!("{first}, and {second}"));
 }
 
 /// The first failing health condition, if any.
@@ -389,6 +413,16 @@ mod tests {
 
     use super::*;
     use crate::pbx::boot::{BootId, Rollout};
+
+    /// For an agent that has synced.
+    fn handle_output(
+        step: Step,
+        upgrade: &mut Upgrade,
+        output: TaskOutput,
+        limits: &Limits,
+    ) -> Result<Progress, StepFailure> {
+        super::handle_output(step, upgrade, output, None, limits)
+    }
 
     fn entry(name: &str) -> EntryName {
         EntryName::new(name).unwrap()
@@ -509,7 +543,10 @@ mod tests {
                 ..Upgrade::default()
             };
             let mut check = || {
-                let output = TaskOutput::Inspected(Box::new(facts.clone()));
+                let output = TaskOutput::Inspected {
+                    facts: Box::new(facts.clone()),
+                    deadline_obstacle: None,
+                };
                 handle_output(Step::Preflight, &mut upgrade, output, &Limits::REAL)
             };
             for _ in 1..PREFLIGHT_LOOKS_MAX {

@@ -6,7 +6,7 @@
 //! files, so it is replaced atomically and works with any version of the agent.
 //!
 //! Only files in the overlay are saved, because a copy of the image's own file would hide the next
-//! image's version.
+//! image's version. For the same reason, only the [local CAs](local_ca) of the system's store are saved.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -21,7 +21,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use zeroize::Zeroizing;
 
-use super::{BIN_DIR, RETURN_TIMER, SlotError, io_error};
+use super::{BIN_DIR, RETURN_TIMER, SlotError, io_error, local_ca};
 use crate::host::binaries::{AGENT_UNIT, BOOT_TIMER, ROLLBACK_TIMER};
 use crate::host::k3s;
 
@@ -48,9 +48,14 @@ const UNIT_PREFIXES: [&str; 3] = ["pbx-agent", "pbx-upgrade-return.", k3s::UNIT]
 const OS_RELEASE: &str = "os-release";
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
+/// Whether the next image may empty `/etc`.
+pub(super) fn has_overlay(root: &Root) -> bool {
+    root.path(OVERLAY).is_dir()
+}
+
 /// Updates the hook. Writes nothing if it is current, or if the node has no such overlay.
 pub(in crate::host) fn save_etc(root: &Root) -> Result<(), SlotError> {
-    if !root.path(OVERLAY).is_dir() {
+    if !has_overlay(root) {
         return Ok(());
     }
     let [path, marker] = [SCRIPT, MARKER].map(|it| root.path(it));
@@ -89,10 +94,17 @@ enum Content {
     Link(PathBuf),
 }
 
+#[derive(Clone, Copy)]
+struct Access {
+    mode: u32,
+    owner: u32,
+    group: u32,
+}
+
 /// The saved entries by their path in `/etc`. A directory sorts before its content.
 struct Backup {
     overlay: PathBuf,
-    entries: BTreeMap<PathBuf, (fs::Metadata, Content)>,
+    entries: BTreeMap<PathBuf, (Access, Content)>,
 }
 
 impl Backup {
@@ -114,7 +126,27 @@ impl Backup {
         for path in TREES.map(PathBuf::from).into_iter().chain(units) {
             backup.add_tree(&path)?;
         }
+        backup.add_local_cas(root)?;
         Ok(backup)
+    }
+
+    fn add_local_cas(&mut self, root: &Root) -> Result<(), SlotError> {
+        let store = Path::new(local_ca::STORE);
+        let files = local_ca::files(root, &self.children(store)?)?;
+        if !files.is_empty() {
+            self.add(store)?;
+        }
+        if let Some(&(directory, Content::Directory)) = self.entries.get(store) {
+            let access = Access {
+                mode: 0o644,
+                ..directory
+            };
+            for (name, pem) in files {
+                let content = Content::File(pem.into_bytes().into());
+                self.entries.insert(store.join(name), (access, content));
+            }
+        }
+        Ok(())
     }
 
     fn children(&self, directory: &Path) -> Result<Vec<PathBuf>, SlotError> {
@@ -154,7 +186,7 @@ impl Backup {
         }
         let source = self.overlay.join(path);
         let entry = if_present(read_entry(&source)).map_err(io_error(&source, "saving it"))?;
-        let Some((metadata, content)) = entry.flatten() else {
+        let Some((access, content)) = entry.flatten() else {
             return Ok(());
         };
         let (mentioned, target) = match &content {
@@ -162,14 +194,14 @@ impl Backup {
             Content::File(text) => (mentioned_paths(text), None),
             Content::Link(target) => (Vec::new(), in_etc(&parent.join(target))),
         };
-        self.entries.insert(path.to_owned(), (metadata, content));
+        self.entries.insert(path.to_owned(), (access, content));
         mentioned.iter().try_for_each(|path| self.add(path))?;
         target.map_or(Ok(()), |target| self.add_tree(&target))
     }
 }
 
 /// `None` for special files, such as the overlay's record of a deleted file.
-fn read_entry(path: &Path) -> io::Result<Option<(fs::Metadata, Content)>> {
+fn read_entry(path: &Path) -> io::Result<Option<(Access, Content)>> {
     let metadata = path.symlink_metadata()?;
     let content = if metadata.is_dir() {
         Content::Directory
@@ -183,7 +215,12 @@ fn read_entry(path: &Path) -> io::Result<Option<(fs::Metadata, Content)>> {
     } else {
         Content::File(Zeroizing::new(fs::read(path)?))
     };
-    Ok(Some((metadata, content)))
+    let access = Access {
+        mode: metadata.mode() & 0o7777,
+        owner: metadata.uid(),
+        group: metadata.gid(),
+    };
+    Ok(Some((access, content)))
 }
 
 fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -232,9 +269,8 @@ fn script(root: &Root, backup: &Backup) -> Zeroizing<Vec<u8>> {
     let marker = quoted(&root.path(MARKER));
     line(&[PROLOGUE.as_bytes()]);
     line(&[b"[ ! -e", &marker, b"] || exit 0\n(\nset -e"]);
-    for (path, (metadata, content)) in &backup.entries {
+    for (path, (Access { mode, owner, group }, content)) in &backup.entries {
         let path = quoted(&root.path("/etc").join(path));
-        let (mode, owner, group) = (metadata.mode() & 0o7777, metadata.uid(), metadata.gid());
         let access = format!("{mode:o} {owner}:{group}");
         match content {
             Content::Directory => line(&[b"put_directory", &path, access.as_bytes()]),
@@ -391,6 +427,48 @@ mod tests {
         assert!(error.contains("not restored"), "{error}");
         run_hook(&root);
         assert_eq!((read("a").as_deref(), read("b")), (Some("2"), None));
+    }
+
+    // rule OP-6
+    #[test]
+    fn hook_restores_local_cas_but_not_those_of_the_image() {
+        let pem = |name: &str| local_ca::pem(name.as_bytes());
+        let broken = "-----BEGIN CERTIFICATE-----\n*\n-----END CERTIFICATE-----\n";
+        let bundle = [
+            pem("public"),
+            broken.to_owned(),
+            pem("appended"),
+            pem("linked"),
+        ]
+        .concat();
+        let (_directory, root) = node(&[
+            ("ssl/certs/ca-certificates.crt", &bundle),
+            ("ssl/certs/copied.pem", &pem("copied")),
+            ("ssl/certs/java/cacerts", ""),
+        ]);
+        let store = root.path("/etc/ssl/certs");
+        for (name, directory) in [
+            ("public", "/usr/share/ca-certificates/mozilla"),
+            ("linked", "/var/ca"),
+        ] {
+            let target = root.path(directory).join(name);
+            fs::create_dir_all(root.path(directory)).unwrap();
+            fs::write(&target, pem(name)).unwrap();
+            symlink(target, store.join(name)).unwrap();
+        }
+        symlink("missing", store.join("dangling")).unwrap();
+        // The second round is the next upgrade.
+        for _ in 0..2 {
+            save_etc(&root).unwrap();
+            reset(&root);
+            run_hook(&root);
+            let files = fs::read_dir(&store).unwrap();
+            let mut restored: Vec<String> = files
+                .map(|it| fs::read_to_string(it.unwrap().path()).unwrap())
+                .collect();
+            restored.sort();
+            assert_eq!(restored, ["copied", "appended", "linked"].map(pem));
+        }
     }
 
     #[test]

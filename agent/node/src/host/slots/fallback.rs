@@ -12,7 +12,9 @@ use agent_drive::files::{Durability, Root, replace};
 use protocol::id::EntryName;
 use serde::{Deserialize, Serialize};
 
-use super::{FETCHED, RETURN_UNITS, STAGING, SlotError, io_error, read_trial, reboot, remove};
+use super::{
+    FETCHED, RETURN_UNITS, STAGING, SlotError, esp_timer, io_error, read_trial, reboot, remove,
+};
 use crate::host::boot::{self, IMAGES, is_entry};
 use crate::host::efi::{Variable, Variables};
 use crate::host::systemd::{self, UNITS, Units};
@@ -69,7 +71,9 @@ impl Uncommitted {
         replace(&path, 0o600, &json, Durability::PowerLoss).map_err(io_error(&path, "writing it"))
     }
 
+    /// Removes the timer from the ESP first, so that a failure is retried.
     pub(super) fn clear(root: &Root) -> Result<(), SlotError> {
+        esp_timer::remove(root)?;
         remove(&root.path(UNCOMMITTED))
     }
 
@@ -182,6 +186,7 @@ pub async fn handle_trial_deadline(root: &Root, units: &Units) -> Result<bool, S
 }
 
 /// If the agent fails, for example because the image did not mount `/var`, the shell compares the variables instead.
+/// Without a default entry, a reboot would not help. An initrd may lack the tools to compare, and is never worth keeping.
 pub(super) fn return_service(agent: &Path, variables: &Variables, entry: &EntryName) -> String {
     // A boot counter may follow the stem.
     let stem = entry.as_str().trim_end_matches(".efi");
@@ -201,14 +206,18 @@ IgnoreOnIsolate=yes
 
 [Service]
 Type=oneshot
-ExecStart=/bin/sh -c '{} return || {{ {} && ! {} && systemctl {}; }}'
+ExecStart=/bin/sh -c '{} return || if test -e /etc/initrd-release || {{ {} && test -e {} && ! {}; }}; then systemctl {}; fi'
 ",
         agent.display(),
         names_entry(Variable::Selected),
+        variables.path(Variable::Default).display(),
         names_entry(Variable::Default),
         systemd::REBOOT_ARGUMENTS.join(" "),
     )
 }
+
+/// One of these is part of every boot.
+pub(super) const TIMER_TARGETS: [&str; 3] = ["timers.target", "emergency.target", "rescue.target"];
 
 /// Without default dependencies the timer also starts when `sysinit.target` is never reached.
 pub(super) fn return_timer(seconds: u64) -> String {
@@ -224,8 +233,9 @@ OnBootSec={seconds}s
 AccuracySec=1s
 
 [Install]
-WantedBy=timers.target emergency.target rescue.target
-"
+WantedBy={}
+",
+        TIMER_TARGETS.join(" ")
     )
 }
 
@@ -295,11 +305,18 @@ mod tests {
     }
 
     #[test]
-    fn keeps_image_committed_by_older_agent() {
+    fn keeps_image_committed_by_older_agent_and_removes_its_timer() {
         let (_directory, root, variables) = staged(Some(OLD));
+        let extra = root.path("/boot/EFI/Linux").join(format!("{NEW}.extra.d"));
+        fs::create_dir(&extra).unwrap();
+        fs::write(
+            extra.join("systemd.extra-unit.pbx-upgrade-deadline.timer.cred"),
+            "",
+        )
+        .unwrap();
         variables.set(Variable::Default, NEW).unwrap();
         remove_failed_image(&root).unwrap();
-        assert!(root.path("/boot/EFI/Linux").join(NEW).exists());
+        assert!(root.path("/boot/EFI/Linux").join(NEW).exists() && !extra.exists());
         assert_eq!(Uncommitted::read(&root), None);
     }
 
