@@ -40,7 +40,7 @@ for module in $(modprobe --dirname "$out/parts" --set-version "$version" --show-
 done
 
 # Generators and maintenance units cost seconds under emulation.
-find "$root/usr/lib/systemd/system-generators" -type f ! -name '*fstab*' ! -name '*gpt-auto*' -delete
+find "$root/usr/lib/systemd/system-generators" -type f ! -name '*fstab*' ! -name '*gpt-auto*' ! -name '*debug*' -delete
 for unit in ldconfig.service systemd-hwdb-update.service systemd-journal-catalog-update.service systemd-sysusers.service \
   systemd-firstboot.service systemd-random-seed.service systemd-boot-random-seed.service systemd-logind.service getty.target \
   modprobe@.service sys-kernel-debug.mount sys-kernel-tracing.mount dev-hugepages.mount dev-mqueue.mount; do

@@ -11,7 +11,8 @@ from pathlib import Path
 
 HERE = Path(__file__).parent
 OVMF = Path("/usr/share/OVMF")
-HOST, GUEST = "10.77.0.1", "10.77.0.2"
+# The portal has its own address, so that an image can lack the route to it.
+HOST, GUEST, PORTAL = "10.77.0.1", "10.77.0.2", "10.77.0.3"
 MIB = 1 << 20
 CLONE_NEWNET = 0x40000000
 
@@ -36,7 +37,8 @@ def isolate_network() -> None:
     """Moves this thread, and all that it starts, into a network namespace that has only loopback and the guest."""
     if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET):
         raise OSError(ctypes.get_errno(), "cannot create a network namespace; run as root")
-    shell(f"ip link set lo up; ip tuntap add tap0 mode tap; ip address add {HOST}/24 dev tap0; ip link set tap0 up", HERE)
+    shell("ip link set lo up; ip tuntap add tap0 mode tap; ip link set tap0 up", HERE)
+    shell(f"ip address add {HOST}/24 dev tap0; ip address add {PORTAL}/24 dev tap0", HERE)
 
 
 class Machine:

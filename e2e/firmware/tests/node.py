@@ -11,12 +11,13 @@ import requests
 
 from processes import daemon, run, write
 from standins import K3S_VERSION, NODE, SNAPSHOT, StandIns
-from vm import HERE, HOST, Machine
+from vm import HERE, HOST, PORTAL, Machine
 
 PACKAGING = HERE.parent.parent / "agent/packaging"
 AGENT = "/var/lib/pbx-agent/bin/pbx-agent"
 PACKAGE = "/var/package/usr/lib/pbx-agent"
 UNITS = "/etc/systemd/system"
+PORTAL_CA = "/usr/local/share/ca-certificates/portal.crt"
 # Like Garden Linux, an image mounts the ESP at /efi in its initrd. Without these words, systemd mounts it at /boot.
 ESP_AT_EFI = "esp=/efi systemd.gpt_auto=0"
 # The deadline of an upgrade is then six minutes, which leaves room for a slow boot.
@@ -67,7 +68,7 @@ class Node(ExitStack):
         self.standins = StandIns(HOST)
         self.callback(self.standins.shutdown)
         log = self.directory / "portal.json"
-        flags = ["--tls=self-signed", f"--listen={HOST}:0", "--lab=127.0.0.1:0", "--log=off"]
+        flags = ["--tls=self-signed", f"--listen={PORTAL}:0", "--lab=127.0.0.1:0", "--log=off"]
         self.enter_context(daemon(log, self.options.portal, "serve", *flags, env={"TMPDIR": str(self.directory)}))
         self.portal = json.loads(until(lambda: [it for it in log.read_text().splitlines() if it.startswith("{")])[0])
         var = self.populate_var()
@@ -77,7 +78,14 @@ class Node(ExitStack):
         self.callback(self.machine.cut_power)
         self.machine.power_on()
         until(lambda: self.run("systemctl is-active multi-user.target"))
-        self.run(f"{PACKAGE}/install; sync")
+        # Only the system's store has the portal's CA, as update-ca-certificates leaves it. `ca_file` has another.
+        self.run(f"""
+            ln -s {PORTAL_CA} /etc/ssl/certs/portal.pem
+            cat {PORTAL_CA} >> /etc/ssl/certs/ca-certificates.crt
+            cp "$(ls /usr/share/ca-certificates/mozilla/* | head -n 1)" /etc/ssl/other.pem
+            {PACKAGE}/install
+            sync
+        """)
         until(lambda: self.report()["document"]["applied_generation"] == generation)
 
     def populate_var(self):
@@ -88,12 +96,13 @@ class Node(ExitStack):
             (var / name).mkdir(parents=True)
         for name in ("install", "pbx-agent.service"):
             shutil.copy(PACKAGING / name, package)
+        shutil.copy(PACKAGING / "deb/prerm", package)
         (package / "install").chmod(0o755)
         run("strip", "-o", package / "pbx-agent", self.options.agent)
         identity = {"cluster_id": "c-1", "node_name": NODE}
         config = identity | {
             "portal": self.portal["agents_url"],
-            "ca_file": "/etc/ssl/portal.pem",
+            "ca_file": "/etc/ssl/other.pem",
             "metadata_url": f"{url}/server-id",
             "enrollment_token": self.control("POST", "/tokens", identity | {"server_id": 1})["tokens"][0]["token"],
         }
@@ -109,7 +118,6 @@ class Node(ExitStack):
         )
         for name, content in {
             "pbx-agent/config.yaml": json.dumps(config),
-            "ssl/portal.pem": Path(self.portal["ca_pem_file"]).read_text(),
             "rancher/k3s/k3s.yaml": json.dumps(kubeconfig),
             "systemd/system/pbx-agent.service.d/override.conf": f"[Service]\nEnvironment={environment}\n",
             "systemd/system/k3s.service": K3S_UNIT.format(url=url),
@@ -117,6 +125,7 @@ class Node(ExitStack):
             "rancher/node/password": "the node's password",
         }.items():
             write(var / "etc.overlay" / name, content)
+        write(var / PORTAL_CA.removeprefix("/usr/"), Path(self.portal["ca_pem_file"]).read_text())
         write(var / "local/bin/k3s", K3S).chmod(0o755)
         return var
 
@@ -195,6 +204,10 @@ class Node(ExitStack):
         print(ended["events"][-1])
         return ended["state"], ended.get("reason")
 
+    def message(self, operation, step=None):
+        """The last message of a step, or that of the outcome."""
+        return [it for it in self.operation(operation)["events"] if it.get("step") == step][-1].get("message")
+
     def variable(self, name):
         return self.run(f"cat /sys/firmware/efi/efivars/LoaderEntry{name}-* | tr -cd '[:graph:]'")
 
@@ -211,7 +224,7 @@ class Node(ExitStack):
 
     def configuration(self):
         """The agent's and k3s's files in /etc, with their modes and hashes."""
-        paths = "pbx-agent rancher ssl/portal.pem dialect.toml systemd/system/k3s.service systemd/system/pbx-agent.service*"
+        paths = "pbx-agent rancher ssl/other.pem dialect.toml systemd/system/k3s.service systemd/system/pbx-agent.service*"
         return self.run(f"cd /etc; find {paths} -printf '%p %m\\n' -type f -exec sha256sum {{}} + | sort").splitlines()
 
     def images(self):

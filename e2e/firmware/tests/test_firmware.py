@@ -1,8 +1,9 @@
 """Upgrades, self-updates and uninstall on OVMF, systemd-boot and systemd. The tests share one machine and run in this order."""
 
-from node import AGENT, ESP_AT_EFI, PACKAGE, UNITS, until
+from node import AGENT, ESP_AT_EFI, PACKAGE, PORTAL_CA, UNITS, until
 
 RETURN_TIMER = "pbx-upgrade-return.timer"
+ESP_TIMER = "pbx-upgrade-deadline.timer"
 ROLLBACK_TIMER = "pbx-agent-rollback.timer"
 BOOT_TIMER = "pbx-agent-rollback.boot.timer"
 
@@ -12,6 +13,7 @@ def assert_committed(node, operation, entry):
     assert (node.variable("Selected"), node.variable("Default")) == (entry, entry)
     assert sorted(node.images()) == sorted([node.committed, entry])
     assert node.show(RETURN_TIMER, "LoadState") == "not-found"
+    assert node.show(ESP_TIMER, "ActiveState") == "inactive"
     node.committed = entry
 
 
@@ -24,6 +26,8 @@ def assert_returned(node, operation):
 def assert_etc_was_emptied_and_restored(node, configuration):
     node.run("test -e /etc/was-emptied")
     assert node.configuration() == configuration
+    # The portal's CA is restored, and the bundle is the image's again.
+    assert node.run("cat /var/etc.overlay/ssl/certs/*") == node.run(f"cat {PORTAL_CA}")
     assert node.run("systemctl is-enabled k3s pbx-agent").split() == ["enabled", "enabled"]
     until(lambda: node.show("pbx-agent", "ActiveState") == "active")
 
@@ -54,10 +58,12 @@ def test_good_upgrade(node):
     configuration = node.configuration()
     operation, entry = node.start_upgrade("systemd.gpt_auto=0 release=1 systemd.mask=per-boot.service")
     until(lambda: node.report()["boot"]["entry"] == "unknown" and "health_gate" in str(node.operation(operation)["events"]))
+    assert node.show(ESP_TIMER, "SubState") == "waiting"
     # This image never mounts the ESP itself. The next test replaces it before any test returns to it.
     node.run("mount -t vfat /dev/vda1 /efi")
     assert_committed(node, operation, entry)
     assert node.report()["boot"]["entry"] == node.committed
+    assert "its initrd does not run systemd" in node.message(operation, "preflight")
     assert "Delay lock is active" in node.run("journalctl --boot=-1 --unit=systemd-logind")
     assert_etc_was_emptied_and_restored(node, configuration)
 
@@ -79,7 +85,12 @@ END
     """)
     assert "dbus.service" not in node.show("pbx-agent", "After").split()
     node.inhibit_shutdown("block")
-    assert_committed(node, *node.start_upgrade("release=2"))
+    operation, entry = node.start_upgrade("release=2")
+    assert_committed(node, operation, entry)
+    assert node.message(operation, "preflight") is None
+    # A timer that outlives the commit leaves the image alone.
+    node.run("systemctl start pbx-upgrade-deadline.service")
+    assert node.show("reboot.target", "Job") == ""
     # Emptying /etc masked it again, so the other tests reboot without logind.
     assert node.show("systemd-logind", "LoadState") == "masked"
     assert "destructive" in node.run("cat /var/late.log")
@@ -122,6 +133,33 @@ def test_power_cut_during_the_trial_returns_and_both_images_empty_etc(node):
     assert_etc_was_emptied_and_restored(node, configuration)
 
 
+def test_healthy_image_that_cannot_reach_the_portal_returns(node):
+    operation, entry = node.start_upgrade(f"{ESP_AT_EFI} fault=no-portal")
+    until(lambda: node.run(r"""grep -Eo '"passes": ?([4-9]|[0-9]{2})' /var/lib/pbx-agent/state.json"""))
+    until(lambda: "portal (" in node.run("cat /var/lib/pbx-agent/state.json"))
+    assert (node.variable("Selected"), node.variable("Default")) == (entry, node.committed)
+    assert "upgrade is not finished" in node.run(f"! sh {PACKAGE}/prerm remove")
+    node.expire(RETURN_TIMER)
+    assert_returned(node, operation)
+    assert "last health check: the new image has not synced with the portal (" in node.message(operation)
+
+
+def test_image_that_empties_etc_returns_from_a_hanging_cloud_init_and_emergency_mode(node):
+    configuration = node.configuration()
+    operation, entry = node.start_upgrade(f"{ESP_AT_EFI} fault=hang release=4")
+    until(lambda: node.show("cloud-config", "ActiveState") == "activating")
+    assert node.variable("Selected") == entry
+    assert node.show(RETURN_TIMER, "LoadState") == "not-found"
+    assert node.deadline_survives_reload(ESP_TIMER)
+    node.run("systemctl --no-block isolate emergency.target")
+    until(lambda: node.show("emergency.target", "ActiveState") == "active")
+    node.expire(ESP_TIMER)
+    assert_returned(node, operation)
+    assert "the agent did not start on the new image" in node.message(operation)
+    assert node.show(ESP_TIMER, "LoadState") == "not-found"
+    assert_etc_was_emptied_and_restored(node, configuration)
+
+
 def test_self_update_commits_and_a_broken_one_rolls_back_after_a_power_cut_with_run_nearly_full(node):
     def update(version, prelude=""):
         script = f'#!/bin/sh\n{prelude}\nPBX_AGENT_VERSION={version} PBX_AGENT_TEMPO=0.2 exec {PACKAGE}/pbx-agent "$@"\n'
@@ -145,6 +183,20 @@ def test_self_update_commits_and_a_broken_one_rolls_back_after_a_power_cut_with_
     assert "Started" in node.run(f"journalctl --boot --unit={BOOT_TIMER}")
     until(lambda: "rollback" not in node.run(f"ls -R {UNITS}"))
     node.run("rm /run/filler")
+
+
+def test_package_removal_takes_the_hooks_and_a_reinstalled_agent_resumes(node):
+    def hooks():
+        return node.run("find /var/lib /etc -name 00-pbx-agent -o -name restore-etc -o -name .pbx-agent-saved").split()
+
+    installed = hooks()
+    assert len(installed) == 4
+    node.run(f"sh {PACKAGE}/prerm upgrade")
+    assert hooks() == installed
+    node.run(f"sh {PACKAGE}/prerm remove")
+    assert (hooks(), node.show("pbx-agent", "ActiveState")) == ([], "inactive")
+    node.run(f"{PACKAGE}/install")
+    until(lambda: sorted(hooks()) == sorted(installed))
 
 
 def test_install_replaces_the_released_unit_but_not_an_edited_or_masked_one(node):
