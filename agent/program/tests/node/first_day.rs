@@ -197,8 +197,7 @@ fn stopped_agent_is_not_ready() {
     assert_eq!(lab.wait("0s", TIMED_OUT).0["enrolled"], true);
 }
 
-// rules CMD-10, ANS-4: each start checks the revocation again. Only a lab build shortens the delay before that.
-#[cfg(feature = "lab")]
+// rules CMD-10, ANS-4: each start checks the revocation again.
 #[test]
 fn wait_follows_a_revocation_and_its_end() {
     let (lab, other) = (Lab::new(), Lab::new());

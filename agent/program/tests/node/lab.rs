@@ -64,6 +64,7 @@ impl Lab {
 
     /// Like [`Lab::new`], with all services on `address` and a portal that uses TLS with a private
     /// CA.
+    #[cfg(feature = "lab")]
     pub(crate) fn secured(address: IpAddr) -> Self {
         Self::build(address, true, Dialect::default())
     }

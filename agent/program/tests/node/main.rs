@@ -16,6 +16,7 @@ mod contract;
 #[cfg(feature = "lab")]
 #[path = "../../../../e2e/fault_injection.rs"]
 mod fault_injection;
+#[cfg(feature = "lab")]
 mod first_day;
 #[cfg(feature = "lab")]
 mod hostile;
