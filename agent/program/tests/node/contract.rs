@@ -462,8 +462,8 @@ fn run_scenario<H: Host>(host: &mut H, lab: &Lab) -> Vec<(&'static str, String)>
     restore(&mut scenario, &secrets);
     upgrade_image(&mut scenario, lab);
     update_agent(&mut scenario, lab);
-    rejoin(&mut scenario, lab, &keys);
     rotate_keys(&mut scenario, &keys);
+    rejoin(&mut scenario, lab, &keys);
     scenario.transcript
 }
 
