@@ -150,7 +150,12 @@ impl Server {
         let (agents_address, lab_address) =
             (address(&agents, config.agents), address(&lab, config.lab));
 
-        config.settings.faults = config.profile.rules(config.chance);
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the settings have released rules"
+        )]
+        let faults = config.profile.rules(config.chance);
+        config.settings.faults = faults;
         config.settings.takes_nul = !config.profile.is_strict();
         if config.profile == Profile::Faithful {
             config.patience.idle = NODEJS_IDLE_TIMEOUT;

@@ -5,11 +5,7 @@
 //! are embedded.
 
 pub mod capacity;
-#[expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "defines the facades"
-)]
+#[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 pub mod draft;
 pub mod evaluation;

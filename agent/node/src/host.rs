@@ -703,6 +703,7 @@ impl TaskRunner<Agent> for Node<'_> {
     }
 }
 
+#[expect(clippy::disallowed_types, reason = "the port has the released tasks")]
 impl port::Host<pbx::Agent> for Node<'_> {
     async fn observe(&self) -> Observation {
         let NodeInner {

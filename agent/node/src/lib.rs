@@ -7,7 +7,11 @@
 pub mod checkin;
 mod child;
 pub mod config;
-#[expect(clippy::disallowed_types, reason = "defines the facades")]
+#[expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "defines the facades"
+)]
 mod deprecated;
 pub mod host;
 #[doc(hidden)]

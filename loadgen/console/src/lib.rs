@@ -2,7 +2,11 @@
 //!
 //! `pbx-agent simulate` uses it directly, and `loadgen run` adds the dashboard.
 
-#[expect(clippy::disallowed_types, reason = "defines the facades")]
+#[expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "defines the facades"
+)]
 mod deprecated;
 mod interrupts;
 pub mod mode;

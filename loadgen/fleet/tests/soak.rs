@@ -6,12 +6,13 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Input, Wake};
-use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use fleet::usage::rss_bytes;
+use fleet_sim::internal::Watches;
 use fleet_sim::invariants::{AgentMonitor, Context, InvariantCheckers};
 use fleet_sim::simulation::{Nodes, Settings, Simulation};
 use protocol::endpoint::Endpoint;
@@ -66,7 +67,8 @@ impl Watch<Agent> for AgentObserver {
                 connect: None,
             });
         }
-        self.checker_handle.input(now, input, &mut metrics.checkers);
+        self.checker_handle
+            .on_input(now, input, &mut metrics.checkers);
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
@@ -78,7 +80,7 @@ impl Watch<Agent> for AgentObserver {
             self.in_flight = Some((endpoint, at));
         }
         self.checker_handle
-            .action(now, action, &mut metrics.checkers);
+            .on_action(now, action, &mut metrics.checkers);
     }
 
     fn wake(&mut self, now: Now, wake: Option<Wake>) {
@@ -96,7 +98,7 @@ fn run_time(now: Now) -> Micros {
 fn memory_does_not_grow_over_a_week() {
     let settings = Settings::new(1);
     let portal = settings.portal();
-    let mut simulation = Simulation::new(settings, portal);
+    let mut simulation = Simulation::<Watches<_>>::new(settings, portal);
     let context = Context {
         release_keys: Arc::new(ReleaseKeys::none()),
         canaries: Arc::from([]),
@@ -111,7 +113,7 @@ fn memory_does_not_grow_over_a_week() {
     }));
     let mut clusters = Vec::new();
     Nodes::new(AGENTS)
-        .join(&mut simulation, |number, agent| {
+        .add_to(&mut simulation, |number, agent| {
             let config = &agent.facts.config;
             clusters.push(config.cluster_id.clone());
             let limits = Arc::clone(&agent.facts.limits);

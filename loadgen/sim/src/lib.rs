@@ -8,11 +8,7 @@ pub mod addons;
 pub mod boxes;
 pub mod clock;
 pub mod cluster;
-#[expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "defines the facades"
-)]
+#[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 pub mod disk;
 pub mod faults;

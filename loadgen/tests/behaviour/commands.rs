@@ -44,7 +44,7 @@ fn list_matches_shipped_scenario_files() {
     let text = stdout_of(&["list"]);
     assert_eq!(listed.len(), scenario::shipped::shipped().len());
     for (entry, shipped) in listed.iter().zip(scenario::shipped::shipped()) {
-        let scenario = scenario::Scenario::parse(shipped.name, shipped.text).unwrap();
+        let scenario = scenario::internal::Scenario::parse(shipped.name, shipped.text).unwrap();
         assert_eq!(entry["name"], shipped.name);
         assert_eq!(entry["agents"], scenario.agents());
         assert_eq!(entry["duration_seconds"], scenario.duration.as_secs_f64());
@@ -256,7 +256,7 @@ fn schema_rejects_common_typos() {
         assert_ne!(scenario, good, "{original}");
         assert_ne!(schema_errors(&schema, &scenario), [""; 0], "{typo}");
         assert!(
-            scenario::Scenario::parse("s.toml", &scenario).is_err(),
+            scenario::internal::Scenario::parse("s.toml", &scenario).is_err(),
             "{typo}"
         );
     }

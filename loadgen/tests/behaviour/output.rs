@@ -20,7 +20,7 @@ fn last_line_matches_result_file() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
     let output = dir.run(&["--seed", "7", "--agents", "3"]);
     let last = output.assert_verdict(0, "PASS");
-    let mut result = dir.result();
+    let result = dir.result();
     assert_eq!(last, format!("PASS {}", result.reason));
     assert_eq!(
         (result.verdict, result.exit_code),
@@ -44,8 +44,9 @@ fn last_line_matches_result_file() {
         (7, "small")
     );
     assert_eq!(result.run.overrides["--agents"], "3");
-    let scenario = scenario::Scenario::parse("result", &result.run.scenario_toml).unwrap();
-    assert_eq!(scenario.evaluate(&mut result).exit.code(), 0);
+    let scenario =
+        scenario::internal::Scenario::parse("result", &result.run.scenario_toml).unwrap();
+    assert_eq!(scenario.evaluate(&mut result.into()).exit.code(), 0);
 }
 
 #[test]

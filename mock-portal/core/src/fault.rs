@@ -64,6 +64,10 @@ pub struct RequestFaults {
     /// The request target. Empty for typed requests.
     target: String,
     /// The values that [`Self::faults`] lends, by rule name.
+    #[expect(
+        clippy::disallowed_types,
+        reason = "a wrapper returns references to them"
+    )]
     pub(crate) released: OnceLock<BTreeMap<String, scenario::Fault>>,
 }
 

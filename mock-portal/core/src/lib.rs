@@ -6,7 +6,11 @@
 
 pub mod clock;
 pub mod control;
-#[expect(clippy::disallowed_types, reason = "defines the facades")]
+#[expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "defines the facades"
+)]
 mod deprecated;
 pub mod fault;
 #[doc(hidden)]

@@ -73,7 +73,9 @@ impl FaultServer {
                     let number: usize = request.uri().path()[1..].parse().unwrap();
                     request.into_body().collect().await.unwrap();
                     let mut response = Response::new(Full::new(Bytes::from(BODY)));
-                    if let Some(script) = Script::of(&shared_faults.lock().unwrap()[number]) {
+                    if let Some(script) =
+                        Script::from_faults(&shared_faults.lock().unwrap()[number])
+                    {
                         response.extensions_mut().insert(script);
                     }
                     progress.request_answered(&mut response);

@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use protocol::dialect::{Dialect, Message, SignedRequest};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
+use protocol::internal::Params;
 use protocol::json::RawJson;
 use protocol::pbx::call::{Reply, ResponseBody, read_reply};
 use protocol::pbx::operation::ParamsError;
@@ -207,7 +208,10 @@ fn part_errors(
         DesiredState::read(document).err().map(|it| it.generation()),
         error.as_ref().map(DocumentError::generation)
     );
-    (error, response.operation.as_ref().unwrap().params().err())
+    (
+        error,
+        Params::of(response.operation.as_ref().unwrap()).err(),
+    )
 }
 
 // rule WIRE-5

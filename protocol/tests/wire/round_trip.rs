@@ -1,6 +1,10 @@
 //! Property tests: every message survives serialization and parsing, with any content.
 
-#![expect(clippy::disallowed_types, reason = "also covers the facades")]
+#![expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "also covers the facades"
+)]
 #![expect(
     clippy::unwrap_used,
     reason = "a failed unwrap reports the offending line"

@@ -10,11 +10,12 @@ use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
 use record::agents::AgentName;
 use record::fleet::{Fleet, Recovery};
+use record::internal::RunResult;
 use record::micros::Micros;
 use record::offenders::Offenders;
 use record::outcome::Outcome;
 use record::recorder::Recorder;
-use record::result::{IndexRange, InvariantReport, PopulationPart, Protocol, RunInfo, RunResult};
+use record::result::{IndexRange, InvariantReport, PopulationPart, Protocol, RunInfo};
 use record::samples::Sample;
 use record::verdict::Verdict;
 use scenario::internal::Scenario;
@@ -345,7 +346,7 @@ fn final_state_expectations_are_pending_during_run() {
     ]);
     let mut result = run(on_time);
     result.fleet.enrolled = 3;
-    let evidence = Evidence::from(&result);
+    let evidence = Evidence::from(&*result);
     let so_far: Vec<Verdict> = scenario
         .expect
         .iter()
@@ -380,7 +381,7 @@ fn running_expectation_fails_only_when_unrecoverable() {
         r#"count = { outcome = "reset", exactly = 0 }"#,
     ]);
     let result = outage_run(&scenario);
-    let evidence = Evidence::from(&result);
+    let evidence = Evidence::from(&*result);
     for (expectation, so_far) in scenario
         .expect
         .iter()
@@ -479,7 +480,7 @@ fn outage_is_evaluated_by_time_range() {
         let decision = scenario.evaluate(&mut result);
         assert_eq!(decision.line(), Some(format!("FAIL {message}")));
         // The evaluations survive serialization.
-        let reloaded: RunResult = serde_json::from_str(&result.to_text()).unwrap();
+        let reloaded: record::RunResult = serde_json::from_str(&result.to_text()).unwrap();
         assert_eq!(reloaded.expectations, result.expectations);
     }
 }
@@ -540,7 +541,7 @@ fn unrecorded_time_range_does_not_pass() {
     fleet.remove("recoveries");
     fleet["results"]["once"] = 0.into();
     fleet["results"]["missing"] = 0.into();
-    let old: RunResult = serde_json::from_value(file).unwrap();
+    let old = RunResult::from(serde_json::from_value::<record::RunResult>(file).unwrap());
     let ranged = OUTAGE_CASES.iter().map(|(passing, ..)| *passing);
     // Exclude peaks, because request starts per second have always been recorded.
     let ranged = ranged.filter(|entry| {
@@ -581,7 +582,8 @@ fn time_range_evaluation_is_independent_of_run_length() {
             };
             request(&mut recorder, second, late_ms, outcome);
         }
-        result.fill(recorder.metrics().clone(), result.fleet.clone());
+        let fleet = result.fleet.clone();
+        result.fill(recorder.metrics().clone(), fleet);
         scenario.evaluate(&mut result);
         let summaries = result.expectations.iter().map(|evaluation| {
             let measured = evaluation.formatted_value().unwrap_or_default();
@@ -615,7 +617,7 @@ fn future_time_range_is_pending() {
     ]);
     let mut result = outage_run(&scenario);
     result.run.window.until = Micros::from_seconds(70);
-    let evidence = Evidence::from(&result);
+    let evidence = Evidence::from(&*result);
     let evaluations = scenario
         .expect
         .iter()
@@ -679,12 +681,13 @@ fn invariant_violation_overrides_passed_expectations() {
 #[test]
 fn late_generator_explains_timing_violation() {
     let leaders = |mut result: RunResult| {
+        let first = result.referees[0].clone();
         result.referees.push(InvariantReport {
             number: 13,
             name: "leaders".to_owned(),
             breaches: 1,
             broken: BTreeSet::from(["agent 7 changed the cluster".to_owned()]),
-            ..result.referees[0].clone()
+            ..first
         });
         result
     };

@@ -1,5 +1,7 @@
 //! Steps that are limited to a population, in the internal scenario and through its facade.
 
+#![expect(clippy::disallowed_types, reason = "also covers the facades")]
+
 use scenario::internal::{Action, Scenario};
 use scenario::scenario::BYTES_MAX;
 
@@ -74,8 +76,7 @@ fn fault_keeps_its_population_until_it_is_sent() {
 #[test]
 fn facade_of_active_rules_follows_their_changes() {
     use scenario::fault::rules::AgentIdentifiers;
-    use scenario::fault::{FaultContext, FaultSite};
-    use scenario::internal::FaultRules;
+    use scenario::fault::{FaultContext, FaultRules, FaultSite};
 
     let scenario = scenario::Scenario::parse("s.toml", TEXT).unwrap();
     let mut rules = FaultRules::with_rules(1, &scenario.fault_rules(), 0);

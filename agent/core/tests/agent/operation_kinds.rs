@@ -9,7 +9,7 @@ use agent_core::machine::{Evidence, LogLine};
 use agent_core::pbx::diagnostics::{Section, bundle};
 use agent_core::pbx::task::{Account, AccountName, StopReason, SubjectHash, Uid};
 use protocol::id::OperationId;
-use protocol::internal::{OperationResult, Params};
+use protocol::internal::{DrainParams, OperationResult, Params};
 use protocol::pbx::operation::{
     AccessIssueParams, AccessRevokeParams, ClusterRestoreParams, Consent, EventState, NoParams,
     NodeParams, OperationEvent, OperationOffer, Reason, Role, ServerRejoinParams, SnapshotSource,
@@ -392,13 +392,21 @@ fn node_operation(id: &str, node: &str, params: fn(NodeParams) -> Params) -> Ope
     offer(id, &params(NodeParams { node }))
 }
 
+fn default_drain(NodeParams { node }: NodeParams) -> Params {
+    Params::NodeDrain(DrainParams {
+        node,
+        options: Default::default(),
+        eviction: Default::default(),
+    })
+}
+
 // rule OP-12: all evicted pods are reported, even after a crash during the drain.
 #[test]
 fn op_12_drains_node() {
     for crashes in [false, true] {
         let mut world = World::enrolled();
         world.node.block_on = crashes.then_some("Evict");
-        let drain = node_operation("op_1", "fsn1-server-2", Params::NodeDrain);
+        let drain = node_operation("op_1", "fsn1-server-2", default_drain);
         if crashes {
             world.offer(&drain);
             world.settle();
@@ -419,7 +427,7 @@ fn op_12_drains_node() {
 #[test]
 fn op_12_final_event_names_ignored_parameters() {
     let mut world = World::enrolled();
-    let mut drain = node_operation("op_1", "fsn1-server-2", Params::NodeDrain);
+    let mut drain = node_operation("op_1", "fsn1-server-2", default_drain);
     let params = json!({"node": "fsn1-server-2", "grace_period_seconds": 5, "other": null, "dryrun\n": true});
     drain.params = protocol::json::RawJson::of(&params);
     world.offer(&drain);

@@ -1168,7 +1168,7 @@ pub(crate) fn signed(manifest: &Manifest) -> Arc<SignedManifest> {
 pub(crate) fn offer(id: &str, params: &Params) -> OperationOffer {
     OperationOffer {
         id: id.parse().unwrap(),
-        kind: params.kind(),
+        kind: params.kind().as_str().into(),
         target: "fsn1-server-1".parse().unwrap(),
         params: params.to_raw(),
         consent: None,

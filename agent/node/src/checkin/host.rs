@@ -698,6 +698,7 @@ impl TaskRunner<Agent> for Host<'_> {
     }
 }
 
+#[expect(clippy::disallowed_types, reason = "the port has the released tasks")]
 impl port::Host<checkin::Agent> for Host<'_> {
     async fn observe(&self) -> Observation {
         let mut states = BTreeMap::new();

@@ -276,7 +276,7 @@ fn mail_services_follow_the_claim(host: &Host) {
     let other = format!(
         ". /etc/environment; curl --silent --fail --header \"Authorization: Bearer $API_KEY\" --json '{other}' $MANAGER_URL/api/v1/agents"
     );
-    host.portal.manager.release_mail();
+    host.portal.manager.release_mail_claim();
     assert!(host.sh(&other).contains("\"holder\""));
     host.run();
     let states = |host: &Host| {
@@ -290,7 +290,7 @@ fn mail_services_follow_the_claim(host: &Host) {
     assert_eq!(states(host), ["inactive\ndisabled"; 5]);
     assert_eq!(reported_statuses(host), ["success"; 5]);
 
-    host.portal.manager.release_mail();
+    host.portal.manager.release_mail_claim();
     host.run();
     assert_eq!(states(host), ["active\nenabled"; 5]);
     let read = "curl --silent --insecure --user bob@example.com:secret 'imaps://127.0.0.1/INBOX;MAILINDEX=1'";

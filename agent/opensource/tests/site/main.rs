@@ -282,7 +282,7 @@ fn svc_11_check_does_not_acquire_mail_claim() {
     lab.write("opt/opensource-server/mail-helper/config.json", "{}");
     // systemd passes this setting to the agent, but the shell that runs `check` does not have it.
     lab.write("etc/environment", "AGENT_SERVICES=\"nginx,mail\"\n");
-    lab.portal.manager.put_mail(Default::default());
+    lab.portal.manager.set_mail(Default::default());
     let stdout = lab.stdout_of(&["check"]);
     assert!(
         stdout.contains(
@@ -290,9 +290,9 @@ fn svc_11_check_does_not_acquire_mail_claim() {
         ),
         "{stdout}"
     );
-    assert!(lab.portal.manager.mail().host.is_none());
+    assert!(lab.portal.manager.mail_config().host.is_none());
     lab.run();
-    assert!(lab.portal.manager.mail().host.is_some());
+    assert!(lab.portal.manager.mail_config().host.is_some());
 }
 
 // rules SVC-11, MAIL-3: neither another shell's settings nor lost state make a check release the
@@ -301,7 +301,7 @@ fn svc_11_check_does_not_acquire_mail_claim() {
 fn svc_11_check_does_not_release_mail_claim() {
     let lab = Lab::new();
     lab.install_mail();
-    lab.portal.manager.put_mail(Default::default());
+    lab.portal.manager.set_mail(Default::default());
     let with_mail = [("AGENT_SERVICES", "nginx,mail")];
     assert_eq!(lab.run_with(&with_mail).code, 0);
     assert_eq!(lab.report()["postfix"]["lastApply"], "success");
@@ -311,7 +311,7 @@ fn svc_11_check_does_not_release_mail_claim() {
         stdout.contains("postfix: would be stopped because this host lost the mail claim\n"),
         "{stdout}"
     );
-    assert!(lab.portal.manager.mail().host.is_some());
+    assert!(lab.portal.manager.mail_config().host.is_some());
 
     for file in ["state.json", "snapshot.json"] {
         lab.write(&format!("var/lib/opensource-agent/{file}"), "null");
@@ -324,5 +324,5 @@ fn svc_11_check_does_not_release_mail_claim() {
         "{stderr}"
     );
     assert_eq!(lab.files(), before, "a check does not move damaged files");
-    assert!(lab.portal.manager.mail().host.is_some());
+    assert!(lab.portal.manager.mail_config().host.is_some());
 }

@@ -59,7 +59,7 @@ fn assert_opens(stored: &str) {
 
     // Without postsrsd the host keeps the claim, forwards mail and reports what is missing.
     let mail = serde_json::from_value(json!({"hostname": "mail.example.com"})).unwrap();
-    lab.portal.manager.put_mail(mail);
+    lab.portal.manager.set_mail(mail);
     let output = lab.run_with(&[ALL_SERVICES]);
     assert!(!output.stderr.contains("stopped"), "{output:?}");
     let host = lab.portal.manager.site(SITE).unwrap().agents.remove(0);
@@ -111,7 +111,7 @@ fn error_output_of_a_program_shows_no_secret() {
         "doveconf",
         "#!/bin/sh\ngrep 'password =' \"$3\" >&2; exit 1\n",
     );
-    lab.portal.manager.put_mail(Default::default());
+    lab.portal.manager.set_mail(Default::default());
     let output = lab.run_with(&[ALL_SERVICES, ("MAIL_DOVECOT_DB_PASSWORD", "canary")]);
     assert_eq!(
         lab.report()["dovecot"]["detail"],

@@ -256,6 +256,7 @@ impl TaskRunner<Agent> for Node {
     }
 }
 
+#[expect(clippy::disallowed_types, reason = "the port has the released tasks")]
 impl Host<pbx::Agent> for Node {
     async fn observe(&self) -> Observation {
         self.host().observe(self.now())

@@ -317,6 +317,7 @@ fn agent_spec(
 
 worker_commands! {
     /// A command for a shard.
+    #[expect(clippy::large_enum_variant, reason = "only one command exists at a time")]
     pub(crate) enum ShardCommand of Shard {
         Begin,
         DocumentsSet,

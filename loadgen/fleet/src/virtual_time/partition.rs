@@ -116,7 +116,12 @@ impl<'a> Partition<'a> {
     ) -> Result<Self, ControlError> {
         let setup = PortalSetup::of(&scenario.portal, scenario.seed, number);
         let mut portal = setup.settings();
-        portal.faults = setup.profile.rules(setup.chance);
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the settings have released rules"
+        )]
+        let faults = setup.profile.rules(setup.chance);
+        portal.faults = faults;
         portal.seal = boxes::seal;
         let portal = Portal::new(portal);
         let settings = Settings {

@@ -49,7 +49,7 @@ fn portal(phase: watch::Receiver<Phase>) -> (Transport, FaultSlot) {
             async move {
                 request.into_body().collect().await.unwrap();
                 let mut response = Response::new(Full::new(Bytes::from("{}")));
-                if let Some(script) = Script::of(&*slot.lock().unwrap()) {
+                if let Some(script) = Script::from_faults(&*slot.lock().unwrap()) {
                     response.extensions_mut().insert(script);
                 }
                 progress.request_answered(&mut response);

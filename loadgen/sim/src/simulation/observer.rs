@@ -54,6 +54,7 @@ pub trait Observer {
     fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>);
 
     /// An event of a check-in agent. Its calls and power cuts are reported like those of a pbx agent.
+    #[expect(clippy::disallowed_types, reason = "a released method")]
     fn check_in(&mut self, agent: usize, now: Now, event: released::CheckInEvent<'_>) {
         let _ = (agent, now, event);
     }

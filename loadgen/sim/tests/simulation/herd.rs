@@ -53,6 +53,7 @@ struct Fleet {
 
 impl Fleet {
     /// A fleet in the steady state.
+    #[expect(clippy::disallowed_methods, reason = "also covers the facades")]
     fn settled() -> Self {
         let settings = Settings {
             boot_ms: UniformRange::new(3_000, 4_000),

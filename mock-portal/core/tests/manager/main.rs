@@ -391,7 +391,7 @@ fn mgr_5_only_one_host_holds_mail_claim() {
     );
     let key = "-----BEGIN PRIVATE KEY-----\n-----END PRIVATE KEY-----\n";
     let domain = json!({"name": "example.com", "selector": "s1", "private_key": key});
-    let view = manager.put_mail(serde_json::from_value(json!({"domains": [domain]})).unwrap());
+    let view = manager.set_mail(serde_json::from_value(json!({"domains": [domain]})).unwrap());
     assert!(!json!(view).to_string().contains("PRIVATE"), "{view:?}");
     let cases: [(&str, &[&str], &[&str], &str); 7] = [
         ("a", &["nginx"], &[], "-"),
@@ -410,8 +410,8 @@ fn mgr_5_only_one_host_holds_mail_claim() {
             "{hostname} {missing:?}"
         );
     }
-    assert_eq!(manager.mail().host.unwrap().hostname, "b");
-    manager.release_mail();
+    assert_eq!(manager.mail_config().host.unwrap().hostname, "b");
+    manager.release_mail_claim();
     assert_eq!(mail_status("a", &["mail"], &[]), "holder");
     assert_eq!(mail_status("b", &["mail"], &[]), "conflict");
     assert_eq!(

@@ -456,7 +456,7 @@ fn ops_10_seals_secret_parameters() {
         let (mut lab, mut agent) = one_agent();
         lab.post("clu_a", input.clone());
         let offer = lab.offer(&mut agent).unwrap();
-        let params = offer.params().expect("no secret is in plaintext");
+        let params = Params::of(&offer).expect("no secret is in plaintext");
         let opened: Vec<String> = params
             .sealed_values()
             .iter()
@@ -478,7 +478,7 @@ fn ops_10_seals_secret_parameters() {
         "clu_a",
         json!({"kind": "server.rejoin", "params": {"server_url": "https://x", "token": sealed}}),
     );
-    match lab.offer(&mut agent).unwrap().params().unwrap() {
+    match Params::of(&lab.offer(&mut agent).unwrap()).unwrap() {
         Params::ServerRejoin(params) => assert_eq!(params.token, sealed),
         other => panic!("{other:?}"),
     }
@@ -499,7 +499,7 @@ fn ops_5_delivers_unknown_kind_with_warning() {
     assert!(posted.warnings[0].contains("node.levitate"), "{posted:?}");
     let offer = lab.offer(&mut agent).unwrap();
     assert_eq!(
-        offer.params(),
+        Params::of(&offer),
         Err(ParamsError::Unsupported {
             kind: "node.levitate".to_owned()
         })

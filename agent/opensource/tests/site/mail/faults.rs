@@ -167,7 +167,7 @@ fn mail_runs_on_while_its_section_is_withheld(host: &Host) {
         .manager
         .put_site(SITE, serde_json::from_value(site()).unwrap())
         .unwrap();
-    plain.manager.put_mail(Default::default());
+    plain.manager.set_mail(Default::default());
     let key = plain.manager.make_key(KeyInput { admin: true }).key;
     host.sh("systemctl stop dovecot");
     for command in ["", "check"] {

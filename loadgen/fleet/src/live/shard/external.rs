@@ -74,6 +74,10 @@ impl Command<Shard> for UseExternal {
 }
 
 /// The fault rules in front of an external target, starting with those of the scenario's profile.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the settings have released rules"
+)]
 fn relay(scenario: &Scenario, dialect: &Dialect) -> Relay {
     Relay::new(Arc::new(Portal::new(Settings {
         dialect: dialect.clone(),

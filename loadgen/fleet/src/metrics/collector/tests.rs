@@ -121,7 +121,7 @@ fn voluntary_exit_is_not_a_crash() {
         monotonic: Monotonic::from_ms(1_000),
         wall: agent_core::time::Wall::from_unix_ms(0),
     };
-    collector.action(0, now, &Action::Exit);
+    collector.on_action(0, now, &Action::Exit);
     for agent in 0..2 {
         collector.set_state(agent, Gauge::Down, seconds(1));
         collector.set_state(agent, Gauge::Healthy, seconds(2));
