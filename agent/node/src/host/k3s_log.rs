@@ -51,8 +51,8 @@ impl Node<'_> {
     /// The reason that k3s logged for its latest exit, if it has exited with an error since `since`.
     pub(super) async fn k3s_exit_reason(&self, since: Timestamp) -> Option<String> {
         let log = log_since(&self.0.root, since).await?;
-        let reason = log.lines().rev().find_map(exit_reason)?;
-        Some(format!("{:.500}", self.redactor().redact(reason)))
+        let reason = latest_exit(&log, || self.redactor())?;
+        Some(format!("{reason:.500}"))
     }
 
     /// The cause that the server logged for an error of which its command line shows only an ID.
@@ -90,6 +90,34 @@ pub(super) fn exit_reason(line: &str) -> Option<&str> {
     (!has_token).then(|| reason.trim_matches(['"', '\\', ' ']))
 }
 
+/// Describes the latest exit in a log. An embedded component, a panic or a signal ends k3s without a reason of its own, which leaves
+/// systemd's status and the last error before it.
+fn latest_exit(log: &str, redactor: impl FnOnce() -> Redactor) -> Option<String> {
+    if let Some(reason) = log.lines().rev().find_map(exit_reason) {
+        return Some(redactor().redact(reason));
+    }
+    let (before, exit) = log.rsplit_once("Main process exited, ")?;
+    let status = exit.lines().next()?;
+    Some(match before.lines().rev().find_map(error_message) {
+        Some(error) => format!(
+            "{status}; its last error was {}",
+            printable(error, &redactor())
+        ),
+        None => status.to_owned(),
+    })
+}
+
+/// The message of an error in the format of logrus, klog or a Go panic.
+fn error_message(line: &str) -> Option<&str> {
+    let date = line.strip_prefix(['E', 'F']).and_then(|it| it.get(..4));
+    let (_, message) = match date.is_some_and(|it| it.parse::<u16>().is_ok()) {
+        true => line.split_once("] ")?,
+        false if line.starts_with("panic: ") => ("", line),
+        false => line.split_once("level=error msg=")?,
+    };
+    Some(message)
+}
+
 /// k3s's log, from the file in its setting `log` or else from the journal. An alternative root has no journal.
 pub(super) async fn log_since(root: &Root, since: Timestamp) -> Option<String> {
     if let Some(file) = K3sFiles::of(root).log_file() {
@@ -117,6 +145,28 @@ pub(super) async fn log_since(root: &Root, since: Timestamp) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn exit_without_a_reason_is_described_by_its_status_and_last_error() {
+        let describe = |log: &str| latest_exit(log, || Redactor::new(["swordfish"]));
+        let exit = "k3s.service: Main process exited, code=exited, status=1/FAILURE";
+        for (line, shown) in [
+            (
+                r#"E1228 07:51:15.147880     887 controllermanager.go:250] "Error starting controllers" err="bad mask""#,
+                r#""Error starting controllers" err="bad mask""#,
+            ),
+            (r#"time="x" level=error msg="swordfish""#, r#""[redacted]""#),
+            ("panic: nil map", "panic: nil map"),
+        ] {
+            let log = format!("panic: earlier\n{line}\nI1228 a.go:1] noise\n{exit}\npanic: later");
+            let expected = format!("code=exited, status=1/FAILURE; its last error was {shown}");
+            assert_eq!(describe(&log), Some(expected));
+            assert_eq!(describe(line), None);
+        }
+        let unknown_secret = describe(&format!("panic: the token is tuna\n{exit}"));
+        assert!(!unknown_secret.unwrap().contains("tuna"));
+        assert_eq!(describe(exit).unwrap(), "code=exited, status=1/FAILURE");
+    }
 
     #[test]
     fn exit_reason_is_shown_without_known_secrets() {
