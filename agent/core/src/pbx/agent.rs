@@ -72,6 +72,7 @@ impl Machine for Agent {
             log_events: VecDeque::new(),
             conditions: None,
             k3s_restarted_at: None,
+            has_released_host: false,
             now,
             previous_input_at: now.monotonic,
             clock_offset_ms: 0,

@@ -43,8 +43,6 @@ pub(super) struct OperationRunner {
     step_state: Option<Box<StepState>>,
     /// An operation that was offered again with different content (OPS-9).
     changed: Option<Box<OperationId>>,
-    /// Set for a host that knows only the released tasks, and so can neither verify nor undo a restore or a rejoin.
-    has_released_host: bool,
 }
 
 /// The in-memory state of the current step.

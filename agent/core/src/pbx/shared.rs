@@ -37,6 +37,8 @@ pub(super) struct Shared {
     pub(super) update_error: Option<Box<str>>,
     /// Whether this agent is the leader, as of the current input (SYNC-6).
     pub(super) leadership: Leadership,
+    /// Set for a host that knows only the released tasks, and so can neither verify nor undo a restore or a rejoin.
+    pub(super) has_released_host: bool,
     /// The portal's time in the last sync response, and when that arrived.
     pub(super) last_portal_time: Option<(Timestamp, Monotonic)>,
 }

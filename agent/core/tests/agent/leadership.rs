@@ -258,9 +258,11 @@ fn sync_6_own_k3s_start_restarts_expiry_timer() {
     world.run_until(110);
     world.run_until(120);
     world.unblock_ok();
-    world.run_until(120 + 137);
+    // The verification checks two starts for 30 s each.
+    let verified_at = 120 + 60;
+    world.run_until(verified_at + 137);
     assert!(world.holder().starts_with("agt_2"), "too early");
-    world.run_until(120 + 137 + 3 * 26);
+    world.run_until(verified_at + 137 + 3 * 26);
     assert!(world.holder().starts_with("agt_1"));
 }
 

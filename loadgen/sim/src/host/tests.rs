@@ -423,7 +423,7 @@ fn crash_while_clearing_datastore_leaves_evidence_and_no_new_cluster() {
 
 // rule OP-12
 #[test]
-fn failure_after_the_stop_starts_k3s_only_if_it_was_running() {
+fn undo_starts_k3s_only_if_it_was_running() {
     for (was_running, expected) in [(true, UnitState::Active), (false, UnitState::Inactive)] {
         let (mut fixture, _other, mut params) = two_servers();
         if !was_running {
@@ -432,7 +432,8 @@ fn failure_after_the_stop_starts_k3s_only_if_it_was_running() {
         let stop = Task::StopK3s(StopReason::Rejoin(params.clone()));
         fixture.run(stop).unwrap();
         params.token = Sealed::from_bytes(vec![0; 64]);
-        fixture.run(Task::ClearDatastore(params)).unwrap_err();
+        let cause = fixture.run(Task::ClearDatastore(params)).unwrap_err();
+        fixture.run(Task::UndoDatastore { cause }).unwrap();
         let later = fixture.now.plus_ms(600_000);
         assert_eq!(fixture.host.observe(later).k3s.unit, expected);
     }

@@ -71,7 +71,7 @@ impl Agent {
             && let Some(values) = enroll.secrets_to_check(&self.shared)
         {
             let ticket = self.ticket();
-            self.slots.open = Some((ticket, SecretSource::Enrollment));
+            self.slots.open = Some(Box::new((ticket, SecretSource::Enrollment)));
             return Some(Action::Open(ticket, values));
         }
         if self.slots.host.is_none()
@@ -115,7 +115,7 @@ impl Agent {
         }
         let (raw, values) = self.document.secrets_to_check()?;
         let ticket = self.ticket();
-        self.slots.open = Some((ticket, SecretSource::Document(raw)));
+        self.slots.open = Some(Box::new((ticket, SecretSource::Document(raw))));
         Some(Action::Open(ticket, values))
     }
 

@@ -16,7 +16,7 @@ use crate::time::Monotonic;
 pub(super) struct Slots {
     pub(super) observe: Option<Ticket>,
     pub(super) call: Option<Box<PendingCall>>,
-    pub(super) open: Option<(Ticket, SecretSource)>,
+    pub(super) open: Option<Box<(Ticket, SecretSource)>>,
     pub(super) host: Option<Box<RunningTask>>,
     /// When the last request ended. Requests that became due earlier had to wait until then.
     pub(super) last_call_ended_at: Monotonic,

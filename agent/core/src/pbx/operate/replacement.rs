@@ -34,14 +34,14 @@ impl Replacement {
 
 impl OperationRunner {
     /// The current step, if a failure in it is undone.
-    fn reversible_step(&self, shared: &Shared) -> Option<Step> {
+    fn reversible_step(shared: &Shared) -> Option<Step> {
         let running = shared.journal.operation.as_deref()?;
         let replaces_datastore = matches!(
             running.data,
             StepData::ClusterRestore { .. } | StepData::ServerRejoin
         );
         let is_committed = running.step == Step::ForgetStaleNodes;
-        (replaces_datastore && !is_committed && !self.has_released_host).then_some(running.step)
+        (replaces_datastore && !is_committed && !shared.has_released_host).then_some(running.step)
     }
 
     fn undo(&self) -> Option<&Undo> {
@@ -50,7 +50,7 @@ impl OperationRunner {
 
     /// Whether a verification or an undo is in progress.
     pub(in crate::pbx) fn is_testing_k3s(&self, shared: &Shared) -> bool {
-        (self.reversible_step(shared))
+        Self::reversible_step(shared)
             .is_some_and(|step| step == Step::WaitApi || self.undo().is_some())
     }
 
@@ -100,7 +100,7 @@ impl OperationRunner {
         reason: Option<Reason>,
         log: Vec<LogLine>,
     ) {
-        let needs_undo = self.reversible_step(shared).is_some() && self.undo().is_none();
+        let needs_undo = Self::reversible_step(shared).is_some() && self.undo().is_none();
         if !needs_undo || mutant!("skips-the-undo") {
             return self.fail(shared, message, reason, log);
         }
@@ -114,6 +114,6 @@ impl OperationRunner {
         if let Some(StepFailure { message, reason }) = self.undo().map(Undo::cause) {
             self.fail(shared, message, reason, Vec::new());
         }
-        self.has_released_host = true;
+        shared.has_released_host = true;
     }
 }
