@@ -86,7 +86,15 @@ pub fn nuls(json: &[u8]) -> impl Iterator<Item = usize> {
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline)]
-pub struct RawJson(Arc<RawValue>, #[serde(skip)] Option<Arc<Untranslatable>>);
+pub struct RawJson(#[schemars(with = "Arc<RawValue>")] Arc<Shared>);
+
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+struct Shared {
+    text: Box<RawValue>,
+    #[serde(skip)]
+    untranslatable: Option<Box<Untranslatable>>,
+}
 
 /// A part of a response that does not fit the dialect.
 #[derive(PartialEq, Eq)]
@@ -111,22 +119,28 @@ impl RawJson {
 
     /// Records that the value does not fit the dialect, and replaces its text.
     pub(crate) fn reject(&mut self, error: JsonError, placeholder: &serde_json::Value) {
-        let rest = std::mem::replace(self, Self::of(placeholder));
-        self.1 = Some(Arc::new(Untranslatable { error, rest }));
+        let rest = self.clone();
+        self.0 = Arc::new(Shared {
+            text: Self::of(placeholder).0.text.clone(),
+            untranslatable: Some(Box::new(Untranslatable { error, rest })),
+        });
     }
 
     /// The text as it was translated, and the error if it is incomplete.
     pub(crate) fn translation(&self) -> (&RawValue, Result<(), JsonError>) {
-        match &self.1 {
-            None => (&self.0, Ok(())),
+        match &self.0.untranslatable {
+            None => (&self.0.text, Ok(())),
             Some(part) => (&part.rest, Err(part.error.clone())),
         }
     }
 }
 
 impl From<Box<RawValue>> for RawJson {
-    fn from(raw: Box<RawValue>) -> Self {
-        Self(raw.into(), None)
+    fn from(text: Box<RawValue>) -> Self {
+        Self(Arc::new(Shared {
+            text,
+            untranslatable: None,
+        }))
     }
 }
 
@@ -134,13 +148,14 @@ impl Deref for RawJson {
     type Target = RawValue;
 
     fn deref(&self) -> &RawValue {
-        &self.0
+        &self.0.text
     }
 }
 
 impl PartialEq for RawJson {
     fn eq(&self, other: &Self) -> bool {
-        self.is_same_as(other) || (self.get() == other.get() && self.1 == other.1)
+        self.is_same_as(other)
+            || (self.get() == other.get() && self.0.untranslatable == other.0.untranslatable)
     }
 }
 
@@ -154,7 +169,7 @@ impl Hash for RawJson {
 
 impl fmt::Debug for RawJson {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(formatter)
+        self.0.text.fmt(formatter)
     }
 }
 

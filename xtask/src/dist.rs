@@ -335,6 +335,7 @@ fn pack(
         parse_version(&version_output)?,
         target,
         dist_dir,
+        &[],
     )
 }
 
@@ -342,6 +343,7 @@ fn pack(
 pub(crate) fn test_package(project: &Project, agent: &Agent, binary: &Path) -> Result<PathBuf> {
     let directory = project.target.join("xtask/package");
     let version = stdout_of(binary, TARGET, agent.version_args)?;
+    // Compressing a debug build would take longer than the test.
     let [_, package] = pack_binary(
         project,
         agent,
@@ -349,6 +351,7 @@ pub(crate) fn test_package(project: &Project, agent: &Agent, binary: &Path) -> R
         parse_version(&version)?,
         TARGET,
         &directory,
+        &["-Znone"],
     )?;
     Ok(directory.join(package))
 }
@@ -365,6 +368,7 @@ fn pack_binary(
     version: &str,
     target: &str,
     dist_dir: &Path,
+    deb_options: &[&str],
 ) -> Result<[String; 2]> {
     let (name, arch) = (agent.name, debian_arch(target));
 
@@ -437,6 +441,7 @@ fn pack_binary(
     let package = format!("{name}_{version}_{arch}.deb");
     let mut deb = Command::new("dpkg-deb");
     deb.args(["--build", "--root-owner-group"])
+        .args(deb_options)
         .args([&tree, &dist_dir.join(&package)]);
     project
         .run("package", &mut deb)?

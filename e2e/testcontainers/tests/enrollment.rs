@@ -64,7 +64,7 @@ fn packaged_agent_enrolls_with_the_portal() -> Result<()> {
     let request = run(&portal, "mock-portal journal --endpoint enroll --json")?;
     let request: Value = serde_json::from_str(&request)?;
     assert_eq!(request["status"], 200, "{request}");
-    assert_eq!(request["agent_id"], agent, "{request}");
+    assert_eq!(request["agent"], agent, "{request}");
     let config = run(&node, "cat /etc/pbx-agent/config.yaml")?;
     assert!(!config.contains(token), "the used token was not removed");
     Ok(())

@@ -4,6 +4,11 @@
 //! `replies.rs` tests response parsing, including statuses and headers.
 
 #![expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "also covers the facades"
+)]
+#![expect(
     clippy::unwrap_used,
     reason = "a failed unwrap reports the offending line"
 )]
@@ -11,14 +16,13 @@
 use std::sync::Arc;
 
 use protocol::id::Generation;
-use protocol::internal::{OperationResult, Params};
 use protocol::json::{self, JsonError};
 use protocol::limits::DIAGNOSTICS_BYTES_MAX;
 use protocol::pbx::call::Request;
 use protocol::pbx::enroll::{EnrollRequest, EnrollResponse};
 use protocol::pbx::operation::{
     AccessRevokeParams, EventState, InvalidEvents, OperationEvent, OperationEvents, OperationKind,
-    OperationOffer, ParamsError, Step,
+    OperationOffer, OperationResult, Params, ParamsError, Step,
 };
 use protocol::pbx::release::Manifest;
 use protocol::pbx::rotate::{RotateKeyRequest, RotateKeyResponse};
@@ -539,9 +543,10 @@ fn params_and_results_round_trip_for_every_kind() {
     let listed: Vec<_> = kinds.iter().map(|(kind, ..)| kind.clone()).collect();
     assert_eq!(listed, OperationKind::KNOWN);
     for (kind, params, result) in kinds {
-        let parsed = Params::of(&read_offer(kind.as_str(), params.clone()))
+        let parsed = read_offer(kind.as_str(), params.clone())
+            .params()
             .unwrap_or_else(|error| panic!("{kind}: {error}"));
-        assert_eq!(parsed.kind().as_str(), kind.as_str());
+        assert_eq!(parsed.kind(), kind);
         assert_eq!(serde_json::to_value(parsed.to_raw()).unwrap(), params);
         let parsed = OperationResult::read(&kind, &to_raw_value(&result).unwrap())
             .unwrap()
@@ -549,7 +554,7 @@ fn params_and_results_round_trip_for_every_kind() {
         assert_eq!(serde_json::to_value(parsed.to_raw()).unwrap(), result);
         // An array or a number is a shape error, both as parameters and as a result.
         for invalid in [json!([]), json!(1)] {
-            let result = Params::of(&read_offer(kind.as_str(), invalid.clone()));
+            let result = read_offer(kind.as_str(), invalid.clone()).params();
             assert!(
                 matches!(result, Err(ParamsError::Shape { .. })),
                 "{kind}: {result:?}"
@@ -569,7 +574,7 @@ fn unknown_kind_parses_as_unsupported_ops_5_wire_5() {
     let offer = read_offer("shell.run", json!(["rm", "-rf", "/"]));
     assert_eq!(offer.kind, OperationKind::Unknown("shell.run".into()));
     assert_eq!(
-        Params::of(&offer),
+        offer.params(),
         Err(ParamsError::Unsupported {
             kind: "shell.run".into()
         })
@@ -592,7 +597,7 @@ fn plaintext_secret_rejects_operation_ops_10() {
             &["token"],
         ),
     ] {
-        let valid = Params::of(&read_offer(kind, params.clone())).unwrap();
+        let valid = read_offer(kind, params.clone()).params().unwrap();
         let listed: Vec<_> = valid
             .sealed_values()
             .into_iter()
@@ -604,7 +609,7 @@ fn plaintext_secret_rejects_operation_ops_10() {
             plaintext[field] = json!("canary");
             plaintext["server_url"] = json!(7);
             plaintext["bucket"] = json!(7);
-            let result = Params::of(&read_offer(kind, plaintext));
+            let result = read_offer(kind, plaintext).params();
             assert_eq!(
                 result,
                 Err(ParamsError::UnsealedSecret {
@@ -627,7 +632,7 @@ fn plaintext_secret_rejects_operation_ops_10() {
 
 #[test]
 fn revoke_requires_either_subject_or_everyone() {
-    let read = |params: Value| Params::of(&read_offer("access.revoke", params)).ok();
+    let read = |params: Value| read_offer("access.revoke", params).params().ok();
     assert_eq!(
         read(json!({"everyone": true})),
         Some(Params::AccessRevoke(AccessRevokeParams::Everyone))

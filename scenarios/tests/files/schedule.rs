@@ -153,6 +153,10 @@ fn population_limits_faults_crashes_and_revocations() {
              { at = "4s", do.revoke = { share = 0.5, population = "core" } }"#;
     let scenario = parse(&steps, Overrides::default()).unwrap();
     let rules = scenario.fault_rules();
+    let rules: Vec<_> = rules
+        .into_iter()
+        .map(|it| it.resolve_population())
+        .collect();
     let when = |name: &str| {
         &rules
             .iter()
