@@ -103,7 +103,11 @@ class Service:
         root = k3s.root
         self.fatal = None
         if has_data := (k3s.db / "etcd").exists():
-            k3s.shared_files().reconcile(k3s.bootstrap_on_disk(config["token"]) or b"{}")
+            invocation, stored = self.invocation(), k3s.bootstrap_on_disk(config["token"])
+            # systemd would have killed a k3s that was stopped during that read.
+            if self.invocation() != invocation:
+                return
+            k3s.shared_files().reconcile(stored or b"{}")
         processes.enter_context(k3s.etcd(*([] if has_data else self.join(config))))
         k3s.write_passwords(config)
         k3s.shared_files().generate_missing()
