@@ -111,7 +111,6 @@ fn restore_that_keeps_crashing_is_undone_before_it_fails() {
 }
 
 #[test]
-#[expect(clippy::disallowed_types, reason = "the released agent is the subject")]
 fn released_agent_only_waits_for_the_api() {
     let world = restore_until("CheckK3s", |_| {});
     let (durable, facts) = (Arc::clone(&world.disk), world.facts.clone());

@@ -308,7 +308,7 @@ mod tests {
             match is_rejoin {
                 true => datastore.set_aside(&operation).unwrap(),
                 false => {
-                    fs::rename(datastore.at("db/etcd"), datastore.at("db/etcd-old-1")).unwrap()
+                    fs::rename(datastore.at("db/etcd"), datastore.at("db/etcd-old-1")).unwrap();
                 }
             }
             write_all(&datastore, "rejected");
