@@ -62,4 +62,4 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           cache-directories: /opt/xtask-tools
-      - run: cargo xtask test --ci --tools /opt/xtask-tools
+      - run: cargo xtask test --ci --with api --tools /opt/xtask-tools

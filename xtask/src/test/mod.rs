@@ -21,7 +21,9 @@ use clap::builder::FalseyValueParser;
 use crate::project::{Project, Stopwatch};
 use count::Count;
 pub(crate) use tiers::PRODUCT_PATHS;
-use tiers::{BACKGROUND, CARGO_TEST, MACOS, OWN_AGENT, PRIVILEGED, RELEASED, TIERS, Tier, WAITING};
+use tiers::{
+    API, BACKGROUND, CARGO_TEST, MACOS, OWN_AGENT, PRIVILEGED, RELEASED, TIERS, Tier, WAITING,
+};
 
 /// Options of `cargo xtask test`.
 #[derive(Debug, Args)]
@@ -69,7 +71,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     }
     let is_selected = |name: &str| match options.tiers.is_empty() {
         true => {
-            !([CARGO_TEST, MACOS, OWN_AGENT, RELEASED].contains(&name)
+            !([API, CARGO_TEST, MACOS, OWN_AGENT, RELEASED].contains(&name)
                 || PRIVILEGED.contains(&name))
                 || options.with.iter().any(|t| t == name)
         }

@@ -26,6 +26,9 @@ pub(super) struct Tier {
 /// The tier that wraps `cargo test --workspace`. It runs only when it is named.
 pub(super) const CARGO_TEST: &str = "unit+behaviour";
 
+/// The tier that compares the API with the latest release. It does not fit the time limit of CI, so it runs only when it is named.
+pub(super) const API: &str = "api";
+
 /// The tier that compiles the code of earlier releases. It runs only when it is named.
 pub(super) const RELEASED: &str = "released";
 
@@ -37,7 +40,7 @@ pub(super) const MACOS: &str = "macos";
 
 /// Tiers that only compute. They run at a low priority, beside those of [`WAITING`].
 pub(super) const BACKGROUND: [&str; 8] = [
-    "format", "tidy", "lint", "deny", "doc", "api", RELEASED, "mutants",
+    "format", "tidy", "lint", "deny", "doc", API, RELEASED, "mutants",
 ];
 
 /// Two sequences of tiers that need less than one CPU each, and run side by side. Tiers in neither list run alone, because they
@@ -96,8 +99,8 @@ pub(super) const TIERS: &[Tier] = &[
         run: doc,
     },
     Tier {
-        name: "api",
-        description: "no library crate breaks the API of the latest release",
+        name: API,
+        description: "no library crate breaks the API of the latest release (runs only when named)",
         min_count: 16,
         run: api::check,
     },
