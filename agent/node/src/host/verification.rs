@@ -2,6 +2,7 @@
 
 use agent_core::internal::pbx::{ClusterStatus, K3sStatus, TaskOutput};
 use protocol::id::OperationId;
+use protocol::pbx::sync::UnitState;
 
 use super::cluster::ApiError;
 use super::{Node, TaskError, k3s};
@@ -10,12 +11,14 @@ impl Node<'_> {
     pub(super) async fn check_k3s(&self, operation: &OperationId) -> Result<TaskOutput, TaskError> {
         let before = self.k3s_invocation().await?;
         let cluster = self.cluster_status().await.map_err(|it| it.summary());
+        let state = self.0.units.state(k3s::UNIT).await?;
         let invocation = self.k3s_invocation().await?;
         Ok(TaskOutput::K3sChecked(Box::new(K3sStatus {
-            cluster: match before == invocation {
-                true => cluster,
-                false => Err("k3s restarted during the check".to_owned()),
-            },
+            cluster: cluster.and_then(|cluster| match (before == invocation, state) {
+                (true, UnitState::Active) => Ok(cluster),
+                (true, _) => Err("its unit is not active".to_owned()),
+                (false, _) => Err("k3s restarted during the check".to_owned()),
+            }),
             invocation,
             is_running: self.is_k3s_running().await?,
             exit_reason: self.recent_k3s_exit_reason().await,

@@ -638,6 +638,8 @@ fn restore<H: Host>(scenario: &mut Scenario<'_, H>, secrets: &BootstrapSecrets) 
     }
     // The operation's other tasks now fail, even after a restart of the agent.
     scenario.continue_with(Task::WaitApi).unwrap_err();
+    // Another operation had stopped k3s, so the undo left it stopped.
+    scenario.expect_ok(Task::StartK3s);
     scenario.expect_ok(Task::WaitApi);
 
     scenario.expect_ok(reset);
