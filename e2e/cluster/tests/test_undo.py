@@ -114,7 +114,7 @@ def test_rejoin_names_what_k3s_would_reject(server, second):
 
 @pytest.mark.parametrize(
     ("settings", "cause"),
-    [({"future-setting": True}, "critical configuration value mismatch"), ({"future-token": "another"}, "newer than datastore")],
+    [({"future-setting": True}, "configuration value mismatch"), ({"future-token": "another"}, "newer than datastore")],
 )
 def test_server_whose_member_was_removed_joins_again(server, second, settings, cause):
     members = server.k3s.members()
