@@ -56,15 +56,19 @@ struct Info {
 }
 
 impl Cluster {
-    /// The error of the Job's newest pod.
-    pub(super) async fn pod_error(&self, source: ErrorSource<'_>) -> Result<Option<String>> {
+    /// The error of the Job's newest pod. With `needs_log`, a bare exit code does not count while the pod's log is unavailable.
+    pub(super) async fn pod_error(
+        &self,
+        source: ErrorSource<'_>,
+        needs_log: bool,
+    ) -> Result<Option<String>> {
         let api = self.namespaced::<Pod>(KUBE_SYSTEM).await?;
         let selector = format!("batch.kubernetes.io/controller-uid={}", uid(source.job).0);
         let pods = self.list(&api, &selector).await?;
         let Some(pod) = pods.into_iter().max_by_key(Pod::creation_timestamp) else {
             return Ok(None);
         };
-        let Some(error) = self.container_error(&api, &pod).await else {
+        let Some(error) = self.container_error(&api, &pod, needs_log).await else {
             return Ok(None);
         };
         let created_at = pod.creation_timestamp().map(|at| at.0).unwrap_or_default();
@@ -83,7 +87,7 @@ impl Cluster {
         }
     }
 
-    async fn container_error(&self, api: &Api<Pod>, pod: &Pod) -> Option<String> {
+    async fn container_error(&self, api: &Api<Pod>, pod: &Pod, needs_log: bool) -> Option<String> {
         let container = pod.status.as_ref()?.container_statuses.as_ref()?.first()?;
         let state = container.state.as_ref()?;
         let previous = container
@@ -105,9 +109,14 @@ impl Cluster {
         let log =
             with_probe_timeout(async { self.checked(api.logs(&pod.name_any(), &params).await) })
                 .await;
+        let log = log.unwrap_or_default();
+        // The kubelet responds like this, with status 200, once it has removed the container.
+        let is_unavailable = log.is_empty() || log.starts_with("unable to retrieve container logs");
+        if is_unavailable && needs_log && terminated.message.is_none() {
+            return None;
+        }
         // The other lines trace the script's commands, which contain values.
         let from_helm = log
-            .unwrap_or_default()
             .lines()
             .rfind(|it| it.starts_with("Error: "))
             .map(str::to_owned);

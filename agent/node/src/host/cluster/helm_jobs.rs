@@ -261,7 +261,8 @@ impl Cluster {
         source: ErrorSource<'_>,
         failed: Option<&Revision>,
     ) {
-        let Ok(mut error) = self.pod_error(source).await else {
+        let has_error = attempts.redacted_error.is_some();
+        let Ok(mut error) = self.pod_error(source, has_error).await else {
             return;
         };
         if let Some(failed) = failed.filter(|it| it.number != attempts.described_revision) {
