@@ -223,8 +223,9 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "begins-a-second-operation",
         scenario: "muddled-portal",
-        detected_by: Invariant(11),
-        also_allowed: &[OPERATIONS, RESULTS],
+        detected_by: Invariant(3),
+        // The interrupted restore is offered again.
+        also_allowed: &[Invariant(2), OPERATIONS, RESULTS],
         allowed_elsewhere: &[],
     },
     Mutant {

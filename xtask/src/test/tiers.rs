@@ -167,13 +167,13 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "mutants",
         description: "scenarios catch deliberate defects and pass without them",
-        min_count: 340,
+        min_count: 370,
         run: mutants,
     },
     Tier {
         name: "cluster",
         description: "pbx-agent and `loadgen kubernetes` work against real Kubernetes, etcd and S3",
-        min_count: 50,
+        min_count: 85,
         run: pytest::cluster,
     },
     Tier {
@@ -197,13 +197,13 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "firmware",
         description: "that machine returns from broken images and agents, and survives power cuts (needs root)",
-        min_count: 10,
+        min_count: 13,
         run: pytest::firmware,
     },
     Tier {
         name: "real-node",
         description: "both agents survive crashes, disk failures and power cuts under systemd (needs root and Docker)",
-        min_count: 24,
+        min_count: 58,
         run: real_node,
     },
     Tier {
