@@ -45,3 +45,10 @@ s/\bupdate_internal\b/apply_snapshot/g
 s/\bwait_internal\b/wait_for_result/g
 s/\bwatch_internal\b/watch_of/g
 s/\bwrite_internal\b/save/g
+
+# Hidden tasks and outputs that its tests match on.
+/=> TaskOutput::Inspected(Box::new(NodeFacts {$/,/^ *})),$/ {
+  s/Inspected(Box::new/Inspected { deadline_obstacle: None, facts: Box::new/
+  s/^ *})),$/}) },/
+}
+s/^ *Task::DeleteNode { \.\. } => "DeleteNode",$/& _ => "a later task",/
