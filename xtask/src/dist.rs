@@ -14,6 +14,7 @@ use anyhow::{Context as _, Result, ensure};
 use crate::mutants::ensure_no_mutants;
 use crate::project::Project;
 use crate::release::{LOADGEN, MOCK_PORTAL};
+use crate::test_hooks;
 
 const AMD64: &str = "x86_64-unknown-linux-gnu";
 const ARM64: &str = "aarch64-unknown-linux-gnu";
@@ -173,6 +174,7 @@ fn build_agents(project: &Project, target: &str) -> Result<PathBuf> {
     let directory = project.target.join(target).join("dist");
     for name in names {
         ensure_no_mutants(project, &directory.join(name))?;
+        test_hooks::ensure_absent(name, &directory.join(name))?;
         let headers = project.run(
             "readelf",
             Command::new("readelf")

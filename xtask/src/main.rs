@@ -11,6 +11,7 @@ mod project;
 mod release;
 mod report;
 mod test;
+mod test_hooks;
 mod tidy;
 mod tools;
 

@@ -2,8 +2,8 @@
 //! power loss or the OOM killer. A fail point makes a disk operation fail. Points in
 //! [`files`](crate::files) also include the file's name.
 //!
-//! The points exist only with the `lab` feature, never in a release build. Environment variables
-//! control them:
+//! The points exist only in debug builds and with the `lab` feature, never in a published binary.
+//! Environment variables control them:
 //!
 //! | Variable | Meaning |
 //! |---|---|
@@ -12,7 +12,7 @@
 //! | `PBX_TROUBLE_SEED` | Selects the visit that triggers each point. The next visit triggers too, so recovery meets the same fault. |
 
 /// Marks a point where a test may kill the process, optionally for a specific file.
-#[cfg(not(feature = "lab"))]
+#[cfg(not(any(debug_assertions, feature = "lab")))]
 #[macro_export]
 macro_rules! crash_point {
     ($name:literal $(, $file:expr)?) => {
@@ -21,7 +21,7 @@ macro_rules! crash_point {
 }
 
 /// Marks a point where a test may kill the process, optionally for a specific file.
-#[cfg(feature = "lab")]
+#[cfg(any(debug_assertions, feature = "lab"))]
 #[macro_export]
 macro_rules! crash_point {
     ($name:literal) => {
@@ -33,7 +33,7 @@ macro_rules! crash_point {
 }
 
 /// Marks a point where a test may inject an I/O error for a file.
-#[cfg(not(feature = "lab"))]
+#[cfg(not(any(debug_assertions, feature = "lab")))]
 #[macro_export]
 macro_rules! fail_point {
     ($name:literal, $file:expr) => {
@@ -42,7 +42,7 @@ macro_rules! fail_point {
 }
 
 /// Marks a point where a test may inject an I/O error for a file.
-#[cfg(feature = "lab")]
+#[cfg(any(debug_assertions, feature = "lab"))]
 #[macro_export]
 macro_rules! fail_point {
     ($name:literal, $file:expr) => {
@@ -50,10 +50,10 @@ macro_rules! fail_point {
     };
 }
 
-#[cfg(feature = "lab")]
+#[cfg(any(debug_assertions, feature = "lab"))]
 pub use lab::{about, reached, works};
 
-#[cfg(feature = "lab")]
+#[cfg(any(debug_assertions, feature = "lab"))]
 mod lab {
     use std::fs::OpenOptions;
     use std::hash::{DefaultHasher, Hash as _, Hasher as _};

@@ -74,7 +74,7 @@ fn packaged_agent_enrolls_with_the_portal() -> Result<()> {
 fn debian_image() -> Result<GenericImage> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../container/image.sh");
     let output = Command::new("sh")
-        .args([script, "pbx-node", "bookworm"])
+        .args([script, "pbx-example", "trixie"])
         .output()?;
     assert!(output.status.success(), "no image: {output:?}");
     let image = String::from_utf8(output.stdout)?;

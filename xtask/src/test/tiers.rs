@@ -12,7 +12,7 @@ use crate::binaries::{Build, ensure_compiled};
 use crate::fuzz::{self, Fuzzer};
 use crate::mutants::{MUTANTS, MutantRunner, ensure_compiled_out, mutants_in_binary};
 use crate::project::{CommandOutput, KILLED, Project, parallel_map};
-use crate::{dist, tidy, tools};
+use crate::{dist, test_hooks, tidy, tools};
 
 /// One tier of tests.
 pub(super) struct Tier {
@@ -548,39 +548,11 @@ fn mutants(project: &Project) -> Result<Outcome> {
     }))
 }
 
-/// Strings that must occur in each agent's lab build, and must not occur in its plain build.
-const LAB_MARKERS: [(&str, &[&str]); 2] = [
-    (
-        "pbx-agent",
-        // The variable's name alone is also in `fleet`, which sets it for agent processes.
-        &[
-            "PBX_CRASH_ONCE",
-            "PBX_AGENT_TEMPO is a number",
-            "enroll.answer.kept",
-        ],
-    ),
-    ("opensource-agent", &["PBX_CRASH_ONCE", "site.replaced"]),
-];
-
 fn real_node(project: &Project) -> Result<Outcome> {
     if let Err(error) = tools::containers(project) {
         return Ok(Outcome::NotRun(format!("{error:#}")));
     }
-    for (name, markers) in LAB_MARKERS {
-        for (build, is_lab) in [(Build::Lab, true), (Build::Plain, false)] {
-            let binary = build.binary(project, name)?;
-            let bytes = fs::read(&binary).with_context(|| format!("read {}", binary.display()))?;
-            for marker in markers {
-                let mut windows = bytes.windows(marker.len());
-                let present = windows.any(|window| window == marker.as_bytes());
-                ensure!(
-                    present == is_lab,
-                    "{}: {marker} must occur only in lab builds (present: {present})",
-                    binary.display()
-                );
-            }
-        }
-    }
+    test_hooks::ensure_present(project)?;
     let mut test = Build::Lab.cargo(project, "test");
     test.args(["--test", "node", "--test", "site", "--no-fail-fast"]);
     let output = project.run("real-node", &mut test)?;
@@ -605,7 +577,7 @@ fn testcontainers_example(project: &Project) -> Result<CommandOutput> {
         )
         .env(
             "MOCK_PORTAL_BINARY",
-            Build::Lab.binary(project, "mock-portal")?,
+            Build::Plain.binary(project, "mock-portal")?,
         );
     project
         .run("testcontainers", &mut test)?
