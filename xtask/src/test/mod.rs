@@ -79,13 +79,9 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     };
     let (selected, left_out): (Vec<_>, Vec<_>) = TIERS.iter().partition(|t| is_selected(t.name));
     let lines = run_all(project, selected)?;
-    if options.tiers.is_empty() {
+    if options.tiers.is_empty() || options.ci {
         let names = Vec::from_iter(left_out.iter().map(|t| t.name));
-        writeln!(
-            out,
-            "left out, because they run only when named: {}",
-            names.join(" ")
-        )?;
+        writeln!(out, "left out; name them to run them: {}", names.join(" "))?;
     }
     // A tier that was named must run, as in CI.
     summary(
