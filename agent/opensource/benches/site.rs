@@ -13,6 +13,7 @@ mod container;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, TcpListener};
+use std::ops::Range;
 use std::process::{Command, Stdio};
 
 use mock_portal::{Config, Server};
@@ -72,17 +73,22 @@ fn measure(binary: &str) {
 
     let pid = container::docker_stdout(&["inspect", "--format", "{{.State.Pid}}", &host.id]);
     // Run in the host's namespaces, without the overhead of `docker exec`.
+    let enter = |program: &str| {
+        let mut command = Command::new("nsenter");
+        command.args([
+            "--target", &pid, "--mount", "--net", "--ipc", "--uts", program,
+        ]);
+        command
+    };
     let start = |manager: &str| {
-        let mut run = Command::new("nsenter");
-        run.args([
-            "--target", &pid, "--mount", "--net", "--ipc", "--uts", BINARY,
-        ])
-        .env("SITE_ID", "1")
-        .env("MANAGER_URL", manager)
-        .env("API_KEY", &key)
-        .stderr(Stdio::null());
+        let mut run = enter(BINARY);
+        run.env("SITE_ID", "1")
+            .env("MANAGER_URL", manager)
+            .env("API_KEY", &key)
+            .stderr(Stdio::null());
         run
     };
+    let load = BackgroundLoad::start(&host);
     let pass = || assert!(start(&portal.manager_url).status().unwrap().success());
     pass();
     let agent_count = || portal.manager.site(SiteId(1)).unwrap().agents.len();
@@ -96,23 +102,44 @@ fn measure(binary: &str) {
     let resident_mib = resident_mib(gateway, start);
 
     host.exec(&["sh", "-c", "cd /etc/ssl && cp certs/ssl-cert-snakeoil.pem certs/example.com.crt && cp private/ssl-cert-snakeoil.key private/example.com.key"]);
-    let [small, large] = [1_000, 10_000].map(|count| {
-        portal
-            .manager
-            .put_site(SiteId(1), serde_json::from_value(site_with(count)).unwrap())
-            .unwrap();
-        let apply_ms = median_ms(1, pass);
-        let report = &portal.manager.site(SiteId(1)).unwrap().agents[0].services;
-        assert_eq!(report["nginx"]["lastApply"], "success", "{report}");
-        (
-            apply_ms,
-            median_ms(1, || drop(host.exec(&["nginx", "-q", "-t"]))),
-        )
-    });
-    let results = json!({
-        "pass_ms": pass_ms, "node_ms": node_ms, "resident_mib": resident_mib,
-        "apply_1000_ms": small.0, "test_1000_ms": small.1, "apply_10000_ms": large.0, "test_10000_ms": large.1,
-    });
+    let mut results = json!({"pass_ms": pass_ms, "node_ms": node_ms, "resident_mib": resident_mib});
+    let test = || {
+        assert!(
+            enter("/usr/sbin/nginx")
+                .args(["-q", "-t"])
+                .status()
+                .unwrap()
+                .success()
+        );
+    };
+    // The wall time, and the CPU time of the command and of nginx's master process.
+    let time = |once: &dyn Fn()| {
+        let before = nginx_and_children_cpu_ms(&host);
+        let wall_ms = median_ms(1, once);
+        (wall_ms, nginx_and_children_cpu_ms(&host) - before)
+    };
+    for count in [1_000, 10_000] {
+        let samples = [0, 1, 2].map(|revision| {
+            let site = serde_json::from_value(site_with(count, revision)).unwrap();
+            portal.manager.put_site(SiteId(1), site).unwrap();
+            let apply = time(&pass);
+            let report = &portal.manager.site(SiteId(1)).unwrap().agents[0].services;
+            assert_eq!(report["nginx"]["lastApply"], "success", "{report}");
+            host.exec(&[
+                "grep",
+                "-q",
+                &format!("h0-{revision}"),
+                "/etc/nginx/nginx.conf",
+            ]);
+            let test = time(&test);
+            [apply.0, test.0, apply.1 / test.1]
+        });
+        let column = |index: usize| json!(median(samples.map(|it| it[index]).into()));
+        results[format!("apply_{count}_ms")] = column(0);
+        results[format!("test_{count}_ms")] = column(1);
+        results[format!("cpu_ratio_{count}")] = column(2);
+    }
+    results["others_percent"] = load.percent(&host).into();
     writeln!(std::io::stdout().lock(), "{results}").unwrap();
 }
 
@@ -135,10 +162,46 @@ fn resident_mib(gateway: IpAddr, start: impl Fn(&str) -> Command) -> f64 {
     peak.parse::<f64>().unwrap() / 1024.0
 }
 
-/// A site with `count` HTTP services.
-fn site_with(count: usize) -> serde_json::Value {
-    let service =
-        |n| json!({"type": "http", "port": 80, "host": format!("h{n}"), "domain": "example.com"});
+/// The sum of these fields of a line of `/proc`, which counts in ticks of 10 ms.
+fn ticks_ms(line: &str, fields: Range<usize>) -> f64 {
+    let fields = line.split_whitespace().take(fields.end).skip(fields.start);
+    fields.map(|it| it.parse::<f64>().unwrap() * 10.0).sum()
+}
+
+/// The CPU time of nginx's master process and of this process's finished children (proc_pid_stat(5)).
+fn nginx_and_children_cpu_ms(host: &container::Container) -> f64 {
+    let master = host.exec(&["sh", "-c", "cat /proc/$(cat /run/nginx.pid)/stat"]);
+    ticks_ms(&master, 13..15) + ticks_ms(&fs::read_to_string("/proc/self/stat").unwrap(), 15..17)
+}
+
+/// The CPU time since the boot, in milliseconds.
+struct BackgroundLoad {
+    others: f64,
+    total: f64,
+}
+
+impl BackgroundLoad {
+    fn start(host: &container::Container) -> Self {
+        let own = nginx_and_children_cpu_ms(host)
+            + ticks_ms(&fs::read_to_string("/proc/self/stat").unwrap(), 13..15);
+        let system = fs::read_to_string("/proc/stat").unwrap();
+        let (total, idle) = (ticks_ms(&system, 1..9), ticks_ms(&system, 4..6));
+        Self {
+            others: total - idle - own,
+            total,
+        }
+    }
+
+    /// The share of all CPUs that other programs have used since the start.
+    fn percent(&self, host: &container::Container) -> f64 {
+        let now = Self::start(host);
+        (100.0 * (now.others - self.others) / (now.total - self.total)).max(0.0)
+    }
+}
+
+/// A site with `count` HTTP services, whose names depend on `revision`.
+fn site_with(count: usize, revision: usize) -> serde_json::Value {
+    let service = |n| json!({"type": "http", "port": 80, "host": format!("h{n}-{revision}"), "domain": "example.com"});
     let services: Vec<_> = (0..count).map(service).collect();
     let container = json!({"hostname": "web", "ipv4_address": "127.0.0.1", "services": services});
     json!({

@@ -149,8 +149,9 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         title: "opensource-agent",
         runs: 1,
         subject: Subject::Site,
-        method: "The published `opensource-agent` in a systemd container with Debian 13's nginx. All times are wall time. Node.js is \
-                 the original agent's runtime.",
+        method: "The published `opensource-agent` in a systemd container with Debian 13's nginx. Times are wall time. Node.js is \
+                 the original agent's runtime. The figures for services are medians of three; their CPU time includes nginx's test \
+                 and its master's reload, but not the Manager.",
         metrics: &[
             metric("pass_ms", "A run that gets a 304, median of 51", "ms"),
             metric("node_ms", "An empty Node.js program, median of 51", "ms"),
@@ -164,6 +165,11 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             metric("test_1000_ms", "`nginx -t` with 1,000 services", "ms"),
             metric("apply_10000_ms", "A run that applies 10,000 services", "ms"),
             metric("test_10000_ms", "`nginx -t` with 10,000 services", "ms"),
+            metric(
+                "cpu_ratio_10000",
+                "CPU time of applying 10,000 services, divided by that of `nginx -t`",
+                "",
+            ),
         ],
     },
 ];
