@@ -8,6 +8,7 @@
 //! | `managed` | The managed services and their test and reload commands |
 //! | [`nginx`], [`dnsmasq`], [`mail`] | Rendering configuration files |
 //! | `render`, `certificate`, `mail_settings` | Templates, certificate paths and mail settings for the renderers |
+//! | `unit` | Whether the operator allows a unit to be started |
 //! | [`probe`] | Checks of the host that the mail files depend on |
 //! | [`last_use`] | Scheduling the reports of used services |
 //! | [`mailboxes`] | Garbage collection of mailboxes |
@@ -39,6 +40,7 @@ pub mod probe;
 mod render;
 pub mod services;
 pub mod task;
+pub(crate) mod unit;
 pub mod values;
 pub mod volumes;
 

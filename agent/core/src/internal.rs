@@ -17,8 +17,10 @@ pub mod checkin {
         CertificateDetails, HostState, InspectRequest, Task, TaskOutput,
     };
     pub use crate::checkin::leases::{LEASES, RESERVATIONS, without_blocking_leases};
-    pub use crate::checkin::mail::dovecot_escape;
+    pub use crate::checkin::mail::forwarding::POSTSRSD_UNIT;
+    pub use crate::checkin::mail::{dovecot_escape, milter_socket};
     pub use crate::checkin::managed::{MANAGED, ManagedService};
     pub use crate::checkin::pass::Agent;
     pub use crate::checkin::probe::{ProbeCause, ProbeFailure};
+    pub use crate::checkin::unit::{Activity, Enablement, Suspension, UnitStatus};
 }

@@ -1,12 +1,14 @@
 //! The simulated host of a site for the check-in agent: its files, its running services and the
 //! durations of tasks. Every task succeeds, and the files have the content that the real agent
-//! generated.
+//! generated. It has no operator, so no unit is ever suspended.
 
 use std::collections::BTreeMap;
 
 use agent_core::checkin::facts::Observation;
 use agent_core::checkin::task::FileState;
-use agent_core::internal::checkin::{HostState, InspectRequest, MANAGED, Task, TaskOutput};
+use agent_core::internal::checkin::{
+    Activity, Enablement, HostState, InspectRequest, MANAGED, Task, TaskOutput, UnitStatus,
+};
 use protocol::checkin::{Service, UnitState};
 
 /// The output of `nginx -V`.
@@ -130,8 +132,27 @@ impl SimSite {
     fn inspect(&self, request: &InspectRequest) -> HostState {
         let files = request.files.iter();
         let files = files.filter_map(|path| Some((path.clone(), self.files.get(path)?.clone())));
+        let units = MANAGED.iter().filter(|it| request.units.contains(&it.unit));
+        let units = units.map(|managed| {
+            let is_running = self.running.contains(&managed.service);
+            // A mail unit is down only before the claim, or because the agent has disabled it.
+            let awaits_agent = managed.is_switched && !is_running;
+            let status = UnitStatus {
+                activity: match is_running {
+                    true => Activity::Running,
+                    false => Activity::NeverStarted,
+                },
+                enablement: match awaits_agent {
+                    true => Enablement::Disabled,
+                    false => Enablement::Enabled,
+                },
+                awaits_agent,
+            };
+            (managed.unit, status)
+        });
         HostState {
             files: files.collect(),
+            units: units.collect(),
             nginx_build: NGINX.to_owned(),
             nginx_runs: self.running.contains(&Service::Nginx),
             ..HostState::default()

@@ -8,6 +8,8 @@
 //! The settle commands need the files at their final paths: they build lookup tables, and some
 //! services can only test their files there.
 //!
+//! A service that the operator keeps down goes through the same steps, but its host does not load it.
+//!
 //! The paths are persisted before any file is replaced. A run that finds this rollback record first
 //! rolls back all of the files, however far the interrupted apply had progressed, and then
 //! continues normally.
@@ -21,11 +23,12 @@ use super::dnsmasq::has_blocking_leases;
 use super::durable::Work;
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest, Task, TaskOutput};
-use super::mail::{forwarding, health_probe};
+use super::mail::{certificate_warnings, forwarding, health_probe};
 use super::managed::ManagedService;
 use super::probe::Probe;
 use super::render::DesiredFiles;
 use super::task::{DirectorySpec, File, FileReplacement};
+use super::unit::{Activity, Suspension};
 
 /// The maximum length of a failure's detail in a report, in characters.
 const DETAIL_CHARS_MAX: usize = 2_000;
@@ -42,10 +45,15 @@ pub(super) struct Apply {
     content_hash: Sha256Hex,
     /// The parts of the snapshot that were left out, each with the reason.
     skipped: Vec<String>,
+    /// Conditions to report that are no failure.
+    warnings: Vec<String>,
+    suspension: Option<Suspension>,
     /// The first error.
     error: Option<String>,
     /// True if the service is running and enabled, or if the agent does not manage that.
     is_on: bool,
+    /// The persisted state has the service as enabled for the mail claim.
+    is_claimed: bool,
     /// The files need postsrsd, but it is not running.
     postsrsd_is_down: bool,
     was_loaded: bool,
@@ -111,6 +119,7 @@ pub(super) struct ApplyOutcome {
     pub(super) replaced: Vec<String>,
     /// The rollback failed; the next run continues it.
     pub(super) rollback_incomplete: bool,
+    pub(super) is_suspended: bool,
 }
 
 impl ApplyOutcome {
@@ -129,6 +138,7 @@ impl ApplyOutcome {
             overflow: Vec::new(),
             replaced: Vec::new(),
             rollback_incomplete: false,
+            is_suspended: false,
         }
     }
 }
@@ -137,7 +147,8 @@ impl Apply {
     pub(super) fn begin(
         managed: &'static ManagedService,
         request: InspectRequest,
-        is_on: bool,
+        is_running: bool,
+        is_claimed: bool,
     ) -> Self {
         Self {
             managed,
@@ -146,8 +157,11 @@ impl Apply {
             replacements: Vec::new(),
             content_hash: Sha256Hex::of(b""),
             skipped: Vec::new(),
+            warnings: Vec::new(),
+            suspension: None,
             error: None,
-            is_on,
+            is_on: !managed.is_switched || is_running && is_claimed,
+            is_claimed,
             postsrsd_is_down: false,
             was_loaded: false,
             directories: Vec::new(),
@@ -155,19 +169,18 @@ impl Apply {
         }
     }
 
-    /// Rolls back an apply that an earlier run left unfinished. `is_on` is the service's state at
-    /// that time.
+    /// Rolls back an apply that an earlier run left unfinished.
     pub(super) fn resume_rollback(
         managed: &'static ManagedService,
         replacements: Vec<FileReplacement>,
-        is_on: bool,
+        is_claimed: bool,
     ) -> Self {
         Self {
             step: Step::RollBack,
             replacements,
             error: Some("the agent was interrupted while replacing the files".to_owned()),
             was_loaded: true,
-            ..Self::begin(managed, InspectRequest::default(), is_on)
+            ..Self::begin(managed, InspectRequest::default(), true, is_claimed)
         }
     }
 
@@ -249,6 +262,13 @@ impl Apply {
                 self.skipped.push(error);
                 return self.follow_up();
             }
+            (Step::Load | Step::Enable | Step::ReleaseLeases, Ok(output)) => {
+                self.suspension = match output {
+                    TaskOutput::Suspended(suspension) => Some(suspension),
+                    _ => None,
+                };
+                Ok(output)
+            }
             (_, result) => result,
         };
         if let (Err(error), None) = (&result, &self.error) {
@@ -302,6 +322,7 @@ impl Apply {
         facts: &BootFacts,
         host_state: &HostState,
     ) -> Progress {
+        self.read_unit(host_state);
         let desired =
             match snapshot.map(|snapshot| (self.managed.wants)(snapshot, facts, host_state)) {
                 Some(Ok(desired)) => desired,
@@ -324,6 +345,10 @@ impl Apply {
         self.follow_ups
             .extend(health_probe(self.service(), facts).map(Step::Verify));
         self.skipped = desired.lacking;
+        if let Some(snapshot) = snapshot {
+            let warnings = certificate_warnings(self.service(), snapshot, host_state);
+            self.warnings.extend(warnings);
+        }
         self.changed = (desired.files.into_iter())
             .filter(|file| !file.matches(host_state.files.get(&file.path)))
             .collect();
@@ -344,6 +369,19 @@ impl Apply {
         });
         self.step = Step::Sweep(leftovers.collect());
         Progress::Running
+    }
+
+    /// Replaces the observation from before the check-in with the unit's current status.
+    fn read_unit(&mut self, host_state: &HostState) {
+        let unit = self.managed.unit;
+        let Some(status) = host_state.units.get(unit) else {
+            return;
+        };
+        self.suspension = status.suspension(unit);
+        self.warnings.extend(status.boot_warning(unit));
+        let is_up = status.activity == Activity::Running && !status.awaits_agent;
+        let needs_start = !is_up && self.suspension.is_none();
+        self.is_on = !self.managed.is_switched || self.is_claimed && !needs_start;
     }
 
     /// Continues after leftover files have been removed.
@@ -369,11 +407,11 @@ impl Apply {
 
     fn follow_up(&mut self) -> Progress {
         match self.follow_ups.pop_front() {
-            Some(step) => {
+            Some(step) if self.suspension.is_none() => {
                 self.step = step;
                 Progress::Running
             }
-            None => self.finish(false, !self.replacements.is_empty()),
+            _ => self.finish(false, !self.replacements.is_empty()),
         }
     }
 
@@ -391,7 +429,7 @@ impl Apply {
         let cleanup = Self {
             step: Step::Clear,
             replacements: self.replacements.clone(),
-            ..Self::begin(self.managed, InspectRequest::default(), true)
+            ..Self::begin(self.managed, InspectRequest::default(), true, true)
         };
         let outcome = std::mem::replace(self, cleanup).into_outcome(rollback_incomplete);
         Progress::Finished {
@@ -406,7 +444,16 @@ impl Apply {
             None => self.changed.into_iter().map(|file| file.path).collect(),
             Some(_) => Vec::new(),
         };
-        let problems: Vec<String> = self.error.into_iter().chain(self.skipped).collect();
+        let suspension = self.suspension.map(|it| it.to_string());
+        let mut problems: Vec<String> = (self.error.into_iter())
+            .chain(suspension)
+            .chain(self.skipped)
+            .collect();
+        let last = match problems.is_empty() {
+            true => LastApply::Success,
+            false => LastApply::Failure,
+        };
+        problems.extend(self.warnings);
         let (detail, overflow) = match problems.join("; ") {
             all if all.chars().count() <= DETAIL_CHARS_MAX => (all, Vec::new()),
             all => (
@@ -419,15 +466,13 @@ impl Apply {
         };
         ApplyOutcome {
             overflow,
-            last: match detail.is_empty() {
-                true => LastApply::Success,
-                false => LastApply::Failure,
-            },
+            last,
             detail: Some(detail).filter(|detail| !detail.is_empty()),
             has_failed,
             content_hash: self.content_hash,
             replaced,
             rollback_incomplete,
+            is_suspended: self.suspension.is_some(),
         }
     }
 }

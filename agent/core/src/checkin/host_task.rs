@@ -9,6 +9,7 @@ use super::certificate::certificate_files;
 use super::mailboxes::{CollectionPlan, MailboxScan};
 use super::probe::{Probe, ProbeFailure};
 use super::task::{DirectorySpec, File, FileReplacement, FileState, Load};
+use super::unit::{Suspension, UnitStatus};
 use super::volumes::Directory;
 
 /// A task for the host.
@@ -28,9 +29,9 @@ pub enum Task {
     PutBack(Vec<FileReplacement>),
     /// Removes the staged and backup copies of these files.
     Clear(Vec<FileReplacement>),
-    /// Makes a service load its configuration, or starts it.
+    /// Makes a service load its configuration, or starts it unless it is suspended.
     Load(Service, Load),
-    /// Starts a service and enables it at boot.
+    /// Starts a service and enables it at boot, unless it is suspended.
     Enable(Service),
     /// Stops a service and disables it at boot.
     Disable(Service),
@@ -59,7 +60,7 @@ impl Task {
             | Self::ReadMounts
             | Self::ReadMailboxes
             | Self::MakeDirectory(_) => 10_000,
-            // nginx builds a TLS context per service whenever it reads its configuration: once for a test, twice for a reload.
+            // nginx builds a TLS context per service whenever it reads its configuration: for the test, for a reload, and twice for a start.
             Self::Look(_) | Self::Run(_) => 120_000,
             Self::Load(Service::Nginx, _) => 240_000,
             // systemd allows a service 90 s to start or stop, and a mailbox may have a million
@@ -86,8 +87,10 @@ pub struct InspectRequest {
     pub auth_servers: BTreeSet<String>,
     /// Ports that nginx is to open, each with whether it is UDP.
     pub ports: BTreeSet<(u16, bool)>,
-    /// The checks to perform.
+    /// The checks to perform. They are independent, and share one deadline.
     pub probes: Vec<Probe>,
+    /// The systemd units to query.
+    pub units: Vec<&'static str>,
 }
 
 /// The result of an [`InspectRequest`].
@@ -119,6 +122,10 @@ pub struct HostState {
     pub probes: BTreeMap<Probe, Result<(), ProbeFailure>>,
     /// The details of each certificate that the host could parse.
     pub certificate_details: BTreeMap<String, CertificateDetails>,
+    /// The domains in `no_certificate` that have neither a certificate file nor a key file.
+    pub absent_certificates: BTreeSet<String>,
+    /// The status of each unit that the host could query.
+    pub units: BTreeMap<&'static str, UnitStatus>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -157,6 +164,11 @@ impl HostState {
         ))
     }
 
+    /// The operator's decision that keeps a unit down.
+    pub fn suspension(&self, unit: &'static str) -> Option<Suspension> {
+        self.units.get(unit)?.suspension(unit)
+    }
+
     pub(super) fn has_ipv6(&self) -> bool {
         !matches!(self.probes.get(&Probe::Ipv6), Some(Err(_)))
     }
@@ -174,4 +186,6 @@ pub enum TaskOutput {
     /// The content of `/proc/self/mountinfo`.
     Mounts(String),
     Mailboxes(MailboxScan),
+    /// The task left its unit down.
+    Suspended(Suspension),
 }

@@ -47,6 +47,8 @@ const ACCOUNT_TABLES: [(&str, &str); 2] = [
     ),
 ];
 
+pub(super) const OPENDKIM_CONF: &str = "/etc/opendkim.conf";
+
 /// Renders one mail service's files.
 pub(super) type RenderFn = fn(&Mail, &BootFacts, &HostState) -> Result<DesiredFiles, RenderError>;
 
@@ -69,11 +71,13 @@ pub(super) fn inspect_request(
         ..InspectRequest::default()
     };
     match service {
-        Service::Opendkim => request.probes.extend(
-            mail.dkim
-                .into_iter()
-                .map(|it| Probe::DkimKey(it.private_key)),
-        ),
+        Service::Opendkim => {
+            for key in mail.dkim {
+                let path = rotated_key_path(facts, &key.selector, &key.domain);
+                request.files.push(path);
+                request.probes.push(Probe::DkimKey(key.private_key));
+            }
+        }
         Service::Dovecot => request.probes.push(Probe::Ipv6),
         Service::Postfix => {
             let tables = SqlTables::new(&mail.db, None)?;
@@ -95,14 +99,16 @@ pub(super) fn inspect_request(
 pub(super) fn health_probe(service: Service, facts: &BootFacts) -> Option<Probe> {
     match service {
         Service::Dovecot => Some(Probe::DovecotLookup),
-        Service::Opendkim => Some(Probe::Listens(format!(
-            "{}/opendkim.sock",
-            facts.mail.opendkim_socket
-        ))),
-        Service::MailHelper => Some(Probe::Listens(format!(
-            "{}/milter.sock",
-            facts.mail.helper_socket
-        ))),
+        _ => milter_socket(service, facts).map(Probe::Listens),
+    }
+}
+
+/// The path of a service's socket, if it is a milter.
+#[doc(hidden)]
+pub fn milter_socket(service: Service, facts: &BootFacts) -> Option<String> {
+    match service {
+        Service::Opendkim => Some(format!("{}/opendkim.sock", facts.mail.opendkim_socket)),
+        Service::MailHelper => Some(format!("{}/milter.sock", facts.mail.helper_socket)),
         _ => None,
     }
 }
@@ -124,6 +130,23 @@ pub(super) fn desired_files(
     Ok(desired)
 }
 
+/// The warnings about certificates for a service that has TLS ports.
+pub(super) fn certificate_warnings(
+    service: Service,
+    snapshot: &RawSnapshot,
+    host_state: &HostState,
+) -> Vec<String> {
+    let warnings = || {
+        let (mail, _) = entries::read(snapshot).ok()??;
+        let names = names(&mail).ok()?;
+        Some(Certificates::new(mail.hostname.as_deref(), &names, host_state).warnings)
+    };
+    match service {
+        Service::Dovecot | Service::Postfix => warnings().unwrap_or_default(),
+        _ => Vec::new(),
+    }
+}
+
 /// All server names that a TLS client may request.
 fn names(mail: &Mail) -> Result<BTreeSet<String>, RenderError> {
     let keys = mail.dkim.iter().enumerate();
@@ -139,6 +162,13 @@ fn receive_domains(mail: &Mail) -> impl Iterator<Item = Result<String, values::I
     domains.map(|(index, domain)| name(|| format!("mail.receiveDomains[{index}]"), domain))
 }
 
+/// The file of a domain's key once its selector has changed. A connection that was open during the
+/// reload keeps the old table and reads the key for each message, so the old file must stay as it is.
+fn rotated_key_path(facts: &BootFacts, selector: &str, domain: &str) -> String {
+    let state = &facts.mail.state;
+    format!("{state}/mail/dkim/{selector}._domainkey.{domain}.private")
+}
+
 /// Renders OpenDKIM's configuration and one key per domain.
 pub(super) fn opendkim(
     mail: &Mail,
@@ -148,22 +178,25 @@ pub(super) fn opendkim(
     let mut problems = Vec::new();
     let directory = format!("{}/mail", facts.mail.state);
     let (mut keys, mut table, mut signed) = (Vec::new(), String::new(), String::new());
+    let current_table = host_state.text(&format!("{directory}/opendkim-keytable"));
     for (index, key) in mail.dkim.iter().enumerate() {
         let field = |key_name: &str| format!("mail.dkim[{index}].{key_name}");
         let domain = name(|| field("domain"), &key.domain)?;
         let selector = name(|| field("selector"), &key.selector)?;
-        let path = format!("{directory}/dkim/{domain}.private");
+        let mut path = format!("{directory}/dkim/{domain}.private");
+        if current_table.contains(&format!(" {domain}:"))
+            && !current_table.contains(&format!(" {domain}:{selector}:{path}\n"))
+        {
+            path = rotated_key_path(facts, &selector, &domain);
+        }
         let public = format!("{selector}._domainkey.{domain}");
         let line = format!("{public} {domain}:{selector}:{path}\n");
         let mut content = pem(|| field("privateKey"), &key.private_key.0)?;
         if let Some(Err(error)) = host_state.probe_result(&Probe::DkimKey(key.private_key.clone()))
         {
             let previous = host_state.text(&path);
-            let has_previous = !previous.is_empty()
-                && previous != content
-                && host_state
-                    .text(&format!("{directory}/opendkim-keytable"))
-                    .contains(&line);
+            let has_previous =
+                !previous.is_empty() && previous != content && current_table.contains(&line);
             let effect = if has_previous {
                 "the previous key stays in use"
             } else {
@@ -192,7 +225,7 @@ pub(super) fn opendkim(
         &context,
     )?;
     let files = [
-        File::world_readable("/etc/opendkim.conf", main),
+        File::world_readable(OPENDKIM_CONF, main),
         File::world_readable(format!("{directory}/opendkim-keytable"), table),
         File::world_readable(format!("{directory}/opendkim-signingtable"), signed),
     ];
@@ -235,8 +268,9 @@ pub(super) fn dovecot(
         .dovecot_password
         .as_ref()
         .map(|it| printable(|| "MAIL_DOVECOT_DB_PASSWORD".to_owned(), &it.0));
+    let certificates = Certificates::new(mail.hostname.as_deref(), &names(mail)?, host_state);
     let context = json!({
-        "certificates": Certificates::new(mail.hostname.as_deref(), &names(mail)?, host_state),
+        "certificates": certificates,
         "database": Database::read(&mail.db)?,
         "user": plain(|| "mail.db.dovecotUser".to_owned(), &mail.db.dovecot_user)?,
         "password": password.transpose()?.as_deref().map(dovecot_escape),
@@ -259,10 +293,16 @@ pub(super) fn dovecot(
         mode: 0o750,
         owner: "vmail:vmail",
     };
+    // Dovecot cannot start without it, and Postfix creates it only at its own first start.
+    let sockets = DirectorySpec {
+        path: format!("{QUEUE}/private"),
+        mode: 0o700,
+        owner: "postfix:postfix",
+    };
     Ok(DesiredFiles {
         files: vec![main],
-        folders: vec![mailboxes],
-        ..DesiredFiles::default()
+        folders: vec![mailboxes, sockets],
+        lacking: certificates.problems,
     })
 }
 

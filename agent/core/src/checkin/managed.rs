@@ -88,7 +88,11 @@ pub const MANAGED: &[ManagedService] = &[
         // OpenDKIM's test also reads the tables, so it must run after the files are replaced.
         test: None,
         settles: &[&["opendkim", "-n"]],
-        load: |_| Load::Restart,
+        // A restart fails the messages in transfer, but a reload does not change the socket or the user.
+        load: |changed| {
+            let main = changed.iter().any(|file| file.path == mail::OPENDKIM_CONF);
+            if main { Load::Restart } else { Load::Command }
+        },
         after: None,
         is_switched: true,
     },
@@ -161,6 +165,19 @@ impl ManagedService {
     pub fn of(service: Service) -> &'static Self {
         let entry = MANAGED.iter().find(|managed| managed.service == service);
         entry.expect("every service has an entry")
+    }
+
+    /// The inputs of the service's files and its unit; `None` if it has nothing to do.
+    pub fn inspect_request(
+        &self,
+        snapshot: &RawSnapshot,
+        facts: &BootFacts,
+    ) -> Result<Option<InspectRequest>, RenderError> {
+        let mut request = (self.looks)(snapshot, facts)?;
+        if let Some(request) = &mut request {
+            request.units.push(self.unit);
+        }
+        Ok(request)
     }
 
     /// The reason why the service has nothing to do, if the site's settings are the cause.

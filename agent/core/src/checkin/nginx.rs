@@ -67,6 +67,7 @@ pub(super) fn inspect_request(
             .map(|it| (it.port, it.is_udp))
             .collect(),
         probes: vec![Probe::Ipv6],
+        ..InspectRequest::default()
     }))
 }
 

@@ -2,6 +2,9 @@
 //!
 //! Actions run one at a time, and changed state is always persisted first. If the Manager is
 //! unreachable, the last stored snapshot is still applied.
+//!
+//! The mail services come last, because their probes wait for a database. The Manager's jobs wait
+//! for volumes, so a new volume result gets a check-in of its own before them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -62,10 +65,14 @@ pub struct Agent {
     has_unreported: bool,
     /// The volumes whose results are in the current check-in.
     reported_volumes: Vec<VolumeId>,
+    /// Whether a volume's result has changed since the last check-in.
+    has_volume_news: bool,
+    /// The rest of the pass, during a check-in within it.
+    paused_jobs: Option<VecDeque<Job>>,
     has_applied: bool,
     /// The services that were running at the last observation.
     running: BTreeSet<Service>,
-    /// The services that were down at the last observation, and that no apply has started since.
+    /// The services that were down at the last observation, and that no apply has started or found suspended since.
     stopped: BTreeSet<Service>,
     outcome: RunOutcome,
 }
@@ -83,13 +90,15 @@ enum Stage {
 #[derive(Debug)]
 enum Job {
     Service(&'static ManagedService),
-    Apply(Apply),
+    Apply(Box<Apply>),
     /// Starts a service with the files that it has, if it is still down.
     Start(Service),
     /// Stops a service that is no longer needed.
     Disable(&'static ManagedService),
     Volumes(Vec<ListedVolume>),
     Volume(ListedVolume, Directory),
+    /// Checks in before the end of the pass, if a volume's result has changed.
+    ReportVolumes,
     Mailboxes(Vec<String>),
     Collect(CollectionPlan),
 }
@@ -121,6 +130,8 @@ impl Machine for Agent {
             has_new_snapshot: false,
             has_unreported: false,
             reported_volumes: Vec::new(),
+            has_volume_news: false,
+            paused_jobs: None,
             has_applied: false,
             running: BTreeSet::new(),
             stopped: BTreeSet::new(),
@@ -273,9 +284,9 @@ impl Agent {
         for (service, replacements) in self.journal.underway.clone() {
             self.log(LogEvent::TakesBack { service });
             let managed = ManagedService::of(service);
-            let is_on = !managed.is_switched || self.journal.enabled.contains(&service);
-            let apply = Apply::resume_rollback(managed, replacements, is_on);
-            jobs.push_back(Job::Apply(apply));
+            let is_claimed = self.journal.enabled.contains(&service);
+            let apply = Apply::resume_rollback(managed, replacements, is_claimed);
+            jobs.push_back(Job::Apply(Box::new(apply)));
         }
         self.start_next_job(jobs);
     }
@@ -319,6 +330,9 @@ impl Agent {
                 self.outcome = RunOutcome::Unreachable(unreachable.why.into_owned());
             }
         }
+        if let Some(jobs) = self.paused_jobs.take().filter(|_| !is_changed) {
+            return self.start_next_job(jobs);
+        }
         let is_done = is_last || self.has_applied && !is_changed;
         match self.journal.snapshot.clone() {
             Some(snapshot) if !is_done => self.plan(&snapshot),
@@ -329,6 +343,7 @@ impl Agent {
     /// Marks the results in the last check-in as delivered.
     fn mark_delivered(&mut self) {
         self.has_unreported = false;
+        self.has_volume_news = false;
         for volume in mem::take(&mut self.reported_volumes) {
             self.change().undelivered.remove(&volume);
         }
@@ -365,12 +380,14 @@ impl Agent {
         let (active, others): (Vec<_>, Vec<_>) = (MANAGED.iter())
             .filter(|it| !is_rolling_back(it))
             .partition(|it| enabled.contains(&it.service));
+        let (mail_services, active): (Vec<_>, Vec<_>) =
+            (active.into_iter()).partition(|it| it.service.group() == Group::Mail);
         let mut jobs: VecDeque<Job> = active.into_iter().map(Job::Service).collect();
         // rule MAIL-3: disable the services of a group that was removed from the settings.
         let to_disable = others
             .into_iter()
             .filter(|it| self.journal.enabled.contains(&it.service));
-        jobs.extend(to_disable.map(Job::Disable));
+        let to_disable: Vec<_> = to_disable.map(Job::Disable).collect();
         let volumes = snapshot.volumes();
         let listed: BTreeSet<VolumeId> = volumes.iter().map(|volume| volume.id).collect();
         if self.journal.volumes.keys().any(|id| !listed.contains(id)) {
@@ -386,6 +403,11 @@ impl Agent {
         if !volumes.is_empty() {
             jobs.push_back(Job::Volumes(volumes));
         }
+        if !mail_services.is_empty() && !matches!(snapshot.mail(), Ok(None)) {
+            jobs.push_back(Job::ReportVolumes);
+        }
+        jobs.extend(mail_services.into_iter().map(Job::Service));
+        jobs.extend(to_disable);
         // Collect mailboxes only after a successful check-in, because a stale snapshot lacks new
         // accounts.
         let has_mail =
@@ -449,7 +471,17 @@ impl Agent {
             Job::Start(service) if self.needs_start(*service) => {
                 (Work::Anytime, Task::Load(*service, Load::Command))
             }
-            Job::Start(_) => {
+            // The check-in after this one must still be allowed to deliver a snapshot.
+            Job::ReportVolumes
+                if self.has_volume_news
+                    && self.outcome == RunOutcome::Finished
+                    && self.check_ins + 1 < PASSES_MAX =>
+            {
+                self.paused_jobs = Some(jobs);
+                self.stage = Stage::Observing;
+                return None;
+            }
+            Job::Start(_) | Job::ReportVolumes => {
                 self.start_next_job(jobs);
                 return None;
             }
@@ -487,7 +519,8 @@ impl Agent {
             self.journal.enabled.contains(&service),
         );
         let current_snapshot = snapshot.as_ref();
-        let request = current_snapshot.map(|snapshot| (managed.looks)(snapshot, &self.facts));
+        let request =
+            current_snapshot.map(|snapshot| managed.inspect_request(snapshot, &self.facts));
         // An apply enables a mail service itself.
         let may_need_start = match &request {
             Some(Ok(Some(_))) => !managed.is_switched,
@@ -499,8 +532,7 @@ impl Agent {
         }
         match request {
             Some(Ok(Some(request))) => {
-                let is_on = !managed.is_switched || is_running && is_enabled;
-                let apply = Apply::begin(managed, request, is_on);
+                let apply = Box::new(Apply::begin(managed, request, is_running, is_enabled));
                 self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
             }
             // rule MAIL-3: the claim is lost. A host that never held it keeps its own mail services.
@@ -530,10 +562,15 @@ impl Agent {
         };
         let result = result.map_err(|failure| failure.message);
         match *job {
-            Job::Service(_) => self.start_next_job(jobs),
+            Job::Service(_) | Job::ReportVolumes => self.start_next_job(jobs),
             Job::Start(service) => {
-                match result {
-                    Ok(_) => {
+                let problem = match result {
+                    Ok(TaskOutput::Suspended(suspension)) => Some(suspension.to_string()),
+                    Ok(_) => None,
+                    Err(error) => Some(format!("not running: {error}")),
+                };
+                match problem {
+                    None => {
                         self.has_unreported = true;
                         self.log(LogEvent::Idle {
                             service,
@@ -541,14 +578,12 @@ impl Agent {
                         });
                     }
                     // The error of the apply is the more likely cause, and has a retry schedule.
-                    Err(_) if self.has_failed(service) => {}
-                    Err(error) => self.record_service_outcome(
+                    Some(_) if self.has_failed(service) => {}
+                    Some(_) => self.record_service_outcome(
                         service,
                         apply::ApplyOutcome {
                             has_failed: false,
-                            ..apply::ApplyOutcome::without_files(Some(format!(
-                                "not running: {error}"
-                            )))
+                            ..apply::ApplyOutcome::without_files(problem)
                         },
                     ),
                 }
@@ -729,8 +764,10 @@ impl Agent {
                 });
             }
         }
-        if !outcome.replaced.is_empty() {
+        if outcome.is_suspended || !outcome.replaced.is_empty() {
             self.stopped.remove(&service);
+        }
+        if !outcome.replaced.is_empty() {
             self.log(LogEvent::Applied {
                 service,
                 files: outcome.replaced,
@@ -767,6 +804,7 @@ impl Agent {
         let is_unchanged = previous
             .as_ref()
             .is_some_and(|previous| previous.result == result);
+        self.has_volume_news |= !is_unchanged;
         if !is_unchanged || self.has_new_snapshot || !result.applied {
             self.has_unreported = true;
             self.change().undelivered.insert(volume.id, result.clone());

@@ -141,7 +141,7 @@ pub struct FileReplacement {
 /// How a service loads its configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Load {
-    /// Reloads and waits for new worker processes, because an nginx that cannot use its new
+    /// Sends SIGHUP and waits for new worker processes, because an nginx that cannot use its new
     /// configuration keeps the old one and reports that only in its log. Starts the service if it
     /// is not running.
     Reload,

@@ -87,6 +87,7 @@ released_enum! {
     }
     from {
         internal::TaskOutput::Seen(state) => Self::Seen(Box::new((*state).into())),
+        internal::TaskOutput::Suspended(_) => Self::Plain,
     }
 }
 
@@ -200,6 +201,7 @@ impl From<InspectRequest> for internal::InspectRequest {
             nginx: released.nginx,
             auth_servers: released.auth_servers,
             ports: released.ports,
+            units: Vec::new(),
         }
     }
 }
@@ -239,8 +241,12 @@ impl From<HostState> for internal::HostState {
             });
             Some((probe, error.map_or(Ok(()), Err)))
         });
+        // These hosts mark a missing file by starting the reason with its path.
+        let absent = (released.no_certificate.iter()).filter(|(_, reason)| reason.starts_with('/'));
         Self {
             probes: probes.collect(),
+            absent_certificates: absent.map(|(domain, _)| domain.clone()).collect(),
+            units: BTreeMap::new(),
             certificate_details: BTreeMap::new(),
             files: released.files,
             certificates: released.certificates,

@@ -5,17 +5,21 @@ use std::collections::BTreeMap;
 use agent_core::checkin::log_event::RunOutcome;
 use agent_core::checkin::probe::Probe;
 use agent_core::checkin::task::File;
-use agent_core::internal::checkin::{HostState, ManagedService, ProbeFailure};
-use protocol::checkin::{Group, RawSnapshot, Service};
+use agent_core::internal::checkin::{
+    Activity, CertificateDetails, Enablement, HostState, ManagedService, POSTSRSD_UNIT,
+    ProbeFailure, UnitStatus,
+};
+use protocol::checkin::{Group, RawSnapshot, Service, VolumeId};
+use protocol::time::Timestamp;
 use serde_json::{Value, json};
 
 use crate::files::render;
-use crate::runs::NETWORK;
+use crate::runs::{MOUNTS, NETWORK};
 use crate::world::{NOT_MODIFIED, World, facts, snapshot};
 
 const KEY: &str = "-----BEGIN PRIVATE KEY-----\nY2FuYXJ5\n-----END PRIVATE KEY-----\n";
 
-fn site(change: impl FnOnce(&mut Value)) -> String {
+pub(crate) fn site(change: impl FnOnce(&mut Value)) -> String {
     let mut site: Value = serde_json::from_str(NETWORK).unwrap();
     site["mailStatus"] = "holder".into();
     site["mail"] = json!({
@@ -245,8 +249,7 @@ fn mail_3_services_follow_claim() {
     world.run();
     assert!(world.performed.is_empty(), "{:?}", world.performed);
 
-    // A service was stopped manually.
-    world.running.remove(&Service::Dovecot);
+    world.take_down(Service::Dovecot, Activity::Failed, Enablement::Enabled);
     world.run();
     assert_eq!(world.performed, ["enable dovecot"]);
 
@@ -329,4 +332,146 @@ fn svc_2_rollback_regenerates_derived_files() {
         world.last_report(Service::Postfix),
         "failure postfix command fails"
     );
+}
+
+// rule VOL-3
+#[test]
+fn vol_3_new_volume_is_reported_before_mail_is_applied() {
+    let with_volume = |size: u32| {
+        let volume = r#""volumes":[{"id":7,"hostPath":"/mnt/v/a","mode":"rw"}],"nodes""#;
+        site(|mail| mail["messageSizeLimitMb"] = size.into()).replace("\"nodes\"", volume)
+    };
+    let mut world = holder();
+    world.mounts = MOUNTS.to_owned();
+    world.requests.clear();
+    world.responses = [snapshot("\"m2\"", &with_volume(50))].into();
+    world.failing_tasks.insert("postfix command");
+    world.run();
+    let reports = world.requests.iter().map(|it| &it.report);
+    let reports = reports.map(|it| {
+        let postfix = it.services[&Service::Postfix].last_apply.to_string();
+        (it.volumes.contains_key(&VolumeId(7)), postfix)
+    });
+    let expected = [(false, "success"), (true, "success"), (false, "failure")];
+    assert_eq!(
+        Vec::from_iter(reports),
+        expected.map(|(a, b)| (a, b.to_owned()))
+    );
+
+    // A known volume needs no check-in of its own.
+    world.requests.clear();
+    world.responses = [snapshot("\"m3\"", &with_volume(60))].into();
+    world.run();
+    assert_eq!(world.requests.len(), 2);
+
+    // The check-in for the volume may deliver a newer snapshot, or fail.
+    for (response, bytes) in [
+        (snapshot("\"m3\"", &with_volume(2)), 2 << 20),
+        (crate::world::rejected(503), 1 << 20),
+    ] {
+        let mut world = holder();
+        world.mounts = MOUNTS.to_owned();
+        world.responses = [snapshot("\"m2\"", &with_volume(1)), response].into();
+        world.run();
+        let main = world.files["/etc/postfix/main.cf"].content.clone().unwrap();
+        let line = format!("message_size_limit = {bytes}\n");
+        assert!(String::from_utf8(main).unwrap().contains(&line));
+    }
+}
+
+// rule SVC-13
+#[test]
+fn svc_13_new_dkim_selector_is_reloaded_beside_the_old_key() {
+    let mut world = holder();
+    let first = "/var/lib/opensource-agent/mail/dkim/example.com.private";
+    let before = world.files[first].clone();
+    let rotated = site(|mail| {
+        mail["dkim"][0]["selector"] = "s2".into();
+        mail["dkim"][0]["privateKey"] = KEY.replace("Y2Fu", "bmV3").into();
+    });
+    world.responses = [snapshot("\"m2\"", &rotated)].into();
+    world.run();
+    world.run();
+    assert_eq!(
+        world.performed,
+        ["stage", "replace", "opendkim", "opendkim command", "clear"]
+    );
+    assert_eq!(world.files[first], before);
+    let second = first.replace("example.com", "s2._domainkey.example.com");
+    assert!(world.files.contains_key(&second));
+}
+
+// rule MAIL-9
+#[test]
+fn mail_9_expired_certificate_fails_only_while_it_is_served() {
+    let site = site(|_| {});
+    for (expired, is_served) in [
+        (&["example.com"][..], false),
+        (&["example.org"], false),
+        (&["example.com", "mail.example.com"], true),
+    ] {
+        let mut state = HostState::default();
+        for domain in ["example.com", "example.org", "mail.example.com"] {
+            let details = CertificateDetails {
+                names: vec![domain.to_owned(), format!("*.{domain}")],
+                expired_at: expired
+                    .contains(&domain)
+                    .then(|| Timestamp::from_unix_ms(0)),
+            };
+            state
+                .certificates
+                .insert(domain.to_owned(), "mark".to_owned());
+            state.certificate_details.insert(domain.to_owned(), details);
+        }
+        for service in [Service::Dovecot, Service::Postfix] {
+            let desired = render(service, &site, &state).unwrap();
+            let path = format!("/etc/ssl/certs/{}.crt", expired[0]);
+            let is_used = desired.files.iter().any(|it| it.content.contains(&path));
+            let is_reported = desired.lacking.iter().any(|it| it.contains(&path));
+            assert_eq!(
+                (is_used, is_reported),
+                (is_served, is_served),
+                "{expired:?}"
+            );
+            assert_eq!(desired.lacking.is_empty(), !is_served);
+        }
+    }
+}
+
+// rule MAIL-9
+#[test]
+fn mail_9_half_of_a_pair_is_reported() {
+    let mut state = HostState::default();
+    for domain in ["example.org", "mail.example.com"] {
+        let reason = format!("/etc/ssl/private/{domain}.key: not found");
+        state.no_certificate.insert(domain.to_owned(), reason);
+    }
+    state.absent_certificates.insert("example.org".to_owned());
+    for service in [Service::Dovecot, Service::Postfix] {
+        assert_eq!(
+            render(service, &site(|_| {}), &state).unwrap().lacking,
+            [
+                "no certificate for mail.example.com: /etc/ssl/private/mail.example.com.key: not found"
+            ]
+        );
+    }
+}
+
+// rules SVC-4, MAIL-7
+#[test]
+fn mail_7_suspended_postsrsd_does_not_stop_mail() {
+    let mut state = HostState::default();
+    state.probes.insert(Probe::PostsrsdUsable, Ok(()));
+    for (activity, is_used) in [(Activity::Failed, true), (Activity::Stopped, false)] {
+        let status = UnitStatus {
+            activity,
+            enablement: Enablement::Enabled,
+            awaits_agent: false,
+        };
+        state.units.insert(POSTSRSD_UNIT, status);
+        let files = files(Service::Postfix, &site(|_| {}), &state);
+        let main = &files["/etc/postfix/main.cf"].content;
+        assert_eq!(main.contains("sender_canonical_maps"), is_used);
+        assert!(files.contains_key("/etc/default/postsrsd"));
+    }
 }

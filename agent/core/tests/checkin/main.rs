@@ -7,5 +7,6 @@
 
 mod files;
 mod mail;
+mod operator;
 mod runs;
 mod world;

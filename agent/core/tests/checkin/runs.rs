@@ -375,7 +375,7 @@ fn svc_6_backups_remain_until_completion_is_stored() {
     assert_eq!(world.loaded[&Service::Dnsmasq], world.files);
 }
 
-const MOUNTS: &str = "1 0 0:1 / / rw - ext4 a rw\n2 1 0:2 / /mnt/v rw - ext4 b rw\n";
+pub(crate) const MOUNTS: &str = "1 0 0:1 / / rw - ext4 a rw\n2 1 0:2 / /mnt/v rw - ext4 b rw\n";
 
 fn with_volumes() -> String {
     let volumes = r#""volumes": [

@@ -11,7 +11,10 @@ use agent_core::checkin::log_event::{LogEvent, RunOutcome};
 use agent_core::checkin::mail::MailSettings;
 use agent_core::checkin::mailboxes::MailboxScan;
 use agent_core::checkin::task::{File, FileState, Load};
-use agent_core::internal::checkin::{Agent, HostState, InspectRequest, Task, TaskOutput};
+use agent_core::internal::checkin::{
+    Activity, Agent, Enablement, HostState, InspectRequest, MANAGED, ManagedService, Task,
+    TaskOutput, UnitStatus,
+};
 use agent_core::journal::Recorded;
 use agent_core::machine::{Action, Input, Machine as _, StoreFailure, TaskFailure, Unreachable};
 use agent_core::seed::Seed;
@@ -30,6 +33,12 @@ pub(crate) struct World {
     pub(crate) is_with_manager: bool,
     /// Services whose units are active.
     pub(crate) running: BTreeSet<Service>,
+    /// Why a unit is down, unless it was never started.
+    down: BTreeMap<Service, (Activity, Enablement)>,
+    /// The mail units that the agent has enabled.
+    switched_on: BTreeSet<Service>,
+    /// The operator stops this service after the task.
+    pub(crate) stops_after: Option<(&'static str, Service)>,
     /// The current files.
     pub(crate) files: BTreeMap<String, FileState>,
     backups: BTreeMap<String, FileState>,
@@ -49,7 +58,7 @@ pub(crate) struct World {
     pub(crate) seconds: u64,
     /// Interrupts the run after this many side effects.
     pub(crate) interrupt_after: Option<usize>,
-    effects: usize,
+    pub(crate) effects: usize,
     pub(crate) disk_is_full: bool,
     /// The task after which the disk becomes full.
     pub(crate) disk_fills_after: Option<&'static str>,
@@ -157,6 +166,30 @@ impl World {
         }
     }
 
+    pub(crate) fn take_down(
+        &mut self,
+        service: Service,
+        activity: Activity,
+        enablement: Enablement,
+    ) {
+        self.running.remove(&service);
+        self.down.insert(service, (activity, enablement));
+    }
+
+    fn unit_status(&self, service: Service) -> UnitStatus {
+        let never_started = (Activity::NeverStarted, Enablement::Enabled);
+        let (activity, enablement) = self.down.get(&service).copied().unwrap_or(never_started);
+        UnitStatus {
+            activity: match self.running.contains(&service) {
+                true => Activity::Running,
+                false => activity,
+            },
+            enablement,
+            awaits_agent: ManagedService::of(service).is_switched
+                && !self.switched_on.contains(&service),
+        }
+    }
+
     fn is_interrupted(&mut self) -> bool {
         self.effects += 1;
         self.interrupt_after
@@ -172,6 +205,13 @@ impl World {
     }
 
     fn perform(&mut self, task: &Recorded<Task, Work>) -> Result<TaskOutput, String> {
+        if let Task::Load(service, _) | Task::Enable(service) = &**task
+            && let Some(suspension) = self
+                .unit_status(*service)
+                .suspension(ManagedService::of(*service).unit)
+        {
+            return Ok(TaskOutput::Suspended(suspension));
+        }
         let description = match &**task {
             Task::Look(query) => return Ok(TaskOutput::Seen(Box::new(self.inspect(query)))),
             Task::ReadMounts => return Ok(TaskOutput::Mounts(self.mounts.clone())),
@@ -197,6 +237,9 @@ impl World {
         };
         let fails = self.failing_tasks.contains(&*description);
         self.performed.push(description.clone());
+        if let Some((_, service)) = self.stops_after.filter(|it| it.0 == description) {
+            self.take_down(service, Activity::Stopped, Enablement::Enabled);
+        }
         self.disk_is_full |= self.disk_fills_after == Some(&*description);
         match &**task {
             Task::Stage(files) if !fails => {
@@ -248,8 +291,16 @@ impl World {
                 }
                 self.loaded.insert(*service, loaded);
             }
-            Task::Enable(service) if !fails => _ = self.running.insert(*service),
-            Task::Disable(service) if !fails => _ = self.running.remove(service),
+            Task::Enable(service) if !fails => {
+                self.running.insert(*service);
+                if self.switched_on.insert(*service) {
+                    self.down.remove(service);
+                }
+            }
+            Task::Disable(service) if !fails => {
+                self.switched_on.remove(service);
+                self.take_down(*service, Activity::Stopped, Enablement::Disabled);
+            }
             Task::MakeFolders(directories) if !fails => {
                 for directory in directories {
                     self.files
@@ -274,7 +325,11 @@ impl World {
             .filter(|(domain, _)| is_requested(domain));
         let has_temporary_files =
             |path: &&String| self.backups.contains_key(*path) || self.staged.contains_key(*path);
+        let units = MANAGED.iter().filter(|it| query.units.contains(&it.unit));
         HostState {
+            units: units
+                .map(|it| (it.unit, self.unit_status(it.service)))
+                .collect(),
             files: files.collect(),
             left_over: query
                 .files
@@ -291,9 +346,16 @@ impl World {
 
     fn observe(&self) -> Observation {
         let active = |service: &Service| (*service, UnitState::Active);
+        let down = self
+            .down
+            .iter()
+            .map(|(service, (activity, _))| match activity {
+                Activity::Failed => (*service, UnitState::Failed),
+                _ => (*service, UnitState::Inactive),
+            });
         Observation {
             hostname: "agent-a".to_owned(),
-            states: self.running.iter().map(active).collect(),
+            states: down.chain(self.running.iter().map(active)).collect(),
             ..Observation::default()
         }
     }

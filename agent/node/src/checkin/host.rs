@@ -4,16 +4,19 @@
 //! Under an alternative root, programs are looked up below that root and units are only simulated.
 
 mod certificates;
+mod daemons;
 mod health;
 mod leases;
 mod mail;
 mod nginx;
 mod ports;
+mod probes;
+mod reload;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::io::{self, Read as _};
 use std::net::Ipv4Addr;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
@@ -25,10 +28,11 @@ use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::{BootFacts, Observation};
 use agent_core::checkin::nginx::certificate_files;
 use agent_core::checkin::task::{
-    DirectorySpec, File, FileReplacement, FileState, Load, backup_path, staged,
+    DirectorySpec, File, FileReplacement, FileState, backup_path, staged,
 };
 use agent_core::internal::checkin::{
-    Agent, HostState, InspectRequest, MANAGED, ManagedService, Task, TaskOutput, dovecot_escape,
+    Activity, Agent, HostState, InspectRequest, MANAGED, ManagedService, Task, TaskOutput,
+    dovecot_escape,
 };
 use agent_core::internal::{TaskRunner, perform_released, probe_released};
 use agent_core::journal::Recorded;
@@ -47,12 +51,13 @@ use protocol::seal::Sealed;
 use tokio::process::Command;
 
 use self::certificates::Doubt;
+use self::daemons::Marker;
 use super::owners::Owners;
 use super::records::Records;
 use super::secrets::Secrets;
 use super::{mailboxes, volumes};
 use crate::child;
-use crate::host::systemd::Units;
+use crate::host::systemd::{JobKind, Units};
 
 /// The search path for programs. As in the original agent, a program that is not in it is reported
 /// as missing.
@@ -74,14 +79,9 @@ const LEGACY_POSTFIX_UNIT: &str = "postfix@-.service";
 /// Length of the hash prefix that identifies a certificate.
 const FINGERPRINT_CHARS: usize = 16;
 
-/// Polling for new processes after a reload. The total must cover the 2.5 s for which nginx retries
-/// binding a port.
+/// Polling for a state of a daemon that systemd does not signal.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLLS_MAX: u32 = 300;
-
-/// The log in which nginx explains a rejected configuration, and the limit for reading it.
-const ERROR_LOG: &str = "/var/log/nginx/error.log";
-const LOG_BYTES_MAX: u64 = 64 * 1024;
 
 /// The header of each service's main configuration file.
 const MANAGED_HEADER: &[u8; 29] = b"# Written by opensource-agent";
@@ -217,10 +217,11 @@ impl<'a> Host<'a> {
                 host_state.left_over.push(path.clone());
             }
         }
-        for probe in &query.probes {
-            if let Some(result) = self.run_probe(probe).await {
-                host_state.probes.insert(probe.clone(), result);
-            }
+        host_state.probes = self.run_probes(&query.probes).await;
+        for unit in &query.units {
+            // Without a status, a task that needs the unit reports the error.
+            let status = self.unit_status(unit).await.ok();
+            host_state.units.extend(status.map(|it| (*unit, it)));
         }
         let mut doubts = BTreeMap::new();
         for domain in &query.certificates {
@@ -258,6 +259,10 @@ impl<'a> Host<'a> {
                         continue;
                     }
                 },
+                (Err(error), _) if !paths.iter().any(|it| entry_exists(&self.path(it))) => {
+                    host_state.absent_certificates.insert(domain.clone());
+                    format!("{certificate}: {error}")
+                }
                 (Err(error), _) => format!("{certificate}: {error}"),
                 (_, Err(error)) => format!("{key}: {error}"),
             };
@@ -376,7 +381,14 @@ impl<'a> Host<'a> {
                 if query.nginx {
                     self.cache_nginx_build().await;
                 }
-                return Ok(TaskOutput::Seen(Box::new(self.inspect_state(query).await?)));
+                let host_state = self.inspect_state(query).await?;
+                // A run may have ended between starting a unit and removing its marker.
+                for (unit, status) in &host_state.units {
+                    if status.activity == Activity::Running && status.awaits_agent {
+                        self.unmark(unit, Marker::Paused)?;
+                    }
+                }
+                return Ok(TaskOutput::Seen(Box::new(host_state)));
             }
             Task::MakeFolders(directories) => self.create_directories(directories)?,
             Task::Stage(files) => self.stage(files)?,
@@ -391,21 +403,16 @@ impl<'a> Host<'a> {
                     remove_if_exists(&temporary)?;
                 }
             }
-            Task::Load(service, method) => self.load(*service, *method).await?,
+            Task::Load(service, method) => return self.load(*service, *method).await,
             Task::Enable(service) => {
-                let unit = ManagedService::of(*service).unit;
-                let units = self.units(unit)?;
                 if *service == Service::Postfix {
-                    self.start_postsrsd(false).await?;
+                    self.start_postsrsd(JobKind::Start).await?;
                 }
-                units.enable(unit).await?;
-                units.start(unit).await?;
+                let unit = ManagedService::of(*service).unit;
+                return self.switch_on(JobKind::Start, unit).await;
             }
             Task::Disable(service) => {
-                let unit = ManagedService::of(*service).unit;
-                let units = self.units(unit)?;
-                units.stop(unit).await?;
-                units.disable(unit).await?;
+                self.switch_off(ManagedService::of(*service).unit).await?;
                 if *service == Service::Postfix {
                     self.disable_postsrsd().await?;
                 }
@@ -417,7 +424,7 @@ impl<'a> Host<'a> {
             Task::CollectMailboxes(collect) => {
                 mailboxes::collect(&self.0.root, &self.0.facts.mail, collect)?;
             }
-            Task::ReleaseLeases => self.release_leases().await?,
+            Task::ReleaseLeases => return self.release_leases().await,
             Task::ReadMounts => {
                 return Ok(TaskOutput::Mounts(fs::read_to_string(self.path(MOUNTS))?));
             }
@@ -538,44 +545,6 @@ impl<'a> Host<'a> {
         Ok(())
     }
 
-    async fn load(&self, service: Service, method: Load) -> Result<(), TaskError> {
-        let managed = ManagedService::of(service);
-        let unit = managed.unit;
-        let units = self.units(unit)?;
-        match service {
-            Service::Nginx => self.raise_nginx_file_limit(units, unit).await?,
-            Service::Postfix => self.start_postsrsd(true).await?,
-            _ => {}
-        }
-        match method {
-            Load::Restart => units.restart(unit).await?,
-            Load::Hangup if units.processes(unit).await?.is_empty() => units.start(unit).await?,
-            Load::Hangup => units.hang_up(unit).await?,
-            Load::Reload => {
-                let log = self.path(ERROR_LOG);
-                let offset = fs::metadata(&log).map_or(0, |it| it.len());
-                if !reload(units, unit).await? {
-                    let reason = rejection_since(&log, offset).map(|it| self.secrets().redact(&it));
-                    let reason = reason.unwrap_or_else(|| format!("see {ERROR_LOG}"));
-                    return Err(TaskError(format!(
-                        "{unit} rejected its new configuration and still uses the old one: {reason}"
-                    )));
-                }
-            }
-            Load::Command => units.reload_or_start(unit).await?,
-        }
-        if let Some(command) = managed.after {
-            let command: Vec<String> = command
-                .iter()
-                .map(|argument| (*argument).to_owned())
-                .collect();
-            // The service may not be up yet, in which case it has no cache to flush.
-            let _ = self.run(&command).await;
-        }
-        crash_point!("site.loaded");
-        Ok(())
-    }
-
     fn units(&self, unit: &str) -> Result<&Units, TaskError> {
         let units = self.0.units.as_ref();
         units.map_err(|reason| TaskError(format!("cannot reload {unit}: {reason}")))
@@ -591,37 +560,6 @@ impl<'a> Host<'a> {
         let name = rustix::system::uname();
         name.nodename().to_string_lossy().into_owned()
     }
-}
-
-/// The first `[emerg]` message in nginx's log after `offset`. Later messages only repeat the
-/// failure.
-fn rejection_since(log: &Path, offset: u64) -> Option<String> {
-    let mut log = fs::File::open(log).ok()?;
-    log.seek(SeekFrom::Start(offset)).ok()?;
-    let mut appended = Vec::new();
-    log.take(LOG_BYTES_MAX).read_to_end(&mut appended).ok()?;
-    let appended = String::from_utf8_lossy(&appended);
-    // `2026/12/21 11:05:40 [emerg] 85#85: bind() to 0.0.0.0:53 failed (98: Address already in use)`
-    let (_, reason) = appended.split_once("[emerg] ")?;
-    let (_, reason) = reason.lines().next()?.split_once(": ")?;
-    Some(reason.to_owned())
-}
-
-/// Reloads a unit and returns whether it accepted the configuration, which is the case once new
-/// processes appear.
-async fn reload(units: &Units, unit: &str) -> Result<bool, TaskError> {
-    let old_processes = units.processes(unit).await?;
-    let started_at = tokio::time::Instant::now();
-    units.reload_or_start(unit).await?;
-    // The reload command has parsed the configuration, and the master process needs about as long again.
-    let extra = 3 * started_at.elapsed().as_millis() / POLL_INTERVAL.as_millis();
-    for _ in 0..u128::from(POLLS_MAX) + extra {
-        if !units.processes(unit).await?.is_subset(&old_processes) {
-            return Ok(true);
-        }
-        wait(POLL_INTERVAL).await;
-    }
-    Ok(false)
 }
 
 #[expect(

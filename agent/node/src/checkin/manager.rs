@@ -7,7 +7,7 @@ use agent_drive::http_manager::HttpManager;
 use agent_drive::tls::{Trust, client_config};
 use agent_drive::transport::{Settings as TransportSettings, Transport};
 use http::header::USER_AGENT;
-use protocol::checkin::{CheckIn, RESPONSE_BYTES_MAX, Reply, Service, ServiceReport};
+use protocol::checkin::{CheckIn, LastApply, RESPONSE_BYTES_MAX, Reply, Service, ServiceReport};
 use protocol::internal::Daemon;
 
 use super::host::Host;
@@ -49,7 +49,7 @@ pub fn client(settings: &Settings, user_agent: &str) -> Result<HttpManager, Clie
 }
 
 /// Sends a host's check-ins. If postsrsd is installed, they include its own unit state and the
-/// result of Postfix, with which it is applied.
+/// result of Postfix, with which it is applied, unless the operator has suspended it.
 pub struct Manager<'a> {
     client: HttpManager,
     host: Host<'a>,
@@ -64,11 +64,16 @@ impl<'a> Manager<'a> {
 impl Portal<Agent> for Manager<'_> {
     async fn call(&mut self, call: Call<CheckIn>) -> Result<Reply, Unreachable> {
         let postsrsd = match call.request.report.services.get(&Service::Postfix) {
-            Some(postfix) if self.host.has_postsrsd() => Some(ServiceReport {
-                state: self.host.postsrsd_state().await,
-                last_apply: postfix.last_apply,
-                detail: None,
-            }),
+            Some(postfix) if self.host.has_postsrsd() => {
+                let snapshot = self.host.snapshot();
+                let has_claim = snapshot.is_some_and(|it| !matches!(it.mail(), Ok(None)));
+                let suspension = self.host.postsrsd_suspension().await.filter(|_| has_claim);
+                Some(ServiceReport {
+                    state: self.host.postsrsd_state().await,
+                    last_apply: suspension.map_or(postfix.last_apply, |_| LastApply::Failure),
+                    detail: suspension.map(|it| it.to_string()),
+                })
+            }
             _ => None,
         };
         self.client

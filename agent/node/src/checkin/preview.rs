@@ -167,7 +167,9 @@ async fn preview_service(
         lacking: missing.map(|it| format!("{it} is not installed")).collect(),
     };
     let query = match facts.groups.contains(&managed.service.group()) {
-        true => (managed.looks)(snapshot, facts).map_err(to_message)?,
+        true => managed
+            .inspect_request(snapshot, facts)
+            .map_err(to_message)?,
         false => None,
     };
     let Some(query) = query else {
@@ -194,6 +196,8 @@ async fn preview_service(
     preview.files = changes
         .map(|(file, current)| change(file, current, &secrets))
         .collect();
+    let suspension = host_state.suspension(managed.unit);
+    preview.lacking.extend(suspension.map(|it| it.to_string()));
     preview.lacking.extend(desired.lacking);
     Ok(preview)
 }

@@ -4,6 +4,8 @@
 //! alternative root there is no systemd. Unit states are then simulated with files, so that a whole
 //! agent can run in a directory without touching anything else (FILE-14).
 
+mod history;
+
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io;
@@ -153,6 +155,14 @@ trait Service {
     fn exec_start(&self) -> zbus::Result<Vec<ServiceCommand>>;
     #[zbus(property(emits_changed_signal = "false"))]
     fn exec_main_start_timestamp(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn exec_main_exit_timestamp_monotonic(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn exec_main_code(&self) -> zbus::Result<i32>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn exec_main_status(&self) -> zbus::Result<i32>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn result(&self) -> zbus::Result<String>;
 }
 
 async fn service<'a>(bus: &zbus::Connection, unit: &str) -> zbus::Result<ServiceProxy<'a>> {
@@ -162,7 +172,7 @@ async fn service<'a>(bus: &zbus::Connection, unit: &str) -> zbus::Result<Service
 }
 
 #[derive(Debug, Clone, Copy)]
-enum JobKind {
+pub(crate) enum JobKind {
     Start,
     Stop,
     Restart,
@@ -420,9 +430,18 @@ impl Units {
         Ok(now.saturating_sub(Duration::from_micros(started)))
     }
 
-    async fn job(&self, verb: JobKind, unit: &str) -> Result<(), UnitError> {
+    pub(crate) async fn job(&self, verb: JobKind, unit: &str) -> Result<(), UnitError> {
+        self.job_in_mode(verb, unit, "replace").await
+    }
+
+    /// Runs a job without starting the units that this one wants or requires.
+    pub(crate) async fn job_alone(&self, verb: JobKind, unit: &str) -> Result<(), UnitError> {
+        self.job_in_mode(verb, unit, "ignore-requirements").await
+    }
+
+    async fn job_in_mode(&self, verb: JobKind, unit: &str, mode: &str) -> Result<(), UnitError> {
         match self {
-            Self::Systemd(bus) => job(bus, verb, unit).await,
+            Self::Systemd(bus) => job(bus, verb, unit, mode).await,
             Self::Noted(directory) => {
                 simulate_job(directory, verb, unit).map_err(|error| UnitError::Noted {
                     unit: unit.to_owned(),
@@ -477,17 +496,22 @@ fn unless_missing<T>(result: zbus::Result<T>) -> zbus::Result<()> {
     }
 }
 
-async fn job(bus: &zbus::Connection, verb: JobKind, unit: &str) -> Result<(), UnitError> {
+async fn job(
+    bus: &zbus::Connection,
+    verb: JobKind,
+    unit: &str,
+    mode: &str,
+) -> Result<(), UnitError> {
     let manager = ManagerProxy::new(bus).await?;
     // Only subscribers receive signals. Subscribing twice fails, but is harmless.
     let _ = manager.subscribe().await;
     // Listen before queuing the job, or its completion could be missed.
     let mut finished_jobs = manager.receive_job_removed().await?;
     let job = match verb {
-        JobKind::Start => manager.start_unit(unit, "replace").await?,
-        JobKind::Stop => manager.stop_unit(unit, "replace").await?,
-        JobKind::Restart => manager.restart_unit(unit, "replace").await?,
-        JobKind::Reload => manager.reload_or_restart_unit(unit, "replace").await?,
+        JobKind::Start => manager.start_unit(unit, mode).await?,
+        JobKind::Stop => manager.stop_unit(unit, mode).await?,
+        JobKind::Restart => manager.restart_unit(unit, mode).await?,
+        JobKind::Reload => manager.reload_or_restart_unit(unit, mode).await?,
     };
     while let Some(signal) = finished_jobs.next().await {
         let finished = signal.args()?;

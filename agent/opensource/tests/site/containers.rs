@@ -185,6 +185,25 @@ impl Host {
         self.container.exec(&["systemctl", "start", AGENT]);
     }
 
+    /// Runs the agent, and asserts that a service is down for this reason.
+    #[track_caller]
+    pub(crate) fn assert_suspended(&self, service: &str, reason: &str) {
+        self.run();
+        let status = self.reported_status(service);
+        let expected = format!("failure {service}.service {reason} on the host");
+        assert!(status.starts_with(&expected), "{status}");
+        let is_active = self
+            .container
+            .status_of(&["systemctl", "is-active", service]);
+        assert_eq!(is_active, Some(3), "{service}");
+    }
+
+    /// Kills the host, and waits until it has booted again.
+    pub(crate) fn reboot(&self) {
+        self.container.cut_power();
+        self.wait_until("systemd is up again", |host| host.container.is_up());
+    }
+
     /// Whether no run is in progress.
     fn is_idle(&self) -> bool {
         let command = ["systemctl", "is-active", AGENT];
@@ -322,7 +341,7 @@ fn systemd_host_serves_its_site() {
 
     bad_certificate_does_not_affect_other_domains(&host);
     run_may_outlast_timer_interval(&host);
-    stopped_service_is_started(&host);
+    killed_nginx_is_started(&host);
     failed_reload_keeps_old_configuration(&host);
     host_keeps_serving_through_agent_crashes(&host);
 }
@@ -363,18 +382,9 @@ fn run_may_outlast_timer_interval(host: &Host) {
     });
 }
 
-fn stopped_service_is_started(host: &Host) {
-    host.container
-        .exec(&["systemctl", "stop", "dnsmasq", "nginx"]);
+fn killed_nginx_is_started(host: &Host) {
     host.configure_site(&["web.example.com", "shop.example.org"], &[]);
     host.run();
-    assert_eq!(
-        (
-            host.reported_status("nginx"),
-            host.reported_status("dnsmasq")
-        ),
-        ("success".into(), "success".into())
-    );
     host.wait_until_served("https://shop.example.org/");
     // Kill only nginx. Its leftover files must not prevent a restart.
     host.container
@@ -448,8 +458,7 @@ fn host_keeps_serving_through_agent_crashes(host: &Host) {
             "after {crashes} crashes"
         );
         if crashes == 20 {
-            host.container.cut_power();
-            host.wait_until("systemd is up again", |host| host.container.is_up());
+            host.reboot();
             host.wait_until("the site is served again", |host| {
                 host.status("https://web.example.com/") == 200
             });

@@ -1,6 +1,7 @@
 //! Tests on a real mail host: Debian 13 with Postfix, postsrsd, Dovecot, OpenDKIM, PostgreSQL and MariaDB.
 //! Only the helper is a stub.
 
+mod continuity;
 mod faults;
 
 use serde_json::{Value, json};
@@ -225,9 +226,8 @@ fn message_count(host: &Host, account: &str) -> String {
 }
 
 fn missing_parts_are_repaired_or_reported(host: &Host) {
-    host.sh("systemctl stop postsrsd; mv /usr/lib/*/sasl2/libplain.so /srv/");
+    host.sh("mv /usr/lib/*/sasl2/libplain.so /srv/");
     host.run();
-    assert_eq!(host.sh("systemctl is-active postsrsd"), "active");
     assert_eq!(
         host.reported_status("postfix"),
         "failure cannot log in to the relay, so mail is deferred: libsasl2-modules is not installed"
@@ -266,6 +266,7 @@ fn mail_works_with_mariadb(host: &Host) {
     let helper = host.sh(&format!("cat {HELPER}/config.local.json"));
     assert!(helper.contains(r#""dialect": "mysql""#), "{helper}");
 
+    continuity::locked_mariadb_keeps_no_session(host);
     host.sh("mariadb accounts -e 'REVOKE SELECT ON mail_accounts_v FROM mail_dovecot'");
     faults::assert_fails(host, "dovecot", "denied");
     host.sh("systemctl start postgresql");

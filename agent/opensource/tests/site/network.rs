@@ -1,9 +1,12 @@
-//! DHCP with real clients, dead daemons, and a host without IPv6.
+//! DHCP with real clients, dead and stopped daemons, and a host without IPv6.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 
 use serde_json::json;
 
 use crate::containers::{Host, IMAGE};
-use crate::lab::{SITE, site};
+use crate::lab::{SITE, TIMEOUT, site};
 
 fn reserve(host: &Host, mac: &str) {
     let mut site = site();
@@ -29,6 +32,38 @@ fn lease(host: &Host, mac: &str) -> String {
         .to_owned()
 }
 
+pub(crate) fn kill(host: &Host, unit: &str) {
+    // The tests restart units faster than systemd's limit allows.
+    host.sh(&format!(
+        "systemctl reset-failed {unit}; systemctl kill --signal=KILL {unit}"
+    ));
+    host.wait_until("the unit has failed", |host| {
+        host.container.status_of(&["systemctl", "is-failed", unit]) == Some(0)
+    });
+}
+
+/// The agent dies at each of its crash points, of which one is right after it has stopped dnsmasq.
+fn interrupted_lease_release_is_completed(host: &Host) {
+    host.sh("systemctl reset-failed; systemctl stop dnsmasq; mkdir /srv/crashes
+        echo '0 02:00:00:00:00:0d 10.0.0.150 * *' > /var/lib/misc/dnsmasq.leases; systemctl start dnsmasq");
+    let run = ["sh", "-c", "PBX_CRASH_ONCE=/srv/crashes opensource-agent"];
+    let is_down = || {
+        host.container
+            .status_of(&["systemctl", "is-active", "dnsmasq"])
+            == Some(3)
+    };
+    host.wait_until("the agent has died with dnsmasq stopped", |host| {
+        assert_ne!(host.container.status_of(&run), Some(0));
+        is_down()
+    });
+    host.run();
+    assert_eq!(host.reported_status("dnsmasq"), "success");
+    assert!(!is_down());
+    host.sh("systemctl stop dnsmasq");
+    host.assert_suspended("dnsmasq", "was stopped");
+    host.sh("systemctl reset-failed; systemctl start dnsmasq");
+}
+
 // rules SVC-4, SVC-12
 #[test]
 fn addresses_move_and_dead_daemons_return() {
@@ -49,26 +84,112 @@ fn addresses_move_and_dead_daemons_return() {
     host.run();
     assert_eq!(host.sh("pidof dnsmasq"), process);
 
-    host.sh("systemctl stop nginx; systemctl reset-failed");
+    interrupted_lease_release_is_completed(&host);
+
     host.disable_ipv6("nginx opensource-agent");
+    kill(&host, "nginx");
     host.create_certificate("example.org");
     host.configure_site(&["web.example.com"], &[]);
     host.run();
     assert_eq!(host.reported_status("nginx"), "success");
     assert!(!host.sh("ss -Hltn").contains("[::]:443"));
 
-    host.sh("systemctl kill --signal=KILL nginx dnsmasq");
-    host.wait_until("both have failed", |host| {
-        host.sh("systemctl is-failed nginx dnsmasq; true") == "failed\nfailed"
-    });
+    kill(&host, "nginx");
+    kill(&host, "dnsmasq");
     host.run();
     assert_eq!(host.status("https://web.example.com/"), 200);
     assert!(host.resolve("web.one.internal").is_some());
 
-    host.sh("systemctl stop nginx; echo nonsense > /etc/nginx/conf.d/own.conf");
+    kill(&host, "nginx");
+    host.sh("echo nonsense > /etc/nginx/conf.d/own.conf");
     host.run();
     assert!(
         host.reported_status("nginx")
             .starts_with("failure not running")
     );
+}
+
+/// Opens a connection to a port of the host, and leaves a request unfinished.
+fn begin_request(host: &Host, port: u16) -> TcpStream {
+    let address = host.sh("hostname -I | cut -d ' ' -f 1");
+    let mut connection = TcpStream::connect((&*address, port)).unwrap();
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+    connection
+        .write_all(b"GET /held HTTP/1.1\r\nHost: a\r\nConnection: close\r\n")
+        .unwrap();
+    connection
+}
+
+// rules SVC-4, SVC-13
+// case P2
+#[test]
+fn operator_decisions_and_open_connections_last() {
+    let host = Host::new(&IMAGE, "");
+    host.create_certificate("example.org");
+    let stream = [json!({"type": "tcp", "port": host.backend.port(), "external_port": 2222})];
+    host.configure_site(&["web.example.com"], &stream);
+    // A first installation: one package's daemon has failed, and the other's was never started.
+    host.sh("echo nonsense >> /etc/dnsmasq.conf
+        printf '[Unit]\\nConditionPathExists=/run/installed\\n' | systemctl edit --stdin nginx");
+    host.reboot();
+    assert_eq!(
+        host.sh("touch /run/installed; systemctl is-active nginx dnsmasq; true"),
+        "inactive\nfailed"
+    );
+    let assert_works = || {
+        host.run();
+        for service in ["nginx", "dnsmasq"] {
+            assert_eq!(host.reported_status(service), "success");
+        }
+        host.wait_until_served("https://web.example.com/");
+        assert!(host.resolve("web.one.internal").is_some());
+    };
+    assert_works();
+
+    let held =
+        [(80, "301"), (2222, "200")].map(|(port, status)| (begin_request(&host, port), status));
+    let dnsmasq = host.sh("pidof dnsmasq");
+    host.create_certificate("example.com");
+    host.sh("echo >> /var/lib/dnsmasq/hosts");
+    host.configure_site(&["web.example.com", "new.example.com"], &stream);
+    assert_works();
+    assert_eq!(host.status("https://new.example.com/"), 200);
+    assert_eq!(host.sh("pidof dnsmasq"), dnsmasq);
+    for (mut connection, status) in held {
+        let mut response = String::new();
+        connection.write_all(b"\r\n").unwrap();
+        connection.read_to_string(&mut response).unwrap();
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")),
+            "{response}"
+        );
+    }
+
+    // With an open connection, the stop times out and leaves the unit failed.
+    let _held = begin_request(&host, 2222);
+    assert_eq!(
+        host.sh("systemctl stop nginx; systemctl is-failed nginx"),
+        "failed"
+    );
+    host.configure_site(&["web.example.com", "later.example.com"], &[]);
+    host.assert_suspended("nginx", "was stopped");
+    assert!(
+        host.sh("opensource-agent check")
+            .contains("nginx: nginx.service was stopped")
+    );
+    host.sh("systemctl start nginx");
+    assert_eq!(host.status("https://later.example.com/"), 200);
+
+    host.sh("systemctl disable --now dnsmasq; rm /etc/dnsmasq.conf
+        printf '[Unit]\\nWants=dnsmasq.service\\n' | systemctl edit --stdin nginx");
+    kill(&host, "nginx");
+    host.assert_suspended("dnsmasq", "is disabled");
+    assert_eq!(host.status("https://web.example.com/"), 200);
+    host.sh("grep dhcp-authoritative /etc/dnsmasq.conf && systemctl revert nginx && systemctl mask --now nginx");
+    host.reboot();
+    host.sh("rm /etc/nginx/nginx.conf /var/lib/opensource-agent/state.json*");
+    host.assert_suspended("dnsmasq", "is disabled");
+    host.assert_suspended("nginx", "is masked");
+    host.sh("systemctl unmask nginx; systemctl enable --now dnsmasq");
+    assert_works();
 }

@@ -152,7 +152,7 @@ fn large_isolated_site_gets_ports_and_leases(host: &Host) {
     host.sh(r#"chmod 644 /etc/systemd/network/client.network
         ip link add site type veth peer name client address 02:00:00:00:00:01
         ip address add 10.9.0.2/16 dev site && ip link set site up
-        systemctl stop dnsmasq
+        systemctl kill --signal=KILL dnsmasq
         for n in $(seq 1000 2099); do echo "0 02:00:00:01:${n%??}:${n#??} 10.9.$((n / 100)).$((n % 100 + 1)) * *"; done > /var/lib/misc/dnsmasq.leases"#);
     let mut site = snapshot(&[]);
     site["site"] = json!({

@@ -41,8 +41,10 @@ pub(super) fn chain_path(name: &str) -> String {
 pub(super) struct Certificates {
     pub(super) own: Certificate,
     pub(super) others: Vec<Certificate>,
-    /// The pairs that are unusable or have expired.
+    /// The pairs that are unusable, or are served although they have expired.
     pub(super) problems: Vec<String>,
+    /// The expired certificates of mail domains that are no longer served.
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -115,21 +117,38 @@ impl Certificates {
             .flat_map(|it| &it.names);
         let covered = covered
             .filter(|it| values::name(String::new, it.strip_prefix("*.").unwrap_or(it)).is_ok());
-        let others: Vec<_> = BTreeSet::from_iter(covered.chain(names))
+        let own = hostname.and_then(|it| choose(it, host_state));
+        let is_current = |it: &Certificate| host_state.expiry(&it.domain).is_none();
+        // An expired certificate is served only to a mail name, and only for lack of a current default.
+        let mut needed = BTreeSet::new();
+        if !own.as_ref().is_some_and(is_current) {
+            let chosen = names.iter().filter_map(|it| choose(it, host_state));
+            needed.extend(chosen.map(|it| it.domain));
+        }
+        let (others, withdrawn): (Vec<_>, Vec<_>) = BTreeSet::from_iter(covered.chain(names))
             .into_iter()
             .filter_map(|it| choose(it, host_state))
-            .collect();
-        let own = hostname.and_then(|it| choose(it, host_state));
-        // A certificate is optional. The error of a missing file starts with its path.
-        let unusable = host_state.no_certificate.iter().filter(|(name, reason)| {
-            !reason.starts_with('/') && (own.is_none() || names.contains(*name))
+            .partition(|it| is_current(it) || needed.contains(&it.domain));
+        // A certificate is optional, but half of a pair is an error.
+        let unusable = host_state.no_certificate.iter().filter(|(name, _)| {
+            !host_state.absent_certificates.contains(*name)
+                && (own.is_none() || names.contains(*name))
         });
         let expired =
             BTreeSet::from_iter(others.iter().filter_map(|it| host_state.expiry(&it.domain)));
+        let withdrawn = withdrawn.iter().filter(|it| names.contains(&it.name));
+        let withdrawn = BTreeSet::from_iter(withdrawn.map(|it| &it.file));
         Self {
             problems: unusable
                 .map(|(name, reason)| format!("no certificate for {name}: {reason}"))
                 .chain(expired)
+                .collect(),
+            warnings: (withdrawn.iter())
+                .map(|file| {
+                    format!(
+                        "{file} has expired, so mail serves the host name's certificate instead"
+                    )
+                })
                 .collect(),
             own: own.unwrap_or_else(|| Certificate {
                 name: String::new(),

@@ -19,6 +19,9 @@ use crate::checkin::task::File;
 /// postsrsd's loopback ports for rewriting a sender and for reversing that.
 pub const SRS_PORTS: [u16; 2] = [10_001, 10_002];
 
+#[doc(hidden)]
+pub const POSTSRSD_UNIT: &str = "postsrsd.service";
+
 const POSTSRSD: &str = "/etc/default/postsrsd";
 const FORWARDS: &str = "/etc/postfix/sql/forwards.cf";
 const FORWARD_ONLY: &str = "/etc/postfix/sql/forward-only.cf";
@@ -35,7 +38,7 @@ pub fn uses_postsrsd(main_cf: &str) -> bool {
 }
 
 pub(crate) fn postsrsd_is_down(desired: &[File], host_state: &HostState) -> bool {
-    desired.iter().any(|file| file.path == POSTSRSD)
+    (desired.iter()).any(|file| file.path == MAIN_CF && uses_postsrsd(&file.content))
         && matches!(host_state.probe_result(&Probe::PostsrsdRuns), Some(Err(_)))
 }
 
@@ -44,6 +47,7 @@ pub(super) fn add_inputs(request: &mut InspectRequest, tables: &SqlTables<'_>) {
     request
         .files
         .extend([POSTSRSD, FORWARDS, FORWARD_ONLY].map(str::to_owned));
+    request.units.push(POSTSRSD_UNIT);
     request.probes.extend([
         tables.probe(FORWARDS_QUERY),
         Probe::PostsrsdUsable,
@@ -93,7 +97,7 @@ impl<'a> Forwarding<'a> {
                 tables.file(FORWARD_ONLY, FORWARD_ONLY_QUERY),
             ]);
         }
-        match (hostname, host_state.probe_result(&Probe::PostsrsdUsable)) {
+        let obstacle = match (hostname, host_state.probe_result(&Probe::PostsrsdUsable)) {
             (Some(domain), Some(Ok(()))) => {
                 let own_domains = Vec::from_iter(own_domains.iter().map(String::as_str)).join(",");
                 let context =
@@ -101,12 +105,17 @@ impl<'a> Forwarding<'a> {
                 let template = include_str!("../templates/postsrsd");
                 let content = render_template("postsrsd", template, &context)?;
                 plan.files.push(File::world_readable(POSTSRSD, content));
-                plan.srs_domain = Some(domain);
+                let suspension = host_state.suspension(POSTSRSD_UNIT);
+                plan.srs_domain = suspension.is_none().then_some(domain);
+                suspension.map(|it| it.to_string())
             }
-            (Some(_), Some(Err(error))) if plan.is_enabled => plan.problems.push(format!(
-                "forwarded mail keeps its sender and may fail SPF: {error}"
-            )),
-            _ => {}
+            (Some(_), Some(Err(error))) => Some(error.message),
+            _ => None,
+        };
+        if let Some(obstacle) = obstacle.filter(|_| plan.is_enabled) {
+            plan.problems.push(format!(
+                "forwarded mail keeps its sender and may fail SPF: {obstacle}"
+            ));
         }
         Ok(plan)
     }

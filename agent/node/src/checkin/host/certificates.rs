@@ -99,7 +99,7 @@ impl Host<'_> {
             })
             .collect();
         let mut unusable = Vec::new();
-        for (domain, verdict) in self.test_servers(untested, "SSL").await {
+        for (domain, verdict) in self.test_tls_servers(&untested).await {
             let doubt = doubts.get(&domain).filter(|doubt| doubt.is_definite);
             let doubt = doubt.map(|doubt| doubt.reason.to_owned());
             let reason = match verdict {

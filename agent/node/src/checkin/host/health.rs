@@ -1,25 +1,34 @@
 //! Checks that the mail daemons can do their work, which neither their tests nor their units show (MAIL-8).
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
+use agent_core::internal::checkin::milter_socket;
 use agent_drive::files::{Durability, replace};
+use protocol::checkin::Service;
 use ring::rand::SystemRandom;
 use ring::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, UnixTime};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::mail::LOOKUP_TIMEOUT;
+use super::probes::DEADLINE;
 use super::{Host, POLL_INTERVAL, POLLS_MAX, STDERR_CHARS_MAX, wait};
 use crate::child;
 
 /// doveadm's exit code for a lookup that worked and found no user.
 const EX_NOUSER: i32 = 67;
+/// The time for which a reload may still be replacing Dovecot's auth process.
+const RELOAD_TIME: Duration = Duration::from_secs(1);
 
 impl Host<'_> {
     /// `None` if only openssl could decide, and it is missing.
-    pub(super) async fn check_dkim_key(&self, pem: &str) -> Option<Result<(), String>> {
+    pub(super) async fn check_dkim_key(
+        &self,
+        pem: &str,
+        scratch: &Path,
+    ) -> Option<Result<(), String>> {
         let damaged = Some(Err(
             "it is damaged or not an RSA key; replace it in the Manager".to_owned(),
         ));
@@ -43,14 +52,14 @@ impl Host<'_> {
         }
         // openssl is slower, but accepts more key sizes, such as 1,024 bits.
         let mut openssl = self.command("openssl").ok()?;
-        let file = self.path(&self.0.facts.mail.state).join("probe.key");
+        fs::create_dir_all(scratch).ok()?;
+        let file = scratch.join("probe.key");
         replace(&file, 0o600, pem.as_bytes(), Durability::ProgramEnd).ok()?;
         let output = child::output(
             openssl.args(["rsa", "-check", "-noout", "-in"]).arg(&file),
             child::LINES_MAX,
         )
         .await;
-        let _ = fs::remove_file(&file);
         match output.ok()?.stdout.starts_with(b"RSA key ok") {
             true => Some(Ok(())),
             false => damaged,
@@ -58,12 +67,20 @@ impl Host<'_> {
     }
 
     pub(super) async fn check_dovecot(&self) -> Result<(), String> {
-        if self.look_up_user().await.is_ok() {
-            return Ok(());
-        }
-        // A reload may still be replacing the auth process.
-        wait(Duration::from_secs(1)).await;
-        let Err(symptom) = self.look_up_user().await else {
+        let lookups = async {
+            let started_at = Instant::now();
+            let result = self.look_up_user().await;
+            // A lookup that waited for the database is not repeated, because it would outlast the deadline.
+            if result.is_ok() || started_at.elapsed() > 3 * RELOAD_TIME {
+                return result;
+            }
+            wait(RELOAD_TIME).await;
+            self.look_up_user().await
+        };
+        // A lookup hangs while Dovecot cannot connect. Leave time to read the cause from its log.
+        let result = timeout(DEADLINE * 4 / 5, lookups).await;
+        let result = result.unwrap_or_else(|_| Err("the lookup timed out".to_owned()));
+        let Err(symptom) = result else {
             return Ok(());
         };
         let log = self
@@ -100,33 +117,44 @@ impl Host<'_> {
 
     async fn doveadm(&self, arguments: &[&str]) -> Result<std::process::Output, String> {
         let mut doveadm = self.command("doveadm").map_err(|it| it.0)?;
-        let output = timeout(
-            LOOKUP_TIMEOUT,
-            child::output(doveadm.args(arguments), child::LINES_MAX),
-        )
-        .await;
-        output
-            .map_err(|_| "the lookup timed out")?
-            .map_err(|error| format!("doveadm: {error}"))
+        let output = child::output(doveadm.args(arguments), child::LINES_MAX).await;
+        output.map_err(|error| format!("doveadm: {error}"))
     }
 
-    /// Reads the kernel's table, because a milter would log a connection without a message.
+    /// The number of open sockets with this path: the listener and one per connection. Reads the
+    /// kernel's table, because a milter would log a connection without a message.
+    fn socket_count(&self, socket: &str) -> Option<usize> {
+        let table = fs::read(self.path("/proc/net/unix")).ok()?;
+        let table = String::from_utf8_lossy(&table);
+        Some(table.lines().filter(|it| it.ends_with(socket)).count())
+    }
+
     pub(super) async fn check_listener(&self, socket: &str) -> Option<Result<(), String>> {
         for _ in 0..POLLS_MAX {
-            let table = fs::read(self.path("/proc/net/unix")).ok()?;
-            if self.path(socket).exists()
-                && String::from_utf8_lossy(&table)
-                    .lines()
-                    .any(|it| it.ends_with(socket))
-            {
+            if self.socket_count(socket)? > 0 && self.path(socket).exists() {
                 return Some(Ok(()));
             }
             wait(POLL_INTERVAL).await;
         }
-        Some(Err(format!(
-            "nothing listens on {socket}, so submitted mail is deferred; see the unit's journal"
-        )))
+        Some(Err(no_listener(socket)))
     }
+
+    /// Waits a few seconds for a milter's connections to end, because its restart fails their messages.
+    pub(super) async fn drain_milter(&self, service: Service) {
+        let Some(socket) = milter_socket(service, &self.0.facts) else {
+            return;
+        };
+        for _ in 0..POLLS_MAX {
+            if self.socket_count(&socket).is_none_or(|count| count <= 1) {
+                return;
+            }
+            wait(POLL_INTERVAL).await;
+        }
+    }
+}
+
+pub(super) fn no_listener(socket: &str) -> String {
+    format!("nothing listens on {socket}, so submitted mail is deferred; see the unit's journal")
 }
 
 /// The database's latest error in Dovecot's log, without the time and the user.

@@ -1,25 +1,25 @@
-//! Performs the probes, and runs postsrsd together with Postfix (MAIL-7).
+//! Queries Postfix's tables, and runs postsrsd together with Postfix (MAIL-7).
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use agent_core::checkin::mail::MAIN_CF;
 use agent_core::checkin::mail::forwarding::{SRS_PORTS, uses_postsrsd};
-use agent_core::checkin::probe::Probe;
-use agent_core::internal::checkin::ProbeFailure;
+use agent_core::internal::checkin::{
+    POSTSRSD_UNIT as POSTSRSD, ProbeFailure, Suspension, TaskOutput,
+};
 use protocol::checkin::UnitState;
-use rustix::io::Errno;
 use rustix::process::geteuid;
 use tokio::net::TcpStream;
 
 use super::{Host, Owners, POLL_INTERVAL, POLLS_MAX, TaskError, wait};
 use crate::child;
+use crate::host::systemd::JobKind;
 
-const POSTSRSD: &str = "postsrsd.service";
 /// Only postsrsd 2 has this file. It has other settings and another lookup protocol.
 const POSTSRSD_2_CONFIGURATION: &str = "/etc/postsrsd.conf";
 /// It sends log messages to a socket that does not exist. Otherwise a Manager without the
@@ -29,53 +29,11 @@ maillog_file = /dev/null
 maillog_file_prefixes = /dev
 queue_directory = /nonexistent
 ";
-pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Host<'_> {
-    /// `None` if the probe could not be performed.
-    pub(super) async fn run_probe(&self, probe: &Probe) -> Option<Result<(), ProbeFailure>> {
-        let require = |condition: bool, error: &str| condition.then_some(()).ok_or(error.into());
-        let result = match probe {
-            Probe::PostsrsdUsable => Some(self.check_postsrsd().await),
-            Probe::PostsrsdRuns => Some(require(
-                self.postsrsd_state().await? == UnitState::Active,
-                "postsrsd is not running",
-            )),
-            Probe::SaslModules => Some(require(
-                self.has_sasl_modules(),
-                "libsasl2-modules is not installed",
-            )),
-            Probe::Ipv6 => Some(require(
-                !UdpSocket::bind("[::]:0")
-                    .is_err_and(|it| Errno::from_io_error(&it) == Some(Errno::AFNOSUPPORT)),
-                "IPv6 is not supported",
-            )),
-            Probe::DkimKey(key) => self.check_dkim_key(&key.0).await,
-            Probe::DovecotLookup => Some(self.check_dovecot().await),
-            Probe::Listens(socket) => self.check_listener(socket).await,
-            Probe::SqlLookup { driver, table } => {
-                let directory = self.path(&self.0.facts.mail.state).join("probe");
-                let result = self.look_up(&directory, driver, table).await;
-                let _ = fs::remove_dir_all(&directory);
-                return result;
-            }
-            _ => None,
-        };
-        result.map(|it| it.map_err(ProbeFailure::from))
-    }
-
-    fn has_sasl_modules(&self) -> bool {
-        let per_architecture = fs::read_dir(self.path("/usr/lib")).into_iter().flatten();
-        (["/usr/lib", "/usr/lib64"]
-            .map(|it| self.path(it))
-            .into_iter())
-        .chain(per_architecture.flatten().map(|entry| entry.path()))
-        .any(|directory| directory.join("sasl2/libplain.so").exists())
-    }
-
     /// Queries a table as Postfix's user, which a local database authenticates. The temporary
     /// configuration in `directory` makes this independent of the files in use.
-    async fn look_up(
+    pub(super) async fn look_up(
         &self,
         directory: &Path,
         driver: &str,
@@ -106,10 +64,7 @@ impl Host<'_> {
         if self.0.root.is_system_root() && geteuid().is_root() {
             postmap.uid(user.as_raw()).gid(group.as_raw());
         }
-        let lookup = child::output(&mut postmap, child::LINES_MAX);
-        let Ok(output) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else {
-            return Some(Err("the query timed out".to_owned().into()));
-        };
+        let output = child::output(&mut postmap, child::LINES_MAX).await;
         // The exit code is 1 both for an unknown key and for an error.
         let stderr = String::from_utf8_lossy(&output.ok()?.stderr).into_owned();
         Some(match lookup_error(&stderr) {
@@ -129,7 +84,7 @@ impl Host<'_> {
         self.0.units.as_ref().ok()?.state(POSTSRSD).await.ok()
     }
 
-    async fn check_postsrsd(&self) -> Result<(), String> {
+    pub(super) async fn check_postsrsd(&self) -> Result<(), String> {
         if !self.has_postsrsd() {
             return Err("postsrsd is not installed".to_owned());
         }
@@ -150,20 +105,20 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// Enables and starts postsrsd if Postfix's files need it, and waits until it listens. With
-    /// `restart`, a running postsrsd rereads its file.
-    pub(super) async fn start_postsrsd(&self, restart: bool) -> Result<(), TaskError> {
+    pub(in crate::checkin) async fn postsrsd_suspension(&self) -> Option<Suspension> {
+        self.suspension(POSTSRSD).await.ok()?
+    }
+
+    /// Enables and starts postsrsd if Postfix's files need it, and waits until it listens. A restart
+    /// makes it reread its file; Postfix reconnects without failing a message.
+    pub(super) async fn start_postsrsd(&self, job: JobKind) -> Result<(), TaskError> {
         let main_cf = fs::read(self.path(MAIN_CF)).unwrap_or_default();
         if !uses_postsrsd(&String::from_utf8_lossy(&main_cf)) {
             return Ok(());
         }
         let units = self.units(POSTSRSD)?;
-        units.enable(POSTSRSD).await?;
-        match restart {
-            true => units.restart(POSTSRSD).await?,
-            false => units.start(POSTSRSD).await?,
-        }
-        if !self.0.root.is_system_root() {
+        let output = self.switch_on(job, POSTSRSD).await?;
+        if output != TaskOutput::Plain || !self.0.root.is_system_root() {
             return Ok(());
         }
         // systemd reports success as soon as the process exists.
@@ -181,9 +136,7 @@ impl Host<'_> {
 
     pub(super) async fn disable_postsrsd(&self) -> Result<(), TaskError> {
         if self.has_postsrsd() {
-            let units = self.units(POSTSRSD)?;
-            units.stop(POSTSRSD).await?;
-            units.disable(POSTSRSD).await?;
+            self.switch_off(POSTSRSD).await?;
         }
         Ok(())
     }

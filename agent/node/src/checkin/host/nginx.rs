@@ -12,13 +12,16 @@ use std::time::Duration;
 
 use agent_core::checkin::nginx::{ACCESS_LOG_OFF, LIMITS, PATH, top_level_directives};
 use agent_core::internal::checkin::{HostState, InspectRequest};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+use tokio::time::{Instant, timeout_at};
 
 use super::{Doubt, Host, TaskError, Units, ports, read_regular_file};
 
+/// Long enough for the resolver to skip two name servers that do not respond.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
-const PROBES_AT_ONCE: usize = 32;
+const CERTIFICATES_AT_ONCE: usize = 32;
+const NAMES_AT_ONCE: usize = 256;
 const INCLUDE_DEPTH_MAX: u32 = 3;
 
 /// nginx's verdict on a `server` block.
@@ -47,17 +50,24 @@ impl Host<'_> {
             host_state.busy_ports = ports::busy(&query.ports, host_state.nginx_runs);
         }
 
-        self.test_certificates(doubts, &tuning, host_state).await;
-
         let with_host_name = query.auth_servers.iter().filter(|url| {
             url.split(['/', ':'])
                 .nth(3)
                 .is_some_and(|host| host.parse::<IpAddr>().is_err())
         });
-        let probes = with_host_name
+        let probes: Vec<_> = with_host_name
             .map(|url| (url.clone(), format!("location / {{ proxy_pass {url}; }}")))
             .collect();
-        for (url, verdict) in self.test_servers(probes, "upstream").await {
+        let deadline = Instant::now() + PROBE_TIMEOUT;
+        let names = async {
+            let mut verdicts = Vec::new();
+            for batch in probes.chunks(NAMES_AT_ONCE) {
+                verdicts.extend(self.test_servers(batch, "upstream", deadline).await);
+            }
+            verdicts
+        };
+        let certificates = self.test_certificates(doubts, &tuning, host_state);
+        for (url, verdict) in join(names, certificates).await.0 {
             if let Verdict::Rejected(reason) = verdict {
                 host_state.bad_auth_servers.insert(url, reason);
             }
@@ -89,27 +99,44 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// Tests named `server` bodies. One is rejected if it times out or its error mentions `topic`.
-    pub(super) async fn test_servers(
+    /// Tests named `server` bodies with a certificate. They only compute, so their number must not make one time out.
+    pub(super) async fn test_tls_servers(
         &self,
-        probes: Vec<(String, String)>,
-        topic: &str,
+        probes: &[(String, String)],
     ) -> Vec<(String, Verdict)> {
         let mut verdicts = Vec::new();
-        for batch in probes.chunks(PROBES_AT_ONCE) {
-            let mut running = Vec::new();
-            for (slot, (_, body)) in batch.iter().enumerate() {
-                running.push(self.probe_server(slot, body, topic));
-            }
-            for ((name, _), verdict) in batch.iter().zip(join_all(running).await) {
-                verdicts.push((name.clone(), verdict.unwrap_or(Verdict::Unknown)));
-            }
+        for batch in probes.chunks(CERTIFICATES_AT_ONCE) {
+            let deadline = Instant::now() + PROBE_TIMEOUT;
+            verdicts.extend(self.test_servers(batch, "SSL", deadline).await);
         }
         verdicts
     }
 
-    async fn probe_server(&self, slot: usize, body: &str, topic: &str) -> Option<Verdict> {
-        let file = format!("{}/probe-{slot}.conf", self.0.facts.mail.state);
+    /// Tests named `server` bodies side by side. One is rejected if it times out or its error mentions `topic`.
+    async fn test_servers(
+        &self,
+        probes: &[(String, String)],
+        topic: &str,
+        deadline: Instant,
+    ) -> Vec<(String, Verdict)> {
+        let mut running = Vec::new();
+        for (slot, (_, body)) in probes.iter().enumerate() {
+            running.push(self.probe_server(slot, body, topic, deadline));
+        }
+        let verdicts = probes.iter().zip(join_all(running).await);
+        verdicts
+            .map(|((name, _), verdict)| (name.clone(), verdict.unwrap_or(Verdict::Unknown)))
+            .collect()
+    }
+
+    async fn probe_server(
+        &self,
+        slot: usize,
+        body: &str,
+        topic: &str,
+        deadline: Instant,
+    ) -> Option<Verdict> {
+        let file = format!("{}/probe-{topic}-{slot}.conf", self.0.facts.mail.state);
         // The final unknown directive ends the test before nginx opens ports or creates files.
         fs::write(
             self.path(&file),
@@ -117,7 +144,7 @@ impl Host<'_> {
         )
         .ok()?;
         let command = ["nginx", "-q", "-t", "-c", &file, "-e", "stderr"].map(str::to_owned);
-        let outcome = tokio::time::timeout(PROBE_TIMEOUT, self.run(&command)).await;
+        let outcome = timeout_at(deadline, self.run(&command)).await;
         let _ = fs::remove_file(self.path(&file));
         let Ok(outcome) = outcome else {
             return Some(Verdict::Rejected("nginx timed out testing it".to_owned()));

@@ -9,7 +9,7 @@ use super::{HELPER, PSQL, edit_mail, mail_host, relayed, reported_statuses, send
 use crate::containers::Host;
 use crate::lab::{SITE, site};
 
-fn run(host: &Host) {
+pub(super) fn run(host: &Host) {
     // The test restarts units faster than systemd's limit allows.
     host.sh("systemctl reset-failed");
     host.run();
@@ -25,12 +25,12 @@ pub(super) fn assert_fails(host: &Host, service: &str, cause: &str) {
     );
 }
 
-fn submit(host: &Host) -> String {
+pub(super) fn submit(host: &Host) -> String {
     send(host, 587, "ann@example.com", "bob@example.com")
 }
 
 #[track_caller]
-fn assert_works(host: &Host) {
+pub(super) fn assert_works(host: &Host) {
     run(host);
     assert_eq!(reported_statuses(host), ["success"; 5]);
     assert_eq!(submit(host), "250", "{}", host.container.journal());
@@ -40,11 +40,12 @@ fn sql(host: &Host, statement: &str) {
     host.sh(&format!("{PSQL} <<'END'\n{statement}\nEND"));
 }
 
-// rules MAIL-3, MAIL-8
+// rules MAIL-3, MAIL-8, MAIL-9
 #[test]
 fn mail_faults_are_reported_with_their_cause() {
     let host = mail_host();
-    host.sh("systemctl stop mariadb dovecot postfix");
+    // Postfix has never run, so the directory of Dovecot's sockets is missing.
+    host.sh("systemctl stop mariadb dovecot postfix; rm -r /var/spool/postfix/private");
     host.disable_ipv6("dovecot postfix opensource-agent");
     host.configure_site(&[], &[]);
     edit_mail(&host, |_| {});
@@ -140,6 +141,24 @@ fn certificates_are_chosen_by_name(host: &Host) {
         serves("mail.example.com", file);
         serves("imap.example.com", "example.com");
     }
+
+    create("example.com", "*.example.com", EXPIRED);
+    assert_works(host);
+    serves("imap.example.com", "mail.example.com");
+    create("example.com", "example.com", EXPIRED);
+    run(host);
+    let status = host.reported_status("postfix");
+    assert!(
+        status.starts_with("success /etc/ssl/certs/example.com.crt has expired"),
+        "{status}"
+    );
+    serves("example.com", "mail.example.com");
+
+    host.sh("rm /etc/ssl/private/example.com.key");
+    for service in ["dovecot", "postfix"] {
+        assert_fails(host, service, "example.com.key: No such file");
+    }
+    host.sh("rm /etc/ssl/certs/example.com.crt");
 }
 
 fn relay_password_needs_tls(host: &Host) {
@@ -169,7 +188,7 @@ fn mail_runs_on_while_its_section_is_withheld(host: &Host) {
         .unwrap();
     plain.manager.set_mail(Default::default());
     let key = plain.manager.make_key(KeyInput { admin: true }).key;
-    host.sh("systemctl stop dovecot");
+    crate::network::kill(host, "dovecot");
     for command in ["", "check"] {
         let output = host.sh(&format!(
             "MANAGER_URL={} API_KEY={key} opensource-agent {command} 2>&1",

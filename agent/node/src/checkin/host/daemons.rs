@@ -1,0 +1,176 @@
+//! Starts, reloads and stops the daemons, and leaves down those that the operator has suspended (SVC-4).
+//!
+//! systemd does not record who stopped a unit, so the agent marks its own actions with empty files in
+//! the state directory's `units`.
+
+use std::fs;
+use std::path::PathBuf;
+
+use agent_core::checkin::task::Load;
+use agent_core::internal::checkin::{
+    Activity, Enablement, MANAGED, ManagedService, POSTSRSD_UNIT, Suspension, TaskOutput,
+    UnitStatus,
+};
+use agent_drive::crash_point;
+use agent_drive::files::{Durability, replace};
+use protocol::checkin::{Service, UnitState};
+
+use super::{Host, TaskError, remove_if_exists};
+use crate::host::systemd::JobKind;
+
+#[derive(Clone, Copy)]
+pub(super) enum Marker {
+    /// The agent has enabled this mail unit, so a later stop is the operator's.
+    Enabled,
+    /// The agent has stopped the unit, and has yet to start it again.
+    Paused,
+}
+
+fn is_switched(unit: &str) -> bool {
+    unit == POSTSRSD_UNIT || MANAGED.iter().any(|it| it.unit == unit && it.is_switched)
+}
+
+impl Host<'_> {
+    fn marker_path(&self, unit: &str, marker: Marker) -> PathBuf {
+        let suffix = match marker {
+            Marker::Enabled => "enabled",
+            Marker::Paused => "paused",
+        };
+        let state = self.path(&self.0.facts.mail.state);
+        state.join(format!("units/{unit}.{suffix}"))
+    }
+
+    pub(super) fn mark(&self, unit: &str, marker: Marker) -> Result<(), TaskError> {
+        let path = self.marker_path(unit, marker);
+        (path.parent().map_or(Ok(()), fs::create_dir_all))
+            .and_then(|()| replace(&path, 0o600, b"", Durability::PowerLoss))
+            .map_err(|error| TaskError(format!("{}: {error}", path.display())))
+    }
+
+    pub(super) fn unmark(&self, unit: &str, marker: Marker) -> Result<(), TaskError> {
+        Ok(remove_if_exists(&self.marker_path(unit, marker))?)
+    }
+
+    pub(super) async fn unit_status(&self, unit: &str) -> Result<UnitStatus, TaskError> {
+        let (activity, enablement) = self.units(unit)?.activity(unit).await?;
+        let awaits_agent = match is_switched(unit) {
+            true => !self.marker_path(unit, Marker::Enabled).try_exists()?,
+            // The agent does not disable a unit that it pauses.
+            false => {
+                enablement == Enablement::Enabled
+                    && self.marker_path(unit, Marker::Paused).try_exists()?
+            }
+        };
+        Ok(UnitStatus {
+            activity,
+            enablement,
+            awaits_agent,
+        })
+    }
+
+    pub(super) async fn suspension(
+        &self,
+        unit: &'static str,
+    ) -> Result<Option<Suspension>, TaskError> {
+        Ok(self.unit_status(unit).await?.suspension(unit))
+    }
+
+    /// Whether systemd would start a suspended daemon as a dependency of `unit`.
+    async fn needs_suspended_unit(&self, unit: &str) -> Result<bool, TaskError> {
+        let daemons = MANAGED.iter().map(|it| it.unit).chain([POSTSRSD_UNIT]);
+        for other in daemons.filter(|it| *it != unit).collect::<Vec<_>>() {
+            if self.suspension(other).await?.is_some()
+                && self.units(unit)?.dependents(other).await?.contains(unit)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Runs a job after which `unit` is running, and no suspended daemon is.
+    pub(super) async fn bring_up(&self, job: JobKind, unit: &str) -> Result<(), TaskError> {
+        let units = self.units(unit)?;
+        match self.needs_suspended_unit(unit).await? {
+            true => units.job_alone(job, unit).await?,
+            false => units.job(job, unit).await?,
+        }
+        self.unmark(unit, Marker::Paused)?;
+        // A start also succeeds if a condition of the unit is not met.
+        match units.state(unit).await? {
+            UnitState::Inactive => Err(TaskError(format!(
+                "{unit} did not start; see `systemctl status {unit}`"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Starts a mail unit, and enables it if the agent has not done so for this claim.
+    pub(super) async fn switch_on(
+        &self,
+        job: JobKind,
+        unit: &'static str,
+    ) -> Result<TaskOutput, TaskError> {
+        let status = self.unit_status(unit).await?;
+        if let Some(suspension) = status.suspension(unit) {
+            return Ok(TaskOutput::Suspended(suspension));
+        }
+        if status.awaits_agent && status.enablement != Enablement::Masked {
+            self.units(unit)?.enable(unit).await?;
+        }
+        let started = self.bring_up(job, unit).await;
+        // The operator may also disable a unit because it fails.
+        if status.awaits_agent && self.units(unit)?.state(unit).await? != UnitState::Inactive {
+            self.mark(unit, Marker::Enabled)?;
+        }
+        started.map(|()| TaskOutput::Plain)
+    }
+
+    /// Stops and disables a mail unit. If the operator had disabled it, it stays so with the next claim.
+    pub(super) async fn switch_off(&self, unit: &str) -> Result<(), TaskError> {
+        if self.unit_status(unit).await?.enablement != Enablement::Disabled {
+            self.unmark(unit, Marker::Enabled)?;
+        }
+        let units = self.units(unit)?;
+        units.stop(unit).await?;
+        Ok(units.disable(unit).await?)
+    }
+
+    pub(super) async fn load(
+        &self,
+        service: Service,
+        method: Load,
+    ) -> Result<TaskOutput, TaskError> {
+        let managed = ManagedService::of(service);
+        let unit = managed.unit;
+        let units = self.units(unit)?;
+        match service {
+            Service::Nginx => self.raise_nginx_file_limit(units, unit).await?,
+            Service::Postfix => self.start_postsrsd(JobKind::Restart).await?,
+            _ if method == Load::Restart => self.drain_milter(service).await,
+            _ => {}
+        }
+        let status = self.unit_status(unit).await?;
+        if let Some(suspension) = status.suspension(unit) {
+            return Ok(TaskOutput::Suspended(suspension));
+        }
+        // A unit that is still starting may have no process to signal.
+        let is_active =
+            status.activity == Activity::Running && units.state(unit).await? == UnitState::Active;
+        match method {
+            Load::Hangup if is_active => units.hang_up(unit).await?,
+            Load::Reload if is_active => self.reload_nginx(units, unit).await?,
+            Load::Restart => self.bring_up(JobKind::Restart, unit).await?,
+            Load::Hangup | Load::Reload | Load::Command => {
+                self.bring_up(JobKind::Reload, unit).await?;
+            }
+        }
+        if let Some(command) = managed.after {
+            let command: Vec<String> = command.iter().map(|it| (*it).to_owned()).collect();
+            // The service may not be up yet, in which case it has no cache to flush.
+            let _ = tokio::time::timeout(super::probes::DEADLINE, self.run(&command)).await;
+        }
+        crash_point!("site.loaded");
+        Ok(TaskOutput::Plain)
+    }
+}

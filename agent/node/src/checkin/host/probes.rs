@@ -1,0 +1,101 @@
+//! Performs a service's probes side by side, within one deadline.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::UdpSocket;
+use std::path::Path;
+use std::time::Duration;
+
+use agent_core::checkin::probe::Probe;
+use agent_core::internal::checkin::ProbeFailure;
+use futures_util::future::join_all;
+use protocol::checkin::UnitState;
+use rustix::io::Errno;
+use tokio::time::{Instant, timeout_at};
+
+use super::Host;
+
+/// Longer than the database timeouts of the probes and of Dovecot, so that the server ends a blocked query first.
+pub(super) const DEADLINE: Duration = Duration::from_secs(10);
+const PROBES_AT_ONCE: usize = 32;
+
+type ProbeResult = Result<(), ProbeFailure>;
+
+impl Host<'_> {
+    /// The results of the probes that could be performed.
+    pub(super) async fn run_probes(&self, probes: &[Probe]) -> BTreeMap<Probe, ProbeResult> {
+        let deadline = Instant::now() + DEADLINE;
+        let mut results = BTreeMap::new();
+        for batch in probes.chunks(PROBES_AT_ONCE) {
+            let mut running = Vec::new();
+            for (slot, probe) in batch.iter().enumerate() {
+                running.push(self.run_probe_until(deadline, slot, probe));
+            }
+            for (probe, result) in batch.iter().zip(join_all(running).await) {
+                results.extend(result.map(|it| (probe.clone(), it)));
+            }
+        }
+        results
+    }
+
+    async fn run_probe_until(
+        &self,
+        deadline: Instant,
+        slot: usize,
+        probe: &Probe,
+    ) -> Option<ProbeResult> {
+        let scratch = self
+            .path(&self.0.facts.mail.state)
+            .join(format!("probe-{slot}"));
+        let result = timeout_at(deadline, self.run_probe(probe, &scratch)).await;
+        let _ = fs::remove_dir_all(&scratch);
+        result.unwrap_or_else(|_| {
+            let message = match probe {
+                Probe::SqlLookup { .. } => "the query timed out".to_owned(),
+                Probe::DovecotLookup => "cannot look up accounts: the lookup timed out".to_owned(),
+                Probe::Listens(socket) => super::health::no_listener(socket),
+                // The others are local, so a timeout only shows that the host is busy.
+                _ => return None,
+            };
+            Some(Err(message.into()))
+        })
+    }
+
+    /// `None` if the probe could not be performed. It may create the directory `scratch`.
+    async fn run_probe(&self, probe: &Probe, scratch: &Path) -> Option<ProbeResult> {
+        let require = |condition: bool, error: &str| condition.then_some(()).ok_or(error.into());
+        let result = match probe {
+            Probe::PostsrsdUsable => Some(self.check_postsrsd().await),
+            Probe::PostsrsdRuns => Some(require(
+                self.postsrsd_state().await? == UnitState::Active,
+                "postsrsd is not running",
+            )),
+            Probe::SaslModules => Some(require(
+                self.has_sasl_modules(),
+                "libsasl2-modules is not installed",
+            )),
+            Probe::Ipv6 => Some(require(
+                !UdpSocket::bind("[::]:0")
+                    .is_err_and(|it| Errno::from_io_error(&it) == Some(Errno::AFNOSUPPORT)),
+                "IPv6 is not supported",
+            )),
+            Probe::DkimKey(key) => self.check_dkim_key(&key.0, scratch).await,
+            Probe::DovecotLookup => Some(self.check_dovecot().await),
+            Probe::Listens(socket) => self.check_listener(socket).await,
+            Probe::SqlLookup { driver, table } => {
+                return self.look_up(scratch, driver, table).await;
+            }
+            _ => None,
+        };
+        result.map(|it| it.map_err(ProbeFailure::from))
+    }
+
+    fn has_sasl_modules(&self) -> bool {
+        let per_architecture = fs::read_dir(self.path("/usr/lib")).into_iter().flatten();
+        (["/usr/lib", "/usr/lib64"]
+            .map(|it| self.path(it))
+            .into_iter())
+        .chain(per_architecture.flatten().map(|entry| entry.path()))
+        .any(|directory| directory.join("sasl2/libplain.so").exists())
+    }
+}

@@ -1,0 +1,122 @@
+//! Reads from systemd why a unit is down, and which units would start it.
+
+use std::collections::BTreeSet;
+
+use agent_core::internal::checkin::{Activity, Enablement};
+use protocol::pbx::sync::UnitState;
+use zbus::proxy::CacheProperties;
+
+use super::{ManagerProxy, UnitError, Units, service};
+
+/// The `si_code` and status (waitid(2)) of a process that exited with 0, or was ended by SIGTERM.
+const CLEAN_EXITS: [(i32, i32); 2] = [(1, 0), (2, 15)];
+
+#[zbus::proxy(
+    interface = "org.freedesktop.systemd1.Unit",
+    default_service = "org.freedesktop.systemd1",
+    assume_defaults = false
+)]
+trait History {
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn unit_file_state(&self) -> zbus::Result<String>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn inactive_exit_timestamp_monotonic(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn active_exit_timestamp_monotonic(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn wanted_by(&self) -> zbus::Result<Vec<String>>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn required_by(&self) -> zbus::Result<Vec<String>>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn bound_by(&self) -> zbus::Result<Vec<String>>;
+}
+
+async fn history<'a>(
+    bus: &zbus::Connection,
+    path: zbus::OwnedObjectPath,
+) -> zbus::Result<HistoryProxy<'a>> {
+    let unit = HistoryProxy::builder(bus).path(path);
+    unit.cache_properties(CacheProperties::No).build().await
+}
+
+/// Whether a failed unit was running and then stopped on request. nginx's stop times out while a
+/// connection is open, and after `postfix stop` the unit's own stop command finds nothing to stop.
+async fn was_stopped(
+    bus: &zbus::Connection,
+    unit: &str,
+    history: &HistoryProxy<'_>,
+) -> zbus::Result<bool> {
+    let started = history.inactive_exit_timestamp_monotonic().await?;
+    let deactivated = history.active_exit_timestamp_monotonic().await?;
+    let service = service(bus, unit).await?;
+    // After a crash, the process has exited before the unit leaves the active state.
+    let outlived_unit = deactivated < service.exec_main_exit_timestamp_monotonic().await?;
+    let exit = (
+        service.exec_main_code().await?,
+        service.exec_main_status().await?,
+    );
+    let is_requested = match &*service.result().await? {
+        "timeout" => true,
+        "exit-code" => outlived_unit || CLEAN_EXITS.contains(&exit),
+        _ => outlived_unit,
+    };
+    Ok(started < deactivated && is_requested)
+}
+
+impl Units {
+    /// A unit that does not exist counts as enabled and never started, so that starting it reports the error.
+    pub(crate) async fn activity(&self, unit: &str) -> Result<(Activity, Enablement), UnitError> {
+        let Self::Systemd(bus) = self else {
+            let activity = match self.state(unit).await? {
+                UnitState::Active => Activity::Running,
+                _ => Activity::NeverStarted,
+            };
+            return Ok((activity, Enablement::Enabled));
+        };
+        let manager = ManagerProxy::new(bus).await?;
+        let listing = manager.list_units_by_names(&[unit]).await?.pop();
+        let Some((_, _, load_state, state, _, _, path, _, job, _)) = listing else {
+            return Ok((Activity::NeverStarted, Enablement::Enabled));
+        };
+        let history = history(bus, path).await?;
+        let enablement = match (&*load_state, &*history.unit_file_state().await?) {
+            ("masked", _) | (_, "masked" | "masked-runtime") => Enablement::Masked,
+            (_, "disabled") => Enablement::Disabled,
+            _ => Enablement::Enabled,
+        };
+        let activity = match (&*state, &*job) {
+            (_, "stop") => Activity::Stopped,
+            (_, "start" | "restart") => Activity::Running,
+            ("inactive", _) => match history.inactive_exit_timestamp_monotonic().await? {
+                0 => Activity::NeverStarted,
+                _ => Activity::Stopped,
+            },
+            // Without a job, a unit deactivates because its process has exited.
+            ("deactivating", _) => Activity::Failed,
+            ("failed", _) if was_stopped(bus, unit, &history).await? => Activity::Stopped,
+            ("failed", _) => Activity::Failed,
+            _ => Activity::Running,
+        };
+        Ok((activity, enablement))
+    }
+
+    /// The units whose start also starts `unit`, directly or through others.
+    pub(crate) async fn dependents(&self, unit: &str) -> Result<BTreeSet<String>, UnitError> {
+        let (mut found, mut pending) = (BTreeSet::new(), vec![unit.to_owned()]);
+        let Self::Systemd(bus) = self else {
+            return Ok(found);
+        };
+        let manager = ManagerProxy::new(bus).await?;
+        while let Some(unit) = pending.pop() {
+            let unit = history(bus, manager.load_unit(&unit).await?).await?;
+            let direct = [
+                unit.wanted_by().await?,
+                unit.required_by().await?,
+                unit.bound_by().await?,
+            ];
+            let direct = direct.into_iter().flatten();
+            pending.extend(direct.filter(|it| found.insert(it.clone())));
+        }
+        Ok(found)
+    }
+}
