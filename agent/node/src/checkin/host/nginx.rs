@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use agent_core::checkin::nginx::{ACCESS_LOG_OFF, LIMITS, PATH, top_level_directives};
 use agent_core::internal::checkin::{HostState, InspectRequest};
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
+use futures_util::stream::{self, StreamExt as _};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use tokio::time::{Instant, timeout_at};
 
@@ -21,7 +22,8 @@ use super::{Doubt, Host, TaskError, Units, ports, read_regular_file};
 /// Long enough for the resolver to skip two name servers that do not respond.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 const CERTIFICATES_AT_ONCE: usize = 32;
-const NAMES_AT_ONCE: usize = 256;
+/// Each test needs up to three file descriptors, of usually 1,024.
+const SERVERS_AT_ONCE: usize = 128;
 const INCLUDE_DEPTH_MAX: u32 = 3;
 
 /// nginx's verdict on a `server` block.
@@ -59,13 +61,7 @@ impl Host<'_> {
             .map(|url| (url.clone(), format!("location / {{ proxy_pass {url}; }}")))
             .collect();
         let deadline = Instant::now() + PROBE_TIMEOUT;
-        let names = async {
-            let mut verdicts = Vec::new();
-            for batch in probes.chunks(NAMES_AT_ONCE) {
-                verdicts.extend(self.test_servers(batch, "upstream", deadline).await);
-            }
-            verdicts
-        };
+        let names = self.test_servers(&probes, "upstream", deadline);
         let certificates = self.test_certificates(doubts, &tuning, host_state);
         for (url, verdict) in join(names, certificates).await.0 {
             if let Verdict::Rejected(reason) = verdict {
@@ -119,14 +115,16 @@ impl Host<'_> {
         topic: &str,
         deadline: Instant,
     ) -> Vec<(String, Verdict)> {
-        let mut running = Vec::new();
-        for (slot, (_, body)) in probes.iter().enumerate() {
-            running.push(self.probe_server(slot, body, topic, deadline));
+        let mut pending = Vec::new();
+        for (slot, (name, body)) in probes.iter().enumerate() {
+            pending.push(async move {
+                let verdict = self.probe_server(slot, body, topic, deadline).await;
+                (name.clone(), verdict.unwrap_or(Verdict::Unknown))
+            });
         }
-        let verdicts = probes.iter().zip(join_all(running).await);
-        verdicts
-            .map(|((name, _), verdict)| (name.clone(), verdict.unwrap_or(Verdict::Unknown)))
-            .collect()
+        // With batches, one name that hangs would leave no time for the later ones.
+        let running = stream::iter(pending).buffer_unordered(SERVERS_AT_ONCE);
+        running.collect().await
     }
 
     async fn probe_server(

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use agent_core::checkin::probe::Probe;
 use agent_core::internal::checkin::ProbeFailure;
-use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt as _};
 use protocol::checkin::UnitState;
 use rustix::io::Errno;
 use tokio::time::{Instant, timeout_at};
@@ -25,17 +25,16 @@ impl Host<'_> {
     /// The results of the probes that could be performed.
     pub(super) async fn run_probes(&self, probes: &[Probe]) -> BTreeMap<Probe, ProbeResult> {
         let deadline = Instant::now() + DEADLINE;
-        let mut results = BTreeMap::new();
-        for batch in probes.chunks(PROBES_AT_ONCE) {
-            let mut running = Vec::new();
-            for (slot, probe) in batch.iter().enumerate() {
-                running.push(self.run_probe_until(deadline, slot, probe));
-            }
-            for (probe, result) in batch.iter().zip(join_all(running).await) {
-                results.extend(result.map(|it| (probe.clone(), it)));
-            }
+        let mut pending = Vec::new();
+        for (slot, probe) in probes.iter().enumerate() {
+            pending.push(async move {
+                let result = self.run_probe_until(deadline, slot, probe).await?;
+                Some((probe.clone(), result))
+            });
         }
-        results
+        let running = stream::iter(pending).buffer_unordered(PROBES_AT_ONCE);
+        let results: Vec<_> = running.collect().await;
+        results.into_iter().flatten().collect()
     }
 
     async fn run_probe_until(
