@@ -147,6 +147,6 @@ fn lookup_error(stderr: &str) -> Option<&str> {
     let (warnings, fatal) = stderr.split_once("postmap: fatal: ")?;
     let cause = warnings.rsplit_once("postmap: warning: ");
     let cause = cause.map_or(fatal, |(_, warning)| warning).lines().next()?;
-    // PostgreSQL's excerpt of the query would name the view in unrelated errors.
-    cause.split("?LINE ").next()
+    // Postfix logs a newline as `?`. PostgreSQL's excerpt of the query would name the view in unrelated errors.
+    cause.trim_end_matches('?').split("?LINE ").next()
 }

@@ -143,22 +143,22 @@ fn certificates_are_chosen_by_name(host: &Host) {
     }
 
     create("example.com", "*.example.com", EXPIRED);
-    assert_works(host);
-    serves("imap.example.com", "mail.example.com");
-    create("example.com", "example.com", EXPIRED);
     run(host);
-    let status = host.reported_status("postfix");
-    assert!(
-        status.starts_with("success /etc/ssl/certs/example.com.crt has expired"),
-        "{status}"
-    );
+    for service in ["dovecot", "postfix"] {
+        let status = host.reported_status(service);
+        assert!(
+            status.starts_with("success /etc/ssl/certs/example.com.crt has expired"),
+            "{status}"
+        );
+    }
+    serves("imap.example.com", "mail.example.com");
     serves("example.com", "mail.example.com");
 
     host.sh("rm /etc/ssl/private/example.com.key");
     for service in ["dovecot", "postfix"] {
         assert_fails(host, service, "example.com.key: No such file");
     }
-    host.sh("rm /etc/ssl/certs/example.com.crt");
+    host.create_certificate("example.com");
 }
 
 fn relay_password_needs_tls(host: &Host) {
