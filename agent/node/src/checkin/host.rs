@@ -51,7 +51,7 @@ use protocol::seal::Sealed;
 use tokio::process::Command;
 
 use self::certificates::Doubt;
-use self::daemons::Marker;
+use self::daemons::{Marker, is_switched};
 use super::owners::Owners;
 use super::records::Records;
 use super::secrets::Secrets;
@@ -380,6 +380,9 @@ impl<'a> Host<'a> {
             Task::Look(query) => {
                 if query.nginx {
                     self.cache_nginx_build().await;
+                }
+                if query.units.iter().any(|unit| is_switched(unit)) {
+                    self.create_marker_directory()?;
                 }
                 let host_state = self.inspect_state(query).await?;
                 // A run may have ended between starting a unit and removing its marker.

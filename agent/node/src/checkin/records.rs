@@ -1,6 +1,7 @@
 //! Persists state between runs in `state.json`, and the last snapshot in `snapshot.json` (CHK-4,
 //! CHK-11). `nginx-build` caches the output of `nginx -V` and is regenerated if it cannot be read.
 
+use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 
 use agent_core::checkin::durable::Durable;
 use agent_drive::files::{Durability, replace};
-use protocol::checkin::{EntityTag, RawSnapshot};
+use protocol::checkin::{EntityTag, RawSnapshot, Service};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -28,6 +29,8 @@ pub struct Records<'a> {
     /// The current content of `snapshot.json`.
     written: (Option<EntityTag>, Option<Arc<RawSnapshot>>),
     nginx_build: PathBuf,
+    /// The services that were enabled for the mail claim before this run.
+    pub(super) previously_enabled: BTreeSet<Service>,
 }
 
 /// A snapshot stored together with its ETag. A tag from `state.json` could belong to another
@@ -95,6 +98,7 @@ impl<'a> Records<'a> {
             snapshot,
             written: (durable.seen.clone(), durable.snapshot.clone()),
             nginx_build: state_dir.path().join(NGINX_BUILD),
+            previously_enabled: durable.enabled.clone(),
         };
         Ok((records, durable, problems))
     }

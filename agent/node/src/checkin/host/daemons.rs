@@ -1,10 +1,11 @@
 //! Starts, reloads and stops the daemons, and leaves down those that the operator has suspended (SVC-4).
 //!
 //! systemd does not record who stopped a unit, so the agent marks its own actions with empty files in
-//! the state directory's `units`.
+//! the state directory's `units`. Earlier releases and the Node agent wrote no markers, so until that
+//! directory exists, their state shows which mail units they have enabled.
 
-use std::fs;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use agent_core::checkin::task::Load;
 use agent_core::internal::checkin::{
@@ -12,13 +13,13 @@ use agent_core::internal::checkin::{
     UnitStatus,
 };
 use agent_drive::crash_point;
-use agent_drive::files::{Durability, replace};
+use agent_drive::files::{Durability, rename, replace, temp_path};
 use protocol::checkin::{Service, UnitState};
 
 use super::{Host, TaskError, remove_if_exists};
 use crate::host::systemd::JobKind;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Marker {
     /// The agent has enabled this mail unit, so a later stop is the operator's.
     Enabled,
@@ -26,40 +27,80 @@ pub(super) enum Marker {
     Paused,
 }
 
-fn is_switched(unit: &str) -> bool {
+impl Marker {
+    fn file_name(self, unit: &str) -> String {
+        match self {
+            Self::Enabled => format!("{unit}.enabled"),
+            Self::Paused => format!("{unit}.paused"),
+        }
+    }
+}
+
+pub(super) fn is_switched(unit: &str) -> bool {
     unit == POSTSRSD_UNIT || MANAGED.iter().any(|it| it.unit == unit && it.is_switched)
 }
 
 impl Host<'_> {
-    fn marker_path(&self, unit: &str, marker: Marker) -> PathBuf {
-        let suffix = match marker {
-            Marker::Enabled => "enabled",
-            Marker::Paused => "paused",
+    fn marker_directory(&self) -> PathBuf {
+        self.path(&self.0.facts.mail.state).join("units")
+    }
+
+    /// The mail units that an agent without markers has enabled.
+    fn inherited_units(&self) -> Vec<&'static str> {
+        let services = self.records().previously_enabled.clone();
+        let has_postsrsd = services.contains(&Service::Postfix) && self.needs_postsrsd();
+        let units = services.into_iter().map(|it| ManagedService::of(it).unit);
+        units.chain(has_postsrsd.then_some(POSTSRSD_UNIT)).collect()
+    }
+
+    /// Creates the directory atomically with the inherited markers. This must precede any change of
+    /// the mail claim or of Postfix's files.
+    pub(super) fn create_marker_directory(&self) -> Result<(), TaskError> {
+        let directory = self.marker_directory();
+        let create = || -> io::Result<()> {
+            if directory.try_exists()? {
+                return Ok(());
+            }
+            let staged = temp_path(&directory);
+            if staged.try_exists()? {
+                fs::remove_dir_all(&staged)?;
+            }
+            fs::create_dir_all(&staged)?;
+            for unit in self.inherited_units() {
+                let marker = staged.join(Marker::Enabled.file_name(unit));
+                replace(&marker, 0o600, b"", Durability::PowerLoss)?;
+            }
+            rename(&staged, &directory, Durability::PowerLoss)
         };
-        let state = self.path(&self.0.facts.mail.state);
-        state.join(format!("units/{unit}.{suffix}"))
+        create().map_err(|error| TaskError(format!("{}: {error}", directory.display())))
+    }
+
+    fn is_marked(&self, unit: &str, marker: Marker) -> io::Result<bool> {
+        let directory = self.marker_directory();
+        match directory.try_exists()? {
+            true => directory.join(marker.file_name(unit)).try_exists(),
+            false => Ok(marker == Marker::Enabled && self.inherited_units().contains(&unit)),
+        }
     }
 
     pub(super) fn mark(&self, unit: &str, marker: Marker) -> Result<(), TaskError> {
-        let path = self.marker_path(unit, marker);
-        (path.parent().map_or(Ok(()), fs::create_dir_all))
-            .and_then(|()| replace(&path, 0o600, b"", Durability::PowerLoss))
+        self.create_marker_directory()?;
+        let path = self.marker_directory().join(marker.file_name(unit));
+        replace(&path, 0o600, b"", Durability::PowerLoss)
             .map_err(|error| TaskError(format!("{}: {error}", path.display())))
     }
 
     pub(super) fn unmark(&self, unit: &str, marker: Marker) -> Result<(), TaskError> {
-        Ok(remove_if_exists(&self.marker_path(unit, marker))?)
+        let path = self.marker_directory().join(marker.file_name(unit));
+        Ok(remove_if_exists(&path)?)
     }
 
     pub(super) async fn unit_status(&self, unit: &str) -> Result<UnitStatus, TaskError> {
         let (activity, enablement) = self.units(unit)?.activity(unit).await?;
         let awaits_agent = match is_switched(unit) {
-            true => !self.marker_path(unit, Marker::Enabled).try_exists()?,
+            true => !self.is_marked(unit, Marker::Enabled)?,
             // The agent does not disable a unit that it pauses.
-            false => {
-                enablement == Enablement::Enabled
-                    && self.marker_path(unit, Marker::Paused).try_exists()?
-            }
+            false => enablement == Enablement::Enabled && self.is_marked(unit, Marker::Paused)?,
         };
         Ok(UnitStatus {
             activity,
@@ -128,6 +169,7 @@ impl Host<'_> {
 
     /// Stops and disables a mail unit. If the operator had disabled it, it stays so with the next claim.
     pub(super) async fn switch_off(&self, unit: &str) -> Result<(), TaskError> {
+        self.create_marker_directory()?;
         if self.unit_status(unit).await?.enablement != Enablement::Disabled {
             self.unmark(unit, Marker::Enabled)?;
         }

@@ -109,11 +109,15 @@ impl Host<'_> {
         self.suspension(POSTSRSD).await.ok()?
     }
 
+    pub(super) fn needs_postsrsd(&self) -> bool {
+        let main_cf = fs::read(self.path(MAIN_CF)).unwrap_or_default();
+        uses_postsrsd(&String::from_utf8_lossy(&main_cf))
+    }
+
     /// Enables and starts postsrsd if Postfix's files need it, and waits until it listens. A restart
     /// makes it reread its file; Postfix reconnects without failing a message.
     pub(super) async fn start_postsrsd(&self, job: JobKind) -> Result<(), TaskError> {
-        let main_cf = fs::read(self.path(MAIN_CF)).unwrap_or_default();
-        if !uses_postsrsd(&String::from_utf8_lossy(&main_cf)) {
+        if !self.needs_postsrsd() {
             return Ok(());
         }
         let units = self.units(POSTSRSD)?;

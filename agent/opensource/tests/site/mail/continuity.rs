@@ -150,6 +150,8 @@ fn suspended_daemons_stay_down(host: &Host) {
     host.sh(&format!(
         "systemctl disable --now {all}; systemctl mask opendkim; rm {files}"
     ));
+    // The state of a release that wrote no markers.
+    host.sh("rm -r /var/lib/opensource-agent/units");
     host.reboot();
     for service in SERVICES {
         let reason = if service == "opendkim" {
