@@ -141,14 +141,14 @@ const GENERATED_FILES: [(&str, &[&str]); 4] = [
 
 /// Builds a statically linked agent and returns its path.
 pub(crate) fn static_binary(project: &Project, agent: &Agent) -> Result<PathBuf> {
-    Ok(build_agents(project, TARGET)?.join(agent.name))
+    build_agent(project, agent.name, TARGET)
 }
 
-/// Builds both agents together, so that they share dependencies, and returns their directory.
-fn build_agents(project: &Project, target: &str) -> Result<PathBuf> {
-    eprintln!("xtask: building static agents for {target} …");
+/// Builds one agent and returns its path. Both packages are selected, so that they share dependencies.
+fn build_agent(project: &Project, name: &str, target: &str) -> Result<PathBuf> {
+    eprintln!("xtask: building a static {name} for {target} …");
     let mut flags = "-C target-feature=+crt-static".to_owned();
-    let mut failure = "the agents do not build".to_owned();
+    let mut failure = format!("{name} does not build");
     if let Some(cpu) = cross_cpu(target) {
         flags.push_str(&format!(" -C linker={cpu}-linux-gnu-gcc"));
         failure.push_str(&format!(
@@ -166,28 +166,20 @@ fn build_agents(project: &Project, target: &str) -> Result<PathBuf> {
     build
         .args(["build", "--locked", "--profile", "dist", "--target", target])
         .args(names.map(|name| format!("--package={name}")))
+        .args(["--bin", name])
         .env("RUSTFLAGS", flags);
     project
         .run("static agents", &mut build)?
         .ensure_success(&failure)?;
-    let directory = project.target.join(target).join("dist");
-    for name in names {
-        ensure_no_mutants(project, &directory.join(name))?;
-        let headers = project.run(
-            "readelf",
-            Command::new("readelf")
-                .arg("--program-headers")
-                .arg(directory.join(name)),
-        )?;
-        ensure!(
-            !headers
-                .ensure_success("readelf failed")?
-                .text
-                .contains("INTERP"),
-            "{name} is not static"
-        );
-    }
-    Ok(directory)
+    let binary = project.target.join(target).join("dist").join(name);
+    ensure_no_mutants(project, &binary)?;
+    let mut readelf = Command::new("readelf");
+    readelf.arg("--program-headers").arg(&binary);
+    let headers = project
+        .run("readelf", &mut readelf)?
+        .ensure_success("readelf failed")?;
+    ensure!(!headers.text.contains("INTERP"), "{name} is not static");
+    Ok(binary)
 }
 
 /// Whether this C library, such as `glibc 2.36`, can start a static binary with packed relocations.
@@ -320,7 +312,7 @@ fn pack(
     out: &mut dyn Write,
 ) -> Result<[String; 2]> {
     let name = agent.name;
-    let binary = build_agents(project, target)?.join(name);
+    let binary = build_agent(project, name, target)?;
     let size = fs::metadata(&binary)?.len();
     ensure!(
         size <= BINARY_BYTES_MAX,
