@@ -165,8 +165,10 @@ fn operator_decisions_and_open_connections_last() {
         );
     }
 
-    // With an open connection, the stop times out and leaves the unit failed.
+    // With an open connection, the stop times out and leaves the unit failed. Debian's timeout
+    // equals that of the stop command, so either could end first.
     let _held = begin_request(&host, 2222);
+    host.sh("printf '[Service]\\nTimeoutStopSec=1\\n' | systemctl edit --stdin nginx");
     assert_eq!(
         host.sh("systemctl stop nginx; systemctl is-failed nginx"),
         "failed"
