@@ -14,6 +14,7 @@ use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 
 use crate::base_url::BaseUrl;
+use crate::header_files::HeaderSource;
 use crate::tls::{Trust, client_config, present_certificate};
 use crate::transport::{Settings, Transport};
 
@@ -52,6 +53,9 @@ pub struct ClientOptions {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Client {
     headers: Vec<String>,
+    /// Where `headers` came from; empty if they are never reread.
+    #[serde(default)]
+    header_sources: Vec<HeaderSource>,
     user_agent: Option<String>,
     ca_pem: Option<String>,
     identity_pem: Option<String>,
@@ -72,8 +76,10 @@ impl ClientOptions {
                 .transpose()
         };
         let key = read("--client-key", &self.client_key)?.unwrap_or_default();
+        let header_sources = read_sources("--header", &self.headers)?;
         let client = Client {
-            headers: header_lines("--header", &self.headers)?,
+            headers: header_lines(&header_sources),
+            header_sources,
             user_agent: self.user_agent.clone(),
             ca_pem: read("--ca-file", &self.ca_file)?,
             identity_pem: read("--client-cert", &self.client_cert)?
@@ -105,6 +111,16 @@ impl Client {
     /// The target's dialect.
     pub fn dialect(&self) -> &Dialect {
         &self.dialect
+    }
+
+    /// A copy for another machine, where the header files do not exist.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_fixed_headers(&self) -> Self {
+        Self {
+            header_sources: Vec::new(),
+            ..self.clone()
+        }
     }
 
     /// The contents of `--ca-file`.
@@ -166,6 +182,9 @@ impl Client {
             answer_bytes_max: response_bytes_max,
             ..Settings::default()
         };
+        let signed = self.dialect.signature_headers().iter();
+        let mut reserved = Vec::from_iter(signed.filter_map(|it| it.name().parse().ok()));
+        reserved.extend(self.id_headers()?.into_iter().map(|(name, _)| name));
         Transport::customized(
             base,
             &self.tls()?,
@@ -173,6 +192,7 @@ impl Client {
             self.headers()?,
             self.source_addresses.clone(),
         )
+        .map(|it| it.rereading("--header", &self.header_sources, reserved))
         .map_err(|error| error.to_string())
     }
 
@@ -187,7 +207,7 @@ impl Client {
             )
         });
         Ok(headers
-            .filter(|(_, value)| value.contains(REQUEST_ID) || value.contains(TRACEPARENT))
+            .filter(|(_, value)| has_placeholder(value))
             .collect())
     }
 
@@ -224,29 +244,49 @@ impl std::fmt::Debug for Client {
 /// # Errors
 /// If a file is unreadable or a header is invalid.
 pub fn read_headers(option: &str, values: &[String]) -> Result<HeaderMap, String> {
-    parse_headers(option, &header_lines(option, values)?)
+    parse_headers(option, &header_lines(&read_sources(option, values)?))
 }
 
-fn header_lines(option: &str, values: &[String]) -> Result<Vec<String>, String> {
-    let mut lines = Vec::new();
-    for value in values {
-        match value.strip_prefix('@') {
-            None => lines.push(value.clone()),
-            Some(path) => {
-                let text = read_text(option, Path::new(path))?;
-                lines.extend(
-                    text.lines()
-                        .map(str::trim)
-                        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-                        .map(str::to_owned),
-                );
-            }
-        }
+/// The validated values of `--control-header`.
+#[doc(hidden)]
+#[derive(Clone, Default)]
+pub struct ControlHeaders {
+    pub initial: HeaderMap,
+    sources: Vec<HeaderSource>,
+}
+
+impl ControlHeaders {
+    const OPTION: &str = "--control-header";
+
+    /// See [`read_headers`].
+    pub fn read(values: &[String]) -> Result<Self, String> {
+        let sources = read_sources(Self::OPTION, values)?;
+        Ok(Self {
+            initial: parse_headers(Self::OPTION, &header_lines(&sources))?,
+            sources,
+        })
     }
-    Ok(lines)
+
+    /// Makes a new transport, which has the initial headers, reread their files.
+    pub fn reread_by(&self, transport: Transport) -> Transport {
+        transport.rereading(Self::OPTION, &self.sources, Vec::new())
+    }
 }
 
-fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap, String> {
+fn read_sources(option: &str, values: &[String]) -> Result<Vec<HeaderSource>, String> {
+    let sources = values.iter().map(|it| HeaderSource::read(option, it));
+    sources.collect()
+}
+
+fn header_lines(sources: &[HeaderSource]) -> Vec<String> {
+    sources.iter().flat_map(|it| it.lines.clone()).collect()
+}
+
+pub(crate) fn has_placeholder(text: &str) -> bool {
+    text.contains(REQUEST_ID) || text.contains(TRACEPARENT)
+}
+
+pub(crate) fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap, String> {
     let parse = |line: &str| -> Option<(HeaderName, HeaderValue)> {
         let (name, value) = line.split_once(':')?;
         Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
@@ -296,7 +336,7 @@ fn key_offset(text: &str, key: &[String]) -> Option<usize> {
     Some(table.get_key_value(last.as_str())?.0.span().start)
 }
 
-fn read_text(option: &str, path: &Path) -> Result<String, String> {
+pub(crate) fn read_text(option: &str, path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     let read = File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));

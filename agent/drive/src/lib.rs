@@ -13,6 +13,7 @@ pub mod dns;
 pub mod driver;
 pub mod failure;
 pub mod files;
+mod header_files;
 mod http2;
 pub mod http_manager;
 pub mod http_portal;

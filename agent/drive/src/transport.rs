@@ -13,6 +13,7 @@
 mod active;
 mod stream;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -24,7 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::HOST;
 use http::uri::Scheme;
-use http::{HeaderMap, HeaderValue, Method, Request, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use http_body_util::Full;
 use protocol::limits;
 use protocol::text::{describe_compression, describe_redirect};
@@ -38,6 +39,7 @@ use self::active::{ActiveConnection, ExchangeError, RequestTimeout};
 use self::stream::Stream;
 use crate::base_url::{BaseUrl, Host};
 use crate::failure::Failure;
+use crate::header_files::{HeaderFiles, HeaderSource};
 use crate::intercept::NoResponse;
 use crate::keep_alive::IdleTimeout;
 use crate::observe::Observer;
@@ -168,7 +170,9 @@ pub struct Transport {
 struct Shared {
     base: BaseUrl,
     /// Headers of every request, including `Host`.
-    headers: HeaderMap,
+    headers: Arc<HeaderMap>,
+    /// Takes the place of `headers` if some of them come from a file.
+    header_files: Option<HeaderFiles>,
     /// Source addresses for round-robin assignment, and the index of the next one.
     sources: (Vec<IpAddr>, AtomicUsize),
     secure: Option<TlsTarget>,
@@ -222,7 +226,8 @@ impl Transport {
         headers.entry(HOST).or_insert(host);
         let shared = Shared {
             base,
-            headers,
+            headers: Arc::new(headers),
+            header_files: None,
             sources: (sources, AtomicUsize::new(0)),
             secure,
             timeouts: settings.time_outs,
@@ -255,6 +260,49 @@ impl Transport {
             may_go_stale: false,
             ..self
         }
+    }
+
+    /// Rereads the files among `sources` when they change. The transport must not have been cloned yet.
+    pub(crate) fn rereading(
+        mut self,
+        option: &'static str,
+        sources: &[HeaderSource],
+        reserved: Vec<HeaderName>,
+    ) -> Self {
+        let shared = Arc::get_mut(&mut self.shared).expect("a new transport is not shared");
+        shared.header_files =
+            HeaderFiles::new(option, sources, reserved, Arc::clone(&shared.headers));
+        self
+    }
+
+    /// The headers that the next request would get. The user's values are marked as sensitive.
+    #[doc(hidden)]
+    pub fn headers(&self) -> Arc<HeaderMap> {
+        let files = self.shared.header_files.as_ref();
+        files.map_or_else(|| Arc::clone(&self.shared.headers), HeaderFiles::current)
+    }
+
+    /// The words of the user's current and earlier header values, which may be credentials.
+    #[doc(hidden)]
+    pub fn header_secrets(&self) -> BTreeSet<String> {
+        let files = self.shared.header_files.iter();
+        let mut secrets = BTreeSet::new();
+        for headers in files
+            .flat_map(HeaderFiles::all_versions)
+            .chain([Arc::clone(&self.shared.headers)])
+        {
+            for value in headers.values().filter(|it| it.is_sensitive()) {
+                let value = String::from_utf8_lossy(value.as_bytes());
+                secrets.extend(value.split([' ', '=', ';']).map(str::to_owned));
+            }
+        }
+        secrets
+    }
+
+    /// Why the latest change of a header file was not applied.
+    #[doc(hidden)]
+    pub fn header_file_error(&self) -> Option<String> {
+        self.shared.header_files.as_ref()?.error()
     }
 
     pub fn base(&self) -> &BaseUrl {
@@ -486,10 +534,12 @@ impl Shared {
         *request.method_mut() = exchange.method;
         *request.uri_mut() = Uri::from(target);
         *request.headers_mut() = exchange.headers;
-        for name in self.headers.keys() {
+        let reread = self.header_files.as_ref().map(HeaderFiles::current);
+        let headers = reread.as_deref().unwrap_or(&self.headers);
+        for name in headers.keys() {
             request.headers_mut().remove(name);
         }
-        for (name, value) in &self.headers {
+        for (name, value) in headers {
             request.headers_mut().append(name, value.clone());
         }
         Ok(request)

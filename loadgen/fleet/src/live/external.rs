@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use agent_core::port::Clock as _;
 use agent_core::time::Monotonic;
-use agent_drive::client::{Client, read_headers};
+use agent_drive::client::{Client, ControlHeaders};
 use agent_drive::{BaseUrl, Exchange, Failure, SystemClock, TimeoutMode, Transport};
 use portal_core::control::TokenLine;
 use protocol::hash::Sha256Hex;
@@ -33,7 +33,7 @@ pub(crate) struct ValidatedTarget {
     pub(crate) address: TargetAddress,
     pub(crate) is_loopback: bool,
     pub(crate) client: Client,
-    control: Option<(ControlSource, http::HeaderMap)>,
+    control: Option<(ControlSource, ControlHeaders)>,
     /// Empty without `--tokens`.
     pub(crate) tokens: Vec<TokenLine>,
     identities: Option<Identities>,
@@ -66,9 +66,7 @@ impl PortableTarget {
     pub(super) fn unpack(self) -> Result<ValidatedTarget, String> {
         let control = match self.control {
             None => None,
-            Some((source, lines)) => {
-                Some((source.parse()?, read_headers("--control-header", &lines)?))
-            }
+            Some((source, lines)) => Some((source.parse()?, ControlHeaders::read(&lines)?)),
         };
         Ok(ValidatedTarget {
             address: self.way,
@@ -103,7 +101,7 @@ impl ValidatedTarget {
                 ControlSource::Url(url) => url.to_string(),
                 ControlSource::Command(command) => format!("cmd:{command}"),
             };
-            let lines = headers.iter().map(|(name, value)| {
+            let lines = headers.initial.iter().map(|(name, value)| {
                 format!("{name}: {}", String::from_utf8_lossy(value.as_bytes()))
             });
             (source, lines.collect())
@@ -111,7 +109,7 @@ impl ValidatedTarget {
         PortableTarget {
             way: self.address.clone(),
             is_loopback: self.is_loopback,
-            client: self.client.clone(),
+            client: self.client.with_fixed_headers(),
             control,
             tokens,
         }
@@ -126,8 +124,7 @@ impl ValidatedTarget {
         let usage = |error: String| NotStarted::Usage(vec![error]);
         let agents = scenario.agents();
         let client = external.client.load().map_err(usage)?;
-        let control_headers =
-            read_headers("--control-header", &external.control_headers).map_err(usage)?;
+        let control_headers = ControlHeaders::read(&external.control_headers).map_err(usage)?;
         let (option, protocol, base) = match portal.is_manager {
             true => (
                 "--manager",
@@ -320,9 +317,12 @@ impl ValidatedTarget {
             return Ok(None);
         };
         let mut secrets = canaries(scenario);
-        let values = headers.values().filter_map(|value| value.to_str().ok());
+        let values = headers
+            .initial
+            .values()
+            .filter_map(|value| value.to_str().ok());
         secrets.extend(values.flat_map(str::split_whitespace).map(str::to_owned));
-        let adapter = Adapter::open(&source, headers, &self.client)
+        let adapter = Adapter::open(&source, &headers, &self.client)
             .map_err(|error| preflight_failed(format!("--control: {error}")))?;
         ControlClient::connect(adapter, secrets)
             .await

@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::str::FromStr;
 use std::time::Duration;
 
-use agent_drive::client::Client;
+use agent_drive::client::{Client, ControlHeaders};
 use agent_drive::unmeasured::IDLE_MAX;
 use agent_drive::{BaseUrl, Connection, Exchange, Failure, Settings, TimeoutMode, Transport};
 use http::header::{ACCEPT, CONTENT_TYPE};
@@ -101,7 +101,7 @@ impl Adapter {
     /// Must be called inside a runtime.
     pub(crate) fn open(
         source: &ControlSource,
-        headers: HeaderMap,
+        headers: &ControlHeaders,
         client: &Client,
     ) -> Result<Self, String> {
         Ok(match source {
@@ -156,7 +156,7 @@ impl Adapter {
 }
 
 impl HttpAdapter {
-    fn new(base: &BaseUrl, headers: HeaderMap, client: &Client) -> Result<Self, String> {
+    fn new(base: &BaseUrl, headers: &ControlHeaders, client: &Client) -> Result<Self, String> {
         let proxy = client.proxy()?.filter(|_| !base.is_loopback());
         let mut settings = Settings {
             proxy: proxy.and_then(|url| url.to_string().parse().ok()),
@@ -164,10 +164,15 @@ impl HttpAdapter {
             ..Settings::default()
         };
         settings.time_outs.request = CALL_TIMEOUT;
-        let transport =
-            Transport::customized(base.clone(), &client.tls()?, settings, headers, Vec::new());
+        let transport = Transport::customized(
+            base.clone(),
+            &client.tls()?,
+            settings,
+            headers.initial.clone(),
+            Vec::new(),
+        );
         Ok(Self {
-            transport: transport.map_err(|error| error.to_string())?,
+            transport: headers.reread_by(transport.map_err(|error| error.to_string())?),
             idle: Mutex::default(),
         })
     }
@@ -288,7 +293,11 @@ mod tests {
                 }
             }
         });
-        let adapter = Adapter::open(&url.parse().unwrap(), HeaderMap::new(), &Client::default());
+        let adapter = Adapter::open(
+            &url.parse().unwrap(),
+            &ControlHeaders::default(),
+            &Client::default(),
+        );
         let adapter = adapter.unwrap();
         let call = Call {
             is_repeatable: true,

@@ -1,0 +1,199 @@
+//! Rereads the `@FILE` values of a header option when they change, because access tokens expire during long runs.
+
+use std::collections::VecDeque;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use http::{HeaderMap, HeaderName};
+use serde::{Deserialize, Serialize};
+
+use crate::client::{has_placeholder, parse_headers, read_text};
+
+/// How many replaced sets of headers are remembered, so that their values can still be redacted.
+const VERSIONS_MAX: usize = 64;
+
+/// One value of a header option.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct HeaderSource {
+    /// Set for a regular file. A pipe can be read only once.
+    pub(crate) file: Option<PathBuf>,
+    pub(crate) lines: Vec<String>,
+}
+
+impl HeaderSource {
+    /// Reads `Name: value`, or `@FILE` with one header per line.
+    pub(crate) fn read(option: &str, value: &str) -> Result<Self, String> {
+        let Some(path) = value.strip_prefix('@').map(Path::new) else {
+            return Ok(Self {
+                file: None,
+                lines: vec![value.to_owned()],
+            });
+        };
+        // These paths name other files in a worker process.
+        let is_descriptor = path.starts_with("/dev/stdin") || path.starts_with("/dev/fd");
+        let is_reread = path.is_file() && !is_descriptor && path.to_str().is_some();
+        Ok(Self {
+            lines: read_lines(option, path)?,
+            file: is_reread.then(|| path.to_owned()),
+        })
+    }
+}
+
+fn read_lines(option: &str, path: &Path) -> Result<Vec<String>, String> {
+    let text = read_text(option, path)?;
+    let lines = text.lines().map(str::trim);
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    Ok(lines.map(str::to_owned).collect())
+}
+
+/// The identity, size and change time of a file; none if it is missing or not a regular file.
+type Version = Option<[i128; 4]>;
+
+fn version(path: &Path) -> Version {
+    let it = path.metadata().ok().filter(|it| it.is_file())?;
+    Some([
+        it.ino().into(),
+        it.len().into(),
+        it.ctime().into(),
+        it.ctime_nsec().into(),
+    ])
+}
+
+/// The current headers of an option that names files.
+pub(crate) struct HeaderFiles {
+    option: &'static str,
+    /// Names that a file must not set.
+    reserved: Vec<HeaderName>,
+    paths: Vec<PathBuf>,
+    state: Mutex<State>,
+}
+
+struct State {
+    sources: Vec<HeaderSource>,
+    /// Empty before the first request, because a file may have changed since it was read.
+    versions: Vec<Version>,
+    headers: Arc<HeaderMap>,
+    replaced: VecDeque<Arc<HeaderMap>>,
+    error: Option<String>,
+}
+
+impl HeaderFiles {
+    /// Returns `None` if there is no file. In `headers`, the values from `sources` are marked as sensitive.
+    pub(crate) fn new(
+        option: &'static str,
+        sources: &[HeaderSource],
+        reserved: Vec<HeaderName>,
+        headers: Arc<HeaderMap>,
+    ) -> Option<Self> {
+        let paths = Vec::from_iter(sources.iter().filter_map(|it| it.file.clone()));
+        (!paths.is_empty()).then(|| Self {
+            option,
+            reserved,
+            paths,
+            state: Mutex::new(State {
+                sources: sources.to_vec(),
+                versions: Vec::new(),
+                headers,
+                replaced: VecDeque::new(),
+                error: None,
+            }),
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Looks at the files for every request, because one request with an expired token can stop an agent. While a file is missing,
+    /// empty or invalid, as it is in the middle of a rewrite, the previous headers stay.
+    pub(crate) fn current(&self) -> Arc<HeaderMap> {
+        let versions = Vec::from_iter(self.paths.iter().map(|it| version(it)));
+        let mut state = self.lock();
+        if state.versions != versions {
+            state.versions = versions;
+            state.error = self.reread(&mut state).err();
+        }
+        Arc::clone(&state.headers)
+    }
+
+    fn reread(&self, state: &mut State) -> Result<(), String> {
+        let mut sources = state.sources.clone();
+        for HeaderSource { file, lines } in &mut sources {
+            let Some(path) = file else { continue };
+            let new = match path.is_file() {
+                true => read_lines(self.option, path)?,
+                false => Vec::new(),
+            };
+            if new.is_empty() && !lines.is_empty() {
+                let (option, path) = (self.option, path.display());
+                return Err(format!("{option} {path}: the file is missing or empty"));
+            }
+            *lines = new;
+        }
+        let lines = sources.iter().flat_map(|it| &it.lines);
+        let lines = Vec::from_iter(lines.filter(|it| !has_placeholder(it)).cloned());
+        let mut headers = parse_headers(self.option, &lines)?;
+        if let Some(name) = self.reserved.iter().find(|it| headers.contains_key(*it)) {
+            return Err(format!("{}: {name} cannot be set", self.option));
+        }
+        for (name, value) in state.headers.iter().filter(|it| !it.1.is_sensitive()) {
+            headers.entry(name).or_insert(value.clone());
+        }
+        state.sources = sources;
+        if headers != *state.headers {
+            let previous = std::mem::replace(&mut state.headers, Arc::new(headers));
+            state.replaced.push_front(previous);
+            state.replaced.truncate(VERSIONS_MAX);
+        }
+        Ok(())
+    }
+
+    /// The current headers and those that they replaced.
+    pub(crate) fn all_versions(&self) -> Vec<Arc<HeaderMap>> {
+        let state = self.lock();
+        let all = state.replaced.iter().chain([&state.headers]);
+        all.cloned().collect()
+    }
+
+    /// Why the latest change was not applied.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.lock().error.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::BaseUrl;
+    use crate::client::ClientOptions;
+
+    #[test]
+    fn changed_file_replaces_its_headers_unless_it_is_unusable() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "X-Key: first\nX-Old: 1").unwrap();
+        let options = ClientOptions {
+            headers: vec![format!("@{}", file.path().display()), "X-Fixed: 1".into()],
+            ..ClientOptions::default()
+        };
+        let base = BaseUrl::parse_manager("http://127.0.0.1:1").unwrap();
+        let transport = options.load().unwrap().transport(base, 1).unwrap();
+        assert_eq!(transport.headers()["x-key"], "first");
+        for (text, is_valid) in [
+            ("X-Key: Bearer second", true),
+            ("", false),
+            ("no colon", false),
+            ("Pbx-Signature: 1", false),
+            ("X-Key: Bearer second\n", true),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            let headers = transport.headers();
+            let mut names = Vec::from_iter(headers.keys().map(|it| it.as_str()));
+            names.sort_unstable();
+            assert_eq!(names, ["host", "x-fixed", "x-key"]);
+            assert_eq!(headers["x-key"], "Bearer second");
+            assert_eq!(transport.header_file_error().is_none(), is_valid, "{text}");
+        }
+        let secrets = transport.header_secrets();
+        assert!(["first", "second"].iter().all(|it| secrets.contains(*it)));
+    }
+}
