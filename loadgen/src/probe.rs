@@ -39,6 +39,7 @@ const NOT_COVERED: &str =
 #[derive(Debug, Args)]
 #[command(
     mut_arg("portal", |it| it.required(true)),
+    mut_arg("declarations", |it| it.hide(true)),
     mut_arg("tokens", |it| it.help("An unused enrollment token, in the formats of `run` [default: create it with --control]"))
 )]
 pub(crate) struct Options {

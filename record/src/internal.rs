@@ -2,6 +2,8 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
+pub use crate::declarations::{Declaration, Declarations, ExpectedFailures, shared_secrets_clause};
 pub use crate::details::{Dashboard, Details, Traffic};
+pub use crate::har::{HAR_ENTRIES_MAX, RecordedExchange, RecordedMessage, har};
 pub use crate::request_log::{LoggedRequest, RequestLog, RequestTrace};
 pub use crate::result::complete::RunResult;

@@ -9,11 +9,13 @@ pub mod capacity;
 pub mod catalogue;
 pub mod consistency;
 pub mod counters;
+mod declarations;
 mod deprecated;
 mod details;
 pub mod evaluation;
 pub mod exposition;
 pub mod fleet;
+mod har;
 pub mod histogram;
 pub mod history;
 #[doc(hidden)]

@@ -2,6 +2,7 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
+pub use crate::declarations::parse_declarations;
 pub use crate::expect::expectation::{Expectation, Expected};
 pub use crate::fault::active::{ActiveRule, FaultRules, TriggeredFault};
 pub use crate::fault::catalog::{Fault, K3s as K3sFault};

@@ -5,6 +5,7 @@
 //! are embedded.
 
 pub mod capacity;
+mod declarations;
 #[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 pub mod draft;

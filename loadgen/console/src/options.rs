@@ -10,6 +10,10 @@ use clap::{Args, ValueEnum};
 use fleet::credentials::{TokenCommand, TokenSource};
 use fleet::run::{ControlSource, ExternalOptions, ExternalPortal, Options, Sharding};
 use fleet::worker::Program;
+use record::internal::Declarations;
+
+use crate::Usage;
+use crate::read::load_declarations;
 
 /// The argument that names a scenario.
 pub const SCENARIO: &str = "scenario";
@@ -202,11 +206,11 @@ pub struct ExternalArgs {
     /// a mock portal's lab_url, or cmd:COMMAND. Without it, such steps are skipped.
     #[arg(long, value_name = "URL|cmd:…", requires = "target", env = "LOADGEN_CONTROL", help_heading = EXTERNAL)]
     control: Option<ControlSource>,
-    /// Header for requests to --control, or @FILE with one header per line. Repeatable.
+    /// Header for requests to --control, or @FILE with one header per line, reread when it changes. Repeatable.
     #[arg(long, value_name = "NAME: VALUE", requires = "control", env = "LOADGEN_CONTROL_HEADER", help_heading = EXTERNAL, hide_env_values = true)]
     control_header: Vec<String>,
-    /// Header for every agent request, or @FILE with one header per line. Repeatable. In a run, {request_id} or {traceparent} in
-    /// a value gives each request an ID, and the report lists the failed and slowest ones.
+    /// Header for every agent request, or @FILE with one header per line, reread when it changes. Repeatable. In a run,
+    /// {request_id} or {traceparent} in a value gives each request an ID, and the report lists the failed and slowest ones.
     #[arg(long, value_name = "NAME: VALUE", requires = "target", env = "LOADGEN_HEADER", help_heading = EXTERNAL, hide_env_values = true)]
     header: Vec<String>,
     /// User-Agent of agent requests. The default is this program's name and version.
@@ -230,9 +234,19 @@ pub struct ExternalArgs {
     /// TOML file that describes how the portal's wire format differs from the default (docs/dialect.md).
     #[arg(long, value_name = "FILE", requires = "portal", env = "LOADGEN_DIALECT", help_heading = EXTERNAL)]
     dialect: Option<PathBuf>,
+    /// TOML file with expected failures and shared secrets, each with a reason (docs/declarations.md).
+    #[arg(long, value_name = "FILE", env = "LOADGEN_DECLARATIONS", help_heading = EXTERNAL)]
+    declarations: Option<PathBuf>,
 }
 
 impl ExternalArgs {
+    /// Reads the file of `--declarations`. Without that option, nothing is declared.
+    #[doc(hidden)]
+    pub fn declarations(&self) -> Result<Declarations, Usage> {
+        let declarations = self.declarations.as_deref().map(load_declarations);
+        Ok(declarations.transpose()?.unwrap_or_default())
+    }
+
     /// Converts the arguments for the `fleet` crate.
     pub fn into_options(self, default_user_agent: String) -> ExternalOptions {
         ExternalOptions {

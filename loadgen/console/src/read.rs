@@ -5,8 +5,9 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
+use record::internal::Declarations;
 use record::result::Protocol;
-use scenario::internal::Scenario;
+use scenario::internal::{Scenario, parse_declarations};
 use scenario::scenario::BYTES_MAX;
 use scenario::{Overrides, ValidationErrors, shipped};
 use serde_json::{Value, json};
@@ -82,6 +83,13 @@ pub fn load_scenario_with_source(
     Ok((scenario.map_err(LoadError::Mistakes)?, text))
 }
 
+pub(crate) fn load_declarations(path: &Path) -> Result<Declarations, Usage> {
+    let name = path.display().to_string();
+    let text = read_file(path, "a declarations file")
+        .map_err(|reason| Usage(format!("--declarations {name}: {reason}")))?;
+    parse_declarations(&name, &text).map_err(|errors| Usage(errors.to_string()))
+}
+
 /// Reads `name` as a file if it looks like a path or is an existing file, and otherwise as a
 /// shipped scenario. A directory with that name is ignored, because it may hold the scenario's
 /// results.
@@ -90,7 +98,7 @@ fn read_source(name: &str) -> Result<String, String> {
     let exists = path.exists() && !path.is_dir();
     let is_path = name.contains(['/', '\\']) || name.ends_with(".toml") || exists;
     match is_path {
-        true => read_file(path).map_err(|reason| format!("{name}: {reason}")),
+        true => read_file(path, "a scenario file").map_err(|reason| format!("{name}: {reason}")),
         false => shipped::find(name).map(|shipped| shipped.text.to_owned()),
     }
 }
@@ -122,22 +130,22 @@ pub fn open(path: &Path, expected: &str) -> Result<File, String> {
 /// The paths of inherited file descriptors.
 const INHERITED_PATHS: [&str; 3] = ["/dev/stdin", "/dev/fd", "/proc/self/fd"];
 
-fn read_file(path: &Path) -> Result<String, String> {
+fn read_file(path: &Path, expected: &str) -> Result<String, String> {
     // Limit the read itself, because the reported file size may be wrong.
     let mut bytes = Vec::new();
-    let file = open(path, "a scenario file")?;
+    let file = open(path, expected)?;
     let limit = BYTES_MAX as u64 + 1;
     file.take(limit)
         .read_to_end(&mut bytes)
         .map_err(unreadable)?;
     if bytes.len() > BYTES_MAX {
         return Err(format!(
-            "it is larger than {} KiB; expected a scenario file",
+            "it is larger than {} KiB; expected {expected}",
             BYTES_MAX / 1024
         ));
     }
     String::from_utf8(bytes).map_err(|error| {
         let offset = error.utf8_error().valid_up_to();
-        format!("invalid UTF-8 at byte {offset}; expected a scenario file")
+        format!("invalid UTF-8 at byte {offset}; expected {expected}")
     })
 }

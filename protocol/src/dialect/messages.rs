@@ -92,6 +92,18 @@ impl Message {
         paths
     }
 
+    /// The paths of the fields that hold a value or a list of values, except sealed and encoded content.
+    #[doc(hidden)]
+    pub fn unsealed_value_paths(self) -> Vec<String> {
+        let mut paths = Vec::new();
+        visit(self.fields(), "", &mut |path, kind| {
+            if let Plain | Enum(_) | List(Enum(_)) | Time | Key | Hash | Kind::Signature = kind {
+                paths.push(path.to_owned());
+            }
+        });
+        paths
+    }
+
     pub(super) const fn fields(self) -> Fields {
         self.entry().1
     }

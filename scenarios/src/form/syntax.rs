@@ -27,12 +27,7 @@ pub(crate) fn with_tree<T>(
         reader.errors.push(file_error(message));
         return None;
     }
-    // A file with only a byte order mark is empty too.
-    if text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .all(|line| line.trim().is_empty() || line.trim().starts_with('#'))
-    {
+    if is_blank(text) {
         reader.errors.push(file_error(
             "is empty: a scenario needs `name`, `duration`, `population` and `expect`".to_owned(),
         ));
@@ -60,6 +55,12 @@ pub(crate) fn with_tree<T>(
     };
     let parsed = read(&node, reader);
     if errors.is_empty() { parsed } else { None }
+}
+
+/// Whether the text has only comments, whitespace and a byte order mark.
+pub(crate) fn is_blank(text: &str) -> bool {
+    let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    lines.all(|line| line.is_empty() || line.starts_with('#'))
 }
 
 fn file_error(message: String) -> PendingError {

@@ -277,7 +277,7 @@ fn without_secrets(raw: &RawJson) -> Option<Value> {
 /// Hashes the secrets, independently of the order of the add-ons.
 fn hash(secrets: &Secrets) -> Option<NonZeroU64> {
     let sum = secrets.iter().try_fold(0_u64, |sum, (path, text)| {
-        Some(sum.wrapping_add(fingerprint(&(path.rsplit(']').next(), text.as_ref()?))))
+        Some(sum.wrapping_add(fingerprint(&(path, text.as_ref()?))))
     });
     NonZeroU64::new(sum?)
 }

@@ -106,6 +106,11 @@ impl Owners {
         violation
     }
 
+    /// Whether `text` has a known secret in clear.
+    pub(crate) fn has_secret(&self, text: &str) -> bool {
+        self.lock().owner_in(text).is_some()
+    }
+
     /// Describes the first known secret that `message` has in clear text.
     pub(crate) fn find_in_clear(&self, message: &Value) -> Option<String> {
         self.lock().search("", message)

@@ -149,7 +149,12 @@ fn find_sealed<'a>(
         }
         Value::Array(items) => {
             for (index, item) in items.iter_mut().enumerate() {
-                find_sealed(item, &format!("{path}[{index}]"), boxes);
+                // A portal may reorder add-ons, so only the name identifies one.
+                let path = match item["name"].as_str() {
+                    Some(name) if path.ends_with("addons") => field_path(path, name),
+                    _ => format!("{path}[{index}]"),
+                };
+                find_sealed(item, &path, boxes);
             }
         }
         _ => {}

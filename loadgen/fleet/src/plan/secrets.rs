@@ -32,7 +32,7 @@ pub(crate) fn canaries(scenario: &Scenario) -> Vec<String> {
     canaries
 }
 
-const REDACTED: &str = "[redacted]";
+pub(crate) const REDACTED: &str = "[redacted]";
 
 /// Shorter values, such as the `1` of a debug header, would match ordinary text.
 const SECRET_BYTES_MIN: usize = 6;
@@ -42,16 +42,22 @@ const OPAQUE_BYTES_MIN: usize = 32;
 
 /// Replaces the `known` secrets, any word that looks like a key or token, and credentials in URLs. Escapes control characters.
 pub(crate) fn redact<'a>(text: &str, known: impl IntoIterator<Item = &'a str>) -> String {
-    let mut known: Vec<&str> = known
-        .into_iter()
-        .filter(|secret| secret.len() >= SECRET_BYTES_MIN)
-        .collect();
+    let mut known: Vec<&str> = known.into_iter().collect();
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"+/_-".contains(c));
     known.extend(words.filter(|word| {
         word.len() >= OPAQUE_BYTES_MIN
             && word.contains(|c: char| c.is_ascii_digit())
             && word.contains(|c: char| c.is_ascii_alphabetic())
     }));
+    redact_known(text, known)
+}
+
+/// Like [`redact`], for an identifier, which may look like a key.
+pub(crate) fn redact_known<'a>(text: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+    let mut known: Vec<&str> = known
+        .into_iter()
+        .filter(|secret| secret.len() >= SECRET_BYTES_MIN && text.contains(secret))
+        .collect();
     // One secret can be the prefix of another.
     known.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     printable(&known.into_iter().fold(text.to_owned(), |text, secret| {

@@ -1,0 +1,150 @@
+//! Finds the values of a message that may be shown: those in fields that the protocol defines as public.
+//!
+//! A portal can put a secret into any other field, so all other values are hidden.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use protocol::dialect::{Dialect, Message};
+use serde_json::Value;
+
+/// Plain fields that hold credentials or the user's own data.
+const PRIVATE: [&str; 7] = [
+    "token",
+    "token_hash",
+    "config",
+    "options",
+    "content",
+    "template",
+    "log_tail",
+];
+
+/// The ends of the names of fields whose values look like secrets, but are identifiers, hashes or public keys.
+const IDENTIFIERS: [&str; 8] = [
+    "id",
+    "_key",
+    "sha256",
+    "proof",
+    "target",
+    "node",
+    "node_name",
+    "folder",
+];
+
+/// The public fields of the check-in protocol, which has no table of fields.
+const CHECK_IN: [&str; 6] = ["siteId", "hostname", "version", "code", "message", "status"];
+
+/// The wrappers in which the control adapter's bodies contain protocol fields.
+const CONTROL_WRAPPERS: [&str; 2] = ["tokens[].", "last_report."];
+
+static PUBLIC_FIELDS: LazyLock<BTreeMap<Message, Vec<String>>> = LazyLock::new(|| {
+    let public = |message: &Message| {
+        let mut paths = message.unsealed_value_paths();
+        paths.retain(|path| !PRIVATE.contains(&path.rsplit('.').next().unwrap_or(path)));
+        (*message, paths)
+    };
+    Message::ALL.iter().map(public).collect()
+});
+
+/// The kind of a body.
+#[derive(Clone, Copy)]
+pub(super) enum Body {
+    Of(Message),
+    CheckIn,
+    Control,
+    Unknown,
+}
+
+/// The strings and numbers of one body. Numbers are in their JSON form.
+#[derive(Default)]
+pub(super) struct Values {
+    /// Public values that are not searched for words that look like keys.
+    pub(super) identifiers: BTreeSet<String>,
+    pub(super) public: BTreeSet<String>,
+    /// The strings in all other fields. Public text must not quote them.
+    pub(super) private: BTreeSet<String>,
+}
+
+impl Values {
+    /// Sorts the values of `wire`, which is in `dialect`.
+    pub(super) fn of(body: Body, dialect: &Dialect, wire: &[u8]) -> Self {
+        let mut values = Self::default();
+        let canonical = match body {
+            Body::Of(Message::SyncResponse) => {
+                dialect.sync_response_to_canonical(wire).map(|it| it.0)
+            }
+            Body::Of(message) => dialect.to_canonical(message, wire),
+            _ => Ok(wire.into()),
+        };
+        let parsed = serde_json::from_slice(canonical.as_deref().unwrap_or(wire));
+        let mut json = parsed.unwrap_or_default();
+        values.sort(body, "", &mut json);
+        // The dialect may spell the public values differently.
+        if let Body::Of(message) = body
+            && dialect.translates(message)
+        {
+            let translated = dialect.to_wire(message, json.to_string().into_bytes());
+            values.add_translated(&serde_json::from_slice(&translated).unwrap_or_default());
+        }
+        values
+    }
+
+    /// Also replaces the private values with null.
+    fn sort(&mut self, body: Body, path: &str, value: &mut Value) {
+        let text = match value {
+            Value::Object(fields) => {
+                return fields.iter_mut().for_each(|(name, it)| {
+                    // Otherwise a field named `host.ingress_mode` would count as a known one.
+                    let name = name.replace('.', " ");
+                    self.sort(body, format!("{path}.{name}").trim_start_matches('.'), it);
+                });
+            }
+            Value::Array(items) => {
+                return items.iter_mut().for_each(|it| match it {
+                    Value::Object(_) => self.sort(body, &format!("{path}[]"), it),
+                    _ => self.sort(body, path, it),
+                });
+            }
+            Value::String(text) => text.clone(),
+            Value::Number(number) => number.to_string(),
+            Value::Null | Value::Bool(_) => return,
+        };
+        if !body.is_public(path) {
+            self.private
+                .extend(value.take().is_string().then_some(text));
+        } else if IDENTIFIERS.iter().any(|it| path.ends_with(it)) {
+            self.identifiers.insert(text);
+        } else {
+            self.public.insert(text);
+        }
+    }
+
+    fn add_translated(&mut self, value: &Value) {
+        match value {
+            Value::Object(fields) => fields.values().for_each(|it| self.add_translated(it)),
+            Value::Array(items) => items.iter().for_each(|it| self.add_translated(it)),
+            Value::String(text) => drop(self.public.insert(text.clone())),
+            Value::Number(number) => drop(self.public.insert(number.to_string())),
+            Value::Null | Value::Bool(_) => {}
+        }
+    }
+}
+
+impl Body {
+    fn is_public(self, path: &str) -> bool {
+        match self {
+            Self::Of(message) => PUBLIC_FIELDS[&message].iter().any(|it| it == path),
+            Self::CheckIn => CHECK_IN.contains(&path.trim_start_matches("error.")),
+            // The adapter's bodies are parts of the protocol's messages.
+            Self::Control => {
+                let inner = CONTROL_WRAPPERS.iter().find_map(|it| path.strip_prefix(it));
+                let path = inner.unwrap_or(path);
+                PUBLIC_FIELDS.values().flatten().any(|it| {
+                    it.strip_suffix(path)
+                        .is_some_and(|parent| parent.is_empty() || parent.ends_with('.'))
+                })
+            }
+            Self::Unknown => false,
+        }
+    }
+}
