@@ -9,8 +9,9 @@ use console::Usage;
 use console::options::ExternalArgs;
 use console::output::print_diagnostic;
 use console::run::{create_listener, interrupted, not_started, prepare, unless_interrupted};
-use fleet::conformance::{NOT_COVERED, Session, cases};
+use fleet::conformance::{Basis, NOT_COVERED, Session, aliases, cases};
 use fleet::credentials::TokenCommand;
+use fleet::internal::{ModelOptions, Steps};
 use fleet::run::NotStarted;
 use record::Exit;
 
@@ -42,9 +43,15 @@ pub(crate) struct Options {
     other: Option<Subject>,
     #[command(flatten)]
     target: TargetArgs,
-    /// Run only these cases, separated by commas.
-    #[arg(long, value_name = "ID", value_delimiter = ',', hide_possible_values = true, env = "LOADGEN_CASE", value_parser = PossibleValuesParser::new(cases().iter().map(|it| it.id)))]
+    /// Run only these cases, separated by commas. `model` selects all that compare the portal with the model.
+    #[arg(long, value_name = "ID", value_delimiter = ',', hide_possible_values = true, env = "LOADGEN_CASE", value_parser = PossibleValuesParser::new(case_ids().chain([MODEL])))]
     case: Vec<String>,
+    /// Seed for the random sequences of the model cases.
+    #[arg(long, value_name = "N", default_value = "1", env = "LOADGEN_SEED")]
+    seed: u64,
+    /// Replay these steps of a failed model case instead of random sequences.
+    #[arg(long, value_name = "STEPS", requires = "case", env = "LOADGEN_STEPS")]
+    steps: Option<Steps>,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -58,12 +65,40 @@ enum Subject {
     Agent(Box<agent::Options>),
 }
 
+/// The prefix of the model's cases, which selects them all.
+const MODEL: &str = "model";
+
+fn case_ids() -> impl Iterator<Item = &'static str> {
+    cases().into_iter().chain(aliases()).map(|it| it.id)
+}
+
 pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
     if let Some(Subject::Agent(options)) = options.other {
         return agent::check(*options);
     }
-    let (mut cases, json) = (cases(), options.output.json);
-    let Some(mut table) = Table::select(&mut cases, &options.case, options.output, |it| Row {
+    let (mut cases, mut ids, json) = (cases(), options.case, options.output.json);
+    if ids.iter().any(|it| it == MODEL) {
+        ids.extend(
+            case_ids()
+                .filter(|it| it.starts_with(MODEL))
+                .map(str::to_owned),
+        );
+    }
+    cases.extend(
+        aliases()
+            .into_iter()
+            .filter(|case| ids.iter().any(|it| it == case.id)),
+    );
+    cases.sort_by_key(|case| case.basis == Basis::Project);
+    let declarations = options.external.declarations()?;
+    if let Some(unknown) = (declarations.cases.iter()).find(|it| case_ids().all(|id| id != it.name))
+    {
+        return Err(Usage(format!(
+            "--declarations: there is no case {:?}; see --list",
+            unknown.name
+        )));
+    }
+    let Some(table) = Table::select(&mut cases, &ids, options.output, |it| Row {
         id: it.id,
         basis: it.basis,
         rule: it.rule,
@@ -71,6 +106,7 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
     }) else {
         return Ok(Exit::Held);
     };
+    let mut table = table.with_declarations(declarations.clone());
     let listener = match create_listener() {
         Ok(listener) => listener,
         Err(error) => return Ok(not_started(vec![error], json)),
@@ -89,11 +125,17 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
         Err(NotStarted::Usage(errors)) => return Err(Usage(errors.join("\n"))),
         Err(NotStarted::Preflight(errors)) => return Ok(not_started(errors, json)),
     };
+    let model = ModelOptions {
+        seed: options.seed,
+        steps: options.steps,
+        print_progress: |line| print_diagnostic(line),
+    };
+    session.plan(&cases, model, declarations);
     for (index, &case) in cases.iter().enumerate() {
         if case.id == "replay-late" {
-            print_diagnostic("the next case waits for about a minute");
+            print_diagnostic("the next case waits for up to a minute");
         }
-        let run_case = move || (session.run(case), session);
+        let run_case = move || (session.run_with_evidence(case), session);
         let Some(result) = unless_interrupted(listener, &token_command, run_case) else {
             return was_interrupted();
         };

@@ -1,15 +1,18 @@
 //! Checks a portal against its obligations in `docs/rules.md`, with one [`Case`] each.
 //!
+//! The listed cases send fixed requests, and those of `model` compare random sequences with `portal-core`.
 //! Cases use only identities that they enrolled. A case whose preconditions fail is untested, which is never a pass.
 
 #[cfg(feature = "portal")]
 pub(crate) mod agent;
 mod concurrency;
-mod content;
 mod enrollment;
+mod exchanges;
 mod http_rules;
 mod message;
+pub(crate) mod model;
 mod operations;
+pub(crate) mod outcome;
 mod owners;
 pub mod probe;
 mod revocation;
@@ -22,7 +25,8 @@ mod text;
 use record::{Decision, Exit};
 use serde::Serialize;
 
-pub use session::Session;
+use self::outcome::{CaseOutcome, Reproduction};
+pub use self::session::Session;
 
 /// Obligations that a client cannot check within a minute.
 pub const NOT_COVERED: &str = "token expiry, the Hetzner lookup, rate limits, a full replay cache, restarts, and key lifetimes";
@@ -73,6 +77,12 @@ pub enum Finding {
 /// The outcome of a case or of one of its steps.
 pub type Check<T = ()> = Result<T, Finding>;
 
+/// The former cases that the model covers. They are not in [`cases`].
+#[doc(hidden)]
+pub fn aliases() -> Vec<&'static Case> {
+    model::ALIASES.iter().collect()
+}
+
 /// All cases in the order in which they run.
 pub fn cases() -> Vec<&'static Case> {
     let mut cases: Vec<_> = [
@@ -81,11 +91,11 @@ pub fn cases() -> Vec<&'static Case> {
         revocation::CASES,
         operations::CASES,
         rotation::CASES,
-        content::CASES,
         owners::CASES,
         text::CASES,
         concurrency::CASES,
         http_rules::CASES,
+        model::CASES,
         signatures::CASES,
     ]
     .into_iter()

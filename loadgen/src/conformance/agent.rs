@@ -131,7 +131,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
                 _ = interrupts.next() => return false,
                 event = suite.events.recv() => match event {
                     Some(SuiteEvent::Message(line)) => print_diagnostic(&line),
-                    Some(SuiteEvent::Ended(index, outcome)) => table.record(index, outcome),
+                    Some(SuiteEvent::Ended(index, outcome)) => table.record(index, outcome.into()),
                     None => return true,
                 },
             }

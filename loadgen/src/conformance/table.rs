@@ -1,18 +1,23 @@
 //! The selected conformance cases and their outcomes, as text, JSON and JUnit XML.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use console::options::yes_or_no;
-use console::output::print_line;
+use console::output::{print_diagnostic, print_line};
 use console::run::{decision_json, print_verdict, report_write_failure};
-use fleet::conformance::{Basis, Check, Finding, decide};
-use record::{Exit, Verdict};
+use fleet::conformance::{Basis, Finding, decide};
+use fleet::internal::CaseOutcome;
+use record::internal::{Declarations, ExpectedFailures, har, shared_secrets_clause};
+use record::{Decision, Exit, Verdict};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
+
+/// The number of a failure's last steps that are printed.
+const STEPS_SHOWN: usize = 20;
 
 #[derive(Debug, Args)]
 pub(super) struct OutputArgs {
@@ -25,6 +30,14 @@ pub(super) struct OutputArgs {
     /// Also write the results to FILE as JUnit XML.
     #[arg(long, value_name = "FILE", env = "LOADGEN_JUNIT")]
     junit: Option<PathBuf>,
+    /// Directory for the HAR files of failed cases.
+    #[arg(
+        long,
+        value_name = "DIR",
+        default_value = "conformance-evidence",
+        env = "LOADGEN_EVIDENCE"
+    )]
+    evidence: PathBuf,
     /// Print JSON.
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
     pub(super) json: bool,
@@ -38,15 +51,24 @@ pub(super) struct Row {
     pub(super) summary: &'static str,
 }
 
+/// The outcome of a case, as the reports show it.
+struct Entry {
+    outcome: CaseOutcome,
+    /// The reason, if the case is declared as an expected failure.
+    declared: Option<String>,
+    har: Option<PathBuf>,
+}
+
 pub(super) struct Table {
+    declarations: Declarations,
     options: OutputArgs,
     cases: Vec<Row>,
-    outcomes: Vec<Check>,
+    entries: Vec<Entry>,
     /// The time from each outcome to the one before, so that they add up even if cases overlap.
     durations: Vec<Duration>,
     started: Instant,
     /// Outcomes that wait for those of earlier cases.
-    waiting: BTreeMap<usize, Check>,
+    waiting: BTreeMap<usize, CaseOutcome>,
 }
 
 impl Table {
@@ -70,7 +92,8 @@ impl Table {
                 return Some(Self {
                     options,
                     cases,
-                    outcomes: Vec::new(),
+                    declarations: Declarations::default(),
+                    entries: Vec::new(),
                     durations: Vec::new(),
                     started: Instant::now(),
                     waiting: BTreeMap::new(),
@@ -80,17 +103,31 @@ impl Table {
         None
     }
 
+    pub(super) fn with_declarations(self, declarations: Declarations) -> Self {
+        Self {
+            declarations,
+            ..self
+        }
+    }
+
     /// Records the outcome of a case, and prints those whose turn has come.
-    pub(super) fn record(&mut self, index: usize, outcome: Check) {
+    pub(super) fn record(&mut self, index: usize, outcome: CaseOutcome) {
         self.waiting.insert(index, outcome);
-        while let Some((index, outcome)) = self.waiting.remove_entry(&self.outcomes.len()) {
+        while let Some((index, outcome)) = self.waiting.remove_entry(&self.entries.len()) {
+            let case = &self.cases[index];
+            let declared = self.declarations.cases.iter().find(|it| it.name == case.id);
+            let entry = Entry {
+                declared: declared.map(|it| it.reason.clone()),
+                har: write_har(&self.options.evidence, case, &outcome),
+                outcome,
+            };
             if !self.options.json {
-                print_case(&self.cases, index, &format!("{:<9}", status(&outcome).0));
-                for line in details(&self.cases[index], &outcome) {
+                print_case(&self.cases, index, &format!("{:<9}", entry.status().0));
+                for line in entry.details(case) {
                     print_line(&format!("           {line}"));
                 }
             }
-            self.outcomes.push(outcome);
+            self.entries.push(entry);
             self.durations.push(
                 self.started
                     .elapsed()
@@ -99,24 +136,53 @@ impl Table {
         }
     }
 
+    /// An expected failure counts neither as a pass nor as a failure.
+    fn decide(&self) -> Decision {
+        let mut expected = ExpectedFailures::new(&self.declarations.cases);
+        let mut counted = Vec::new();
+        for (case, entry) in self.cases.iter().zip(&self.entries) {
+            let verdict = entry.verdict();
+            if expected.record(case.id, verdict).is_none() || verdict != Verdict::Fail {
+                counted.push(entry.outcome.check.clone());
+            }
+        }
+        let mut decision = decide(&counted);
+        if counted.is_empty() && !self.entries.is_empty() {
+            decision.exit = Exit::Held;
+        }
+        let is_used = |name: &String| {
+            self.entries
+                .iter()
+                .any(|it| it.outcome.shared_secrets.contains(name))
+        };
+        let used: Vec<_> = self
+            .declarations
+            .shared_secrets
+            .iter()
+            .filter(|it| is_used(&it.name))
+            .collect();
+        for clause in expected
+            .clauses()
+            .into_iter()
+            .chain(shared_secrets_clause(&used))
+        {
+            decision.reason += &format!(", {clause}");
+        }
+        decision
+    }
+
     /// # Panics
     /// If a case has no outcome.
     pub(super) fn conclude(self, not_covered: &str) -> Exit {
-        let Self {
-            options,
-            cases,
-            outcomes,
-            ..
-        } = self;
-        assert_eq!(cases.len(), outcomes.len(), "a case has panicked");
-        let mut decision = decide(&outcomes);
-        let results = || cases.iter().zip(&outcomes);
-        if let Some(path) = &options.junit {
-            let tests = results().map(|(case, outcome)| {
+        assert_eq!(self.cases.len(), self.entries.len(), "a case has panicked");
+        let mut decision = self.decide();
+        let results = || self.cases.iter().zip(&self.entries);
+        if let Some(path) = &self.options.junit {
+            let tests = results().map(|(case, entry)| {
                 (
                     format!("{}: {}", case.id, case.summary),
-                    status(outcome).1,
-                    details(case, outcome).join("\n"),
+                    entry.status().1,
+                    entry.details(case).join("\n"),
                 )
             });
             if let Err(error) = std::fs::write(
@@ -126,15 +192,24 @@ impl Table {
                 decision = report_write_failure("JUnit report", path, &error, decision);
             }
         }
-        if options.json {
+        if self.options.json {
             let mut output = decision_json(&decision, None);
             output["not_covered"] = json!(not_covered);
             output["cases"] = results()
-                .map(|(case, outcome)| {
+                .map(|(case, entry)| {
                     let mut row = json!(case);
-                    row["status"] = json!(status(outcome).0);
-                    row["finding"] = json!(outcome.as_ref().err());
-                    row["repeat"] = json!(repeat_command(case));
+                    row["status"] = json!(entry.status().0);
+                    row["finding"] = json!(entry.outcome.check.as_ref().err());
+                    row["repeat"] = json!(entry.repeat_command(case));
+                    row["steps"] = json!(
+                        entry
+                            .outcome
+                            .reproduction
+                            .as_ref()
+                            .map(|it| &it.descriptions)
+                    );
+                    row["evidence"] = json!(entry.har.as_ref().map(|it| it.to_string_lossy()));
+                    row["expected_failure"] = json!(entry.declared);
                     row
                 })
                 .collect();
@@ -144,6 +219,28 @@ impl Table {
             print_verdict(&decision);
         }
         decision.exit
+    }
+}
+
+/// Writes the exchanges of a failed case. A file that cannot be written is reported, and does not change the verdict.
+fn write_har(directory: &Path, case: &Row, outcome: &CaseOutcome) -> Option<PathBuf> {
+    if outcome.exchanges.is_empty() {
+        return None;
+    }
+    let path = directory.join(format!("{}.har", case.id));
+    let text = har(
+        &format!("{}: {}", case.id, case.summary),
+        &outcome.exchanges,
+    );
+    match std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&path, text)) {
+        Ok(()) => Some(path),
+        Err(error) => {
+            print_diagnostic(&format!(
+                "cannot write {}: {error}; choose another directory with --evidence",
+                path.display()
+            ));
+            None
+        }
     }
 }
 
@@ -161,23 +258,75 @@ fn print_case(cases: &[Row], index: usize, status: &str) {
     ));
 }
 
-fn status(outcome: &Check) -> (&'static str, Verdict) {
-    match outcome {
-        Ok(()) => ("pass", Verdict::Pass),
-        Err(Finding::Failed { .. }) => ("fail", Verdict::Fail),
-        Err(Finding::Untested { .. }) => ("untested", Verdict::NoData),
+impl Entry {
+    fn verdict(&self) -> Verdict {
+        match self.outcome.check {
+            Ok(()) => Verdict::Pass,
+            Err(Finding::Failed { .. }) => Verdict::Fail,
+            Err(Finding::Untested { .. }) => Verdict::NoData,
+        }
     }
-}
 
-fn details(case: &Row, outcome: &Check) -> Vec<String> {
-    match outcome {
-        Ok(()) => Vec::new(),
-        Err(Finding::Untested { reason }) => vec![reason.clone()],
-        Err(Finding::Failed { expected, received }) => vec![
+    /// The status in text and JSON, and the one in JUnit XML.
+    fn status(&self) -> (&'static str, Verdict) {
+        match self.verdict() {
+            Verdict::Pass => ("pass", Verdict::Pass),
+            Verdict::Fail if self.declared.is_some() => ("xfail", Verdict::Skipped),
+            Verdict::Fail => ("fail", Verdict::Fail),
+            other => ("untested", other),
+        }
+    }
+
+    fn details(&self, case: &Row) -> Vec<String> {
+        let (expected, received) = match &self.outcome.check {
+            Ok(()) => {
+                let note = |reason| {
+                    format!(
+                        "passed, but is declared as an expected failure ({reason}); remove the declaration"
+                    )
+                };
+                return Vec::from_iter(self.declared.as_ref().map(note));
+            }
+            Err(Finding::Untested { reason }) => return vec![reason.clone()],
+            Err(Finding::Failed { expected, received }) => (expected, received),
+        };
+        let mut lines = Vec::from_iter(self.declared.as_ref().map(|it| format!("declared: {it}")));
+        let steps = self
+            .outcome
+            .reproduction
+            .as_ref()
+            .map_or(&[][..], |it| &it.descriptions);
+        let first = steps.len().saturating_sub(STEPS_SHOWN);
+        for (index, step) in steps.iter().enumerate().skip(first) {
+            let heading = if index == first { "steps:" } else { "" };
+            lines.push(format!("{heading:<10}{}. {step}", index + 1));
+        }
+        lines.extend([
             format!("expected: {expected}"),
             format!("received: {received}"),
-            format!("repeat:   {}", repeat_command(case)),
-        ],
+        ]);
+        if let (Some(path), Some(last)) = (&self.har, self.outcome.exchanges.last()) {
+            let ids = [&last.request_id, &last.portal_request_id]
+                .into_iter()
+                .flatten();
+            let ids: String = ids.map(|it| format!(", ID {it}")).collect();
+            lines.push(format!(
+                "evidence: {} (last request by {}{ids})",
+                path.display(),
+                last.sender
+            ));
+        }
+        lines.push(format!("repeat:   {}", self.repeat_command(case)));
+        lines
+    }
+
+    fn repeat_command(&self, case: &Row) -> String {
+        let steps = self
+            .outcome
+            .reproduction
+            .as_ref()
+            .map(|it| format!(" --steps {}", it.steps));
+        repeat_command(case) + &steps.unwrap_or_default()
     }
 }
 
@@ -194,7 +343,7 @@ fn repeat_command(case: &Row) -> String {
     let mut command = Vec::<String>::new();
     while let Some(argument) = arguments.next() {
         let argument = match (command.last().map(String::as_str), argument.as_str()) {
-            (_, "--case" | "--junit") => {
+            (_, "--case" | "--junit" | "--steps") => {
                 arguments.next();
                 continue;
             }

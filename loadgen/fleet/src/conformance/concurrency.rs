@@ -9,6 +9,7 @@ use super::Basis::{Project, Public};
 use super::message::{Request, Response, SECRETS};
 use super::rotation::rotation;
 use super::session::Node;
+use super::session::delivery::is_transient;
 use super::{Case, Check, ensure, precondition, untested};
 
 const ROUNDS: usize = 3;
@@ -94,7 +95,7 @@ pub(super) const CASES: &[Case] = &[
                 let mut responses = portal.send_together(&requests)?;
                 precondition("the rotation", responses.remove(position).accepted())?;
                 // A portal may resolve a conflict with a 5xx, which agents retry.
-                for sync in responses.iter().filter(|it| it.raw.status < 500) {
+                for sync in responses.iter().filter(|it| !is_transient(it.raw.status)) {
                     sync.accepted()?;
                     agent.node.keys.open(&sync.json["desired"], &SECRETS)?;
                 }

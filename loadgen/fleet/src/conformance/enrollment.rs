@@ -63,9 +63,7 @@ pub(super) const CASES: &[Case] = &[
                 "{}{last}",
                 &token[..token.floor_char_boundary(token.len().saturating_sub(4))]
             ));
-            portal
-                .send(&Request::post("/enroll", body))?
-                .error(401, "invalid_token")
+            token_rejected(&portal.send(&Request::post("/enroll", body))?)
         },
     },
     Case {
@@ -80,16 +78,7 @@ pub(super) const CASES: &[Case] = &[
             for field in ["signing_key", "sealing_key", "server_id"] {
                 let mut body = agent.node.enrollment();
                 body[field] = other[field].clone();
-                let response = portal.send(&Request::post("/enroll", body))?;
-                let is_mismatch = field == "server_id" && response.code == "server_mismatch";
-                response.error(
-                    401,
-                    if is_mismatch {
-                        "server_mismatch"
-                    } else {
-                        "token_used"
-                    },
-                )?;
+                token_rejected(&portal.send(&Request::post("/enroll", body))?)?;
             }
             Ok(())
         },
@@ -181,10 +170,24 @@ fn enroll_with_field(portal: &mut Session, field: &str, value: Value) -> Check<R
     portal.use_token(&body)
 }
 
-/// The public description allows either code for another node's token.
 fn ensure_token_bound_to(portal: &mut Session, field: &str) -> Check {
-    let response = enroll_with_field(portal, field, json!("conformance-other"))?;
-    response
-        .error(401, "invalid_token")
-        .or_else(|_| response.error(401, "server_mismatch"))
+    token_rejected(&enroll_with_field(
+        portal,
+        field,
+        json!("conformance-other"),
+    )?)
+}
+
+/// The public description lists these codes, but does not say which cause gets which. `model-requests` checks that.
+fn token_rejected(response: &Response) -> Check {
+    const CODES: [&str; 4] = [
+        "invalid_token",
+        "token_used",
+        "token_expired",
+        "server_mismatch",
+    ];
+    response.expect(
+        response.raw.status == 401 && CODES.contains(&response.code.as_str()),
+        &format!("HTTP 401 with one of {}", CODES.join(", ")),
+    )
 }

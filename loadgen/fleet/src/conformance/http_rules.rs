@@ -17,7 +17,7 @@ pub(super) const CASES: &[Case] = &[
     },
     Case {
         id: "size-limit",
-        basis: Public,
+        basis: Project,
         rule: "WIRE-2",
         summary: "a body above 256 KiB is rejected",
         check: |portal| send_padded_sync(portal, LIMIT + 1)?.rejected(),

@@ -5,7 +5,7 @@ use http::Method;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Endpoint, Route, route};
 use protocol::hash::Sha256Hex;
-use protocol::internal::SignatureExtras;
+use protocol::internal::{HeaderField, SignatureExtras};
 use protocol::pbx::call::{Reply, read_reply};
 use protocol::seal::{Sealed, SealingSecretKey};
 use protocol::sign::SigningKey;
@@ -16,7 +16,7 @@ use super::{Check, ensure, failed};
 use crate::content::{Secrets, unseal};
 
 /// The seed of a signing key and a sealing key.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) struct Keys(pub(super) [u8; 32]);
 
 impl Keys {
@@ -84,11 +84,14 @@ pub(super) struct Request {
     pub(super) body: String,
     /// How the body is translated. It stays the same when a case changes the path.
     pub(super) message: Option<Message>,
+    /// Empty to omit the header.
     pub(super) content_type: &'static str,
     pub(super) agent_id: Option<String>,
     pub(super) timestamp: Option<String>,
     pub(super) signatures: Vec<String>,
     pub(super) extras: SignatureExtras,
+    /// A signature header that is sent twice.
+    pub(super) repeated_header: Option<HeaderField>,
 }
 
 impl Request {
@@ -103,6 +106,7 @@ impl Request {
             timestamp: None,
             signatures: Vec::new(),
             extras: SignatureExtras::default(),
+            repeated_header: None,
         }
     }
 
@@ -125,7 +129,7 @@ pub(super) struct Response {
 }
 
 impl Response {
-    fn expect(&self, condition: bool, expected: &str) -> Check {
+    pub(super) fn expect(&self, condition: bool, expected: &str) -> Check {
         let detail = self.json["detail"]
             .as_str()
             .map(str::to_owned)

@@ -1,28 +1,29 @@
 //! Cases for the owners of secrets.
 
+use std::collections::BTreeMap;
+
 use record::timeline::Capability;
 use scenario::portal::ClearText;
 use serde_json::json;
 
-use super::Basis::Public;
-use super::content::two_clusters;
+use super::Basis::Project;
 use super::operations::sibling;
 use super::session::Agent;
 use super::state::{put_edited_document, sync_until};
-use super::{Case, Check, Session, ensure, ensure_none, untested};
+use super::{Case, Check, Session, ensure, ensure_none, precondition, untested};
 use crate::content::{Findings, Owners, foreign_canary, is_join_token, join_tokens};
 
 pub(super) const CASES: &[Case] = &[
     Case {
         id: "secret-owners",
-        basis: Public,
+        basis: Project,
         rule: "SEAL-1",
         summary: "no field has another cluster's secret, or a secret in clear",
         check: secret_owners,
     },
     Case {
         id: "join-token",
-        basis: Public,
+        basis: Project,
         rule: "ENR-6",
         summary: "the servers of a cluster get the same join tokens",
         check: |portal| {
@@ -44,7 +45,14 @@ pub(super) const CASES: &[Case] = &[
 fn secret_owners(portal: &mut Session) -> Check {
     const EXPECTED: &str = "only the cluster's own secrets, sealed";
     portal.needs(Capability::Document)?;
-    let (first, second) = two_clusters(portal)?;
+    let first = portal.new_agent()?;
+    let second = portal.node_with_same_name()?;
+    if second.token.cluster_id == first.node.token.cluster_id {
+        return Err(untested(
+            "needs nodes in two clusters; omit --tokens so that --control creates them",
+        ));
+    }
+    let second = precondition("enrollment", portal.enroll(second))?;
     let secret = ClearText::new(format!("canary-acme-key-of-{}", first.id));
     let documents = [
         put_edited_document(portal, &first, 7, |it| {
@@ -56,7 +64,8 @@ fn secret_owners(portal: &mut Session) -> Check {
         put_edited_document(portal, &second, 7, |it| it.addons.clear())?,
     ];
     let (owners, mut messages) = (Owners::default(), Vec::new());
-    for (agent, sent) in [first, second].iter().zip(&documents) {
+    let mut first_owners = BTreeMap::new();
+    for (agent, sent) in [&first, &second].into_iter().zip(&documents) {
         let cluster = &agent.node.token.cluster_id;
         for (endpoint, mut message) in [
             ("enroll", agent.enrollment.clone()),
@@ -64,7 +73,17 @@ fn secret_owners(portal: &mut Session) -> Check {
         ] {
             messages.push(json!({endpoint: message}));
             let secrets = agent.node.keys.unseal(&mut message);
-            let is_exclusive = |field: &str| endpoint == "sync" || is_join_token(field);
+            let declared = |field: &str| portal.declarations.shared_secret(field);
+            let is_exclusive = |field: &str| {
+                (endpoint == "sync" || is_join_token(field)) && declared(field).is_none()
+            };
+            for (field, text) in &secrets {
+                if *first_owners.entry(text.clone()).or_insert(cluster) != cluster {
+                    portal
+                        .shared_secrets
+                        .extend(declared(field).map(|it| it.name.clone()));
+                }
+            }
             ensure_none(
                 EXPECTED,
                 foreign_canary(&secrets, cluster)

@@ -3,10 +3,9 @@
 use record::timeline::Capability;
 
 use super::Basis::{Project, Public};
-use super::message::Request;
 use super::operations::{event, start_operation};
 use super::rotation::rotation;
-use super::session::Agent;
+use super::session::{Agent, LAG_SECONDS};
 use super::state::manifest_request;
 use super::{Case, Check, Session, precondition};
 use crate::content::REVOCATION_SECONDS;
@@ -19,44 +18,19 @@ pub(super) const CASES: &[Case] = &[
         summary: "a revoked agent gets 401",
         check: |portal| {
             let agent = revoked_agent(portal)?;
-            portal.on_every_instance(|it| it.sync(&agent)?.unauthorized())
-        },
-    },
-    Case {
-        id: "revoked-order",
-        basis: Project,
-        rule: "SIGN-6",
-        summary: "only a valid signature reveals a revocation",
-        check: |portal| {
-            let agent = revoked_agent(portal)?;
-            portal
-                .sync(&agent.with_other_keys())?
-                .error(401, "bad_signature")?;
-            portal.sync(&agent)?.error(401, "revoked")
-        },
-    },
-    Case {
-        id: "revoked-token",
-        basis: Project,
-        rule: "SIGN-6",
-        summary: "a revoked agent cannot enroll again",
-        check: |portal| {
-            let agent = revoked_agent(portal)?;
-            portal
-                .send(&Request::post(
-                    "/enroll",
-                    agent.with_other_keys().node.enrollment(),
-                ))?
-                .error(401, "token_used")?;
-            // A repeated enrollment would hand out the secrets again.
-            portal
-                .send(&Request::post("/enroll", agent.node.enrollment()))?
-                .unauthorized()
+            let check = |portal: &mut Session| {
+                portal.on_every_instance(|it| it.sync(&agent)?.unauthorized())
+            };
+            // The public description sets no time. `revoked-endpoints` checks this project's limit.
+            check(portal).or_else(|first| {
+                portal.wait(LAG_SECONDS - REVOCATION_SECONDS);
+                check(portal).map_err(|_| first)
+            })
         },
     },
     Case {
         id: "revoked-endpoints",
-        basis: Public,
+        basis: Project,
         rule: "ANS-4",
         summary: "a revoked agent is rejected at every endpoint",
         check: |portal| {

@@ -1,29 +1,35 @@
 //! The connection to the portal under test, and the steps that cases share.
 
+pub(super) mod delivery;
 pub(super) mod wire;
 
-use std::collections::BTreeSet;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use agent_core::port::Clock as _;
-use agent_drive::{Connection, Exchange, RawResponse, SystemClock, TimeoutMode, Transport};
-use futures_util::future::join_all;
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use agent_drive::{SystemClock, Transport};
 use portal_core::control::TokenLine;
 use protocol::dialect::Dialect;
-use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::AgentId;
 use protocol::time::{Timestamp, UnixSeconds};
 use protocol::verified::ReleaseKeys;
+use record::internal::Declarations;
 use record::timeline::{Capability, Unavailable};
 use scenario::internal::Scenario;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
-use super::message::{Keys, Request, Response, canonical_route};
-use super::{Case, Check, Finding, ensure, failed, precondition, untested};
+use self::delivery::{Availability, pause};
+use super::exchanges::ExchangeLog;
+use super::message::{Keys, Request, Response};
+use super::model::{ModelOptions, ModelState};
+use super::{Case, CaseOutcome, Check, Finding, Reproduction, failed, precondition, untested};
+use crate::evidence::Redactor;
 use crate::live::external::{ValidatedTarget, run_id};
 use crate::live::options::{ExternalOptions, Options};
 use crate::plan::population::{AgentSeed, artifact_hash, first_release};
@@ -31,11 +37,15 @@ use crate::plan::secrets::redact;
 use crate::plan::{NotStarted, preflight_failed};
 use crate::target::control::ControlResult;
 use crate::target::external::calls::ControlClient;
+use crate::target::external::request_ids::RequestIds;
 
 /// With three instances that are chosen at random, the chance to miss one is 1 in 5,600.
 const CONNECTIONS: usize = 24;
 /// How long a replica may lag behind a write.
-const LAG_SECONDS: usize = 15;
+pub(super) const LAG_SECONDS: u64 = 15;
+const IN_FLIGHT_MAX: usize = 8;
+/// How often a case runs if transient failures keep it from reaching a result.
+const CASE_ATTEMPTS: usize = 4;
 
 /// A portal under test.
 pub struct Session {
@@ -46,16 +56,42 @@ pub struct Session {
     control: Option<ControlClient>,
     unavailable: Unavailable,
     /// From `--tokens`; otherwise the adapter creates them.
-    tokens: Option<std::vec::IntoIter<TokenLine>>,
-    run_id: String,
+    pub(super) tokens: Option<Vec<TokenLine>>,
+    pub(super) used_tokens: usize,
+    pub(super) run_id: String,
     clusters: u64,
     reports: u64,
-    signatures: BTreeSet<String>,
+    signatures: RefCell<BTreeSet<String>>,
+    /// The signatures that [`Self::send`] has sent.
+    sent: RefCell<BTreeSet<String>>,
     pub(super) secrets: Vec<String>,
     shared: Option<Check<Agent>>,
     clock: SystemClock,
     /// The portal's clock minus ours.
-    offset_ms: i64,
+    pub(super) offset_ms: Cell<i64>,
+    /// Whether the offset comes from a `clock_skew`, which enrollments do not override.
+    is_clock_corrected: Cell<bool>,
+    availability: Cell<Availability>,
+    /// Whether the current case met a transient failure that it could not retry.
+    pub(super) is_disturbed: Cell<bool>,
+    last_enrollment: RefCell<Option<Request>>,
+    in_flight: Semaphore,
+    /// The exchanges of the current case.
+    pub(super) log: ExchangeLog,
+    /// The steps of the current case, if the model has failed it.
+    pub(super) reproduction: Option<Reproduction>,
+    request_ids: Option<RequestIds>,
+    /// The node and cluster of each agent ID.
+    names: RefCell<BTreeMap<String, String>>,
+    pub(super) model: ModelState,
+    /// The number of sequences so far.
+    pub(super) trials: u32,
+    pub(super) declarations: Declarations,
+    /// The declared shared secrets that several clusters have received.
+    pub(super) shared_secrets: BTreeSet<String>,
+    /// An accepted request that waits for its late replay, and when it was signed.
+    pub(super) to_replay: Option<(Request, Instant)>,
+    pub(super) wants_late_replay: bool,
     runtime: Runtime,
 }
 
@@ -82,6 +118,19 @@ impl Node {
             "server_id": token.server_id.unwrap_or_else(|| AgentSeed::from_token(0, &token.token).server_id()),
             "signing_key": self.keys.signing().public(), "sealing_key": self.keys.sealing().public(),
             "boot_image_sha256": self.image(),
+        })
+    }
+
+    pub(super) fn report(&self, sequence: u64, now: Timestamp) -> Value {
+        json!({
+            "protocol": 1, "sequence": sequence, "agent_version": "1.4.0", "arch": "amd64",
+            "node_name": self.token.node_name, "leader": true,
+            "boot": {"image_sha256": self.image(), "entry": "pbx-2026.11.1-amd64.efi"},
+            "k3s": {"version": "v1.34.1+k3s1", "unit": "active", "api": "up"},
+            "document": {"applied_generation": 0, "seen_generation": 0, "result": "applied", "message": null},
+            "update": {"running": "1.4.0", "rolled_back_from": null},
+            "addons": [], "operation": null, "restart_pending": false, "last_error": null, "problems": [],
+            "clock_offset_ms": 0, "keys_created_at": now,
         })
     }
 
@@ -136,6 +185,7 @@ impl Session {
             .map_err(preflight_failed)?;
         let (control, unavailable) =
             runtime.block_on(target.probe(&scenario, options.reach_within))?;
+        let run_id = run_id();
         Ok(Self {
             dialect: target.client.dialect().clone(),
             release_keys: (target.address.release_keys().map_err(preflight_failed)?)
@@ -145,35 +195,98 @@ impl Session {
                 .transport_with(&target.client)
                 .map_err(preflight_failed)?,
             secrets: target.client.secrets().map(str::to_owned).collect(),
-            tokens: portal.tokens.is_some().then(|| target.tokens.into_iter()),
+            tokens: portal.tokens.is_some().then_some(target.tokens),
+            used_tokens: 0,
             scenario,
             control,
             unavailable,
-            run_id: run_id(),
             clusters: 0,
             reports: 0,
-            signatures: BTreeSet::new(),
+            signatures: RefCell::default(),
+            sent: RefCell::default(),
             shared: None,
             clock: SystemClock::start(),
-            offset_ms: 0,
+            offset_ms: Cell::new(0),
+            is_clock_corrected: Cell::new(false),
+            availability: Cell::default(),
+            is_disturbed: Cell::new(false),
+            last_enrollment: RefCell::default(),
+            in_flight: Semaphore::new(IN_FLIGHT_MAX),
+            log: ExchangeLog::default(),
+            reproduction: None,
+            request_ids: RequestIds::new(
+                target.client.id_headers().map_err(preflight_failed)?,
+                run_id.clone(),
+            ),
+            names: RefCell::default(),
+            model: ModelState::default(),
+            trials: 0,
+            declarations: Declarations::default(),
+            shared_secrets: BTreeSet::new(),
+            run_id,
+            to_replay: None,
+            wants_late_replay: false,
             runtime,
         })
     }
 
     /// Runs a case, and redacts secrets from its finding.
     pub fn run(&mut self, case: &Case) -> Check {
-        (case.check)(self).map_err(|mut finding| {
-            let (Finding::Failed { received: text, .. } | Finding::Untested { reason: text }) =
-                &mut finding;
-            *text = redact(
-                &text[..text.floor_char_boundary(4_096)],
-                self.secrets.iter().map(String::as_str),
-            )
-            .chars()
-            .take(300)
-            .collect();
-            finding
-        })
+        self.run_with_evidence(case).check
+    }
+
+    /// Announces the cases that will run, so that they can share their work and their waits.
+    #[doc(hidden)]
+    pub fn plan(&mut self, cases: &[&Case], model: ModelOptions, declarations: Declarations) {
+        (self.model, self.declarations) = (ModelState::new(model, cases), declarations);
+        self.wants_late_replay = cases.iter().any(|it| it.id == "replay-late");
+    }
+
+    /// Like [`Self::run`], with the evidence of a failure.
+    #[doc(hidden)]
+    pub fn run_with_evidence(&mut self, case: &Case) -> CaseOutcome {
+        let mut attempts = 0;
+        let mut outcome = loop {
+            attempts += 1;
+            self.log = ExchangeLog::default();
+            self.is_disturbed.set(false);
+            let check = (case.check)(self);
+            let is_untested = matches!(check, Err(Finding::Untested { .. }));
+            if !(is_untested && self.is_disturbed.get() && attempts < CASE_ATTEMPTS) {
+                break CaseOutcome::from(check);
+            }
+        };
+        if let Err(Finding::Failed { received: text, .. } | Finding::Untested { reason: text }) =
+            &mut outcome.check
+        {
+            *text = self.redact(text);
+        }
+        if let Err(Finding::Failed { expected, received }) = &outcome.check {
+            let redactor = Redactor::new(&self.transport, &self.dialect);
+            outcome.exchanges = self.log.redacted(&redactor, &self.secrets);
+            if let Some(last) = outcome.exchanges.last_mut() {
+                last.problem = Some(format!("expected {expected}; received {received}"));
+            }
+        }
+        outcome.reproduction = self.reproduction.take();
+        outcome.shared_secrets = std::mem::take(&mut self.shared_secrets);
+        outcome
+    }
+
+    /// Shortens text that came from the portal, and removes secrets from it.
+    pub(super) fn redact(&self, text: &str) -> String {
+        let text = &text[..text.floor_char_boundary(4_096)];
+        let redacted = redact(text, self.secrets.iter().map(String::as_str));
+        redacted.chars().take(300).collect()
+    }
+
+    pub(super) fn name_agent(&self, id: &AgentId, token: &TokenLine) {
+        let name = format!("{} of cluster {}", token.node_name, token.cluster_id);
+        self.names.borrow_mut().insert(id.to_string(), name);
+    }
+
+    pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.runtime.block_on(future)
     }
 
     /// Deletes the session's clusters if the adapter asks for that, and describes the outcome.
@@ -229,11 +342,11 @@ impl Session {
         &self,
         call: impl AsyncFnOnce(&ControlClient) -> ControlResult<T>,
     ) -> Check<T> {
-        let control = self
-            .control
-            .as_ref()
-            .ok_or_else(|| untested("needs --control"))?;
-        self.runtime.block_on(call(control)).map_err(untested)
+        self.block_on(call(self.adapter()?)).map_err(untested)
+    }
+
+    pub(super) fn adapter(&self) -> Check<&ControlClient> {
+        (self.control.as_ref()).ok_or_else(|| untested("needs --control"))
     }
 
     /// A node with an unused token. The adapter puts it into a new cluster.
@@ -253,8 +366,11 @@ impl Session {
     }
 
     fn node_at(&mut self, position: u64, cluster_suffix: &str) -> Check<Node> {
-        let token = match &mut self.tokens {
-            Some(tokens) => tokens.next(),
+        let token = match &self.tokens {
+            Some(tokens) => {
+                self.used_tokens += 1;
+                tokens.get(self.used_tokens - 1).cloned()
+            }
             None => self
                 .control(async |it| {
                     it.make_tokens(
@@ -269,13 +385,15 @@ impl Session {
             untested("no token is left; provide more with --tokens, or use --control")
         })?;
         self.secrets.push(token.token.expose().to_owned());
-        Ok(Node {
-            keys: Keys(
-                *Sha256Hex::of(format!("{} {}", self.run_id, token.token.expose()).as_bytes())
-                    .as_bytes(),
-            ),
+        Ok(self.node_with(token))
+    }
+
+    pub(super) fn node_with(&self, token: TokenLine) -> Node {
+        let seed = format!("{} {}", self.run_id, token.token.expose());
+        Node {
+            keys: Keys(*Sha256Hex::of(seed.as_bytes()).as_bytes()),
             token,
-        })
+        }
     }
 
     /// The first enrollment request with a token.
@@ -296,6 +414,7 @@ impl Session {
         let id = AgentId::deserialize(&response.json["agent_id"])
             .map_err(|error| failed("a valid agent_id", error))?;
         self.set_clock(&response.json);
+        self.name_agent(&id, &node.token);
         Ok(Agent {
             node,
             id,
@@ -303,11 +422,20 @@ impl Session {
         })
     }
 
-    /// Adopts the portal's time from a canonical response.
-    pub(super) fn set_clock(&mut self, response: &Value) {
-        if let Ok(time) = Timestamp::deserialize(&response["portal_time"]) {
-            self.offset_ms = time.unix_ms() - self.clock.now().wall.unix_ms();
+    /// Adopts the portal's time from a canonical enrollment response.
+    pub(super) fn set_clock(&self, response: &Value) {
+        if let Ok(time) = Timestamp::deserialize(&response["portal_time"])
+            && !self.is_clock_corrected.get()
+        {
+            (self.offset_ms).set(time.unix_ms() - self.clock.now().wall.unix_ms());
         }
+    }
+
+    /// Adopts the portal's time from a canonical `clock_skew` (ANS-5).
+    fn correct_clock(&self, error: &Value) {
+        self.is_clock_corrected.set(false);
+        self.set_clock(error);
+        self.is_clock_corrected.set(true);
     }
 
     pub(super) fn enrolled(&mut self) -> Check<Agent> {
@@ -340,51 +468,31 @@ impl Session {
 
     pub(super) fn report(&mut self, agent: &Agent) -> Value {
         self.reports += 1;
-        json!({
-            "protocol": 1, "sequence": self.reports, "agent_version": "1.4.0", "arch": "amd64",
-            "node_name": agent.node.token.node_name, "leader": true,
-            "boot": {"image_sha256": agent.node.image(), "entry": "pbx-2026.11.1-amd64.efi"},
-            "k3s": {"version": "v1.34.1+k3s1", "unit": "active", "api": "up"},
-            "document": {"applied_generation": 0, "seen_generation": 0, "result": "applied", "message": null},
-            "update": {"running": "1.4.0", "rolled_back_from": null},
-            "addons": [], "operation": null, "restart_pending": false, "last_error": null, "problems": [],
-            "clock_offset_ms": 0, "keys_created_at": self.now(),
-        })
+        agent.node.report(self.reports, self.now())
     }
 
     /// The portal's time.
     pub(super) fn now(&self) -> Timestamp {
-        Timestamp::from_unix_ms(self.clock.now().wall.unix_ms() + self.offset_ms)
+        Timestamp::from_unix_ms(self.clock.now().wall.unix_ms() + self.offset_ms.get())
     }
 
     pub(super) fn wait(&self, seconds: u64) {
-        self.runtime.block_on(async {
-            self.clock
-                .sleep_until(self.clock.now().monotonic.plus_ms(seconds * 1_000))
-                .await;
-        });
+        self.block_on(pause(Duration::from_secs(seconds)));
     }
 
-    /// Signs with a clock that is `skew` seconds ahead. A repeated request gets the next second, so
-    /// that it is not a replay.
-    pub(super) fn sign(&mut self, agent: &Agent, mut request: Request, skew: i64) -> Request {
+    /// Signs with a clock that is `skew` seconds ahead.
+    pub(super) fn sign(&self, agent: &Agent, request: Request, skew: i64) -> Request {
+        self.sign_as(agent.id.as_str(), agent.node.keys, request, skew)
+    }
+
+    /// A repeated request gets the next second, so that it is not a replay.
+    pub(super) fn sign_as(&self, id: &str, keys: Keys, request: Request, skew: i64) -> Request {
         let at = UnixSeconds((self.now().unix_seconds() + skew).unsigned_abs());
-        let key = agent.node.keys.signing().public();
-        request.extras =
-            wire::with_parts(&self.dialect, &request, agent.id.as_str(), at, |parts| {
-                self.dialect.signature_extras(parts, &key)
-            });
-        let bytes = wire::signed_bytes(&self.dialect, &request, agent.id.as_str(), at);
-        let signature = agent.node.keys.signing().sign(&bytes).to_string();
-        if !self.signatures.insert(signature.clone()) {
-            return self.sign(agent, request, skew + 1);
+        let signed = wire::sign(&self.dialect, request, id, keys, at);
+        if (self.signatures.borrow_mut()).insert(signed.signatures.concat()) {
+            return signed;
         }
-        Request {
-            agent_id: Some(agent.id.to_string()),
-            timestamp: Some(at.0.to_string()),
-            signatures: vec![signature],
-            ..request
-        }
+        self.sign_as(id, keys, signed, skew + 1)
     }
 
     pub(super) fn signed_sync(&mut self, agent: &Agent, skew: i64) -> Request {
@@ -393,101 +501,16 @@ impl Session {
     }
 
     pub(super) fn sync(&mut self, agent: &Agent) -> Check<Response> {
-        let request = self.signed_sync(agent, 0);
-        let response = self.send(&request)?;
-        ensure(
-            response.code != "clock_skew",
-            "portal_time from the clock that checks signatures",
-            format!(
-                "clock_skew for a request signed at the enrollment's portal_time, which is {:+.0} s from this machine's clock; check its time zone",
-                self.offset_ms as f64 / 1e3
-            ),
-        )?;
-        Ok(response)
+        let report = self.report(agent);
+        self.call(agent, Request::post("/sync", report))
     }
 
-    pub(super) fn call(&mut self, agent: &Agent, request: Request) -> Check<Response> {
-        let request = self.sign(agent, request, 0);
-        self.send(&request)
-    }
-
-    /// Sends a canonical request in the dialect, and returns the response as it was received.
-    pub(super) fn transmit(&self, request: &Request) -> Check<RawResponse> {
-        self.runtime
-            .block_on(self.exchange(&mut self.transport.connection(), request))
-    }
-
-    /// Sends all requests at once, each on a connection that is already open.
-    pub(super) fn send_together(&self, requests: &[Request]) -> Check<Vec<Response>> {
-        let mut connections: Vec<_> =
-            (requests.iter().map(|_| self.transport.connection())).collect();
-        let raw = self.runtime.block_on(async {
-            // Any response will do. A portal may close the connection after an error, so this is only an attempt.
-            let opener = Request::get("/");
-            join_all(connections.iter_mut().map(|it| self.exchange(it, &opener))).await;
-            let pairs = connections.iter_mut().zip(requests);
-            join_all(pairs.map(|(connection, request)| self.exchange(connection, request))).await
-        });
-        let pairs = requests.iter().zip(raw);
-        pairs
-            .map(|(request, raw)| self.response(request, raw?))
-            .collect()
-    }
-
-    async fn exchange(&self, connection: &mut Connection, request: &Request) -> Check<RawResponse> {
-        let mut headers = HeaderMap::new();
-        if request.method != Method::GET {
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static(request.content_type));
-        }
-        for (name, value) in wire::headers(&self.dialect, request) {
-            headers.append(
-                HeaderName::try_from(name).map_err(untested)?,
-                HeaderValue::try_from(value).map_err(untested)?,
-            );
-        }
-        let path = wire::path(&self.dialect, request);
-        let exchange = Exchange {
-            method: request.method.clone(),
-            path: &path,
-            headers,
-            body: wire::body(&self.dialect, request).into(),
-            patience: TimeoutMode::Whole,
-        };
-        (connection.exchange(exchange, &mut ()).await)
-            .map_err(|error| untested(format!("{} {path}: {error}", request.method)))
-    }
-
-    /// Sends a canonical request in the dialect, and returns the canonical form of the response.
-    pub(super) fn send(&self, request: &Request) -> Check<Response> {
-        self.response(request, self.transmit(request)?)
-    }
-
-    fn response(&self, request: &Request, raw: RawResponse) -> Check<Response> {
-        let endpoint = canonical_route(&request.path).map_or(Endpoint::Sync, |it| it.endpoint);
-        let request = format!("{} {}", request.method, wire::path(&self.dialect, request));
-        if raw.status == 429 {
-            return Err(untested("HTTP 429; lift the rate limit for this check"));
-        }
-        let raw = (self
-            .dialect
-            .response_to_canonical(endpoint, raw.status, &raw.body))
-        .map(|(status, body)| RawResponse {
-            status,
-            headers: raw.headers.clone(),
-            body: body.into_owned().into(),
-        })
-        .map_err(|error| {
-            failed(
-                format!("a response to {request} in the dialect's form"),
-                error,
-            )
-        })?;
-        let json: Value = serde_json::from_slice(&raw.body).unwrap_or_default();
-        Ok(Response {
-            code: json["code"].as_str().unwrap_or_default().to_owned(),
-            raw,
-            json,
-            request,
-        })
+    /// Signs and sends a request, with a new signature for each retry.
+    pub(super) fn call(&self, agent: &Agent, request: Request) -> Check<Response> {
+        let mut channel = self.channel(&self.log);
+        let sign = || self.sign(agent, request.clone(), 0);
+        Ok(self
+            .block_on(self.deliver_on_time(&mut channel, sign))?
+            .response)
     }
 }

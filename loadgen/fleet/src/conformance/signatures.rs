@@ -1,13 +1,20 @@
 //! Cases for signatures, clock skew and replay.
 
 use http::Method;
+use protocol::limits::CLOCK_SKEW_SECONDS_MAX;
 use protocol::sign::Signature;
-use protocol::time::Timestamp;
+use protocol::time::{Timestamp, UnixSeconds};
 use serde::Deserialize as _;
+use serde_json::Value;
+use tokio::time::Instant;
 
 use super::Basis::{Project, Public};
 use super::message::{Request, Response};
-use super::{Case, Check, Session, ensure, precondition};
+use super::session::wire;
+use super::{Case, Check, Session, ensure, precondition, untested};
+
+/// The timestamp of the late replay is this far ahead, and so stays valid for 110 s.
+const LATE_SKEW: i64 = 50;
 
 pub(super) const CASES: &[Case] = &[
     Case {
@@ -76,14 +83,15 @@ pub(super) const CASES: &[Case] = &[
     },
     Case {
         id: "portal-time",
-        basis: Public,
+        basis: Project,
         rule: "SIGN-4",
         summary: "portal_time is the clock that checks signatures",
         check: |portal| {
             let agent = portal.enrolled()?;
             let response = portal.sync(&agent)?;
             precondition("a valid sync", response.accepted())?;
-            ensure_portal_time(portal, &response)
+            ensure_portal_time(portal, &agent.enrollment)?;
+            ensure_portal_time(portal, &response.json)
         },
     },
     Case {
@@ -92,8 +100,8 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-4",
         summary: "a clock that is 55 s off is accepted",
         check: |portal| {
-            send_skewed_sync(portal, -55)?.accepted()?;
-            send_skewed_sync(portal, 55)?.accepted()
+            ensure_skew(portal, -55)?;
+            ensure_skew(portal, 55)
         },
     },
     Case {
@@ -101,14 +109,14 @@ pub(super) const CASES: &[Case] = &[
         basis: Public,
         rule: "SIGN-4",
         summary: "a clock that is 65 s behind gets 409",
-        check: |portal| send_skewed_sync(portal, -65)?.error(409, "clock_skew"),
+        check: |portal| ensure_skew(portal, -65),
     },
     Case {
         id: "skew-future",
         basis: Public,
         rule: "SIGN-4",
         summary: "a clock that is 65 s ahead gets 409",
-        check: |portal| send_skewed_sync(portal, 65)?.error(409, "clock_skew"),
+        check: |portal| ensure_skew(portal, 65),
     },
     Case {
         id: "skew-time",
@@ -118,7 +126,7 @@ pub(super) const CASES: &[Case] = &[
         check: |portal| {
             let response = send_skewed_sync(portal, -3_600)?;
             precondition("provoking clock_skew", response.error(409, "clock_skew"))?;
-            ensure_portal_time(portal, &response)
+            ensure_portal_time(portal, &response.json)
         },
     },
     Case {
@@ -126,14 +134,46 @@ pub(super) const CASES: &[Case] = &[
         basis: Public,
         rule: "SIGN-5",
         summary: "a replayed request gets 400",
-        check: |portal| replay(portal, 0),
+        check: |portal| {
+            let accepted = accepted_sync(portal, 25)?;
+            replay(portal, accepted, 25)
+        },
     },
     Case {
         id: "replay-late",
         basis: Public,
         rule: "SIGN-5",
         summary: "a request replayed after 62 s gets 400",
-        check: |portal| replay(portal, 62),
+        check: |portal| {
+            let prepared = portal
+                .to_replay
+                .take()
+                .filter(|it| it.1.elapsed().as_secs() < 90);
+            let accepted = prepared.map_or_else(|| accepted_sync(portal, LATE_SKEW), Ok)?;
+            portal.wait(62_u64.saturating_sub(accepted.1.elapsed().as_secs()));
+            replay(portal, accepted, LATE_SKEW)
+        },
+    },
+    Case {
+        id: "skew-boundary",
+        basis: Project,
+        rule: "SIGN-4",
+        summary: "a clock may be exactly 60 s off, but not 61 s",
+        check: |portal| {
+            for skew in [-61, -60, 60, 61] {
+                // The clocks of two instances can show different seconds for a moment.
+                let mut failures = Vec::new();
+                for _ in 0..8 {
+                    match probe_skew(portal, skew)? {
+                        Some(Ok(())) => break,
+                        Some(Err(finding)) if failures.len() == 2 => return Err(finding),
+                        Some(Err(finding)) => failures.push(finding),
+                        None => {}
+                    }
+                }
+            }
+            Ok(())
+        },
     },
     Case {
         id: "signature-headers",
@@ -208,7 +248,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "KEY-3",
         summary: "another base64 spelling does not allow a replay",
         check: |portal| {
-            let mut request = accepted_sync(portal)?;
+            let (mut request, _) = accepted_sync(portal, 25)?;
             let valid = request.signatures[0].parse().expect("the session wrote it");
             let mut signature = portal.dialect.format_signature(&valid);
             if portal.dialect.signature_encoding() == "hex" {
@@ -239,21 +279,78 @@ fn send_skewed_sync(portal: &mut Session, skew: i64) -> Check<Response> {
     send_tampered_sync(portal, skew, |_| {})
 }
 
-/// Sends a sync with a timestamp 25 s ahead, which passes the clock check for 85 s.
-fn accepted_sync(portal: &mut Session) -> Check<Request> {
+/// Signs a sync `skew` seconds from the portal's clock. The outcome is `None` if the request took so long that either response is right.
+fn probe_skew(portal: &mut Session, skew: i64) -> Check<Option<Check>> {
     let agent = portal.agent()?;
-    let request = portal.signed_sync(&agent, 25);
-    precondition("the first request", portal.send(&request)?.accepted()).map(|()| request)
+    let time = |response: &Response| {
+        Timestamp::deserialize(&response.json["portal_time"]).map(Timestamp::unix_seconds)
+    };
+    let started = Instant::now();
+    let before = time(&portal.sync(&agent)?)
+        .map_err(|_| untested("the sync response has no portal_time"))?;
+    let request = Request::post("/sync", portal.report(&agent));
+    let at = UnixSeconds((before + skew).unsigned_abs());
+    let response = portal.send(&wire::sign(
+        &portal.dialect,
+        request,
+        agent.id.as_str(),
+        agent.node.keys,
+        at,
+    ))?;
+    let latest = before + started.elapsed().as_secs() as i64 + 1;
+    let delay = time(&response).map_or(latest, |it| it.clamp(before, latest)) - before;
+    let is_allowed = |skew: i64| skew.unsigned_abs() <= CLOCK_SKEW_SECONDS_MAX;
+    let outcome = match is_allowed(skew) {
+        true => response.accepted(),
+        false => response.error(409, "clock_skew"),
+    };
+    // A portal that counts fractions of a second sees up to one more. Only the boundary excludes that.
+    let delay = delay + i64::from(skew.abs() < 60);
+    let is_explained = is_allowed(skew - delay) != is_allowed(skew)
+        && (response.raw.status == 200 || response.code == "clock_skew");
+    Ok((outcome.is_ok() || !is_explained).then_some(outcome))
 }
 
-fn replay(portal: &mut Session, after_seconds: u64) -> Check {
-    let request = accepted_sync(portal)?;
-    portal.wait(after_seconds);
-    portal.on_every_instance(|portal| portal.send(&request)?.error(400, "replayed"))
+fn ensure_skew(portal: &mut Session, skew: i64) -> Check {
+    probe_skew(portal, skew)?.unwrap_or_else(|| {
+        portal.is_disturbed.set(true);
+        Err(untested(
+            "the request took so long that its timestamp crossed the limit",
+        ))
+    })
+}
+
+/// Sends a sync with a timestamp `skew` seconds ahead, which passes the clock check for that much longer.
+fn accepted_sync(portal: &mut Session, skew: i64) -> Check<(Request, Instant)> {
+    let agent = portal.agent()?;
+    let (request, signed) = (portal.signed_sync(&agent, skew), Instant::now());
+    precondition("the first request", portal.send(&request)?.accepted()).map(|()| (request, signed))
+}
+
+/// Sends the first request of `replay-late`, so that its wait overlaps with other work. After a failure the case sends its own.
+pub(super) fn prepare_late_replay(portal: &mut Session) {
+    if portal.wants_late_replay {
+        portal.to_replay = accepted_sync(portal, LATE_SKEW).ok();
+    }
+}
+
+fn replay(portal: &mut Session, (request, signed): (Request, Instant), skew: i64) -> Check {
+    portal.on_every_instance(|portal| {
+        let response = portal.send(&request)?;
+        // Half of the allowed skew is left for the error of the session's clock.
+        if response.code == "clock_skew"
+            && signed.elapsed().as_secs() > skew.unsigned_abs() + CLOCK_SKEW_SECONDS_MAX / 2
+        {
+            return Err(untested(
+                "the replay arrived after its timestamp had expired",
+            ));
+        }
+        response.error(400, "replayed")
+    })
 }
 
 /// Adds the order of the Ed25519 group to the signature's scalar. Lenient verifiers still accept it.
-fn add_group_order(request: &mut Request) {
+pub(super) fn add_group_order(request: &mut Request) {
     let mut signature: Signature = request.signatures[0].parse().expect("the session wrote it");
     let order = [0x14de_f9de_a2f7_9cd6_5812_631a_5cf5_d3ed_u128, 1 << 124]
         .map(u128::to_le_bytes)
@@ -265,17 +362,17 @@ fn add_group_order(request: &mut Request) {
     request.signatures[0] = signature.to_string();
 }
 
-fn ensure_portal_time(portal: &Session, response: &Response) -> Check {
-    let time = &response.json["portal_time"];
+fn ensure_portal_time(portal: &Session, response: &Value) -> Check {
+    let (time, now) = (&response["portal_time"], portal.now());
+    // Requests that take their whole timeout put up to 60 s between the two.
     let is_close = Timestamp::deserialize(time)
-        .is_ok_and(|it| it.unix_seconds().abs_diff(portal.now().unix_seconds()) < 30);
+        .is_ok_and(|it| it.unix_seconds().abs_diff(now.unix_seconds()) <= 62);
     ensure(
         is_close,
         format!(
-            "{} near {}",
-            portal.dialect.member_portal_time(),
-            portal.now()
+            "{} near {now}, by the clock that checks signatures",
+            portal.dialect.member_portal_time()
         ),
-        time,
+        format!("{time}; check its time zone"),
     )
 }

@@ -108,21 +108,27 @@ pub(super) const CASES: &[Case] = &[
         },
     },
     Case {
-        id: "document-generation",
+        id: "document-order",
         basis: Project,
         rule: "SYNC-7",
-        summary: "a changed document has a higher generation",
+        summary: "an agent never gets a lower generation than before",
         check: |portal| {
             portal.needs(Capability::Document)?;
             let agent = portal.new_agent()?;
-            let before =
-                precondition("the first document", document(portal, &agent))?["generation"].take();
-            let after = set_document(portal, &agent, 8)?["generation"].take();
-            ensure(
-                after.as_u64() > before.as_u64(),
-                format!("a generation above {before}"),
-                after,
-            )
+            precondition("the first document", document(portal, &agent))?;
+            let sent = put_document(portal, &agent, 8)?;
+            let mut highest = received_document(portal, &agent, &sent)?["generation"].take();
+            portal.on_every_instance(|portal| {
+                let generation =
+                    sync_until(portal, &agent, &Value::Null)?["desired"]["generation"].take();
+                ensure(
+                    generation.as_u64() >= highest.as_u64(),
+                    format!("generation {highest} or higher"),
+                    format!("generation {generation}"),
+                )?;
+                highest = generation;
+                Ok(())
+            })
         },
     },
     Case {

@@ -5,7 +5,7 @@ use protocol::internal::{HeaderField, HeaderValues};
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::time::UnixSeconds;
 
-use crate::conformance::message::{Request, canonical_route};
+use crate::conformance::message::{Keys, Request, canonical_route};
 
 pub(in crate::conformance) fn path(dialect: &Dialect, request: &Request) -> String {
     let query = request.path.find('?').map_or("", |at| &request.path[at..]);
@@ -66,9 +66,32 @@ pub(in crate::conformance) fn headers<'a>(
                 extras: &request.extras,
             };
             lines.push((header.name(), header.write(values).into_owned()));
+            if header.is_plain() && request.repeated_header.is_some_and(|it| header.has(it)) {
+                lines.extend_from_within(lines.len() - 1..);
+            }
         }
     }
     lines
+}
+
+pub(in crate::conformance) fn sign(
+    dialect: &Dialect,
+    mut request: Request,
+    agent_id: &str,
+    keys: Keys,
+    at: UnixSeconds,
+) -> Request {
+    let key = keys.signing();
+    request.extras = with_parts(dialect, &request, agent_id, at, |parts| {
+        dialect.signature_extras(parts, &key.public())
+    });
+    let signature = key.sign(&signed_bytes(dialect, &request, agent_id, at));
+    Request {
+        agent_id: Some(agent_id.to_owned()),
+        timestamp: Some(at.0.to_string()),
+        signatures: vec![signature.to_string()],
+        ..request
+    }
 }
 
 /// The bytes that an agent signs for this request at the time `at`.
@@ -83,7 +106,7 @@ pub(in crate::conformance) fn signed_bytes(
     })
 }
 
-pub(super) fn with_parts<T>(
+fn with_parts<T>(
     dialect: &Dialect,
     request: &Request,
     agent_id: &str,

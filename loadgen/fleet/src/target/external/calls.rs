@@ -255,6 +255,20 @@ impl ControlClient {
         .await
     }
 
+    /// Makes any call, and returns the status and body of its response. Only a call that queues an operation is not repeated.
+    pub(crate) async fn request(
+        &self,
+        method: &'static str,
+        path: &str,
+        body: Value,
+    ) -> ControlResult<(u16, Value)> {
+        let call = Call {
+            is_repeatable: !path.ends_with("/operations"),
+            ..call(method, path, body)
+        };
+        self.send_one(call, |it| Ok((it.status, it.body))).await
+    }
+
     pub(crate) async fn revoke(&self, agents: Vec<AgentId>) -> Vec<ControlError> {
         let calls = agents
             .iter()

@@ -35,7 +35,7 @@ impl RequestIds {
     }
 
     /// Adds the headers and returns the ID, which is also the trace ID. `sender` keeps the IDs of shards apart.
-    pub(super) fn add(&self, headers: &mut HeaderMap, sender: &str) -> String {
+    pub(crate) fn add(&self, headers: &mut HeaderMap, sender: &str) -> String {
         let unique = format!(
             "{} {sender} {}",
             self.run_id,

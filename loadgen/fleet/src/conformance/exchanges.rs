@@ -1,0 +1,33 @@
+//! The latest exchanges of a case, which become its evidence if it fails.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+
+use record::internal::{HAR_ENTRIES_MAX, RecordedExchange};
+
+use crate::evidence::{Capture, Redactor};
+
+/// Exchanges with their senders. They contain secrets.
+#[derive(Clone, Default)]
+pub(super) struct ExchangeLog(RefCell<VecDeque<(String, Capture)>>);
+
+impl ExchangeLog {
+    pub(super) fn push(&self, sender: String, capture: Capture) {
+        let mut entries = self.0.borrow_mut();
+        if entries.len() == HAR_ENTRIES_MAX {
+            entries.pop_front();
+        }
+        entries.push_back((sender, capture));
+    }
+
+    pub(super) fn redacted(
+        &self,
+        redactor: &Redactor,
+        secrets: &[String],
+    ) -> Vec<RecordedExchange> {
+        let record = |(sender, capture): &(String, Capture)| {
+            redactor.record(capture, sender, secrets.iter().map(String::as_str))
+        };
+        self.0.borrow().iter().map(record).collect()
+    }
+}

@@ -1,0 +1,35 @@
+//! The outcome of a case, with its evidence.
+
+use std::collections::BTreeSet;
+
+use record::internal::RecordedExchange;
+
+use super::Check;
+use super::model::Steps;
+
+pub struct CaseOutcome {
+    pub check: Check,
+    /// The last exchanges of a failed case, without secrets.
+    pub exchanges: Vec<RecordedExchange>,
+    pub reproduction: Option<Reproduction>,
+    /// The declared shared secrets that kept the case from failing.
+    pub shared_secrets: BTreeSet<String>,
+}
+
+/// The steps that lead to a difference from the model.
+pub struct Reproduction {
+    /// One for each action, including those that a step depends on.
+    pub descriptions: Vec<String>,
+    pub steps: Steps,
+}
+
+impl From<Check> for CaseOutcome {
+    fn from(check: Check) -> Self {
+        Self {
+            check,
+            exchanges: Vec::new(),
+            reproduction: None,
+            shared_secrets: BTreeSet::new(),
+        }
+    }
+}
