@@ -56,6 +56,8 @@ pub struct Dialect(Arc<Compiled>);
 struct Compiled {
     file: DialectFile,
     signed_string: SignedString,
+    /// The path of the portal's base URL. It is not part of the file.
+    url_prefix: String,
     headers: Vec<HeaderTemplate>,
     /// Indexed by [`Message`].
     plans: Vec<Option<plan::Scope>>,
@@ -158,7 +160,25 @@ impl Dialect {
         request: &SignedRequest<'_>,
         extras: &SignatureExtras,
     ) -> Vec<u8> {
-        self.0.signed_string.render(&self.0.file, request, extras)
+        self.0
+            .signed_string
+            .render(&self.0.file, &self.0.url_prefix, request, extras)
+    }
+
+    /// The dialect for a portal whose base URL has this path, which `{full_path}` includes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_url_prefix(&self, prefix: &str) -> Self {
+        if !self.needs_url_prefix(prefix) {
+            return self.clone();
+        }
+        Self::compile(self.0.file.clone(), prefix).expect("this file has been compiled before")
+    }
+
+    /// Whether [`Self::with_url_prefix`] would change signatures.
+    #[doc(hidden)]
+    pub fn needs_url_prefix(&self, prefix: &str) -> bool {
+        self.0.url_prefix != prefix && self.0.signed_string.has_full_path()
     }
 
     /// The extra values with which an agent signs a request.
@@ -411,6 +431,12 @@ impl TryFrom<DialectFile> for Dialect {
     type Error = DialectError;
 
     fn try_from(file: DialectFile) -> Result<Self, DialectError> {
+        Self::compile(file, "")
+    }
+}
+
+impl Dialect {
+    fn compile(file: DialectFile, url_prefix: &str) -> Result<Self, DialectError> {
         file.check()?;
         file.check_endpoints()?;
         let signed_string = SignedString::parse(&file)
@@ -419,6 +445,7 @@ impl TryFrom<DialectFile> for Dialect {
             plans: plan::compile(&file)?,
             headers: headers::compile(&file)?,
             signed_string,
+            url_prefix: url_prefix.to_owned(),
             file,
         })))
     }
@@ -432,6 +459,7 @@ impl Default for Dialect {
                 signed_string: SignedString::parse(&file).expect("the default template is valid"),
                 headers: headers::compile(&file).expect("the default headers are valid"),
                 plans: Message::ALL.iter().map(|_| None).collect(),
+                url_prefix: String::new(),
                 file,
             }))
         });

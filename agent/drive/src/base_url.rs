@@ -144,6 +144,16 @@ impl BaseUrl {
         self.host.may_be_loopback()
     }
 
+    /// The dialect for signing requests to this URL.
+    #[doc(hidden)]
+    pub fn locate(&self, dialect: &Dialect) -> Dialect {
+        dialect.with_url_prefix(&self.prefix)
+    }
+
+    pub(crate) fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
     /// The host and port as written, for the `Host` header.
     pub(crate) fn authority(&self) -> &str {
         &self.authority

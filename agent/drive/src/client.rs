@@ -113,6 +113,12 @@ impl Client {
         &self.dialect
     }
 
+    /// Makes [`Self::dialect`] sign requests for this base URL. A serialized client forgets it.
+    #[doc(hidden)]
+    pub fn locate_dialect(&mut self, base: &BaseUrl) {
+        self.dialect = base.locate(&self.dialect);
+    }
+
     /// A copy for another machine, where the header files do not exist.
     #[doc(hidden)]
     #[must_use]

@@ -126,6 +126,11 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
         signer: S,
         meter: M,
     ) -> Self {
+        let (dialect, base) = (dialect_headers.dialect(), transport.base());
+        let dialect_headers = match dialect.needs_url_prefix(base.prefix()) {
+            true => DialectHeaders::new(base.locate(dialect)),
+            false => dialect_headers,
+        };
         Self {
             connection: transport.connection(),
             interceptor: None,

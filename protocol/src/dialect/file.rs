@@ -33,8 +33,8 @@ pub struct DialectFile {
     pub(super) member_portal_time: String,
     /// The field of an error with the seconds to wait.
     pub(super) member_retry_after_seconds: String,
-    /// The template of the signed string. It needs {method}, {path} or {endpoint_path}, {timestamp}, and {body_sha256} or
-    /// {body}. It may have {agent_id}, {nonce} and {key_id}.
+    /// The template of the signed string. It needs {method}, {path}, {full_path} or {endpoint_path}, {timestamp}, and
+    /// {body_sha256} or {body}. It may have {agent_id}, {nonce} and {key_id}.
     pub(super) signed_string: String,
     /// The naming of every protocol field that `fields` does not rename.
     pub(super) field_naming: FieldNaming,

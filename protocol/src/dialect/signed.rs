@@ -30,6 +30,7 @@ enum Segment {
     Text(String),
     Method,
     Path,
+    FullPath,
     EndpointPath,
     AgentId,
     Timestamp,
@@ -39,9 +40,10 @@ enum Segment {
     KeyId,
 }
 
-const PLACEHOLDERS: [(&str, Segment); 9] = [
+const PLACEHOLDERS: [(&str, Segment); 10] = [
     ("{method}", Segment::Method),
     ("{path}", Segment::Path),
+    ("{full_path}", Segment::FullPath),
     ("{endpoint_path}", Segment::EndpointPath),
     ("{timestamp}", Segment::Timestamp),
     ("{body_sha256}", Segment::BodyHash),
@@ -78,13 +80,19 @@ impl SignedString {
                 }
                 None => (text.len(), Segment::Text(text.to_owned())),
             };
-            parts.push(part);
+            // RFC 9421 defines this component as the whole path of the request's URL.
+            let is_component =
+                matches!(parts.last(), Some(Segment::Text(text)) if text.ends_with("\"@path\": "));
+            parts.push(match part {
+                Segment::Path if is_component => Segment::FullPath,
+                part => part,
+            });
             rest = &rest[length..];
         }
         let required: [(&[Segment], &str); 4] = [
             (&[Segment::Method], "{method}"),
             (
-                &[Segment::Path, Segment::EndpointPath],
+                &[Segment::Path, Segment::FullPath, Segment::EndpointPath],
                 "{path} or {endpoint_path}",
             ),
             (&[Segment::Timestamp], "{timestamp}"),
@@ -104,9 +112,14 @@ impl SignedString {
         Ok(Self(parts))
     }
 
+    pub(super) fn has_full_path(&self) -> bool {
+        self.0.contains(&Segment::FullPath)
+    }
+
     pub(super) fn render(
         &self,
         file: &DialectFile,
+        url_prefix: &str,
         request: &SignedRequest<'_>,
         extras: &SignatureExtras,
     ) -> Vec<u8> {
@@ -120,6 +133,10 @@ impl SignedString {
                 Segment::Text(text) => put(text.as_bytes()),
                 Segment::Method => put(request.method.as_bytes()),
                 Segment::Path => put(request.path.as_bytes()),
+                Segment::FullPath => {
+                    put(url_prefix.as_bytes());
+                    put(request.path.as_bytes());
+                }
                 Segment::EndpointPath => {
                     let relative_path = request.path.strip_prefix(&file.base_path);
                     put(relative_path.unwrap_or(request.path).as_bytes());
@@ -154,7 +171,7 @@ fn check_unambiguous(parts: &[Segment], file: &DialectFile) -> Result<(), String
         Segment::AgentId => byte.is_ascii_alphanumeric() || b"_-".contains(&byte),
         Segment::BodyHash | Segment::Nonce | Segment::KeyId => is_token_byte(byte),
         // A request with a query is rejected, so only the characters of valid paths count.
-        Segment::Path | Segment::EndpointPath => {
+        Segment::Path | Segment::FullPath | Segment::EndpointPath => {
             let paths = Endpoint::ALL.iter().map(|endpoint| file.path(*endpoint));
             let mut paths = paths.chain([file.base_path.as_str()]);
             byte.is_ascii_alphanumeric()
@@ -170,13 +187,13 @@ fn check_unambiguous(parts: &[Segment], file: &DialectFile) -> Result<(), String
     };
     let ends_before = |part: &Segment, next: &Segment| match next {
         Segment::Text(text) => text.bytes().any(|byte| !can_contain(part, byte)),
-        Segment::Path | Segment::EndpointPath => !can_contain(part, b'/'),
+        Segment::Path | Segment::FullPath | Segment::EndpointPath => !can_contain(part, b'/'),
         _ => (0..=u8::MAX).all(|byte| !can_contain(part, byte) || !can_contain(next, byte)),
     };
     let starts_after = |part: &Segment, previous: &Segment| {
         match previous {
             // A path that ends in its parameter can end in any character.
-            Segment::Path | Segment::EndpointPath => Endpoint::ALL
+            Segment::Path | Segment::FullPath | Segment::EndpointPath => Endpoint::ALL
                 .iter()
                 .filter_map(|it| file.path(*it).bytes().last())
                 .all(|last| last != b'}' && !can_contain(part, last)),
@@ -201,5 +218,47 @@ fn check_unambiguous(parts: &[Segment], file: &DialectFile) -> Result<(), String
                 ));
             }
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::dialect::Dialect;
+
+    #[test]
+    fn only_the_full_path_has_the_prefix_of_the_base_url() {
+        let request = SignedRequest {
+            method: "POST",
+            path: "/agent/v1/sync",
+            agent_id: "a",
+            timestamp: "0",
+            body: b"",
+        };
+        for (line, signed) in [
+            ("{path}", "/agent/v1/sync"),
+            ("{full_path}", "/pbx/agent/v1/sync"),
+            (r#""@path": {path}"#, r#""@path": /pbx/agent/v1/sync"#),
+        ] {
+            let file =
+                json!({"signed_string": format!("{line}\n{{method}}\n{{timestamp}}\n{{body}}")});
+            let dialect: Dialect = serde_json::from_value(file).unwrap();
+            let bytes = dialect.with_url_prefix("/pbx").signed_bytes(&request);
+            assert_eq!(
+                String::from_utf8(bytes).unwrap(),
+                format!("{signed}\nPOST\n0\n")
+            );
+        }
+    }
+
+    #[test]
+    fn content_digest_must_be_base64() {
+        let mut file = json!({"headers": {"content-digest": "sha-256=:{body_sha256}:"}});
+        let error = serde_json::from_value::<Dialect>(file.clone()).unwrap_err();
+        assert!(error.to_string().contains("RFC 9530"), "{error}");
+        file["body_hash_encoding"] = "base64".into();
+        assert!(serde_json::from_value::<Dialect>(file).is_ok());
     }
 }
