@@ -180,7 +180,9 @@ fn expectations(scenario: &Scenario) -> Vec<String> {
         }
         text
     });
-    texts.collect()
+    texts
+        .chain(scenario.checks.iter().map(|it| it.text()))
+        .collect()
 }
 
 /// Returns the invariants that the run must check.
@@ -232,7 +234,10 @@ fn exit_conditions(scenario: &Scenario) -> impl Iterator<Item = (Exit, String)> 
             Exit::Held,
             format!(
                 "all expectations pass: {}",
-                pluralize(scenario.expect.len() as u64, "expectation")
+                pluralize(
+                    (scenario.expect.len() + scenario.checks.len()) as u64,
+                    "expectation"
+                )
             ),
         ),
     ];

@@ -30,15 +30,22 @@ enum Format {
     #[value(alias = "md")]
     Markdown,
     Csv,
+    Har,
 }
 
 pub(crate) fn report(options: &Options) -> Result<Exit, Usage> {
     let result = crate::result_file::read(&options.result)?;
     let text = match options.format {
         Format::Html => console::reports::html_with_details(&result, &result.details),
-        Format::Junit => report::junit::of_run(&result),
+        Format::Junit => report::junit::of_run_with_details(&result, &result.details),
         Format::Markdown => report::markdown_with_details(&result, &result.details),
         Format::Csv => report::csv(&result),
+        Format::Har => {
+            // A file keeps its last exchanges, and the first failure matters most.
+            let failures = result.details.failures.iter().rev();
+            let exchanges = Vec::from_iter(failures.flat_map(|it| it.exchanges.iter().cloned()));
+            record::internal::har(&result.reason, &exchanges)
+        }
     };
     console::output::print_bytes(text.as_bytes());
     Ok(Exit::Held)

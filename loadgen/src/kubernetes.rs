@@ -53,6 +53,7 @@ pub(crate) fn command(options: Options, program: Program) -> Result<Exit, Usage>
 
 fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Usage> {
     let (mut scenario, source) = console::read::load_scenario_with_source(&options.run.scenario)?;
+    scenario.declarations = options.run.external.declarations()?;
     if let Goal::Capacity(settings) = goal {
         let lines;
         (_, scenario, lines) =

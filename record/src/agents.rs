@@ -43,6 +43,13 @@ pub struct AgentName {
     pub node: String,
 }
 
+impl std::fmt::Display for AgentName {
+    /// `n-7 in clu_n-7`. A node's name is unique only within its cluster.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} in {}", self.node, self.cluster)
+    }
+}
+
 labels! {
     /// The reason that an agent is idle.
     pub enum IdleWhy as "idle reason" {

@@ -1,12 +1,14 @@
 //! Measurements that the released result and snapshot have no fields for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::endpoint::Endpoint;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agents::AgentName;
+use crate::declarations::Declarations;
+use crate::failed_checks::{CheckCounts, ExchangePool, FailedCheck, StalledOperations};
 use crate::histogram::Histogram;
 use crate::label::ByLabel;
 use crate::request_log::RequestLog;
@@ -23,6 +25,22 @@ pub struct Details {
     pub traffic: Traffic,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub requests: RequestLog,
+    /// The outcomes of the scenario's own checks, by name.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub checks: BTreeMap<String, CheckCounts>,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub stalled_operations: Vec<StalledOperations>,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub declarations: Declarations,
+    /// The declared shared secrets that agents received.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub shared_secrets: BTreeSet<String>,
+    /// Only in the result of a shard, which has not been evaluated.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub exchanges: ExchangePool,
+    /// Every failed check with its exchanges; the expected failures come last.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub failures: Vec<FailedCheck>,
 }
 
 /// The body bytes of the requests that got a response, in a live run.
@@ -38,6 +56,14 @@ impl Details {
     pub fn add(&mut self, other: Self) {
         self.traffic.add(&other.traffic);
         self.requests.add(other.requests);
+        for (name, counts) in other.checks {
+            self.checks.entry(name).or_default().add(counts);
+        }
+        for stalled in other.stalled_operations {
+            stalled.add_to(&mut self.stalled_operations);
+        }
+        self.shared_secrets.extend(other.shared_secrets);
+        self.exchanges.add(other.exchanges);
         for (name, theirs) in other
             .counts_at_repeats
             .into_iter()

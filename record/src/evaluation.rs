@@ -258,7 +258,7 @@ impl ViolationDetails {
 }
 
 impl fmt::Display for ViolationDetails {
-    /// `first at 74 s`, `by n-7, n-9 and 12 more`, `first at 74 s, by n-7`.
+    /// `first at 74 s`, `by n-7 in a, n-9 in b and 12 more`, `first at 74 s, by n-7 in a`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(at) = self.at {
             write!(f, "first at {at}")?;
@@ -275,7 +275,7 @@ impl fmt::Display for ViolationDetails {
             } else {
                 ""
             };
-            let names: Vec<&str> = agents.iter().map(|name| name.node.as_str()).collect();
+            let names = Vec::from_iter(agents.iter().map(AgentName::to_string));
             write!(f, "{separator}by {whole}{}", names.join(", "))?;
             if *more > 0 {
                 write!(f, " and {} more", grouped(*more))?;
@@ -499,11 +499,11 @@ mod tests {
             ),
             (
                 ViolationDetails::new(None, (named[..1].to_vec(), 1)),
-                ", broken by n-7",
+                ", broken by n-7 in c",
             ),
             (
                 ViolationDetails::new(Some(Micros::from_seconds(74)), (named, 1_002)),
-                ", broken first at 74 s, by n-7, n-9 and 1,000 more",
+                ", broken first at 74 s, by n-7 in c, n-9 in c and 1,000 more",
             ),
         ];
         for (details, suffix) in rows {

@@ -4,6 +4,10 @@
 
 pub use crate::declarations::{Declaration, Declarations, ExpectedFailures, shared_secrets_clause};
 pub use crate::details::{Dashboard, Details, Traffic};
+pub use crate::failed_checks::{
+    CheckCounts, ExchangeGroup, ExchangePool, FailedCheck, GROUPS_PER_KIND, GROUPS_PER_TOPIC,
+    StalledOperations, Topic,
+};
 pub use crate::har::{HAR_ENTRIES_MAX, RecordedExchange, RecordedMessage, har};
 pub use crate::request_log::{LoggedRequest, RequestLog, RequestTrace};
 pub use crate::result::complete::RunResult;

@@ -18,7 +18,7 @@ pub const NAMES: [&str; 13] = [
 ];
 
 /// The names of the other invariants, whose numbers follow those of [`NAMES`]. A scenario cannot require them.
-const OTHER_NAMES: [&str; 8] = [
+const OTHER_NAMES: [&str; 9] = [
     "document-content",
     "generation-order",
     "operation-content",
@@ -27,6 +27,7 @@ const OTHER_NAMES: [&str; 8] = [
     "secret-owners",
     "revocation",
     "k3s-survives",
+    "operation-queue",
 ];
 
 /// The start of a note about content that a run could not check.
@@ -39,6 +40,12 @@ pub fn name(number: u8) -> &'static str {
         .chain(&OTHER_NAMES)
         .nth(usize::from(number).wrapping_sub(1))
         .unwrap_or(&"unknown")
+}
+
+/// Whether the invariant is about the portal's content, and not about an agent.
+#[doc(hidden)]
+pub const fn is_about_portal(number: u8) -> bool {
+    matches!(number, 14..=17 | 19 | 20 | 22)
 }
 
 /// Whether the invariant compares durations, so that a late generator can violate it.

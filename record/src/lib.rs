@@ -14,6 +14,7 @@ mod deprecated;
 mod details;
 pub mod evaluation;
 pub mod exposition;
+mod failed_checks;
 pub mod fleet;
 mod har;
 pub mod histogram;

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use protocol::endpoint::Endpoint;
-use protocol::id::{AgentId, NodeName};
+use protocol::id::{AgentId, ClusterId, NodeName};
 use protocol::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,8 @@ pub struct LoggedRequest {
     /// Null before the enrollment.
     pub agent_id: Option<AgentId>,
     pub node: NodeName,
+    #[serde(default)]
+    pub cluster: Option<ClusterId>,
     pub endpoint: Endpoint,
     pub outcome: Outcome,
     pub duration_us: Micros,
@@ -103,6 +105,7 @@ mod tests {
                 trace,
                 agent_id: None,
                 node: "n".parse().unwrap(),
+                cluster: None,
                 endpoint: Endpoint::Sync,
                 outcome,
                 duration_us: Micros(number.into()),

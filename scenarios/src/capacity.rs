@@ -10,6 +10,7 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
 use record::evaluation::{Evaluation, grouped};
+use record::internal::Details;
 use record::outcome::Outcome;
 use record::statistics::Distribution;
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
@@ -20,6 +21,7 @@ pub use self::settling::Settling;
 use crate::evaluation::{interrupted, never_responded};
 use crate::expect::expectation::{Expectation, Expected};
 use crate::expect::{Evidence, Headcount, Limit, Time};
+use crate::failed_checks::Outcomes;
 use crate::invariants::InvariantSet;
 use crate::scenario::validated::{NoScalableExpectation, Scenario};
 use crate::share::Share;
@@ -190,17 +192,33 @@ impl Scenario {
         capacity: Capacity,
         evaluations: Vec<Evaluation>,
     ) -> Decision {
+        self.evaluate_search(result, &mut Details::default(), capacity, evaluations)
+    }
+
+    /// Like [`Self::evaluate_capacity`], with the scenario's own checks and the declarations.
+    pub fn evaluate_search(
+        &self,
+        result: &mut RunResult,
+        details: &mut Details,
+        capacity: Capacity,
+        mut evaluations: Vec<Evaluation>,
+    ) -> Decision {
         // Probes overload the machine on purpose, so timing invariants would blame the agents
         // wrongly.
         result
             .referees
             .retain(|it| !invariant::checks_durations(it.number));
+        let declarations = details.declarations.clone();
+        let mut outcomes = Outcomes::new(&declarations, details);
+        outcomes.record_invariants(result);
         let mut findings = Findings {
             interrupted: interrupted(result),
             preflight: never_responded(&result.account.total()),
             broken: self.invariant_violations(result),
             ..Findings::default()
         };
+        evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));
+        let has_failed_check = !findings.not_held.is_empty();
         let mut summary = summary(&capacity);
         if let Some(slowdown) = slowdown::in_search(&capacity.steps) {
             summary.push_str(&format!("; {slowdown}"));
@@ -236,8 +254,10 @@ impl Scenario {
         match decision.exit {
             Exit::Held | Exit::Interrupted => decision.reason = summary,
             Exit::Broken => decision.reason.push_str(&format!("; {summary}")),
+            Exit::NotHeld if has_failed_check => decision.reason.push_str(&format!("; {summary}")),
             _ => {}
         }
+        decision.reason.push_str(&outcomes.finish(result, details));
         (result.capacity, result.expectations) = (Some(capacity), evaluations);
         result.set_decision(&decision);
         decision

@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use record::counters::EndpointCounters;
-use record::evaluation::{ViolationDetails, grouped};
+use record::evaluation::{Evaluation, ViolationDetails, grouped};
+use record::internal::Details;
+use record::invariant::is_about_portal;
 use record::label::Label;
 use record::micros::Micros;
 use record::outcome::{Class, Outcome};
@@ -14,9 +16,11 @@ use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 
 use crate::expect::Evidence;
 use crate::expect::expectation::Expectation;
+use crate::failed_checks::Outcomes;
 use crate::fault::Audit;
 use crate::fault::rule::FaultRule;
 use crate::invariants::{InvariantId, InvariantSet, PortalKind};
+use crate::response_checks::ResponseCheck;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
 use crate::{failures, slowdown};
@@ -25,8 +29,11 @@ impl Scenario {
     /// Evaluates a run of this scenario, writes each expectation's evaluation and the verdict into
     /// `result`, and returns the verdict. Any earlier evaluation is replaced.
     pub fn evaluate(&self, result: &mut record::internal::RunResult) -> Decision {
-        let counts_at_repeats = &result.details.counts_at_repeats;
-        let (unchecked_content, result) = (result.unchecked_content, &mut result.released);
+        let (unchecked_content, details) = (result.unchecked_content, &mut result.details);
+        let result = &mut result.released;
+        let declarations = details.declarations.clone();
+        let mut outcomes = Outcomes::new(&declarations, details);
+        let expected_to_fail = outcomes.record_invariants(result);
         let mut audit = self.audit_faults(Some(&*result));
         self.count_injections(result, &audit);
         let unavailable = self.unavailable_in(result);
@@ -42,6 +49,10 @@ impl Scenario {
             self.expect.iter().map(|e| evaluate(e, &evidence)).collect()
         };
         self.explain_failures(result, &mut evaluations);
+        self.explain_stalled_operations(&details.stalled_operations, &mut evaluations);
+        result
+            .notes
+            .extend(details.stalled_operations.iter().map(ToString::to_string));
         let required_steps = self
             .skips(&result.unavailable)
             .steps()
@@ -50,7 +61,7 @@ impl Scenario {
         step_problems.extend(self.ineffective_steps(result, &audit));
         audit
             .warnings
-            .extend(self.split_repetitions(result, counts_at_repeats));
+            .extend(self.split_repetitions(result, &details.counts_at_repeats));
         let stopped = result
             .stopped
             .as_ref()
@@ -59,6 +70,7 @@ impl Scenario {
         let mut required = self.required_invariants(portal_kind_of(result));
         let untested = self.processes.untested(&required);
         required.retain(|invariant| skips.invariant(*invariant).is_none());
+        required.retain(|invariant| !expected_to_fail.contains(&invariant.get()));
         let mut findings = Findings {
             interrupted: interrupted(result),
             preflight: never_responded(&result.account.total()),
@@ -81,24 +93,11 @@ impl Scenario {
                 }
                 continue;
             }
-            let message = evaluation.to_string();
-            let message = message
-                .split_once(' ')
-                .map_or(message.as_str(), |(_, rest)| rest.trim_start());
-            match evaluation.verdict {
-                Verdict::Pass => findings.held += 1,
-                // `allow_empty` does not cover a failure that was attributed to random variation.
-                Verdict::NoData if expectation.allow_empty && evaluation.figure.is_none() => {
-                    findings.held += 1;
-                }
-                Verdict::NoData | Verdict::SoFar | Verdict::Skipped => {
-                    findings.no_data.push(message.to_owned());
-                }
-                Verdict::Fail | Verdict::Overloaded | Verdict::Aborted => {
-                    findings.not_held.push(message.to_owned());
-                }
+            if !outcomes.record_expectation(&expectation.expected, evaluation) {
+                count(evaluation, expectation.allow_empty, &mut findings);
             }
         }
+        evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));
         let mut decision = decide(&findings);
         let slowdown = slowdown::in_run(result, &self.fault_periods(result))
             .filter(|_| findings.overloaded.is_empty());
@@ -132,6 +131,7 @@ impl Scenario {
             };
             decision.reason.push_str(&format!("; also, {first}{more}"));
         }
+        decision.reason.push_str(&outcomes.finish(result, details));
         result.expectations = evaluations;
         for report in &mut result.referees {
             let is_required = required
@@ -141,6 +141,23 @@ impl Scenario {
         }
         result.set_decision(&decision);
         decision
+    }
+
+    /// Evaluates the scenario's own checks, and adds their outcomes to `findings`.
+    pub(crate) fn evaluate_checks(
+        &self,
+        outcomes: &mut Outcomes<'_>,
+        details: &Details,
+        findings: &mut Findings,
+    ) -> Vec<Evaluation> {
+        let evaluate = |check: &ResponseCheck| {
+            let (evaluation, is_expected) = outcomes.record_check(check, details);
+            if !is_expected {
+                count(&evaluation, check.allow_empty, findings);
+            }
+            evaluation
+        };
+        self.checks.iter().map(evaluate).collect()
     }
 
     /// The capabilities that an external target lacked at preflight, and those whose control calls failed later.
@@ -328,9 +345,11 @@ impl Scenario {
             .iter()
             .map(|error| format!("request counters are inconsistent: {error}"))
             .collect();
-        let agent_reports = result.referees.iter().filter(|report| {
+        let mut reports = Vec::from_iter(result.referees.iter().filter(|report| {
             report.breaches > 0 && self.explaining_lateness(report, result).is_none()
-        });
+        }));
+        // Wrong content from an external portal can make a correct agent violate an invariant too.
+        reports.sort_by_key(|it| !(result.run.portal.is_some() && is_about_portal(it.number)));
 
         if result.fleet.duplicate_identities > 0 {
             let offenders = ViolationDetails::from_agents(&result.fleet.doubled);
@@ -343,7 +362,7 @@ impl Scenario {
         }
         // Causes come before their effects: an agent with a shared identity cannot open its secrets.
         messages.extend(record::summary::violations(result));
-        messages.extend(agent_reports.map(describe_violations));
+        messages.extend(reports.into_iter().map(describe_violations));
         messages
     }
 
@@ -389,6 +408,27 @@ impl Scenario {
     }
 }
 
+/// An evaluation's line without its first word.
+pub(crate) fn without_verdict(evaluation: &Evaluation) -> String {
+    let line = evaluation.to_string();
+    let message = line.split_once(' ').map_or(&*line, |it| it.1.trim_start());
+    message.to_owned()
+}
+
+fn count(evaluation: &Evaluation, allow_empty: bool, findings: &mut Findings) {
+    match evaluation.verdict {
+        Verdict::Pass => findings.held += 1,
+        // `allow_empty` does not cover a failure that was attributed to random variation.
+        Verdict::NoData if allow_empty && evaluation.figure.is_none() => findings.held += 1,
+        Verdict::NoData | Verdict::SoFar | Verdict::Skipped => {
+            findings.no_data.push(without_verdict(evaluation));
+        }
+        Verdict::Fail | Verdict::Overloaded | Verdict::Aborted => {
+            findings.not_held.push(without_verdict(evaluation));
+        }
+    }
+}
+
 /// Advice for an overloaded generator.
 const OVERLOAD_ADVICE: &str = "try fewer `--agents` or an idle machine";
 
@@ -428,7 +468,7 @@ pub(crate) fn never_responded(total: &EndpointCounters) -> Vec<String> {
 }
 
 /// Describes the violations of one invariant.
-fn describe_violations(report: &InvariantReport) -> String {
+pub(crate) fn describe_violations(report: &InvariantReport) -> String {
     let count = match report.breaches {
         1 => "1 violation".to_owned(),
         more => format!("{} violations", grouped(more)),

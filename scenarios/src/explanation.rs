@@ -8,6 +8,7 @@ use record::evaluation::{ViolationDetails, grouped};
 use record::history::{
     AgentHistory, HISTORIES_MAX, HistoryEvent, HistoryEventKind, visit_rankings,
 };
+use record::internal::StalledOperations;
 use record::result::Protocol;
 use record::timeline::Capability;
 use record::{Evaluation, Fleet, Micros, RunResult, Verdict};
@@ -76,6 +77,34 @@ impl Scenario {
                 }
                 _ => details,
             };
+        }
+    }
+
+    /// Tells for each failed expectation about operations whether those that stalled were offered.
+    pub(crate) fn explain_stalled_operations(
+        &self,
+        stalled: &[StalledOperations],
+        evaluations: &mut [Evaluation],
+    ) {
+        for (expectation, evaluation) in self.expect.iter().zip(evaluations) {
+            let is_meant = |it: &&StalledOperations| {
+                (expectation.population.as_ref()).is_none_or(|name| *name == it.population)
+                    && match &expectation.expected {
+                        Expected::Operations { kind, .. } => kind.as_str() == it.kind,
+                        other => matches!(other, Expected::Results { .. }),
+                    }
+            };
+            let causes = Vec::from_iter(
+                stalled
+                    .iter()
+                    .filter(is_meant)
+                    .take(2)
+                    .map(ToString::to_string),
+            );
+            if !causes.is_empty() {
+                evaluation.broke =
+                    (evaluation.broke.take()).map(|it| it.with_cause(Some(causes.join("; "))));
+            }
         }
     }
 

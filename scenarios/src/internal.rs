@@ -7,6 +7,7 @@ pub use crate::expect::expectation::{Expectation, Expected};
 pub use crate::fault::active::{ActiveRule, FaultRules, TriggeredFault};
 pub use crate::fault::catalog::{Fault, K3s as K3sFault};
 pub use crate::fault::rule::{FaultRule, Injection, When};
+pub use crate::response_checks::{CheckedResponse, CompiledChecks, ResponseCheck};
 pub use crate::scenario::validated::{NoScalableExpectation, Scenario};
 pub use crate::skip::processes::Processes;
 pub use crate::skip::selection::Skips;

@@ -59,6 +59,8 @@ form! {
         timeline: Vec<Located<Entry>>, optional;
         /// The expectations that decide the verdict.
         expect: Vec<Located<Expect>>, required;
+        /// Your own checks on the status, headers and body of responses. They count in the verdict too.
+        check: Vec<Located<crate::response_checks::RawCheck>>, optional;
         /// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.
         generator: Generator, optional;
     }

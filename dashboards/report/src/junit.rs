@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use record::internal::Details;
 use record::{RunResult, Verdict};
 use serde_json::json;
 
@@ -10,12 +11,19 @@ use crate::{tables, text};
 
 /// One test for the verdict, so that an overloaded or interrupted run is never green, and one per check.
 pub fn of_run(result: &RunResult) -> String {
-    let checks = tables::checks(result)
-        .into_iter()
-        .map(|it| match (it.verdict, result.verdict) {
-            (Verdict::NoData, Verdict::Pass) => (it.name, Verdict::Skipped, it.detail),
-            _ => (it.name, it.verdict, it.detail),
-        });
+    of_run_with_details(result, &Details::default())
+}
+
+/// Like [`of_run`], with a skipped test for each expected failure.
+#[doc(hidden)]
+pub fn of_run_with_details(result: &RunResult, details: &Details) -> String {
+    let checks =
+        tables::checks(result, details)
+            .into_iter()
+            .map(|it| match (it.verdict, result.verdict) {
+                (Verdict::NoData, Verdict::Pass) => (it.name, Verdict::Skipped, it.detail),
+                _ => (it.name, it.verdict, it.detail),
+            });
     timed_suite(
         &result.run.scenario,
         &[result.run.window.until.into()],

@@ -3,6 +3,7 @@
 mod charts;
 pub mod compare;
 mod distribution;
+mod evidence;
 mod faults;
 mod histories;
 pub mod junit;
@@ -58,7 +59,8 @@ pub fn html_with_details(
             "reason": result.reason,
             "about": tables::about(result),
             "histories": histories::by_expectation(result),
-            "problems": tables::problems(result),
+            "evidence": evidence::by_check(details),
+            "problems": tables::problems(result, details),
             "charts": charts::all(result, faults),
             "capacity": result.capacity.as_ref().map(charts::by_agents),
             "steps": tables::capacity(result),
@@ -85,7 +87,7 @@ pub fn markdown_with_details(result: &RunResult, details: &Details) -> String {
         "# {}: {scenario}\n\n**Reason:** {reason}\n\n{about}\n",
         result.verdict.capitals()
     );
-    for table in [tables::problems(result), tables::capacity(result)]
+    for table in [tables::problems(result, details), tables::capacity(result)]
         .into_iter()
         .chain(tables::details(result, details))
         .filter(|it| !it.rows.is_empty())

@@ -38,7 +38,7 @@ pub fn csv(result: &RunResult) -> String {
             row("capacity", &name, "p99_us", &it.p99.0);
         }
     }
-    for check in tables::checks(result) {
+    for check in tables::checks(result, &Default::default()) {
         row("check", &check.name, "verdict", &check.verdict);
         row("check", &check.name, "measured", &check.detail);
     }

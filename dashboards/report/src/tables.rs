@@ -14,6 +14,8 @@ use record::{
 };
 use serde::Serialize;
 
+use crate::evidence;
+
 #[derive(Serialize)]
 pub(crate) struct Table {
     pub(crate) title: &'static str,
@@ -85,14 +87,27 @@ pub(crate) struct Check {
 }
 
 /// All checks, the failed ones first.
-pub(crate) fn checks(result: &RunResult) -> Vec<Check> {
+pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
+    // The generator's own lateness may have caused such a failure.
+    let unless_overloaded = |verdict| match (verdict, result.verdict) {
+        (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
+        _ => verdict,
+    };
+    let expected = details.failures.iter().filter_map(|it| {
+        let reason = it.expected.as_ref()?;
+        Some(Check {
+            verdict: Verdict::Skipped,
+            name: format!("expected failure: {}", it.name),
+            detail: format!("{}; declared because: {reason}", it.message),
+        })
+    });
     let violations = summary::violations(result).into_iter().map(|detail| Check {
         verdict: Verdict::Fail,
         name: "protocol violation".to_owned(),
         detail,
     });
     let expectations = result.expectations.iter().map(|it| Check {
-        verdict: it.verdict,
+        verdict: unless_overloaded(it.verdict),
         name: it.text.clone(),
         detail: format!(
             "{} ({}){}",
@@ -110,7 +125,7 @@ pub(crate) fn checks(result: &RunResult) -> Vec<Check> {
         .filter(|it| it.owed || it.judged + it.breaches > 0)
         .map(|it| Check {
             verdict: match (it.judged, it.breaches) {
-                (_, 1..) => Verdict::Fail,
+                (_, 1..) => unless_overloaded(Verdict::Fail),
                 (0, _) => Verdict::NoData,
                 _ => Verdict::Pass,
             },
@@ -125,13 +140,17 @@ pub(crate) fn checks(result: &RunResult) -> Vec<Check> {
                     .unwrap_or_default()
             ),
         });
-    let mut checks: Vec<_> = violations.chain(expectations).chain(invariants).collect();
+    let mut checks: Vec<_> = violations
+        .chain(expectations)
+        .chain(invariants)
+        .chain(expected)
+        .collect();
     checks.sort_by_key(|it| it.verdict != Verdict::Fail);
     checks
 }
 
-fn check_table(title: &'static str, result: &RunResult, passed: bool) -> Table {
-    let checks = checks(result)
+fn check_table(title: &'static str, result: &RunResult, details: &Details, passed: bool) -> Table {
+    let checks = checks(result, details)
         .into_iter()
         .filter(|it| (it.verdict == Verdict::Pass) == passed);
     Table::new(
@@ -142,8 +161,8 @@ fn check_table(title: &'static str, result: &RunResult, passed: bool) -> Table {
     .with_toned_results()
 }
 
-pub(crate) fn problems(result: &RunResult) -> Table {
-    check_table("Checks that did not pass", result, false)
+pub(crate) fn problems(result: &RunResult, details: &Details) -> Table {
+    check_table("Checks that did not pass", result, details, false)
 }
 
 /// The steps of a capacity search; empty for any other run.
@@ -213,8 +232,9 @@ pub(crate) fn details(result: &RunResult, details: &Details) -> Vec<Table> {
         whole_run(result),
         operations(result),
         Table::new("Errors", ["Count", "Error", "Example"], errors),
-        request_log("Failed requests", &details.requests.failed),
-        request_log("Slowest requests", &details.requests.slowest),
+        evidence::offending_requests(details),
+        request_log("Failed requests", &details.requests.failed, details),
+        request_log("Slowest requests", &details.requests.slowest, details),
         Table::new("Timeline", ["Time", "Step", "Status"], steps).toned(|row, column, _| {
             let is_complete = matches!(
                 &result.timeline[row].became,
@@ -223,7 +243,7 @@ pub(crate) fn details(result: &RunResult, details: &Details) -> Vec<Table> {
             (column == "Status" && !is_complete).then_some(Tone::Warn)
         }),
         generator(result),
-        check_table("Passed checks", result, true),
+        check_table("Passed checks", result, details, true),
         Table::new(
             "Notes",
             ["Note"],
@@ -232,7 +252,7 @@ pub(crate) fn details(result: &RunResult, details: &Details) -> Vec<Table> {
     ]
 }
 
-fn request_log(title: &'static str, requests: &[LoggedRequest]) -> Table {
+fn request_log(title: &'static str, requests: &[LoggedRequest], details: &Details) -> Table {
     let rows = requests.iter().map(|it| {
         let status = it
             .trace
@@ -244,10 +264,18 @@ fn request_log(title: &'static str, requests: &[LoggedRequest]) -> Table {
             .as_ref()
             .map(|it| format!(" {it}"))
             .unwrap_or_default();
+        let cluster = it.cluster.as_ref().map(|it| format!(" in {it}"));
+        let check = evidence::failed_check(details, &it.trace.request_id)
+            .map(|it| format!("; failed the check: {it}"));
         [
             it.trace.at.to_string(),
-            format!("{}{id}", it.node),
-            format!("{}: {status}{}", it.endpoint, it.outcome),
+            format!("{}{}{id}", it.node, cluster.unwrap_or_default()),
+            format!(
+                "{}: {status}{}{}",
+                it.endpoint,
+                it.outcome,
+                check.unwrap_or_default()
+            ),
             it.duration_us.to_string(),
             it.trace.request_id.clone(),
             or_dash(it.trace.portal_request_id.as_ref()),
@@ -265,6 +293,10 @@ fn request_log(title: &'static str, requests: &[LoggedRequest]) -> Table {
         ],
         rows,
     )
+    .toned(|row, column, _| {
+        let check = evidence::failed_check(details, &requests[row].trace.request_id);
+        check.filter(|_| column == "Outcome").map(|_| Tone::Bad)
+    })
 }
 
 /// Operations by kind and final state, with some of the agents on which they did not succeed.
@@ -273,7 +305,7 @@ fn operations(result: &RunResult) -> Table {
     let kinds = fleet.operations.iter().filter(|(_, ends)| ends.total() > 0);
     let rows = kinds.map(|(kind, ends)| {
         let agents = fleet.unsuccessful[kind].values().flat_map(|it| it.names());
-        let agents: Vec<_> = agents.take(3).map(|it| it.node).collect();
+        let agents: Vec<_> = agents.take(3).map(|it| it.to_string()).collect();
         let unfinished = grouped(ends[OperationEnd::Unfinished]);
         [
             format!("`{}`", kind.label()),
@@ -317,7 +349,7 @@ pub(crate) fn window(result: &RunResult) -> &'static str {
     }
 }
 
-fn or_dash(value: Option<impl ToString>) -> String {
+pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |it| it.to_string())
 }
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use agent_drive::files::{Durability, replace};
 use record::RunResult;
-use record::internal::Details;
+use record::internal::{Details, har};
 use report::FaultBand;
 use scenario::internal::Scenario;
 
@@ -28,18 +28,31 @@ pub fn html_with_details(result: &RunResult, details: &Details) -> String {
     report::html_with_details(result, details, &bands, &descriptions)
 }
 
-pub(crate) fn write(result: &record::internal::RunResult, directory: &Path) -> io::Result<()> {
-    for (name, text) in [
-        (JUNIT, report::junit::of_run(result)),
-        (HTML, html_with_details(result, &result.details)),
-    ] {
-        replace(
-            &directory.join(name),
-            0o666,
-            text.as_bytes(),
-            Durability::ProgramEnd,
-        )
-        .map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
+/// Writes the reports and a HAR file for each failed check, whose paths it adds to `har_files`.
+pub(crate) fn write(
+    result: &record::internal::RunResult,
+    directory: &Path,
+    har_files: &mut Vec<PathBuf>,
+) -> io::Result<()> {
+    let write = |name: &str, text: String| {
+        let file = directory.join(name);
+        match replace(&file, 0o666, text.as_bytes(), Durability::ProgramEnd) {
+            Ok(()) => Ok(file),
+            Err(error) => Err(io::Error::new(error.kind(), format!("{name}: {error}"))),
+        }
+    };
+    write(
+        JUNIT,
+        report::junit::of_run_with_details(result, &result.details),
+    )?;
+    write(HTML, html_with_details(result, &result.details))?;
+    for (index, check) in result.details.failures.iter().enumerate() {
+        if !check.exchanges.is_empty() {
+            har_files.push(write(
+                &check.file_name(index),
+                har(&check.message, &check.exchanges),
+            )?);
+        }
     }
     Ok(())
 }

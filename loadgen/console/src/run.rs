@@ -18,6 +18,7 @@ use fleet::usage::check_thread_capacity;
 use fleet::worker::Program;
 use record::capacity::Capacity;
 use record::evaluation::Quantity;
+use record::internal::FailedCheck;
 use record::micros::Window;
 use record::statistics::Peak;
 use record::timeline::{Step, StepStatus};
@@ -102,7 +103,8 @@ pub fn run_prepared_by<S>(
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
-    let scenario = load_scenario(&options.scenario)?;
+    let mut scenario = load_scenario(&options.scenario)?;
+    scenario.declarations = options.external.declarations()?;
     let token_command = TokenCommand::default();
     let (json, out) = (options.json, options.out.take());
     let base = fleet_options(frontend.version, frontend.commit, frontend.program);
@@ -227,11 +229,18 @@ fn start(
 /// Renames an earlier run's files, so that they cannot be mistaken for this run's.
 pub fn set_result_aside(out: &Path) {
     // The JUnit file loses its extension, because CI systems collect `*.xml`.
-    for (name, aside) in [
+    let fixed = [
         (RESULT, PREVIOUS_RESULT),
         (reports::HTML, "report-before.html"),
         (reports::JUNIT, "junit.xml.before"),
-    ] {
+    ];
+    let names = fs::read_dir(out).into_iter().flatten().flatten();
+    let har_files = names
+        .filter_map(|it| it.file_name().into_string().ok())
+        .filter(|it| FailedCheck::is_file_name(it));
+    let mut renames = Vec::from_iter(har_files.map(|name| (name.clone(), name + ".before")));
+    renames.extend(fixed.map(|(name, aside)| (name.to_owned(), aside.to_owned())));
+    for (name, aside) in renames {
         let previous = out.join(name);
         if let Err(error) = set_aside(&previous, &out.join(aside)) {
             print_diagnostic(&format!(
@@ -411,6 +420,7 @@ pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
 pub struct SavedResult {
     file: PathBuf,
     written: io::Result<()>,
+    har_files: Vec<PathBuf>,
 }
 
 impl SavedResult {
@@ -422,15 +432,20 @@ impl SavedResult {
         set_result_aside(out);
         let text = result.to_text() + "\n";
         let written = replace(&file, 0o666, text.as_bytes(), Durability::PowerLoss);
+        let mut har_files = Vec::new();
         if written.is_ok()
-            && let Err(error) = reports::write(result, out)
+            && let Err(error) = reports::write(result, out, &mut har_files)
         {
             print_diagnostic(&format!(
                 "{}: cannot write {error}; create it with `loadgen report`",
                 out.display()
             ));
         }
-        Self { file, written }
+        Self {
+            file,
+            written,
+            har_files,
+        }
     }
 
     /// The file's path, or `None` if writing it failed.
@@ -491,13 +506,18 @@ pub fn print_notes(result: &RunResult, saved: Option<SavedResult>, decision: Dec
         Some(SavedResult {
             file,
             written: Ok(()),
+            har_files,
         }) => {
+            for file in har_files {
+                print_diagnostic(&format!("evidence: {}", file.display()));
+            }
             print_diagnostic(&format!("result: {}", file.display()));
             decision
         }
         Some(SavedResult {
             file,
             written: Err(error),
+            ..
         }) => report_write_failure("result", &file, &error, decision),
     }
 }

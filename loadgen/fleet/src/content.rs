@@ -11,6 +11,7 @@ mod documents;
 mod findings;
 mod operations;
 mod owners;
+pub(crate) mod queue;
 mod removals;
 mod reports;
 mod revocation;
@@ -27,6 +28,7 @@ use protocol::id::{AgentId, ClusterId, Generation, NodeName, ReleaseVersion};
 use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::release::Manifest;
 use record::Micros;
+use record::agents::AgentName;
 use scenario::fault::kind::Bit;
 use scenario::internal::{Action, Fault, Scenario};
 use serde::{Deserialize, Serialize};
@@ -38,12 +40,17 @@ pub(crate) use self::findings::{Findings, Invariant, Unchecked};
 use self::operations::OperationHistory;
 pub(crate) use self::operations::{Receipt, TEXT_FIELDS, added_parameter, text_fingerprint};
 pub(crate) use self::owners::{Owners, is_join_token, join_tokens};
+use self::queue::IdleSyncs;
 pub(crate) use self::removals::leftover;
 use self::reports::RecentReports;
 pub(crate) use self::reports::{SentReports, report_difference};
 pub(crate) use self::revocation::REVOCATION_SECONDS;
 pub(crate) use self::secrets::{DecryptedContent, Secrets, foreign_canary, unseal};
 pub(crate) use self::template::Template;
+use crate::evidence::Source;
+
+/// The agents' invariant that a secret in clear from the portal would violate too.
+pub(crate) const NO_SECRET_LEAK: u8 = 9;
 
 const RELEASES_MAX: usize = 1_000;
 
@@ -52,6 +59,15 @@ const RELEASES_MAX: usize = 1_000;
 pub(crate) struct Recipient {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeName,
+}
+
+impl Recipient {
+    pub(crate) fn name(&self) -> AgentName {
+        AgentName {
+            cluster: self.cluster.to_string(),
+            node: self.node.to_string(),
+        }
+    }
 }
 
 impl fmt::Display for Recipient {
@@ -63,19 +79,24 @@ impl fmt::Display for Recipient {
 /// The content checks of the agents of one metrics collector, indexed like its agents.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Checker {
+    /// The time of the event that is being recorded.
+    pub(crate) now: Micros,
     agents: Vec<AgentHistory>,
     /// Every document that the run has set, in order.
     templates: Vec<Arc<Template>>,
     /// Whether a step may set a document while agents run, so that an agent can receive it before the control call returns.
     expects_documents: bool,
+    queues_operations: bool,
     has_several_clusters: bool,
     owners: Owners,
     /// By agent, a response to search for secrets once its own sealed values are known.
-    unsearched: BTreeMap<usize, Value>,
+    unsearched: BTreeMap<usize, (Value, Option<Source>)>,
     /// When the portal confirmed each revocation, by agent.
     revoked_at: BTreeMap<usize, Micros>,
     /// For the first agents, if the portal is external.
     reports: Vec<RecentReports>,
+    /// By agent, if the portal is external and the scenario queues operations.
+    idle_syncs: Vec<IdleSyncs>,
     releases: BTreeMap<ReleaseVersion, Value>,
     findings: Findings,
 }
@@ -101,6 +122,7 @@ pub(crate) struct CheckResults {
     pub(crate) findings: Findings,
     pub(crate) receipts: Vec<Receipt>,
     pub(crate) reports: Vec<SentReports>,
+    idle_syncs: Vec<(Recipient, IdleSyncs)>,
     /// The [`release_summary`] of each manifest that an external portal served.
     pub(crate) releases: BTreeMap<ReleaseVersion, Value>,
 }
@@ -112,6 +134,9 @@ impl Checker {
         Self {
             has_several_clusters: clusters.sum::<u64>() > 1,
             owners: Owners::of_scenario(scenario, canaries),
+            queues_operations: actions
+                .clone()
+                .any(|action| matches!(action, Action::Operation(_))),
             expects_documents: actions.any(|action| matches!(action, Action::SetDocument { .. })),
             ..Self::default()
         }
@@ -130,21 +155,36 @@ impl Checker {
     pub(crate) fn use_external(&mut self, owners: &mut Option<Owners>) {
         self.owners = owners.get_or_insert_with(|| self.owners.clone()).clone();
         self.reports = vec![RecentReports::default(); reports::SAMPLE];
+        if self.queues_operations {
+            self.idle_syncs = vec![IdleSyncs::default(); self.agents.len()];
+        }
+    }
+
+    /// Sets the exchange that the following checks are about.
+    pub(crate) fn set_source(&mut self, source: Option<Source>) {
+        self.findings.source = source;
+    }
+
+    pub(crate) fn owners(&self) -> &Owners {
+        &self.owners
     }
 
     /// Takes parts of an external portal's response, including fields that agents ignore.
     pub(crate) fn search_later(&mut self, agent: usize, parts: Value) {
         self.search(agent);
-        self.unsearched.insert(agent, parts);
+        self.unsearched
+            .insert(agent, (parts, self.findings.source.clone()));
     }
 
     fn search(&mut self, agent: usize) {
-        if let Some(parts) = self.unsearched.remove(&agent) {
+        if let Some((parts, source)) = self.unsearched.remove(&agent) {
             let violation = self
                 .owners
                 .find_in_clear(&parts)
                 .map(|text| format!("{}: {text}", self.agents[agent].name));
-            self.findings.check(Invariant::SecretOwners, violation);
+            self.findings.has_clear_secret |= violation.is_some();
+            self.findings
+                .check_at(Invariant::SecretOwners, violation, source.as_ref());
         }
     }
 
@@ -165,7 +205,11 @@ impl Checker {
     }
 
     /// Records that a response is not checked, because a fault changed it in transit.
-    pub(crate) fn skip_response(&mut self) {
+    pub(crate) fn skip_response(&mut self, agent: usize) {
+        // The real response may have offered an operation.
+        if let Some(syncs) = self.idle_syncs.get_mut(agent) {
+            syncs.record_response(self.now, false);
+        }
         self.findings.unchecked(Unchecked::AlteredResponses);
     }
 
@@ -190,11 +234,14 @@ impl Checker {
         if let (Request::Sync(report), Some(recent)) = (request, self.reports.get_mut(agent)) {
             recent.sent(report);
         }
+        if let (Request::Sync(report), Some(syncs)) = (request, self.idle_syncs.get_mut(agent)) {
+            syncs.record_report(report.leader);
+        }
         if let Request::Events { operation, body } = request {
             let history = &mut self.agents[agent];
             history
                 .operations
-                .record_events(&history.name, operation, body);
+                .record_events(&history.name, operation, body, self.now);
         }
     }
 
@@ -212,15 +259,19 @@ impl Checker {
                 if let Some(recent) = self.reports.get_mut(agent) {
                     recent.acknowledged();
                 }
+                if let Some(syncs) = self.idle_syncs.get_mut(agent) {
+                    syncs.record_response(self.now, sync.operation.is_none());
+                }
                 let document = sync.desired.as_ref();
                 let document = document.is_some_and(|raw| history.documents.is_new(raw));
                 let operation = history.operations.is_new(sync.operation.as_ref());
                 (document || operation).then_some(new(document, operation))
             }
             ResponseBody::Events(response) => {
-                history
-                    .operations
-                    .record_acknowledgement(response.accepted_sequence);
+                history.operations.record_acknowledgement(
+                    response.accepted_sequence,
+                    self.findings.source.as_ref(),
+                );
                 None
             }
             ResponseBody::Manifest(_) | ResponseBody::RotateKey(_) => None,
@@ -289,7 +340,9 @@ impl Checker {
                 Invariant::SecretOwners,
                 violation.map(|text| format!("{name}: operation {}: {text}", offer.id)),
             );
-            history.operations.record_offer(name, offer, findings);
+            history
+                .operations
+                .record_offer(name, offer, self.now, findings);
         }
         self.search(agent);
     }
@@ -298,6 +351,10 @@ impl Checker {
     pub(crate) fn finish(&mut self, results: &mut CheckResults) {
         (0..self.agents.len()).for_each(|agent| self.search(agent));
         results.releases.append(&mut self.releases);
+        let names = self.agents.iter().map(|it| it.name.clone());
+        results
+            .idle_syncs
+            .extend(names.zip(std::mem::take(&mut self.idle_syncs)));
         for history in &mut self.agents {
             let findings = &mut self.findings;
             history

@@ -7,8 +7,8 @@
 //! |---|---|
 //! | [`usage`], [`worker`] | resource usage of this process; workers in this or another process |
 //! | `plan` | inputs that are known before the run: agents, credentials, resource needs |
-//! | `content` | comparing the data that agents receive and the portal stores with the data that the run set |
 //! | `evidence` | capturing and redacting the exchanges that explain a failure |
+//! | `content` | comparing the data that agents receive and the portal stores with the data that the run set |
 //! | `process` | agents that are real processes, and the checks of their requests |
 //! | `metrics` | collecting and merging measurements |
 //! | `target` | the portal-control interface, the embedded portal, and access to an external one |
@@ -27,12 +27,6 @@ mod content;
     reason = "defines the facades"
 )]
 mod deprecated;
-#[allow(
-    dead_code,
-    unused_imports,
-    clippy::allow_attributes,
-    reason = "not wired in yet"
-)]
 mod evidence;
 pub mod explore;
 #[doc(hidden)]

@@ -4,3 +4,4 @@ pub(crate) mod address;
 pub(crate) mod control;
 pub mod embedded;
 pub(crate) mod external;
+pub(crate) mod tap;

@@ -31,7 +31,7 @@ fn output_explains_update_without_release() {
         let output = dir.call(&[command, &["s.toml", "--out", "out"]].concat());
         let verdict = output.assert_verdict(1, "FAIL");
         for part in [
-            "by nodes-1, ",
+            "by nodes-1 in clu_nodes-1, ",
             "no release has agent version 1.5.0",
             "5 agents run 1.4.0",
         ] {

@@ -73,6 +73,10 @@ impl TryFrom<internal::Scenario> for Scenario {
     type Error = ValidationErrors;
 
     fn try_from(successor: internal::Scenario) -> Result<Self, ValidationErrors> {
+        if !successor.checks.is_empty() {
+            let message = "this type cannot represent `check`; run the scenario with `loadgen run`";
+            return Err(ValidationErrors::of_file(&successor.name, message));
+        }
         let failed = |error: Unrepresentable| ValidationErrors::of_file(&successor.name, error);
         let timeline = successor
             .timeline
@@ -119,6 +123,8 @@ impl Scenario {
             timeline: released.timeline.into_iter().map(Into::into).collect(),
             expect: released.expect.into_iter().map(Into::into).collect(),
             referees: released.referees,
+            checks: Vec::new(),
+            declarations: Default::default(),
             processes: Default::default(),
             resolved_times: Default::default(),
             optional: released.optional,

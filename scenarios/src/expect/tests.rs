@@ -242,17 +242,17 @@ fn rows() -> Vec<(Expected, Expected, &'static str)> {
         (
             missing(0.1),
             missing(0.09),
-            "at most 9 % of the expected syncs are missing: 10 % (10 s to 110 s), broken by n-4",
+            "at most 9 % of the expected syncs are missing: 10 % (10 s to 110 s), broken by n-4 in c",
         ),
         (
             saved(OperationEnd::Succeeded, Exactly(Headcount::Count(8))),
             saved(OperationEnd::Succeeded, Exactly(Headcount::All)),
-            "all `snapshot.save` operations end as `succeeded`: 8 of 9 (at the end), broken first at 60 s, by n-5",
+            "all `snapshot.save` operations end as `succeeded`: 8 of 9 (at the end), broken first at 60 s, by n-5 in c",
         ),
         (
             saved(OperationEnd::Failed, AtMost(Headcount::Count(1))),
             saved(OperationEnd::Failed, AtMost(Headcount::Count(0))),
-            "at most 0 `snapshot.save` operations end as `failed`: 1 of 9 (at the end), broken first at 60 s, by n-5",
+            "at most 0 `snapshot.save` operations end as `failed`: 1 of 9 (at the end), broken first at 60 s, by n-5 in c",
         ),
         (
             healthy(AtLeast(share(0.8))),
@@ -382,24 +382,24 @@ fn failure_names_time_and_agents() {
         during,
     };
     for (expected, suffix) in [
-        (none, ", broken first at 60 s, by n-7"),
-        (all, ", broken first at 60 s, by n-8"),
-        (none_in_range, ", broken first at 60 s, by n-9"),
-        (fast, ", by n-10"),
+        (none, ", broken first at 60 s, by n-7 in c"),
+        (all, ", broken first at 60 s, by n-8 in c"),
+        (none_in_range, ", broken first at 60 s, by n-9 in c"),
+        (fast, ", by n-10 in c"),
         (
             healthy(Limit::AtLeast(share(0.81))),
-            ", broken first at 70 s, by n-11",
+            ", broken first at 70 s, by n-11 in c",
         ),
         (
             healthy(Limit::AtMost(share(0.89))),
-            ", broken first at 10 s, by n-12",
+            ", broken first at 10 s, by n-12 in c",
         ),
         (
             Expected::Convergence {
                 share: Share::ALL,
                 within: Duration::from_secs(17),
             },
-            ", broken first at 33 s, by n-13",
+            ", broken first at 33 s, by n-13 in c",
         ),
         (
             Expected::Staleness {
@@ -407,7 +407,7 @@ fn failure_names_time_and_agents() {
                 at_most: Duration::from_secs(30),
                 during,
             },
-            ", broken first at 33 s, by n-14",
+            ", broken first at 33 s, by n-14 in c",
         ),
     ] {
         let criterion = expected.violation_criterion(WINDOW).unwrap();

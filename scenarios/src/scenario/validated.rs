@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use record::internal::Declarations;
 use record::micros::{Micros, Window};
 use record::offenders::ViolationRule;
 use record::result::{Protocol, RunInfo};
@@ -24,6 +25,7 @@ use crate::population::{
 };
 use crate::portal::PortalSpec;
 use crate::raw;
+use crate::response_checks::{ResponseCheck, parse_checks};
 use crate::share::Share;
 use crate::timeline::entry::{Action, TimelineEntry};
 use crate::timeline::schedule::Schedule;
@@ -52,6 +54,9 @@ pub struct Scenario {
     pub timeline: Vec<TimelineEntry>,
     /// At least one expectation.
     pub expect: Vec<Expectation>,
+    pub checks: Vec<ResponseCheck>,
+    /// Set from the command line, never from the file.
+    pub declarations: Declarations,
     /// The invariants that a run must check.
     pub referees: InvariantSet,
     /// Set from the command line, never from the file.
@@ -356,6 +361,7 @@ impl Scenario {
             check_measurable(&raw.expect, &index, reader);
         }
         let expect = parse_expectations(raw.expect, &schedule, counts, reader);
+        let checks = parse_checks(raw.check, reader);
         let listed = match (raw.invariants, raw.referees) {
             (listed, Slot::Absent) | (Slot::Absent, listed) => listed,
             (_, Slot::Valid(alias)) => {
@@ -388,6 +394,8 @@ impl Scenario {
             portal: portal?,
             timeline: timeline?,
             expect: expect?,
+            checks: checks?,
+            declarations: Declarations::default(),
             referees: invariants?,
             processes: Processes::default(),
             resolved_times: std::mem::take(&mut reader.resolved_times),

@@ -438,7 +438,7 @@ const OUTAGE_CASES: &[(&str, &str, &str)] = &[
     (
         r#"recovery = { after = "60s", share = 0.9, within = "9s" }"#,
         r#"recovery = { after = "60s", within = "8s" }"#,
-        "after 60 s, 100 % of the agents recover within 8 s: 80 % (60 s to 68 s), broken first at 68 s, by n-9, n-8",
+        "after 60 s, 100 % of the agents recover within 8 s: 80 % (60 s to 68 s), broken first at 68 s, by n-9 in c, n-8 in c",
     ),
     (
         "results = { once = 9 }",
@@ -448,18 +448,18 @@ const OUTAGE_CASES: &[(&str, &str, &str)] = &[
     (
         r#"staleness = { at_most = "29s" }"#,
         r#"staleness = { at_most = "22s" }"#,
-        "no agent goes longer than 22 s without a successful sync: 29 s (whole run), broken first at 62 s, by n-8, n-7, n-6, n-5, n-4 and 2 more",
+        "no agent goes longer than 22 s without a successful sync: 29 s (whole run), broken first at 62 s, by n-8 in c, n-7 in c, n-6 in c, n-5 in c, n-4 in c and 2 more",
     ),
     // A gap that ended before the range is ignored, and one that overlaps it counts in full.
     (
         r#"staleness = { at_most = "29s", from = "65s" }"#,
         r#"staleness = { at_most = "28s", from = "65s" }"#,
-        "from 65 s on no agent goes longer than 28 s without a successful sync: 29 s (65 s to 100 s), broken first at 68 s, by n-8",
+        "from 65 s on no agent goes longer than 28 s without a successful sync: 29 s (65 s to 100 s), broken first at 68 s, by n-8 in c",
     ),
     (
         "enrolled = { at_least = 9 }",
         r#"enrolled = { exactly = "all" }"#,
-        "all agents are enrolled: 9 of 10 (at the end), broken by n-3",
+        "all agents are enrolled: 9 of 10 (at the end), broken by n-3 in c",
     ),
 ];
 
@@ -671,8 +671,7 @@ fn invariant_violation_overrides_passed_expectations() {
     );
     let (at, span) = (Micros::from_seconds(3), Micros::ZERO);
     duplicated.fleet.doubled.record_at(at, span, || name(7));
-    let line =
-        "FAIL 1 identities are duplicated or shared between agents, broken first at 3 s, by n-7";
+    let line = "FAIL 1 identities are duplicated or shared between agents, broken first at 3 s, by n-7 in c";
     check(&mut duplicated, 6, line);
 }
 

@@ -1,6 +1,6 @@
 //! Invariants 16 and 17: at the end of a run, compares each operation's receipts with its request and with the portal's record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::id::{ClusterId, NodeName, OperationId};
 use protocol::pbx::operation::EventState;
@@ -9,8 +9,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::compare::difference;
-use super::operations::{SentEvent, TEXT_FIELDS, added_parameter, condense, text_fingerprint};
-use super::{CheckResults, Findings, Invariant, Receipt, Unchecked};
+use super::operations::{
+    SentEvent, TEXT_FIELDS, added_consent, added_parameter, condense, text_fingerprint,
+};
+use super::queue::{Queued, Queues};
+use super::{CheckResults, Findings, Invariant, Receipt, Recipient, Unchecked};
+use crate::evidence::Source;
 
 /// An operation's events and result, as the portal reports them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -65,7 +69,19 @@ pub(crate) enum StoredResult {
 /// The final check of the operations of one part of a fleet.
 pub(crate) struct Audit {
     receipts: BTreeMap<OperationId, Vec<Receipt>>,
+    pub(crate) queues: Queues,
     findings: Findings,
+}
+
+impl CheckResults {
+    /// The operations whose final event the portal acknowledged.
+    pub(crate) fn acknowledged_operations(&self) -> BTreeSet<&OperationId> {
+        let ended = self
+            .receipts
+            .iter()
+            .filter(|it| it.acknowledged_final().is_some());
+        ended.map(|it| &it.operation).collect()
+    }
 }
 
 /// The receipts of one operation that the run queued.
@@ -85,12 +101,22 @@ impl Audit {
         }
         Self {
             receipts,
+            queues: Queues::new(results.idle_syncs),
             findings: results.findings,
         }
     }
 
     pub(crate) fn was_received(&self, id: &OperationId) -> bool {
         self.receipts.contains_key(id)
+    }
+
+    /// Checks the operation's position in its cluster's queue. Must precede [`Self::operation`].
+    pub(crate) fn check_queue(&mut self, operation: &Queued<'_>) {
+        let receipts = self
+            .receipts
+            .get(operation.id)
+            .map_or(&[][..], Vec::as_slice);
+        self.queues.check(operation, receipts, &mut self.findings);
     }
 
     pub(crate) fn operation<'a>(
@@ -119,7 +145,11 @@ impl Audit {
                     .or_insert(&agent.node);
                 let violation = misdelivery(receipt, &offer, first)
                     .map(|text| format!("{agent}: operation {} {text}", receipt.operation));
-                self.findings.check(Invariant::OperationContent, violation);
+                self.findings.check_at(
+                    Invariant::OperationContent,
+                    violation,
+                    receipt.offer_source.as_deref(),
+                );
             }
         }
         self.findings
@@ -140,13 +170,18 @@ impl OperationAudit<'_> {
                 Some(format!("was queued for the target {target}"))
             } else {
                 misdelivery(receipt, &offer, first.get_or_insert(&agent.node)).or_else(|| {
-                    let change =
-                        difference(request, &offer).or_else(|| added_parameter(request, &offer))?;
+                    let change = difference(request, &offer)
+                        .or_else(|| added_parameter(request, &offer))
+                        .or_else(|| added_consent(request, &offer))?;
                     Some(format!("differs from the queued operation: {change}"))
                 })
             };
             let violation = violation.map(|text| format!("{agent}: operation {} {text}", self.id));
-            self.findings.check(Invariant::OperationContent, violation);
+            self.findings.check_at(
+                Invariant::OperationContent,
+                violation,
+                receipt.offer_source.as_deref(),
+            );
         }
     }
 
@@ -159,7 +194,15 @@ impl OperationAudit<'_> {
             "{node} of cluster {}: the portal accepted operation {}, but no longer knows it (GET /operations/{{id}} is 404)",
             self.cluster, self.id
         );
-        self.findings.check(Invariant::Stored, Some(text));
+        let agent = Recipient {
+            cluster: self.cluster.clone(),
+            node: node.clone(),
+        };
+        self.findings.check_at(
+            Invariant::Stored,
+            Some(text),
+            Some(&Source::of_agent(agent.name())),
+        );
     }
 
     /// Compares the portal's record with the events that it acknowledged.
@@ -182,7 +225,9 @@ impl OperationAudit<'_> {
         });
         let violation =
             violation.map(|text| format!("{}: operation {}: {text}", receipt.agent, self.id));
-        self.findings.check(Invariant::Stored, violation);
+        let source = receipt.acknowledgement_source.clone();
+        self.findings
+            .check_at(Invariant::Stored, violation, source.as_deref());
         if stored.events.is_none() {
             self.findings.unchecked(Unchecked::EventsNotShown);
         }

@@ -13,6 +13,7 @@ use super::compare::{difference, fingerprint};
 use super::removals::{leftover, secret_options};
 use super::secrets::{DecryptedDocument, Secrets, foreign_canary, unseal};
 use super::{Findings, Invariant, Recipient, Template, Unchecked};
+use crate::evidence::Source;
 
 /// How many of a cluster's latest generations are remembered.
 const GENERATIONS_MAX: usize = 8;
@@ -42,6 +43,7 @@ struct Pending {
     generation: Generation,
     /// As text, which is several times smaller than a `Value`.
     content: String,
+    source: Option<Source>,
 }
 
 pub(super) struct Context<'a> {
@@ -146,6 +148,7 @@ impl DocumentHistory {
             self.pending = Some(Box::new(Pending {
                 generation,
                 content: document.content.to_string(),
+                source: findings.source.clone(),
             }));
         } else {
             self.check(
@@ -195,7 +198,9 @@ impl DocumentHistory {
     ) {
         if let Some(pending) = self.pending.take() {
             let content = serde_json::from_str(&pending.content).unwrap_or_default();
+            let current = std::mem::replace(&mut findings.source, pending.source);
             self.check(name, pending.generation, &content, templates, findings);
+            findings.source = current;
         }
     }
 

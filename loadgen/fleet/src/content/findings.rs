@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use record::invariant::UNCHECKED;
+use record::invariant::{self, UNCHECKED};
 use record::result::{InvariantReport, VIOLATION_EXAMPLES_MAX};
 use serde::{Deserialize, Serialize};
+
+use crate::evidence::{Offences, Source};
 
 /// The invariants of a portal's content. Their numbers follow those of the agent's invariants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -15,6 +17,7 @@ pub(crate) enum Invariant {
     Stored = 17,
     SecretOwners = 19,
     Revocation = 20,
+    OperationQueue = 22,
 }
 
 impl Invariant {
@@ -35,6 +38,7 @@ impl Invariant {
             Self::Stored => "the portal stores the events that it acknowledged",
             Self::SecretOwners => "a secret reaches only its own cluster, and only sealed",
             Self::Revocation => "the portal rejects a revoked agent",
+            Self::OperationQueue => "a cluster's operations are offered in the order of its queue",
         }
     }
 }
@@ -108,11 +112,38 @@ struct Counts {
 pub(crate) struct Findings {
     counts: BTreeMap<Invariant, Counts>,
     unchecked: BTreeSet<Unchecked>,
+    /// The exchange that [`Self::check`] cites.
+    #[serde(skip)]
+    pub(super) source: Option<Source>,
+    pub(crate) offences: Offences,
+    /// The declared shared secrets that agents received.
+    pub(crate) shared_secrets: BTreeSet<String>,
+    /// Whether a response had a known secret in clear.
+    pub(crate) has_clear_secret: bool,
 }
 
 impl Findings {
     /// Counts one check, which failed if there is a `violation`.
     pub(crate) fn check(&mut self, invariant: Invariant, violation: Option<String>) {
+        let source = self.source.take();
+        self.check_at(invariant, violation, source.as_ref());
+        self.source = source;
+    }
+
+    /// Like [`Self::check`], for an earlier exchange.
+    pub(crate) fn check_at(
+        &mut self,
+        invariant: Invariant,
+        mut violation: Option<String>,
+        source: Option<&Source>,
+    ) {
+        if let Some(source) = source
+            && let Some(text) = violation.take()
+        {
+            let text = violation.insert(source.cite(text));
+            self.offences
+                .record(invariant::name(invariant as u8), text, source);
+        }
         self.count(
             invariant,
             Counts {
@@ -132,6 +163,9 @@ impl Findings {
             self.count(invariant, counts);
         }
         self.unchecked.extend(other.unchecked);
+        self.offences.add(&other.offences);
+        self.shared_secrets.extend(other.shared_secrets);
+        self.has_clear_secret |= other.has_clear_secret;
     }
 
     fn count(&mut self, invariant: Invariant, more: Counts) {

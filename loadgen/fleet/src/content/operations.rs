@@ -5,12 +5,14 @@ use protocol::hash::Sha256Hex;
 use protocol::id::OperationId;
 use protocol::internal::Params;
 use protocol::pbx::operation::{EventState, OperationEvents, OperationOffer, Step};
+use record::Micros;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::compare::{difference, fingerprint};
 use super::secrets::{DecryptedOffer, foreign_canary};
 use super::{Findings, Invariant, Recipient};
+use crate::evidence::Source;
 
 /// Longer strings in a result, such as a diagnostics bundle, are kept as a hash.
 const STRING_BYTES_MAX: usize = 80;
@@ -29,6 +31,13 @@ pub(crate) struct Receipt {
     pub(super) result: Option<String>,
     /// Whether the agent sent two different events under one number, of which the portal may have stored either.
     pub(super) is_ambiguous: bool,
+    /// When the first unchanged offer arrived.
+    pub(super) offered_at: Option<Micros>,
+    /// When the agent first tried to send the final event.
+    pub(super) ended_at: Option<Micros>,
+    /// The exchanges with that offer and with the latest acknowledgement.
+    pub(super) offer_source: Option<Box<Source>>,
+    pub(super) acknowledgement_source: Option<Box<Source>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +50,22 @@ pub(super) struct SentEvent {
 }
 
 impl Receipt {
+    pub(super) fn new(agent: &Recipient, operation: &OperationId) -> Self {
+        Self {
+            operation: operation.clone(),
+            agent: agent.clone(),
+            offer: None,
+            events: Vec::new(),
+            accepted: 0,
+            result: None,
+            is_ambiguous: false,
+            offered_at: None,
+            ended_at: None,
+            offer_source: None,
+            acknowledgement_source: None,
+        }
+    }
+
     pub(super) fn acknowledged(&self) -> impl Iterator<Item = &SentEvent> {
         let events = self.events.iter();
         events.filter(|event| event.sequence <= self.accepted)
@@ -73,15 +98,7 @@ impl Operations {
             .rposition(|it| it.operation == *operation);
         known.unwrap_or_else(|| {
             self.receipts.reserve_exact(1);
-            self.receipts.push(Receipt {
-                operation: operation.clone(),
-                agent: agent.clone(),
-                offer: None,
-                events: Vec::new(),
-                accepted: 0,
-                result: None,
-                is_ambiguous: false,
-            });
+            self.receipts.push(Receipt::new(agent, operation));
             self.receipts.len() - 1
         })
     }
@@ -100,6 +117,7 @@ impl OperationHistory {
         &mut self,
         agent: &Recipient,
         offer: DecryptedOffer,
+        now: Micros,
         findings: &mut Findings,
     ) {
         let operations = self.0.get_or_insert_default();
@@ -115,16 +133,19 @@ impl OperationHistory {
             .map(|(field, owner)| format!("{field} belongs to cluster {owner}"));
         let changed = || {
             let first: Value = serde_json::from_str(receipt.offer.as_ref()?).ok()?;
-            let change = difference(&first, &offer.content)?;
+            let change = difference(&first, &offer.content)
+                .or_else(|| added_consent(&first, &offer.content))?;
             Some(format!("changed between two syncs: {change}"))
         };
         if let Some(violation) = foreign.or_else(changed) {
             let text = format!("{agent}: operation {id}: {violation}");
             findings.check(Invariant::OperationContent, Some(text));
         }
-        receipt
-            .offer
-            .get_or_insert_with(|| offer.content.to_string());
+        if receipt.offer.is_none() {
+            receipt.offer = Some(offer.content.to_string());
+            receipt.offered_at = Some(now);
+            receipt.offer_source = findings.source.as_ref().map(Source::detached);
+        }
     }
 
     pub(super) fn record_events(
@@ -132,6 +153,7 @@ impl OperationHistory {
         agent: &Recipient,
         operation: &OperationId,
         body: &OperationEvents,
+        now: Micros,
     ) {
         let operations = self.0.get_or_insert_default();
         operations.reporting = None;
@@ -142,6 +164,7 @@ impl OperationHistory {
         operations.reporting = Some(index);
         let receipt = &mut operations.receipts[index];
         for event in body.events() {
+            receipt.ended_at = receipt.ended_at.or(event.is_final().then_some(now));
             let sent = SentEvent {
                 sequence: event.sequence,
                 step: event.step,
@@ -172,12 +195,13 @@ impl OperationHistory {
     }
 
     /// Records the response to the latest events request.
-    pub(super) fn record_acknowledgement(&mut self, accepted: u64) {
+    pub(super) fn record_acknowledgement(&mut self, accepted: u64, source: Option<&Source>) {
         let Some(operations) = &mut self.0 else {
             return;
         };
         if let Some(index) = operations.reporting.take() {
             let receipt = &mut operations.receipts[index];
+            receipt.acknowledgement_source = source.map(Source::detached);
             // A sequence number beyond the last sent event does not acknowledge later events.
             let sent = receipt.events.iter().map(|event| event.sequence).max();
             receipt.accepted = receipt.accepted.max(accepted.min(sent.unwrap_or(0)));
@@ -222,6 +246,12 @@ pub(crate) fn text_fingerprint(value: &Value) -> u64 {
         .map_or(std::slice::from_ref(value), Vec::as_slice);
     let lines: Vec<_> = lines.iter().filter_map(Value::as_str).collect();
     fingerprint(&lines.join("\n").replace('\0', "\u{fffd}"))
+}
+
+/// Only the user can consent, so unlike a parameter, a consent is never a default.
+pub(super) fn added_consent(request: &Value, offer: &Value) -> Option<String> {
+    (request["consent"].is_null() && !offer["consent"].is_null())
+        .then(|| "consent was added, although none was given".to_owned())
 }
 
 /// A parameter that `offer` adds to `request`, and that makes an agent act differently.

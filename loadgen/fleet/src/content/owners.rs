@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use fleet_sim::host::TOKEN_MARK;
 use protocol::id::ClusterId;
+use record::internal::Declarations;
 use scenario::internal::{Action, Scenario};
 use serde_json::Value;
 
@@ -17,6 +18,8 @@ const SECRETS_MAX: usize = 1 << 20;
 const LENGTHS_MAX: usize = 64;
 /// A shorter secret could occur in ordinary text by chance.
 const SEARCHED_BYTES_MIN: usize = 12;
+/// A secret of the scenario is also found at this length, if it is a whole value.
+const WHOLE_VALUE_BYTES_MIN: usize = 8;
 
 /// The fingerprints of the secrets that a run has set or opened. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -26,6 +29,9 @@ pub(crate) struct Owners(Arc<Mutex<Registry>>);
 struct Registry {
     owners: BTreeMap<u64, Owner>,
     lengths: BTreeSet<usize>,
+    /// The secrets that the scenario's documents spell out.
+    literals: Vec<String>,
+    declarations: Declarations,
 }
 
 #[derive(Debug, Clone)]
@@ -56,6 +62,12 @@ impl Owners {
             .iter()
             .filter(|it| *it != TOKEN_MARK)
             .for_each(|it| add(it));
+        registry.literals = canaries
+            .iter()
+            .filter(|it| *it != TOKEN_MARK)
+            .cloned()
+            .collect();
+        registry.declarations = scenario.declarations.clone();
         Self(Arc::new(Mutex::new(registry)))
     }
 
@@ -82,9 +94,14 @@ impl Owners {
                 continue;
             };
             let secret = join_password(secret);
+            let declared = registry.declarations.shared_secret(field);
+            findings
+                .shared_secrets
+                .extend(declared.map(|it| it.name.clone()));
+            let is_declared = declared.is_some();
             match registry.owners.get(&fingerprint(secret)) {
                 None => {
-                    let owner = match is_exclusive(field) {
+                    let owner = match is_exclusive(field) && !is_declared {
                         true => Owner::Cluster(cluster.clone()),
                         false => Owner::User(cluster.clone()),
                     };
@@ -94,6 +111,7 @@ impl Owners {
                 }
                 Some(Owner::Scenario) => {}
                 Some(Owner::Cluster(first) | Owner::User(first)) if first == cluster => {}
+                Some(Owner::User(_)) if is_declared => {}
                 Some(Owner::User(_)) if !is_exclusive(field) => {
                     findings.unchecked(Unchecked::SharedCredentials);
                 }
@@ -158,16 +176,29 @@ impl Registry {
         let separators = text.match_indices(|c: char| !c.is_ascii_alphanumeric());
         let mut starts =
             std::iter::once(0).chain(separators.map(|(at, separator)| at + separator.len()));
-        canary_in(text).map(Owner::Cluster).or_else(|| {
-            starts.find_map(|start| {
-                let mut lengths = self.lengths.range(..=text.len() - start);
-                lengths.find_map(|length| {
-                    self.owners
-                        .get(&fingerprint(text.get(start..start + length)?))
-                        .cloned()
+        let is_literal = |it: &String| match it.len() {
+            SEARCHED_BYTES_MIN.. => text.contains(it),
+            length => length >= WHOLE_VALUE_BYTES_MIN && it == text,
+        };
+        let literal = || {
+            self.literals
+                .iter()
+                .any(is_literal)
+                .then_some(Owner::Scenario)
+        };
+        canary_in(text)
+            .map(Owner::Cluster)
+            .or_else(literal)
+            .or_else(|| {
+                starts.find_map(|start| {
+                    let mut lengths = self.lengths.range(..=text.len() - start);
+                    lengths.find_map(|length| {
+                        self.owners
+                            .get(&fingerprint(text.get(start..start + length)?))
+                            .cloned()
+                    })
                 })
             })
-        })
     }
 }
 

@@ -28,7 +28,7 @@ pub(super) struct RecentReports {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SentReports {
     pub(crate) id: AgentId,
-    agent: Recipient,
+    pub(crate) agent: Recipient,
     reports: Vec<Arc<SyncReport>>,
 }
 

@@ -13,6 +13,10 @@ impl Checker {
         self.revoked_at.entry(agent).or_insert(at);
     }
 
+    pub(crate) fn is_revoked(&self, agent: usize) -> bool {
+        self.revoked_at.contains_key(&agent)
+    }
+
     pub(crate) fn request_ended(&mut self, agent: usize, call: &Sample) {
         let Some(&revoked_at) = self.revoked_at.get(&agent) else {
             return;

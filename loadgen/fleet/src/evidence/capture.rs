@@ -63,6 +63,11 @@ impl Capture {
     }
 
     /// Captures a call to the control adapter, with the status and body of its response.
+    #[allow(
+        dead_code,
+        clippy::allow_attributes,
+        reason = "for the conformance check"
+    )]
     pub(crate) fn of_control_call(
         (method, path, body): (&str, &str, &Value),
         at: Timestamp,
@@ -89,6 +94,26 @@ impl Capture {
             }),
             request_id: None,
             is_control: true,
+        }
+    }
+
+    /// A copy that does not keep the connection's read buffer in memory.
+    pub(super) fn compacted(&self) -> Self {
+        let response = self.response.as_ref().map(|it| RawResponse {
+            status: it.status,
+            headers: (it.headers.iter())
+                .filter_map(|(name, value)| {
+                    Some((
+                        name.clone(),
+                        HeaderValue::from_bytes(value.as_bytes()).ok()?,
+                    ))
+                })
+                .collect(),
+            body: bytes::Bytes::copy_from_slice(&it.body),
+        });
+        Self {
+            response: response.map_err(String::clone),
+            ..self.clone()
         }
     }
 

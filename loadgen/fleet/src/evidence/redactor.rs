@@ -1,5 +1,7 @@
 //! Removes secrets from a captured exchange. A value is shown only if it is known to be public.
 
+use std::collections::BTreeSet;
+
 use agent_drive::Transport;
 use http::{HeaderMap, HeaderName};
 use protocol::dialect::{Dialect, Message};
@@ -11,7 +13,6 @@ use serde_json::Value;
 
 use super::capture::{Capture, ID_HEADERS};
 use super::public_values::{Body, Values};
-use crate::content::Owners;
 use crate::plan::secrets::{REDACTED, redact, redact_known};
 
 /// The headers whose values are shown, besides request IDs.
@@ -30,13 +31,12 @@ const OUTPUT_BYTES_MAX: usize = 16 << 10;
 pub(crate) struct Redactor {
     transport: Transport,
     dialect: Dialect,
-    owners: Owners,
 }
 
 /// The secrets that apply to one exchange.
 struct Mask<'a> {
     secrets: Vec<&'a str>,
-    owners: &'a Owners,
+    has_secret: &'a dyn Fn(&str) -> bool,
 }
 
 impl Redactor {
@@ -44,21 +44,48 @@ impl Redactor {
         Self {
             transport: transport.clone(),
             dialect: dialect.clone(),
-            owners: Owners::default(),
         }
     }
 
-    /// Also hides every text that contains a secret which `owners` knows, now or later.
-    pub(crate) fn with_owners(self, owners: Owners) -> Self {
-        Self { owners, ..self }
+    /// A phrase with the request's ID, or else with the portal's.
+    pub(super) fn describe_id(&self, capture: &Capture) -> Option<String> {
+        if let Some(id) = &capture.request_id {
+            return Some(format!("request ID {id}"));
+        }
+        let (id, secrets) = (capture.portal_request_id()?, self.header_secrets());
+        Some(format!(
+            "the portal's request ID {}",
+            redact_known(id, secrets.iter().map(String::as_str))
+        ))
+    }
+
+    /// The words of all values that `--header` has had.
+    pub(crate) fn header_secrets(&self) -> BTreeSet<String> {
+        self.transport.header_secrets()
     }
 
     /// `secrets` are removed even from public fields, as are the values of `--header` and of the exchange's private fields.
+    #[allow(
+        dead_code,
+        clippy::allow_attributes,
+        reason = "for the conformance check"
+    )]
     pub(crate) fn record<'a>(
         &self,
         capture: &Capture,
         sender: &str,
         secrets: impl IntoIterator<Item = &'a str>,
+    ) -> RecordedExchange {
+        self.record_hiding(capture, sender, secrets, &|_| false)
+    }
+
+    /// Like [`Self::record`], and also hides every text for which `has_secret` is true.
+    pub(crate) fn record_hiding<'a>(
+        &self,
+        capture: &Capture,
+        sender: &str,
+        secrets: impl IntoIterator<Item = &'a str>,
+        has_secret: &dyn Fn(&str) -> bool,
     ) -> RecordedExchange {
         let response = capture.response.as_ref().ok();
         let (request_kind, response_kind) = self.kinds(capture);
@@ -78,7 +105,7 @@ impl Redactor {
         known.extend(private.filter(|it| !is_public(it)).map(String::as_str));
         let mask = Mask {
             secrets: known,
-            owners: &self.owners,
+            has_secret,
         };
         let (base, shared) = match capture.is_control {
             true => (CONTROL_URL.to_owned(), Default::default()),
@@ -176,7 +203,7 @@ impl Redactor {
 
 impl Mask<'_> {
     fn identifier(&self, text: &str) -> String {
-        match self.owners.has_secret(text) {
+        match (self.has_secret)(text) {
             true => REDACTED.to_owned(),
             false => redact_known(text, self.secrets.iter().copied()),
         }
@@ -222,7 +249,7 @@ impl Mask<'_> {
         let is_word = name
             .bytes()
             .all(|it| it.is_ascii_alphabetic() || it == b'_');
-        match is_word && !self.secrets.contains(&name) && !self.owners.has_secret(name) {
+        match is_word && !self.secrets.contains(&name) && !(self.has_secret)(name) {
             true => name.to_owned(),
             false => self.text(name),
         }

@@ -43,6 +43,7 @@ use crate::live::node::Node;
 use crate::metrics::collector::{AgentRecorder, MetricsCollector};
 use crate::plan::population::{AgentSpec, PopulationConfig, Purpose, crash_remnants};
 use crate::target::external::interceptor::{AgentInterceptor, Interception};
+use crate::target::tap::Tap;
 
 /// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -176,13 +177,18 @@ impl PopulationContext {
         signer: Option<&Node>,
         recorder: &AgentRecorder,
     ) -> Option<Box<dyn Interceptor>> {
+        let tap = Tap::new(spec, recorder, self.clock, external.is_some())?;
+        let Some(external) = external else {
+            return Some(Box::new(tap));
+        };
         Some(Box::new(AgentInterceptor::new(
-            external?,
+            external,
             spec,
             self.kind.address(spec),
             signer.cloned(),
             recorder,
             self.clock,
+            tap,
         )))
     }
 

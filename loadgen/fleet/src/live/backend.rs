@@ -17,6 +17,7 @@ use super::shard::{
     ExpectRevocation, Identify, InjectAtNodes, Shard, SitesDescribed, SkipDocument, UpdateRelay,
 };
 use crate::content::{CheckResults, Invariant, Template, Unchecked, difference, release_summary};
+use crate::evidence::Source;
 use crate::target::control::{
     ControlError, ControlResult, DescribeSites, Lookup, NewOperation, PortalControl, Publish,
     SetClusterDocuments,
@@ -71,20 +72,33 @@ impl External {
         self.not_replaced.iter().filter_map(conflict).collect()
     }
 
-    pub(super) async fn check_reports(&self, results: &mut CheckResults) {
+    /// Compares the stored reports with the sent ones. A wrong one is read again for as long as `wait_for_replicas` returns true.
+    pub(super) async fn check_reports(
+        &self,
+        results: &mut CheckResults,
+        wait_for_replicas: impl AsyncFn() -> bool,
+    ) {
         let Some(control) = &self.control else {
             return;
         };
-        let stored = control
-            .last_reports(results.reports.iter().map(|it| &it.id))
-            .await;
-        for (sent, stored) in results.reports.iter().zip(stored) {
-            match stored {
-                Ok(Some(stored)) => results
-                    .findings
-                    .check(Invariant::Stored, sent.violation(&stored)),
-                Ok(None) => {}
-                Err(_) => results.findings.unchecked(Unchecked::ReportsNotShown),
+        let (mut pending, findings) = (Vec::from_iter(&results.reports), &mut results.findings);
+        while !pending.is_empty() {
+            let stored = control.last_reports(pending.iter().map(|it| &it.id)).await;
+            let mut wrong = Vec::new();
+            for (sent, stored) in std::mem::take(&mut pending).into_iter().zip(stored) {
+                match stored.map(|it| it.map(|stored| sent.violation(&stored))) {
+                    Ok(Some(Some(violation))) => wrong.push((sent, violation)),
+                    Ok(Some(None)) => findings.check(Invariant::Stored, None),
+                    Ok(None) => {}
+                    Err(_) => findings.unchecked(Unchecked::ReportsNotShown),
+                }
+            }
+            if !wrong.is_empty() && wait_for_replicas().await {
+                pending.extend(wrong.drain(..).map(|it| it.0));
+            }
+            for (sent, violation) in wrong {
+                let source = Source::of_agent(sent.agent.name());
+                findings.check_at(Invariant::Stored, Some(violation), Some(&source));
             }
         }
     }

@@ -57,6 +57,8 @@ pub struct Assignment {
     target: Option<PortableTarget>,
     #[serde(default)]
     goal: Goal,
+    #[serde(default)]
+    declarations: record::internal::Declarations,
 }
 
 /// What the shards of a run do together.
@@ -121,6 +123,7 @@ pub fn assign_shards(
             overrides: scenario.overrides.clone(),
             target: target.as_ref().map(|it| it.pack(tokens)),
             goal: Goal::Run,
+            declarations: scenario.declarations.clone(),
         }
     });
     Ok(assignments.collect())
@@ -145,7 +148,9 @@ impl Assignment {
     /// Parses the assignment's scenario. Fails if this version does not support it.
     #[doc(hidden)]
     pub fn parse_scenario(&self) -> Result<Scenario, scenario::ValidationErrors> {
-        Scenario::parse_with(&self.name, &self.source, self.overrides.clone())
+        let mut scenario = Scenario::parse_with(&self.name, &self.source, self.overrides.clone())?;
+        scenario.declarations = self.declarations.clone();
+        Ok(scenario)
     }
 
     /// Prepares the shard on this machine. The assignment's target replaces that of `options`.

@@ -123,7 +123,7 @@ impl ValidatedTarget {
     ) -> Result<Self, NotStarted> {
         let usage = |error: String| NotStarted::Usage(vec![error]);
         let agents = scenario.agents();
-        let client = external.client.load().map_err(usage)?;
+        let mut client = external.client.load().map_err(usage)?;
         let control_headers = ControlHeaders::read(&external.control_headers).map_err(usage)?;
         let (option, protocol, base) = match portal.is_manager {
             true => (
@@ -138,6 +138,7 @@ impl ValidatedTarget {
             ),
         };
         let base = base.map_err(|error| usage(format!("{option}: {error}")))?;
+        client.locate_dialect(&base);
         let mut populations = scenario.populations.iter();
         if let Some(other) = populations.find(|it| it.protocol != protocol) {
             return Err(usage(format!(

@@ -5,6 +5,7 @@
 
 mod capacity;
 mod content;
+mod evidence;
 mod external;
 mod lifecycle;
 mod progress;
@@ -23,6 +24,7 @@ use fleet_sim::invariants::Context;
 use futures_util::future::BoxFuture;
 use portal_core::control::TokenLine;
 use protocol::checkin::SiteId;
+use protocol::dialect::Dialect;
 use protocol::verified::ReleaseKeys;
 use record::result::{IndexRange, Protocol};
 use scenario::Population;
@@ -32,6 +34,7 @@ use tokio::task::JoinSet;
 
 pub use self::capacity::{CloseWindow, OpenWindow, Resize, StartPaused, UnfinishedRequests};
 pub(super) use self::content::{CollectContent, ConfirmRevocation, ExpectContent};
+pub(super) use self::evidence::{CollectExchanges, FailedChecks};
 pub use self::external::{UpdateRelay, UseExternal};
 pub(super) use self::lifecycle::Drain;
 pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
@@ -44,6 +47,7 @@ pub(super) use self::steps::SkipDocument;
 pub use self::steps::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
 };
+use crate::evidence::StoredCapture;
 use crate::live::agent::{Arrivals, Draining, Outage, PopulationContext, Size, Stage};
 use crate::live::manifest_cache::ManifestCache;
 use crate::metrics::collector::{AgentRecorder, MetricsCollector, lock};
@@ -92,6 +96,8 @@ pub struct Shard {
     pub(super) faults: NodeFaults,
     clock: SystemClock,
     files_peak: u64,
+    /// The captures that the content checks cite, once those have ended.
+    offending_captures: Vec<Arc<StoredCapture>>,
 }
 
 /// An agent's collector, and its index in that collector.
@@ -175,6 +181,7 @@ impl Shard {
             faults: NodeFaults::new(setup.scenario.seed),
             clock: SystemClock::start(),
             files_peak: 0,
+            offending_captures: Vec::new(),
             scenario: setup.scenario,
         };
         let scenario = Arc::clone(&shard.scenario);
@@ -231,6 +238,7 @@ impl Shard {
             shard.slots.push(slots);
             shard.clusters.push(clusters);
         }
+        shard.start_recording(&Dialect::default());
         let ready = shard.clusters.clone();
         Ok((shard, ready))
     }
@@ -357,5 +365,7 @@ worker_commands! {
         CountInjections,
         ShowWithVersions,
         Drain,
+        CollectExchanges,
+        FailedChecks,
     }
 }

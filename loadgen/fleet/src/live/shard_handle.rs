@@ -2,17 +2,20 @@
 
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
-use record::internal::Details;
+use record::agents::AgentName;
+use record::history::visit_rankings;
+use record::internal::{Details, GROUPS_PER_KIND};
 use record::timeline::Capability;
 use record::{Micros, PortalCounters};
 use scenario::internal::{Action, Scenario};
 
 use super::backend::{Backend, External};
 use super::shard::{
-    ActiveOperations, AttachHistories, CollectContent, CollectDetails, CountOperations, Report,
-    Shard, Taken,
+    ActiveOperations, AttachHistories, CollectContent, CollectDetails, CollectExchanges,
+    CountOperations, Report, Shard, Taken,
 };
-use crate::content::{Invariant, violated_by_faults};
+use crate::content::queue::REPLICA_LAG;
+use crate::content::{Invariant, NO_SECRET_LEAK, violated_by_faults};
 use crate::metrics::report::PartReport;
 use crate::target::embedded::{Count, CpuTime, EmbeddedPortal};
 use crate::timeline::interpreter::{AgentView, Interpreter, OperationSummary, StepResult};
@@ -95,12 +98,13 @@ impl ShardHandle {
         Ok(agents.into_iter().chain(portal).collect())
     }
 
-    /// Its final metrics, and the control errors that show only at the end.
+    /// Its final metrics, and the control errors that show only at the end. An interrupted run does not wait for replicas.
     pub(super) async fn report(
         &mut self,
         scenario: &Scenario,
         at: Micros,
         clock: SystemClock,
+        is_interrupted: bool,
     ) -> Result<(PartReport, Vec<(Capability, String)>), WorkerLost> {
         let Self {
             agents,
@@ -113,9 +117,21 @@ impl ShardHandle {
             at,
             content: agents.send(CollectContent).await?,
         };
+        let wait_for_replicas = async |deadline: Micros| {
+            let now = clock.now().monotonic;
+            let has_time = !is_interrupted && Micros::from_ms(now.as_ms()) < deadline;
+            if has_time {
+                clock.sleep_until(now.plus_ms(1_000)).await;
+            }
+            has_time
+        };
         let mut late_errors = Vec::new();
         if let Target::External(portal) = target {
-            portal.check_reports(&mut view.content).await;
+            portal
+                .check_reports(&mut view.content, async || {
+                    wait_for_replicas(at + REPLICA_LAG).await
+                })
+                .await;
             late_errors.extend(
                 portal
                     .release_conflicts(&view.content)
@@ -127,6 +143,7 @@ impl ShardHandle {
             fleet: mut operations,
             finals,
             errors,
+            stalled,
             mut content,
         } = match target {
             Target::Embedded(portal) => {
@@ -139,6 +156,7 @@ impl ShardHandle {
                             portal: &mut **portal,
                             clock,
                         },
+                        async |_| false,
                     )
                     .await?
             }
@@ -152,6 +170,7 @@ impl ShardHandle {
                             portal,
                             clock,
                         },
+                        wait_for_replicas,
                     )
                     .await?
             }
@@ -170,6 +189,8 @@ impl ShardHandle {
             unchecked_content: false,
             details: Details {
                 counts_at_repeats: std::mem::take(&mut interpreter.counts_at_repeats),
+                stalled_operations: stalled,
+                shared_secrets: std::mem::take(&mut content.shared_secrets),
                 ..agents.send(CollectDetails).await?
             },
         };
@@ -185,12 +206,51 @@ impl ShardHandle {
             report.portal = Some(counters);
             report.portal_cpu_us = Some(portal.send(CpuTime).await?);
         }
+        let request = CollectExchanges {
+            offences: std::mem::take(&mut content.offences),
+            agents: named_agents(&mut report),
+        };
+        let (exchanges, header_error) = agents.send(request).await?;
+        report.details.exchanges = exchanges;
+        report
+            .notes
+            .extend(header_error.map(|it| format!("{it}; the previous headers were kept")));
+        // Agents store a document as they received it, so they cannot be blamed for a secret that it has in clear.
+        if content.has_clear_secret {
+            for leaks in report
+                .shard
+                .referees
+                .iter_mut()
+                .filter(|it| it.number == NO_SECRET_LEAK)
+            {
+                leaks.breaches = 0;
+                leaks.broken.clear();
+            }
+        }
         report.shard.referees.extend(content.reports());
         report.notes.extend(content.notes());
         report.unchecked_content = content.has_unchecked();
         late_errors.extend(errors.into_iter().map(|it| (Capability::Operation, it)));
         Ok((report, late_errors))
     }
+}
+
+/// The first agents of each ranking, among which a failed expectation chooses those that it names.
+fn named_agents(report: &mut PartReport) -> Vec<AgentName> {
+    let mut ranked = Vec::new();
+    for fleet in [&mut report.operations, &mut report.shard.fleet] {
+        visit_rankings(fleet, &mut [], &mut |it| {
+            ranked.extend(it.names().into_iter().take(2).enumerate())
+        });
+    }
+    ranked.sort_by_key(|(position, _)| *position);
+    let mut agents = Vec::new();
+    for (_, agent) in ranked {
+        if agents.len() < GROUPS_PER_KIND && !agents.contains(&agent) {
+            agents.push(agent);
+        }
+    }
+    agents
 }
 
 /// Polls the portal's counters until they stop changing, because aborted requests may still be in

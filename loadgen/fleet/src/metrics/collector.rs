@@ -46,6 +46,7 @@ use self::agent::{AgentState, AgentViolations, SyncCoverage};
 pub(crate) use self::agent::{Interference, Origin};
 pub use self::agent_recorder::AgentRecorder;
 use crate::content::Checker;
+use crate::evidence::Store;
 use crate::metrics::agent_problems::AgentProblems;
 use crate::metrics::history::Histories;
 use crate::metrics::intent::Intent;
@@ -66,6 +67,7 @@ pub struct MetricsCollector {
     /// The invariant checkers, which observe every agent's events.
     pub referees: InvariantCheckers,
     pub(crate) content: Checker,
+    pub(crate) evidence: Store,
     has_release_keys: bool,
     agents: Vec<AgentState>,
     /// Each agent's handle to the invariant checkers.
@@ -132,6 +134,7 @@ impl MetricsCollector {
             is_external: false,
             secrets: context.canaries.iter().cloned().collect(),
             content: Checker::default(),
+            evidence: Store::default(),
             has_release_keys: !context.release_keys.is_empty(),
             referees: InvariantCheckers::new(context),
             agents: Vec::new(),
@@ -180,6 +183,11 @@ impl MetricsCollector {
         self.secrets = self.secrets.iter().chain(credentials).cloned().collect();
     }
 
+    /// The values to remove from the target's messages.
+    pub(crate) fn secrets(&self) -> Arc<[String]> {
+        Arc::clone(&self.secrets)
+    }
+
     /// Records that the scenario intends this agent to be rejected.
     pub(crate) fn expect_rejection(&mut self, index: usize) {
         self.agents[index].rejection_expected = true;
@@ -205,6 +213,7 @@ impl MetricsCollector {
             complaints: self.complaints.clone(),
             referees: InvariantCheckers::new(Context::empty()),
             content: Checker::default(),
+            evidence: Store::default(),
             has_release_keys: self.has_release_keys,
             agents: self.agents.clone(),
             checker_handles: Vec::new(),

@@ -317,20 +317,44 @@ impl Interpreter {
         Ok(step)
     }
 
-    /// Looks up every queued operation at the end of the run.
+    /// Looks up every queued operation at the end of the run. `wait_for_replicas` waits a moment and returns true, unless the given
+    /// time has passed.
     pub(crate) async fn settle(
         &self,
         scenario: &Scenario,
         agents: AgentView,
         portal: &mut impl PortalControl,
+        wait_for_replicas: impl AsyncFn(Micros) -> bool,
     ) -> Result<OperationSummary, WorkerLost> {
-        let at_portal = match self.has_queued_operations() {
+        let id = |index: usize| self.ledger.queued[index].id.clone();
+        let mut at_portal = match self.has_queued_operations() {
             true => {
-                let ids = self.ledger.queued.iter().map(|it| it.id.clone());
-                portal.look_up_operations(ids.collect()).await?
+                portal
+                    .look_up_operations((0..self.ledger.queued.len()).map(id).collect())
+                    .await?
             }
             false => Vec::new(),
         };
+        let acknowledged = agents.content.acknowledged_operations();
+        loop {
+            let deadlines = at_portal.iter().enumerate().filter_map(|(index, lookup)| {
+                let deadline = self
+                    .ledger
+                    .lag_deadline(index, lookup, &acknowledged, agents.at)?;
+                (deadline > agents.at).then_some((index, deadline))
+            });
+            let (lagging, deadlines): (Vec<_>, Vec<_>) = deadlines.unzip();
+            match deadlines.into_iter().max() {
+                Some(deadline) if wait_for_replicas(deadline).await => {}
+                _ => break,
+            }
+            let lookups = portal
+                .look_up_operations(lagging.iter().copied().map(id).collect())
+                .await?;
+            for (index, lookup) in lagging.into_iter().zip(lookups) {
+                at_portal[index] = lookup;
+            }
+        }
         Ok(self
             .ledger
             .settle(scenario, &self.selection, at_portal, agents))

@@ -6,12 +6,14 @@ use protocol::id::OperationId;
 use protocol::pbx::operation::OperationKind;
 use record::agents::AgentName;
 use record::fleet::{Kind, OperationEnd};
+use record::internal::StalledOperations;
 use record::{Fleet, Micros};
 use scenario::ServerSelector;
 use scenario::internal::Scenario;
 
 use super::selection::Selection;
 use crate::content::audit::{Audit, StoredResult};
+use crate::content::queue::{Queued, REPLICA_LAG};
 use crate::content::{CheckResults, Findings};
 use crate::target::control::{ControlResult, Lookup, NewOperation};
 
@@ -49,6 +51,7 @@ pub(crate) struct OperationSummary {
     pub(crate) finals: Vec<(OperationId, u64)>,
     /// Errors of lookups that failed.
     pub(crate) errors: Vec<String>,
+    pub(crate) stalled: Vec<StalledOperations>,
     /// The results of all content checks.
     pub(crate) content: Findings,
 }
@@ -77,6 +80,27 @@ impl Ledger {
     /// Records that the scenario makes the portal forget the operations queued so far.
     pub(super) fn expect_loss(&mut self) {
         self.expected_lost = self.queued.len();
+    }
+
+    /// If a lookup may have come from a replica that lags, the time by which that must have caught up. `acknowledged` has the
+    /// operations that ended before `end`.
+    pub(super) fn lag_deadline(
+        &self,
+        index: usize,
+        lookup: &ControlResult<Lookup>,
+        acknowledged: &BTreeSet<&OperationId>,
+        end: Micros,
+    ) -> Option<Micros> {
+        let queued = self
+            .queued
+            .get(index)
+            .filter(|_| index >= self.expected_lost)?;
+        match lookup.as_ref().ok()? {
+            Lookup::NotFound(_) => Some(queued.at + REPLICA_LAG),
+            Lookup::Found(record, _) => (record.end == OperationEnd::Unfinished
+                && acknowledged.contains(&queued.id))
+            .then_some(end + REPLICA_LAG),
+        }
     }
 
     /// Compares the portal's view of each queued operation with its agent's.
@@ -122,6 +146,21 @@ impl Ledger {
             queued.iter().zip(at_portal).enumerate()
         {
             let (population, servers) = clusters[&request.cluster];
+            audit.check_queue(&Queued {
+                id,
+                kind: request.kind.as_str(),
+                cluster: &request.cluster,
+                target: request.target.as_ref(),
+                at: *at,
+                end: match &lookup {
+                    Ok(Lookup::Found(record, _)) => Some(record.end),
+                    _ => None,
+                },
+            });
+            let was_offered = audit.was_received(id) || accepted.contains_key(id);
+            // Agents back off after an error, so a few errors can keep a correct portal from offering it.
+            let had_no_sync = agents.at.since(*at) <= REPLICA_LAG
+                && audit.queues.has_had_no_sync(&request.cluster, *at);
             let mut audit = audit.operation(id, &request.cluster);
             audit.check_delivery(&request.body());
             let (record, stored) = match lookup {
@@ -158,8 +197,22 @@ impl Ledger {
                 && record.is_some()
                 && match at_agent {
                     Some(_) => agents.active.contains(id),
-                    None => busy.contains(&request.cluster) || agents.at.since(*at) <= pickup,
+                    None => {
+                        busy.contains(&request.cluster)
+                            || agents.at.since(*at) <= pickup
+                            || had_no_sync
+                    }
                 };
+            if end == OperationEnd::Unfinished && !is_cut_off {
+                let stalled = StalledOperations {
+                    kind: request.kind.as_str().to_owned(),
+                    population: population.name.clone(),
+                    were_offered: was_offered,
+                    count: 1,
+                    example: format!("{id} in {}", request.cluster),
+                };
+                stalled.add_to(&mut summary.stalled);
+            }
             let (finals, conflicts) = record
                 .as_ref()
                 .map_or((0, 0), |record| (record.finals, record.different_repeats));

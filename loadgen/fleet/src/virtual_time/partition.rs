@@ -356,7 +356,7 @@ impl<'a> Partition<'a> {
             content,
         };
         let interpreter = std::mem::take(&mut self.interpreter);
-        let summary = immediately(interpreter.settle(self.scenario, view, self));
+        let summary = immediately(interpreter.settle(self.scenario, view, self, async |_| false));
         self.interpreter = interpreter;
         summary
     }
@@ -379,6 +379,7 @@ impl<'a> Partition<'a> {
         let OperationSummary {
             fleet: mut operations,
             finals,
+            stalled,
             mut content,
             ..
         } = self.settle_operations();
@@ -420,6 +421,7 @@ impl<'a> Partition<'a> {
                 unchecked_content: content.has_unchecked(),
                 details: Details {
                     counts_at_repeats: self.interpreter.counts_at_repeats,
+                    stalled_operations: stalled,
                     ..Details::default()
                 },
             },

@@ -1,11 +1,11 @@
 //! `--abort-on-failure`: stops a run once it can no longer pass. In a distributed run, shard 0 evaluates the sum of all shards.
 
-use record::Micros;
+use record::{Label as _, Micros, invariant};
 use serde::{Deserialize, Serialize};
 
 use super::Coordinator;
 use crate::live::distributed::Summable;
-use crate::live::shard::{ShardTotals, Violations};
+use crate::live::shard::{FailedChecks, ShardTotals, Violations};
 use crate::plan::forecast::syncs_per_second;
 
 /// The metrics of one or more shards.
@@ -32,6 +32,7 @@ impl Coordinator {
         let rate = syncs_per_second(&self.scenario.populations);
         let has_failed = self.scenario.expect.iter().any(|it| {
             skips.expectation(it, has_documents).is_none()
+                && !self.is_expected_to_fail(&it.text())
                 && it.is_lost(&evidence, self.window.until, rate)
         });
         if has_failed || self.has_violations(totals).await {
@@ -74,9 +75,31 @@ impl Coordinator {
         let violated = self
             .broadcast(async |shard| shard.agents.send(Violations).await)
             .await;
-        !violated.concat().is_empty()
-            || !totals.fleet.responses.violations.is_empty()
-            || totals.fleet.duplicate_identities > 0
+        let failed = self
+            .broadcast(async |shard| shard.agents.send(FailedChecks).await)
+            .await
+            .concat();
+        let checks = self.scenario.checks.iter();
+        let checks = checks.filter(|it| !it.tolerates_failures() && failed.contains(&it.name));
+        let mut names = (checks.map(|it| it.name.as_str()))
+            .chain(violated.iter().flatten().map(|it| invariant::name(*it)))
+            .chain(
+                totals
+                    .fleet
+                    .responses
+                    .violations
+                    .keys()
+                    .map(|it| it.label()),
+            );
+        names.any(|it| !self.is_expected_to_fail(it)) || totals.fleet.duplicate_identities > 0
+    }
+
+    fn is_expected_to_fail(&self, check: &str) -> bool {
+        self.scenario
+            .declarations
+            .checks
+            .iter()
+            .any(|it| it.name == check)
     }
 
     fn abort(&mut self) {

@@ -124,7 +124,12 @@ impl Coordinator {
         let scenario = Arc::clone(&self.scenario);
         let mut result = self.result(started_at).await;
         let decision = match result.shard {
-            None => scenario.evaluate_capacity(&mut result, capacity, evaluations),
+            None => scenario.evaluate_search(
+                &mut result.released,
+                &mut result.details,
+                capacity,
+                evaluations,
+            ),
             Some(_) => {
                 (result.capacity, result.expectations) = (Some(capacity), evaluations);
                 unevaluated(&result)

@@ -66,8 +66,9 @@ impl Coordinator {
         // No sync is expected during the final wait for responses.
         let until = elapsed.min(self.window.until);
         let scenario = Arc::clone(&self.scenario);
+        let is_interrupted = *self.interrupted.borrow() != Interrupt::No;
         let reports = self
-            .broadcast(async |shard| shard.report(&scenario, until, clock).await)
+            .broadcast(async |shard| shard.report(&scenario, until, clock, is_interrupted).await)
             .await;
         let (parts, errors): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
         for capability in [Capability::Operation, Capability::Release] {
@@ -127,6 +128,7 @@ impl Coordinator {
             .notes
             .extend(self.membership.and_then(|it| it.throttling_note()));
         result.shard = shard;
+        result.details.declarations = scenario.declarations.clone();
         result
     }
 

@@ -28,6 +28,8 @@ pub enum MergeError {
     StartSkew(Micros),
     #[error("not parts of one run: only some shards ran a capacity search")]
     PartialSearch,
+    #[error("not parts of one run: the shards had different --declarations")]
+    Declarations,
     #[error(transparent)]
     Mismatch(#[from] record::MergeError),
     #[error("cannot read the results' scenario: {0}")]
@@ -75,6 +77,9 @@ pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision),
         return Err(MergeError::ShardCount);
     };
     for shard in shards {
+        if shard.details.declarations != merged.details.declarations {
+            return Err(MergeError::Declarations);
+        }
         merged.merge(shard)?;
     }
     if skew_ms > START_SKEW_MS_MAX {
@@ -98,9 +103,12 @@ pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision),
     let scenario = Scenario::of_run(&merged.run).map_err(MergeError::Scenario)?;
     let mut decision = match search {
         None => scenario.evaluate(&mut merged),
-        Some((capacity, evaluations)) => {
-            scenario.evaluate_capacity(&mut merged, capacity, evaluations)
-        }
+        Some((capacity, evaluations)) => scenario.evaluate_search(
+            &mut merged.released,
+            &mut merged.details,
+            capacity,
+            evaluations,
+        ),
     };
     throttling::explain(&scenario, &mut merged, &mut decision);
     Ok((merged, decision))

@@ -52,6 +52,9 @@ impl Command<Shard> for CollectContent {
             results.reports.extend(collector.sent_reports());
             collector.content.finish(&mut results);
         }
+        shard
+            .offending_captures
+            .extend(results.findings.offences.captures());
         results
     }
 }

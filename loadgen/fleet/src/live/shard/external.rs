@@ -31,6 +31,7 @@ impl Command<Shard> for UseExternal {
     async fn run(self, shard: &mut Shard) -> Self::Response {
         let (client, scenario) = (self.0, &shard.scenario);
         shard.transport = shard.address.transport_with(&client)?;
+        shard.start_recording(client.dialect());
         let credentials: Vec<String> = client
             .secrets()
             .map(str::to_owned)
@@ -64,7 +65,7 @@ impl Command<Shard> for UseExternal {
         }
         shard.external = Some(Arc::new(Interception {
             relay,
-            dialect_headers: DialectHeaders::new(client.dialect().clone()),
+            dialect_headers: DialectHeaders::new(shard.transport.base().locate(client.dialect())),
             release_keys: Arc::clone(&shard.release_keys),
             request_ids: RequestIds::new(client.id_headers()?, run_id()),
             uses_tls: shard.transport.base().is_secure(),

@@ -9,6 +9,7 @@ use record::{Fleet, Micros, RequestCounters, RequestMetrics};
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
+use crate::content::NO_SECRET_LEAK;
 use crate::metrics::collector::lock;
 use crate::metrics::sum::CollectorTotals;
 use crate::plan::population::clock_offset_ms;
@@ -216,7 +217,9 @@ impl Command<Shard> for Violations {
             let mut reports = collector.referees.reports(&[].into());
             // Whether the embedded portal's faults explain wrong content is known only at the end.
             if shard.external.is_some() {
-                reports.extend(collector.content.findings().reports());
+                let findings = collector.content.findings();
+                reports.retain(|it| !findings.has_clear_secret || it.number != NO_SECRET_LEAK);
+                reports.extend(findings.reports());
             }
             reports
         });

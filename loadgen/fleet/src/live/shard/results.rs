@@ -145,6 +145,9 @@ impl Command<Shard> for CollectDetails {
             let collector = lock(collector);
             details.traffic.add(&collector.traffic);
             details.requests.add(collector.request_log.clone());
+            for (name, counts) in collector.evidence.checks.clone() {
+                details.checks.entry(name).or_default().add(counts);
+            }
         }
         details
     }

@@ -53,6 +53,8 @@ pub(crate) mod as_text {
         name: String,
         text: String,
         overrides: Overrides,
+        #[serde(default)]
+        declarations: record::internal::Declarations,
     }
 
     pub(crate) fn serialize<S: Serializer>(
@@ -63,6 +65,7 @@ pub(crate) mod as_text {
             name: scenario.name.clone(),
             text: scenario.text.clone(),
             overrides: scenario.overrides.clone(),
+            declarations: scenario.declarations.clone(),
         };
         serialized.serialize(serializer)
     }
@@ -71,8 +74,10 @@ pub(crate) mod as_text {
         deserializer: D,
     ) -> Result<Arc<Scenario>, D::Error> {
         let serialized = SerializedScenario::deserialize(deserializer)?;
-        Scenario::parse_redacted(&serialized.name, &serialized.text, serialized.overrides)
-            .map(Arc::new)
-            .map_err(D::Error::custom)
+        let mut scenario =
+            Scenario::parse_redacted(&serialized.name, &serialized.text, serialized.overrides)
+                .map_err(D::Error::custom)?;
+        scenario.declarations = serialized.declarations;
+        Ok(Arc::new(scenario))
     }
 }

@@ -7,16 +7,32 @@ use protocol::pbx::call::ResponseBody;
 use record::Micros;
 
 use super::{MetricsCollector, Origin};
-use crate::content::{DecryptedContent, NewContent, SentReports};
+use crate::content::{Checker, DecryptedContent, NewContent, SentReports};
 
 impl MetricsCollector {
     /// Returns the parts of a successful response that must be decrypted and passed to [`Self::check_content`].
     pub(crate) fn new_content(&mut self, index: usize, body: &ResponseBody) -> Option<NewContent> {
         if self.agents[index].interference.origin != Origin::Target {
-            self.content.skip_response();
+            self.content.skip_response(index);
             return None;
         }
-        self.content.response(index, body)
+        self.content.now = self.agents[index].request_started;
+        match body {
+            ResponseBody::Events(_) => self.check_latest(index, |it| it.response(index, body)),
+            _ => self.content.response(index, body),
+        }
+    }
+
+    /// Runs content checks on the agent's latest exchange, which any violation then cites.
+    pub(crate) fn check_latest<T>(
+        &mut self,
+        index: usize,
+        check: impl FnOnce(&mut Checker) -> T,
+    ) -> T {
+        self.content.set_source(self.evidence.keep_latest(index));
+        let outcome = check(&mut self.content);
+        self.content.set_source(None);
+        outcome
     }
 
     pub(crate) fn check_content(&mut self, index: usize, decrypted: DecryptedContent) {
@@ -24,7 +40,8 @@ impl MetricsCollector {
         if let Some(field) = decrypted.unopenable().filter(|_| !self.has_release_keys) {
             self.record_unopenable_secret(index, field);
         }
-        self.content.check(index, decrypted);
+        self.content.now = self.agents[index].request_ended;
+        self.check_latest(index, |it| it.check(index, decrypted));
     }
 
     /// Records that the portal has confirmed the revocation of these agents, which may belong to other collectors.

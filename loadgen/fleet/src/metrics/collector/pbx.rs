@@ -74,6 +74,7 @@ impl MetricsCollector {
     }
 
     pub(super) fn handle_request(&mut self, index: usize, request: &Request, now: Monotonic) {
+        self.content.now = run_time(now);
         self.content.request(index, request);
         match request {
             Request::Enroll(it) => self.remember_version(index, &it.agent_version, run_time(now)),

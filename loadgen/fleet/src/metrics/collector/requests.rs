@@ -8,9 +8,10 @@ use protocol::problem::ProblemCode;
 use record::internal::LoggedRequest;
 use record::offenders::ViolationRule;
 use record::responses::{ErrorKind, Occurrences, Violation};
-use record::{Micros, Outcome, Sample};
+use record::{Label as _, Micros, Outcome, Sample};
 
 use super::{Interference, MetricsCollector, Origin};
+use crate::evidence::Source;
 use crate::metrics::GRACE;
 use crate::plan::secrets::redact;
 
@@ -61,16 +62,19 @@ impl MetricsCollector {
         agent.violations.check(&self.fleet.unwanted, measure);
         let trace = self.traces.remove(&index);
         if !is_injected && outcome != Outcome::Aborted {
-            self.content.request_ended(index, call);
             if let Some(trace) = trace {
                 self.request_log.record(LoggedRequest {
                     trace,
                     agent_id: agent.identity.clone(),
                     node: agent.node.clone(),
+                    cluster: Some(agent.cluster.clone()),
                     endpoint: call.endpoint,
                     outcome,
                     duration_us: call.ended.since(call.started),
                 });
+            }
+            if self.content.is_revoked(index) {
+                self.check_latest(index, |it| it.request_ended(index, call));
             }
         }
         self.export_request(call, is_injected);
@@ -99,8 +103,21 @@ impl MetricsCollector {
     }
 
     /// Records a protocol violation of an external portal.
-    pub(crate) fn violation(&mut self, index: usize, violation: Violation, example: &str) {
-        let example = self.redact_secrets(index, example);
+    pub(crate) fn violation(
+        &mut self,
+        index: usize,
+        violation: Violation,
+        example: &str,
+        source: Option<Source>,
+    ) {
+        let mut example = self.redact_secrets(index, example);
+        example.truncate(example.floor_char_boundary(VIOLATION_BYTES_MAX));
+        if let Some(source) = source {
+            example = source.cite(example);
+            self.evidence
+                .offences
+                .record(violation.label(), &example, &source);
+        }
         self.fleet
             .responses
             .violation(violation, &Occurrences::one(Some(&example)));
@@ -109,7 +126,8 @@ impl MetricsCollector {
     /// Only the agent can open a sealed secret, so this violation is detected after faults were applied.
     pub(super) fn record_unopenable_secret(&mut self, index: usize, example: &str) {
         if self.is_external && !self.agents[index].secrets_altered {
-            self.violation(index, Violation::UnopenableSecret, example);
+            let source = self.evidence.latest_with_secrets(&self.name(index));
+            self.violation(index, Violation::UnopenableSecret, example, source);
         }
     }
 
@@ -181,9 +199,22 @@ impl MetricsCollector {
             .token
             .as_ref()
             .map(EnrollmentToken::expose);
-        redact(text, self.secrets.iter().map(String::as_str).chain(token))
+        // A header file may have changed since the run started.
+        let recording = self.evidence.recording.iter();
+        let headers = Vec::from_iter(recording.flat_map(|it| it.redactor.header_secrets()));
+        redact(
+            text,
+            self.secrets
+                .iter()
+                .chain(&headers)
+                .map(String::as_str)
+                .chain(token),
+        )
     }
 }
+
+/// Leaves room for a request ID in the example of a violation.
+const VIOLATION_BYTES_MAX: usize = 170;
 
 /// The outcome of requesting the manifest of an unpublished release.
 const NO_MANIFEST: (Endpoint, Outcome) =

@@ -21,7 +21,6 @@ use protocol::endpoint::{Endpoint, route};
 use protocol::internal::InvalidParts;
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
-use record::internal::RequestTrace;
 use record::{Micros, Outcome};
 use scenario::fault::kind::Document;
 use scenario::internal::Fault;
@@ -31,6 +30,7 @@ use super::inspector::{Finding, Inspector};
 use super::request_ids::RequestIds;
 use crate::metrics::collector::{AgentRecorder, Interference, Origin};
 use crate::plan::population::AgentSpec;
+use crate::target::tap::Tap;
 
 /// The state that the interceptors of a shard share.
 #[derive(Debug)]
@@ -53,6 +53,7 @@ pub(crate) struct AgentInterceptor<S> {
     signer: Option<S>,
     recorder: AgentRecorder,
     clock: SystemClock,
+    tap: Tap,
     inspector: Inspector,
     previous_request_ms: u64,
 }
@@ -148,6 +149,7 @@ impl<S: Signer> AgentInterceptor<S> {
         signer: Option<S>,
         recorder: &AgentRecorder,
         clock: SystemClock,
+        tap: Tap,
     ) -> Self {
         Self {
             shared: Arc::clone(shared),
@@ -156,6 +158,7 @@ impl<S: Signer> AgentInterceptor<S> {
             signer,
             recorder: recorder.clone(),
             clock,
+            tap,
             inspector: Inspector::default(),
             previous_request_ms: 0,
         }
@@ -318,27 +321,13 @@ impl<S: Signer> AgentInterceptor<S> {
             exchange.method.as_str(),
             exchange.path,
         );
-        let request_ids = self.shared.request_ids.as_ref();
-        if let Some(ids) = request_ids {
-            let trace = RequestTrace {
-                at: relay_time(self.clock).wall,
-                request_id: ids.add(&mut exchange.headers, self.spec.cluster.as_str()),
-                portal_request_id: None,
-                status: None,
-            };
-            self.recorder
-                .with_collector(|it, index| it.traces.insert(index, trace));
-        }
-        let response = connection.exchange(exchange, observer).await;
-        let response = response.map_err(|failure| connection.describe(failure))?;
-        if let Some(ids) = request_ids {
-            self.recorder.with_collector(|collector, index| {
-                if let Some(trace) = collector.traces.get_mut(&index) {
-                    trace.status = Some(response.status);
-                    trace.portal_request_id = ids.of_portal(&response.headers, &trace.request_id);
-                }
-            });
-        }
+        let request_id = (self.shared.request_ids.as_ref())
+            .map(|ids| ids.add(&mut exchange.headers, self.spec.cluster.as_str()));
+        let endpoint = route.as_ref().ok().map(|it| it.endpoint);
+        let response = self
+            .tap
+            .send(connection, exchange, observer, (endpoint, request_id))
+            .await?;
         let dialect = self.shared.dialect_headers.dialect();
         for finding in route.iter().flat_map(|route| {
             // A response that cannot be translated is counted as a failed request.
@@ -351,13 +340,16 @@ impl<S: Signer> AgentInterceptor<S> {
             self.recorder.record(|collector, index, at| match finding {
                 Finding::Document(generation) => collector.document_received(index, generation, at),
                 Finding::Snapshot(tag) => collector.snapshot_received(index, tag, at),
-                Finding::Text(parts) => collector.content.search_later(index, parts),
+                Finding::Text(parts) => {
+                    collector.check_latest(index, |it| it.search_later(index, parts))
+                }
                 Finding::Release(version, summary) => {
                     collector.content.release_served(version, summary);
                 }
                 Finding::UnknownField(name) => collector.fleet.responses.unknown_field(&name),
                 Finding::Violation(violation, example) => {
-                    collector.violation(index, violation, &example);
+                    let source = collector.evidence.keep_latest(index);
+                    collector.violation(index, violation, &example, source);
                 }
             });
         }

@@ -6,17 +6,6 @@ use agent_drive::client::{REQUEST_ID, TRACEPARENT};
 use http::{HeaderMap, HeaderName};
 use protocol::hash::Sha256Hex;
 
-/// The response headers in which frameworks and gateways return their own ID.
-const RESPONSE_HEADERS: [&str; 6] = [
-    "x-request-id",
-    "request-id",
-    "x-correlation-id",
-    "traceresponse",
-    "x-amzn-requestid",
-    "cf-ray",
-];
-const ID_BYTES_MAX: usize = 128;
-
 #[derive(Debug)]
 pub(crate) struct RequestIds {
     templates: Vec<(HeaderName, String)>,
@@ -35,7 +24,7 @@ impl RequestIds {
     }
 
     /// Adds the headers and returns the ID, which is also the trace ID. `sender` keeps the IDs of shards apart.
-    pub(super) fn add(&self, headers: &mut HeaderMap, sender: &str) -> String {
+    pub(crate) fn add(&self, headers: &mut HeaderMap, sender: &str) -> String {
         let unique = format!(
             "{} {sender} {}",
             self.run_id,
@@ -53,17 +42,5 @@ impl RequestIds {
             );
         }
         id.to_owned()
-    }
-
-    /// The portal's ID for a request, unless it only echoes `ours`.
-    pub(super) fn of_portal(&self, headers: &HeaderMap, ours: &str) -> Option<String> {
-        let names = self
-            .templates
-            .iter()
-            .map(|(name, _)| name.as_str())
-            .chain(RESPONSE_HEADERS);
-        let mut values = names.filter_map(|name| headers.get(name)?.to_str().ok());
-        let id = values.find(|it| !it.contains(ours))?;
-        Some(id[..id.len().min(ID_BYTES_MAX)].to_owned())
     }
 }

@@ -1,0 +1,126 @@
+//! The exchanges of the failed checks, as values for the HTML template and as a table.
+
+use record::internal::{Details, RecordedExchange, RecordedMessage};
+use serde_json::{Value, json};
+
+use crate::tables::{Table, or_dash};
+
+/// One entry for each failed check that has exchanges.
+pub(crate) fn by_check(details: &Details) -> Vec<Value> {
+    let checks = details.failures.iter().enumerate();
+    checks
+        .filter(|(_, it)| !it.exchanges.is_empty())
+        .map(|(index, it)| {
+            let first = it.exchanges.iter().position(|it| it.problem.is_some());
+            let exchanges = it.exchanges.iter().enumerate();
+            let exchanges = exchanges.map(|(position, it)| exchange(it, index == 0 && Some(position) == first));
+            json!({"name": it.name, "expected": it.expected, "file": it.file_name(index), "exchanges": Vec::from_iter(exchanges)})
+        })
+        .collect()
+}
+
+fn exchange(it: &RecordedExchange, is_open: bool) -> Value {
+    let status = it.status.map(|status| format!("HTTP {status}"));
+    json!({
+        "open": is_open, "at": it.at, "sender": it.sender, "problem": it.problem,
+        "title": format!("{} {}", it.method, path(&it.url)),
+        "outcome": format!("{}, {}", status.as_deref().unwrap_or("no response"), it.duration_us),
+        "request_id": it.request_id, "portal_request_id": it.portal_request_id,
+        "request": message(&format!("{} {}", it.method, it.url), &it.request),
+        "response": message(status.as_ref().or(it.error.as_ref()).map_or("", |it| it), &it.response),
+    })
+}
+
+fn path(url: &str) -> &str {
+    url.match_indices('/')
+        .nth(2)
+        .map_or(url, |(at, _)| &url[at..])
+}
+
+fn message(first_line: &str, message: &RecordedMessage) -> String {
+    let headers = message.headers.iter();
+    let headers: String = headers
+        .map(|(name, value)| format!("{name}: {value}\n"))
+        .collect();
+    format!("{first_line}\n{headers}\n{}", indented(&message.body))
+}
+
+/// Puts each field of JSON text on its own line. Parsing would sort the fields, and fail on a truncated body.
+fn indented(json: &str) -> String {
+    const DEPTH_MAX: usize = 12;
+    if !json.trim_start().starts_with('{') {
+        return json.to_owned();
+    }
+    let (mut text, mut depth) = (String::new(), 0_usize);
+    let (mut is_quoted, mut is_escaped, mut previous) = (false, false, ' ');
+    for c in json.chars() {
+        if is_quoted {
+            (is_quoted, is_escaped) = (is_escaped || c != '"', !is_escaped && c == '\\');
+        } else if c.is_whitespace() {
+            continue;
+        } else {
+            let (opens, closes) = (matches!(previous, '{' | '['), matches!(c, '}' | ']'));
+            depth = (depth + usize::from(opens)).saturating_sub(closes.into());
+            if opens != closes || previous == ',' {
+                text.push('\n');
+                text.push_str(&"  ".repeat(depth.min(DEPTH_MAX)));
+            } else if previous == ':' {
+                text.push(' ');
+            }
+            (is_quoted, previous) = (c == '"', c);
+        }
+        text.push(c);
+    }
+    text
+}
+
+/// The exchanges that failed a check, without their context.
+pub(crate) fn offending_requests(details: &Details) -> Table {
+    let rows = details.failures.iter().flat_map(|check| {
+        let offending = check.exchanges.iter().filter(|it| it.problem.is_some());
+        offending.map(|it| {
+            [
+                check.name.clone(),
+                it.at.to_string(),
+                it.sender.clone(),
+                or_dash(it.status),
+                or_dash(it.request_id.as_ref()),
+                or_dash(it.portal_request_id.as_ref()),
+            ]
+        })
+    });
+    let columns = [
+        "Check",
+        "Sent",
+        "Agent",
+        "Status",
+        "Request ID",
+        "Portal's ID",
+    ];
+    Table::new("Requests that failed a check", columns, rows)
+}
+
+/// The name of a check that the request with this ID failed.
+pub(crate) fn failed_check<'a>(details: &'a Details, request_id: &str) -> Option<&'a str> {
+    let is_it = |it: &RecordedExchange| {
+        it.problem.is_some() && it.request_id.as_deref() == Some(request_id)
+    };
+    let check = details
+        .failures
+        .iter()
+        .find(|it| it.exchanges.iter().any(is_it))?;
+    Some(&check.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn indents_without_reordering_or_changing_strings() {
+        assert_eq!(
+            indented(r#"{"b": [], "a":{"x":"\", {"},"c":[1,…"#),
+            "{\n  \"b\": [],\n  \"a\": {\n    \"x\": \"\\\", {\"\n  },\n  \"c\": [\n    1,\n    …"
+        );
+    }
+}

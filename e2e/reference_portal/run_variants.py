@@ -1,0 +1,109 @@
+"""`serve.py` with more choices for `--defect`: wrong and legal variants for the tests of `loadgen run`."""
+
+import json
+import random
+import sqlite3
+import time
+import zlib
+from email.message import Message
+
+import serve
+from defects import DEFECTS
+from portal import Json, Portal, Problem, seal
+
+
+class RandomQueueOrder(Portal):
+    def operation(self, agent: sqlite3.Row, leads: bool) -> Json | None:
+        rows = self.db.execute("SELECT id, state FROM operations WHERE cluster = ?", (agent["cluster"],)).fetchall()
+        waiting = [row["id"] for row in rows if row["state"] == "queued"]
+        if waiting and all(row["state"] != "running" for row in rows):
+            first = self.one("SELECT min(rowid) - 1 FROM operations")[0]
+            self.db.execute("UPDATE operations SET rowid = ? WHERE id = ?", (first, random.choice(waiting)))
+        return super().operation(agent, leads)
+
+
+class FailureBlocksQueue(Portal):
+    def operation(self, agent: sqlite3.Row, leads: bool) -> Json | None:
+        has_failed = self.one("SELECT 1 FROM operations WHERE state = 'failed' AND cluster = ?", agent["cluster"])
+        return None if has_failed else super().operation(agent, leads)
+
+
+class ReusesConsent(Portal):
+    def operation(self, agent: sqlite3.Row, leads: bool) -> Json | None:
+        offer = super().operation(agent, leads)
+        if offer and not offer["consent"]:
+            rows = self.db.execute("SELECT request FROM operations WHERE cluster = ?", (agent["cluster"],))
+            offer["consent"] = next(filter(None, (json.loads(request)["consent"] for (request,) in rows)), None)
+        return offer
+
+
+class ShiftsWindow(Portal):
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        response["desired"]["maintenance_window"]["start"] = "04:30"
+        return response
+
+
+class SecretInUnknownField(Portal):
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        stored = json.loads(self.one("SELECT document FROM documents WHERE cluster = ?", agent["cluster"])[0])
+        response["desired"]["debug"] = {"cloud": stored["secrets"]["hcloud_token"], "password": "do-not-print-this"}
+        response["download"] = "https://files.example/a?X-Amz-Signature=do-not-print-this"
+        return response
+
+
+class SharedRegistrySecret(Portal):
+    """Legal, once it is declared."""
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        addon = {"name": "registry", "enabled": False, "options": {}, "secret_options": {"pull": "do-not-print-this"}}
+        response["desired"]["addons"].append(seal(addon, agent["sealing_key"]))
+        return response
+
+
+class Occasional503(Portal):
+    """Legal: the first enrollment of every second node fails, and so does one other request in ten."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        super().__init__(db)
+        self.tokens: set[str] = set()
+        self.requests = 0
+
+    def handle(self, method: str, path: str, headers: Message, body: bytes) -> Json:
+        self.requests += 1
+        if path.endswith("enroll"):
+            request = json.loads(body)
+            fails = request["token"] not in self.tokens and zlib.crc32(request["node_name"].encode()) % 2 == 0
+            self.tokens.add(request["token"])
+        else:
+            fails = self.requests % 10 == 0
+        if fails:
+            raise Problem(503, "internal", "try again")
+        return super().handle(method, path, headers, body)
+
+
+class LaggingReports(Portal):
+    """Legal: the adapter reads reports from a replica that is five seconds behind."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        super().__init__(db)
+        db.executescript("""
+            CREATE TABLE IF NOT EXISTS history (agent, cluster, report, at);
+            DROP TABLE reports;
+            CREATE VIEW reports AS SELECT agent, cluster, report, max(at) FROM history
+                WHERE at < strftime('%s', 'now') - 5 GROUP BY agent;
+        """)
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        self.db.execute(
+            "INSERT INTO history VALUES (?, ?, ?, ?)", (agent["id"], agent["cluster"], json.dumps(report), time.time())
+        )
+        return {"portal_time": time.strftime("%FT%TZ", time.gmtime()), "desired": None, "operation": None}
+
+
+DEFECTS.update({variant.__name__: variant for variant in Portal.__subclasses__() if variant.__module__ == __name__})
+
+if __name__ == "__main__":
+    serve.main()

@@ -1,0 +1,81 @@
+//! Links violations to the exchanges that caused them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use record::agents::AgentName;
+use record::internal::GROUPS_PER_TOPIC;
+use serde::{Deserialize, Serialize};
+
+use super::store::StoredCapture;
+
+/// Identifies an exchange of an agent, also in another process.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Source {
+    pub(super) agent: AgentName,
+    /// `None` if no single exchange is at fault.
+    pub(super) number: Option<u64>,
+    /// A phrase with the request's ID, if it has one.
+    pub(super) request_id: Option<String>,
+    /// Keeps the capture after the store has dropped it.
+    #[serde(skip)]
+    pub(super) capture: Option<Arc<StoredCapture>>,
+}
+
+impl Source {
+    /// Stands for the agent's last exchanges.
+    pub(crate) fn of_agent(agent: AgentName) -> Self {
+        Self {
+            agent,
+            number: None,
+            request_id: None,
+            capture: None,
+        }
+    }
+
+    /// A copy that does not keep the capture in memory.
+    pub(crate) fn detached(&self) -> Box<Self> {
+        Box::new(Self {
+            capture: None,
+            ..self.clone()
+        })
+    }
+
+    /// Appends the request's ID to a message.
+    pub(crate) fn cite(&self, message: String) -> String {
+        match &self.request_id {
+            Some(id) => format!("{message} ({id})"),
+            None => message,
+        }
+    }
+}
+
+/// For each check, the violations whose messages sort first. The same order chooses the example in a verdict.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Offences(pub(super) BTreeMap<String, BTreeMap<String, Source>>);
+
+impl Offences {
+    pub(crate) fn record(&mut self, check: &str, message: &str, source: &Source) {
+        let offences = self.0.entry(check.to_owned()).or_default();
+        offences
+            .entry(message.to_owned())
+            .or_insert_with(|| source.clone());
+        if offences.len() > GROUPS_PER_TOPIC {
+            offences.pop_last();
+        }
+    }
+
+    pub(crate) fn add(&mut self, other: &Self) {
+        for (check, offences) in &other.0 {
+            for (message, source) in offences {
+                self.record(check, message, source);
+            }
+        }
+    }
+
+    /// The captures that the offences keep in memory.
+    pub(crate) fn captures(&self) -> impl Iterator<Item = Arc<StoredCapture>> {
+        let sources = self.0.values().flat_map(BTreeMap::values);
+        sources.filter_map(|it| it.capture.clone())
+    }
+}

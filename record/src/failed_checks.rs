@@ -1,0 +1,215 @@
+//! The checks that failed in a run, and the exchanges that explain them.
+//!
+//! Shards collect a bounded [`ExchangePool`], because only the merged result shows which checks failed. The evaluation moves the
+//! exchanges that it needs into each [`FailedCheck`], and discards the rest.
+
+use std::collections::BTreeMap;
+
+use protocol::endpoint::Endpoint;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Micros;
+use crate::agents::AgentName;
+use crate::evaluation::grouped;
+use crate::har::RecordedExchange;
+
+/// The number of groups of one topic.
+pub const GROUPS_PER_TOPIC: usize = 3;
+/// The number of groups of failed requests, and of agents.
+pub const GROUPS_PER_KIND: usize = 18;
+
+/// A failed invariant, protocol rule, expectation or user-defined check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FailedCheck {
+    /// The name by which `--declarations` refers to it.
+    pub name: String,
+    pub message: String,
+    /// The declared reason, if the failure is expected. The rest of the result then omits the check, or lists it as skipped.
+    pub expected: Option<String>,
+    pub exchanges: Vec<RecordedExchange>,
+}
+
+impl FailedCheck {
+    /// The name of the HAR file of the check at `index`. A result can come from anywhere, so its text must not choose a path.
+    pub fn file_name(&self, index: usize) -> String {
+        let words = self.name.split(|c: char| !c.is_ascii_alphanumeric());
+        let mut name = Vec::from_iter(words.filter(|it| !it.is_empty())).join("-");
+        name.truncate(50);
+        format!("failed-{}-{}.har", index + 1, name.trim_end_matches('-'))
+    }
+
+    /// Whether [`Self::file_name`] could have given this name.
+    pub fn is_file_name(name: &str) -> bool {
+        let parts = name
+            .strip_prefix("failed-")
+            .and_then(|it| it.split_once('-'));
+        parts
+            .is_some_and(|(number, rest)| number.parse::<usize>().is_ok() && rest.ends_with(".har"))
+    }
+}
+
+/// The reason for keeping a group of exchanges.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Topic {
+    /// An exchange that violated the named check, after earlier ones of the same agent.
+    Check(String),
+    /// A failed request, with its status if a response arrived.
+    Failed(Endpoint, Option<u16>),
+    /// One of the slowest successes.
+    Slow(Endpoint),
+    /// The last exchanges of an agent that an expectation may name.
+    Agent(AgentName),
+}
+
+/// Exchanges of one agent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ExchangeGroup {
+    pub topic: Topic,
+    /// Groups with a lower rank are preferred.
+    pub rank: (u64, String),
+    pub exchanges: Vec<RecordedExchange>,
+}
+
+/// The exchanges that a failed check may need, in the order of their rank.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ExchangePool(Vec<ExchangeGroup>);
+
+impl ExchangePool {
+    pub fn new(mut groups: Vec<ExchangeGroup>) -> Self {
+        groups.sort_by(|a, b| (&a.rank, &a.topic).cmp(&(&b.rank, &b.topic)));
+        let (mut by_topic, mut failed, mut agents) = (BTreeMap::new(), 0, 0);
+        groups.retain(|group| {
+            let count = by_topic.entry(group.topic.clone()).or_insert(0);
+            *count += 1;
+            let of_kind = match group.topic {
+                _ if *count > GROUPS_PER_TOPIC => return false,
+                Topic::Check(_) | Topic::Slow(_) => return true,
+                Topic::Failed(..) => &mut failed,
+                Topic::Agent(_) => &mut agents,
+            };
+            *of_kind += 1;
+            *of_kind <= GROUPS_PER_KIND
+        });
+        Self(groups)
+    }
+
+    pub fn add(&mut self, mut other: Self) {
+        other.0.append(&mut self.0);
+        *self = Self::new(other.0);
+    }
+
+    /// The exchanges of the first groups whose topic `is_wanted` accepts, each once and in the order in which they were sent.
+    pub fn select(&self, is_wanted: impl Fn(&Topic) -> bool) -> Vec<RecordedExchange> {
+        let groups = self.0.iter().filter(|it| is_wanted(&it.topic));
+        let groups = groups.take(2 * GROUPS_PER_TOPIC);
+        let mut exchanges = Vec::from_iter(groups.flat_map(|it| it.exchanges.iter().cloned()));
+        let key = |it: &RecordedExchange| (it.at, it.sender.clone(), it.duration_us);
+        // The copy that describes a problem comes first, and stays.
+        exchanges.sort_by_key(|it| (key(it), it.problem.is_none()));
+        exchanges.dedup_by_key(|it| key(it));
+        exchanges
+    }
+}
+
+/// The outcomes of one user-defined check.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CheckCounts {
+    pub passed: u64,
+    pub failed: u64,
+    /// The time, agent and cause of the first failure.
+    pub first_failure: Option<(Micros, AgentName, String)>,
+}
+
+impl CheckCounts {
+    pub fn add(&mut self, other: Self) {
+        self.passed = self.passed.saturating_add(other.passed);
+        self.failed = self.failed.saturating_add(other.failed);
+        let firsts = self.first_failure.take().into_iter();
+        self.first_failure = firsts.chain(other.first_failure).min();
+    }
+}
+
+/// Queued operations of one kind that stalled.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct StalledOperations {
+    pub kind: String,
+    pub population: String,
+    /// Whether an agent received them.
+    pub were_offered: bool,
+    pub count: u64,
+    /// One of them, with its cluster.
+    pub example: String,
+}
+
+impl StalledOperations {
+    /// Adds `self` to a sorted list with one entry for each kind, population and delivery state.
+    pub fn add_to(self, list: &mut Vec<Self>) {
+        let key = |it: &Self| (it.kind.clone(), it.population.clone(), it.were_offered);
+        match list.binary_search_by_key(&key(&self), key) {
+            Ok(index) => {
+                let known = &mut list[index];
+                known.count = known.count.saturating_add(self.count);
+                known.example = self.example.min(std::mem::take(&mut known.example));
+            }
+            Err(index) => list.insert(index, self),
+        }
+    }
+}
+
+impl std::fmt::Display for StalledOperations {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (subject, such_as) = match self.count {
+            1 => ("operation was", ""),
+            _ => ("operations were", "such as "),
+        };
+        let state = match self.were_offered {
+            true => "offered, but never ended",
+            false => "queued, but never offered",
+        };
+        let (count, kind, example) = (grouped(self.count), &self.kind, &self.example);
+        write!(f, "{count} `{kind}` {subject} {state} ({such_as}{example})")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pool_is_bounded_in_any_merge_order() {
+        let pool = |number: u16| {
+            let topics = [
+                Topic::Check("a".to_owned()),
+                Topic::Failed(Endpoint::Sync, Some(number)),
+            ];
+            let group = |topic| ExchangeGroup {
+                topic,
+                rank: (number.into(), String::new()),
+                exchanges: Vec::new(),
+            };
+            ExchangePool::new(topics.map(group).into())
+        };
+        let (mut forwards, mut backwards) = (ExchangePool::default(), ExchangePool::default());
+        for number in 0..100 {
+            forwards.add(pool(number));
+            backwards.add(pool(99 - number));
+        }
+        assert_eq!(forwards, backwards);
+        assert_eq!(forwards.0.len(), GROUPS_PER_TOPIC + GROUPS_PER_KIND);
+    }
+
+    #[test]
+    fn file_name_cannot_leave_the_directory() {
+        let check = FailedCheck {
+            name: "../../99 % of `sync`".to_owned(),
+            message: String::new(),
+            expected: None,
+            exchanges: Vec::new(),
+        };
+        assert_eq!(check.file_name(0), "failed-1-99-of-sync.har");
+        assert!(FailedCheck::is_file_name(&check.file_name(0)));
+        assert!(!FailedCheck::is_file_name("failed-login-flow.har"));
+    }
+}

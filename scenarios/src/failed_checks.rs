@@ -1,0 +1,191 @@
+//! Lists the failed checks of a run with their exchanges, and takes those that are declared as expected out of the verdict.
+
+use protocol::endpoint::Endpoint;
+use record::evaluation::ViolationDetails;
+use record::internal::{
+    Declarations, Details, ExchangePool, ExpectedFailures, FailedCheck, RecordedExchange, Topic,
+    shared_secrets_clause,
+};
+use record::responses::Violation;
+use record::{Evaluation, Label as _, RunResult, Verdict, invariant, summary};
+
+use crate::evaluation::{describe_violations, without_verdict};
+use crate::expect::expectation::Expected;
+use crate::response_checks::ResponseCheck;
+
+/// Collects the outcomes of a run's checks.
+pub(crate) struct Outcomes<'a> {
+    declarations: &'a Declarations,
+    expected: ExpectedFailures<'a>,
+    pool: ExchangePool,
+    failed: Vec<FailedCheck>,
+}
+
+impl<'a> Outcomes<'a> {
+    pub(crate) fn new(declarations: &'a Declarations, details: &mut Details) -> Self {
+        Self {
+            declarations,
+            expected: ExpectedFailures::new(&declarations.checks),
+            pool: std::mem::take(&mut details.exchanges),
+            failed: Vec::new(),
+        }
+    }
+
+    /// Records the invariants and the protocol rules, and removes the expected failures among them from `result`. Returns the
+    /// numbers of the removed invariants.
+    pub(crate) fn record_invariants(&mut self, result: &mut RunResult) -> Vec<u8> {
+        let messages = summary::violations(result);
+        let violated = Vec::from_iter(result.fleet.responses.violations.keys().copied());
+        for (violation, message) in violated.into_iter().zip(messages) {
+            if self.fail(violation.label(), message, None).is_some() {
+                result.fleet.responses.violations.remove(&violation);
+            }
+        }
+        if result.run.portal.is_some() && result.fleet.responses.agents_with_document > 0 {
+            for violation in Violation::all() {
+                self.expected.record(violation.label(), Verdict::Pass);
+            }
+        }
+        let mut removed = Vec::new();
+        for report in &result.referees {
+            let name = invariant::name(report.number);
+            if report.breaches > 0 {
+                let reason = self.fail(name, describe_violations(report), None);
+                removed.extend(reason.map(|_| report.number));
+            } else if report.judged > 0 {
+                self.expected.record(name, Verdict::Pass);
+            }
+        }
+        result.referees.retain(|it| !removed.contains(&it.number));
+        removed
+    }
+
+    /// Returns whether the expectation failed as expected.
+    pub(crate) fn record_expectation(
+        &mut self,
+        expected: &Expected,
+        evaluation: &mut Evaluation,
+    ) -> bool {
+        let agents = evaluation
+            .broke
+            .as_ref()
+            .map_or(&[][..], ViolationDetails::agents);
+        let applies = |only: Option<Endpoint>, to: &Endpoint| only.is_none_or(|it| it == *to);
+        let is_wanted = |topic: &Topic| match (expected, topic) {
+            (
+                Expected::Latency {
+                    endpoint, outcome, ..
+                },
+                Topic::Slow(of),
+            ) => outcome.is_success() && applies(*endpoint, of),
+            (
+                Expected::Count { endpoint, .. } | Expected::Retries { endpoint, .. },
+                Topic::Failed(of, _),
+            ) => applies(*endpoint, of),
+            (
+                Expected::Share { endpoint, .. } | Expected::Throughput { endpoint, .. },
+                Topic::Failed(of, _),
+            ) => endpoint == of,
+            _ => false,
+        };
+        let mut exchanges = self.pool.select(is_wanted);
+        if exchanges.is_empty() {
+            let is_named = |it: &Topic| matches!(it, Topic::Agent(agent) if agents.contains(agent));
+            exchanges = self.pool.select(is_named);
+        }
+        self.record_evaluation(&evaluation.text.clone(), evaluation, Some(exchanges))
+    }
+
+    /// Evaluates a user-defined check. Also returns whether it failed as expected.
+    pub(crate) fn record_check(
+        &mut self,
+        check: &ResponseCheck,
+        details: &Details,
+    ) -> (Evaluation, bool) {
+        let mut evaluation = check.evaluate(details.checks.get(&check.name));
+        let is_expected = self.record_evaluation(&check.name, &mut evaluation, None);
+        (evaluation, is_expected)
+    }
+
+    fn record_evaluation(
+        &mut self,
+        name: &str,
+        evaluation: &mut Evaluation,
+        exchanges: Option<Vec<RecordedExchange>>,
+    ) -> bool {
+        if evaluation.verdict != Verdict::Fail {
+            self.expected.record(name, evaluation.verdict);
+            return false;
+        }
+        let Some(reason) = self.fail(name, without_verdict(evaluation), exchanges) else {
+            return false;
+        };
+        let value = evaluation.formatted_value().unwrap_or_default();
+        evaluation.place = format!("{value}, an expected failure: {reason}");
+        evaluation.verdict = Verdict::Skipped;
+        (evaluation.figure, evaluation.of, evaluation.broke) = (None, None, None);
+        true
+    }
+
+    /// Returns the declared reason, if the failure is expected. Without `exchanges`, those that violated the check are taken.
+    fn fail(
+        &mut self,
+        name: &str,
+        message: String,
+        exchanges: Option<Vec<RecordedExchange>>,
+    ) -> Option<&'a str> {
+        let is_own = |it: &Topic| matches!(it, Topic::Check(check) if check == name);
+        let mut exchanges = exchanges.unwrap_or_else(|| self.pool.select(is_own));
+        // Errors are the most likely cause, and otherwise a sample shows what the portal sent.
+        if exchanges.is_empty() {
+            exchanges = self.pool.select(|it| matches!(it, Topic::Failed(..)));
+        }
+        if exchanges.is_empty() {
+            exchanges = self.pool.select(|it| matches!(it, Topic::Slow(_)));
+            exchanges.iter_mut().for_each(|it| it.problem = None);
+        }
+        let reason = self
+            .expected
+            .record(name, Verdict::Fail)
+            .map(|it| it.reason.as_str());
+        self.failed.push(FailedCheck {
+            name: name.to_owned(),
+            message,
+            expected: reason.map(str::to_owned),
+            exchanges,
+        });
+        reason
+    }
+
+    /// Stores the failed checks and the notes about declarations. Returns the text that follows the reason of any verdict.
+    pub(crate) fn finish(mut self, result: &mut RunResult, details: &mut Details) -> String {
+        let notes = &mut result.notes;
+        notes.extend(self.expected.notes());
+        for declaration in self.expected.with_outcome(None) {
+            notes.insert(format!(
+                "`{}` is declared as an expected failure, but this run evaluated no check of that name",
+                declaration.name
+            ));
+        }
+        let (used, unused): (Vec<_>, Vec<_>) = (self.declarations.shared_secrets.iter())
+            .partition(|it| details.shared_secrets.contains(&it.name));
+        notes.extend(
+            used.iter()
+                .map(|it| format!("clusters may share `{}`: {}", it.name, it.reason)),
+        );
+        notes.extend(unused.iter().map(|it| {
+            format!(
+                "`{}` is declared as shared, but no agent received such a secret",
+                it.name
+            )
+        }));
+        self.failed.sort_by_key(|it| it.expected.is_some());
+        details.failures = self.failed;
+        let clauses = self
+            .expected
+            .clauses()
+            .into_iter()
+            .chain(shared_secrets_clause(&used));
+        clauses.map(|it| format!("; {it}")).collect()
+    }
+}

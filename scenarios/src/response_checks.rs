@@ -1,0 +1,420 @@
+//! The user's own checks on responses: the `[[check]]` tables of a scenario, and their expressions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use minijinja::value::{Serde, ValueKind};
+use minijinja::{Environment, ErrorKind, Expression, UndefinedBehavior, Value};
+use protocol::endpoint::Endpoint;
+use record::evaluation::{Bound, Evaluation, Quantity, ViolationDetails};
+use record::internal::CheckCounts;
+use record::{Verdict, invariant};
+
+use crate::form::leaf::Name;
+use crate::form::{Located, Reader, Slot, form};
+use crate::share::Share;
+use crate::validation::sanitize;
+
+const CHECKS_MAX: usize = 50;
+const EXPRESSION_CHARS_MAX: usize = 1_000;
+/// The budget of one evaluation. A unit pays for an instruction or for 64 bytes, so this bounds both time and memory.
+const FUEL: u64 = 20_000;
+
+const VARIABLES: [&str; 8] = [
+    "status", "headers", "body", "text", "request", "endpoint", "node", "cluster",
+];
+
+/// A missing field is an error, so that a misspelled name cannot make a check pass.
+static STRICT: LazyLock<Environment<'static>> =
+    LazyLock::new(|| environment(UndefinedBehavior::Strict));
+
+fn environment(undefined: UndefinedBehavior) -> Environment<'static> {
+    let mut environment = Environment::new();
+    environment.set_undefined_behavior(undefined);
+    environment.set_fuel(Some(FUEL));
+    environment
+}
+
+form! {
+    /// A check on the responses of a live run (docs/response-checks.md).
+    pub(crate) struct RawCheck {
+        /// A name that is unique in the scenario.
+        name: Name, required;
+        /// The endpoint whose responses are checked. Default: all.
+        endpoint: Endpoint, optional;
+        /// An expression that selects responses, such as "status == 200". Default: all, including errors.
+        when: String, optional;
+        /// A minijinja expression that must be true. It can use status, headers, body, text, request, endpoint, node and cluster.
+        that: String, required;
+        /// The share of the selected responses that must pass. Default 1.
+        at_least: Share, optional;
+        /// Whether the run can pass if no response was selected. Default false.
+        allow_empty: bool, optional;
+    }
+}
+
+/// A validated `[[check]]` table.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ResponseCheck {
+    pub name: String,
+    endpoint: Option<Endpoint>,
+    when: Option<String>,
+    that: String,
+    at_least: Share,
+    pub allow_empty: bool,
+}
+
+pub(crate) fn parse_checks(
+    raw: Slot<Vec<Located<RawCheck>>>,
+    reader: &mut Reader,
+) -> Option<Vec<ResponseCheck>> {
+    if let Some(list) = raw.valid().filter(|it| it.value.len() > CHECKS_MAX) {
+        reader.report_at(list, format!("has more than {CHECKS_MAX} checks"), None);
+        return None;
+    }
+    let mut names = BTreeSet::new();
+    let parse = |Located { value: raw, .. }: Located<RawCheck>| {
+        if let Some(name) = raw.name.valid() {
+            if (0..=u8::MAX).any(|number| invariant::name(number) == name.value.0) {
+                reader.report_at(name, "is the name of an invariant; choose another", None);
+            } else if !names.insert(name.value.0.clone()) {
+                reader.report_at(
+                    name,
+                    format!("there are two checks `{}`", name.value.0),
+                    None,
+                );
+            }
+        }
+        if let Some(share) = raw.at_least.valid().filter(|it| it.value.get() == 0.0) {
+            reader.report_at(share, "must be above 0, or the check cannot fail", None);
+        }
+        for expression in raw.when.valid().into_iter().chain(raw.that.valid()) {
+            validate(expression, reader);
+        }
+        Some(ResponseCheck {
+            name: raw.name.value()?.0,
+            endpoint: raw.endpoint.optional()?,
+            when: raw.when.optional()?,
+            that: raw.that.value()?,
+            at_least: raw.at_least.or(Share::ALL)?,
+            allow_empty: raw.allow_empty.or(false)?,
+        })
+    };
+    let checks: Vec<_> = raw.or(Vec::new())?.into_iter().map(parse).collect();
+    checks.into_iter().collect()
+}
+
+fn validate(source: &Located<String>, reader: &mut Reader) {
+    if source.value.chars().count() > EXPRESSION_CHARS_MAX {
+        let message = format!("is longer than {EXPRESSION_CHARS_MAX} characters; split the check");
+        return reader.report_at(source, message, None);
+    }
+    let describe = |error: minijinja::Error| {
+        let detail = error
+            .detail()
+            .map_or_else(|| error.kind().to_string(), sanitize);
+        format!("is not a valid expression: {detail}")
+    };
+    let lenient = environment(UndefinedBehavior::Chainable);
+    let expression = match lenient.compile_expression_owned(source.value.clone()) {
+        Ok(expression) => expression,
+        Err(error) => return reader.report_at(source, describe(error), None),
+    };
+    let used = BTreeSet::from_iter(expression.undeclared_variables(false));
+    let is_known =
+        |name: &str| VARIABLES.contains(&name) || lenient.globals().any(|it| it.0 == name);
+    if let Some(name) = used.iter().find(|it| !is_known(it)) {
+        return reader.report_unknown(source, "variable", &sanitize(name), VARIABLES);
+    }
+    if used.is_empty() {
+        let message = "does not depend on the response; use status, headers, body or text";
+        return reader.report_at(source, message, None);
+    }
+    // Filters and tests are looked up only when they run.
+    if let Err(error) = expression.eval(Value::from_pairs([("status", 200)]))
+        && matches!(
+            error.kind(),
+            ErrorKind::UnknownFilter | ErrorKind::UnknownTest | ErrorKind::OutOfFuel
+        )
+    {
+        reader.report_at(source, describe(error), None);
+    }
+}
+
+impl ResponseCheck {
+    /// A description, such as ``check `json`: all `sync` responses satisfy `status == 200` ``.
+    pub fn text(&self) -> String {
+        let code = |source: &str| Vec::from_iter(source.split_whitespace()).join(" ");
+        let share = match self.tolerates_failures() {
+            true => format!("at least {} of the", Quantity::Share(self.at_least.get())),
+            false => "all".to_owned(),
+        };
+        let endpoint = self.endpoint.map(|it| format!("{it} "));
+        let when = (self.when.as_ref()).map(|it| format!(" with `{}`", code(it)));
+        protocol::text::escape_controls(&format!(
+            "check `{}`: {share} {}responses{} satisfy `{}`",
+            self.name,
+            endpoint.unwrap_or_default(),
+            when.unwrap_or_default(),
+            code(&self.that)
+        ))
+    }
+
+    /// Whether the check can still pass after one failure.
+    pub fn tolerates_failures(&self) -> bool {
+        self.at_least.get() < 1.0
+    }
+
+    pub(crate) fn evaluate(&self, counts: Option<&CheckCounts>) -> Evaluation {
+        let counts = counts.cloned().unwrap_or_default();
+        let total = counts.passed.saturating_add(counts.failed);
+        // The epsilon keeps 0.7 of 10 at 7.
+        let required = (self.at_least.get() * total as f64 - 1e-9).ceil() as u64;
+        let bound = Bound::AtLeast(Quantity::Count(required));
+        let figure = (total > 0).then_some(Quantity::Count(counts.passed));
+        let verdict = bound.verdict(figure);
+        let first = counts.first_failure.filter(|_| verdict == Verdict::Fail);
+        Evaluation {
+            text: self.text(),
+            verdict,
+            figure,
+            of: figure.map(|_| total),
+            bound,
+            place: match total {
+                0 => "it selected no response; only the simulated agents of a live run are checked",
+                _ => "whole run",
+            }
+            .to_owned(),
+            broke: first.and_then(|(at, agent, cause)| {
+                Some(ViolationDetails::new(Some(at), (vec![agent], 1))?.with_cause(Some(cause)))
+            }),
+        }
+    }
+}
+
+/// A response as it was on the wire, with its request.
+pub struct CheckedResponse<'a> {
+    pub endpoint: Endpoint,
+    pub status: u16,
+    /// With names in lower case.
+    pub headers: Vec<(&'a str, &'a [u8])>,
+    pub body: &'a [u8],
+    pub request: &'a [u8],
+    pub node: &'a str,
+    pub cluster: &'a str,
+}
+
+impl CheckedResponse<'_> {
+    fn variable(&self, name: &str) -> Value {
+        let json = |body| match serde_json::from_slice::<serde_json::Value>(body) {
+            Ok(json) => Value::from(Serde(&json)),
+            Err(_) => Value::UNDEFINED,
+        };
+        match name {
+            "status" => self.status.into(),
+            "headers" => {
+                let mut headers = BTreeMap::<&str, Vec<_>>::new();
+                for (name, value) in &self.headers {
+                    let value = String::from_utf8_lossy(value);
+                    headers.entry(name).or_default().push(value);
+                }
+                Value::from_pairs(headers.into_iter().map(|(name, it)| (name, it.join(", "))))
+            }
+            "body" => json(self.body),
+            "text" => String::from_utf8_lossy(self.body).into_owned().into(),
+            "request" => json(self.request),
+            "endpoint" => self.endpoint.label().into(),
+            "node" => self.node.into(),
+            _ => self.cluster.into(),
+        }
+    }
+}
+
+/// The checks of a scenario, ready to run.
+#[derive(Debug)]
+pub struct CompiledChecks(Vec<Compiled>);
+
+#[derive(Debug)]
+struct Compiled {
+    name: String,
+    endpoint: Option<Endpoint>,
+    when: Option<Expression<'static, 'static>>,
+    that: Expression<'static, 'static>,
+    /// Only these are computed, so that a check on the status does not parse the body.
+    variables: Vec<&'static str>,
+}
+
+impl CompiledChecks {
+    pub fn new(checks: &[ResponseCheck]) -> Self {
+        let compile = |check: &ResponseCheck| {
+            let expression = |source: &String| {
+                let compiled = LazyLock::force(&STRICT).compile_expression_owned(source.clone());
+                compiled.expect("expressions are validated when the scenario is parsed")
+            };
+            let (when, that) = (check.when.as_ref().map(expression), expression(&check.that));
+            let used = when.iter().chain([&that]);
+            let used = BTreeSet::from_iter(used.flat_map(|it| it.undeclared_variables(false)));
+            Compiled {
+                name: check.name.clone(),
+                endpoint: check.endpoint,
+                variables: VARIABLES
+                    .into_iter()
+                    .filter(|it| used.contains(*it))
+                    .collect(),
+                when,
+                that,
+            }
+        };
+        Self(checks.iter().map(compile).collect())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The name of each check that selects the response, with the cause if it fails. A cause never quotes the response.
+    pub fn run(&self, response: &CheckedResponse<'_>) -> Vec<(&str, Result<(), String>)> {
+        let checks =
+            || (self.0.iter()).filter(|it| it.endpoint.is_none_or(|it| it == response.endpoint));
+        let used = BTreeSet::from_iter(checks().flat_map(|it| it.variables.iter().copied()));
+        let context = Value::from_pairs(used.into_iter().map(|it| (it, response.variable(it))));
+        let outcomes = checks().filter_map(|check| {
+            let outcome = match check.when.as_ref().map(|it| is_true(it, &context)) {
+                Some(Ok(false)) => return None,
+                Some(Err(cause)) => Err(format!("`when` {cause}")),
+                Some(Ok(true)) | None => match is_true(&check.that, &context) {
+                    Ok(true) => Ok(()),
+                    Ok(false) => Err("`that` is false".to_owned()),
+                    Err(cause) => Err(format!("`that` {cause}")),
+                },
+            };
+            let (status, endpoint) = (response.status, response.endpoint);
+            let locate = |cause| format!("{cause} for an HTTP {status} response to {endpoint}");
+            Some((check.name.as_str(), outcome.map_err(locate)))
+        });
+        outcomes.collect()
+    }
+}
+
+fn is_true(expression: &Expression<'_, '_>, context: &Value) -> Result<bool, String> {
+    const MISSING: &str = "uses a missing field or header";
+    match expression.eval(context.clone()) {
+        Ok(value) if value.kind() == ValueKind::Bool => Ok(value.is_true()),
+        Ok(value) if value.is_undefined() => Err(MISSING.to_owned()),
+        Ok(value) => Err(format!("gives a {} instead of true or false", value.kind())),
+        Err(error) => Err(match error.kind() {
+            ErrorKind::UndefinedError => MISSING.to_owned(),
+            ErrorKind::OutOfFuel => "exceeds its cost limit".to_owned(),
+            kind => format!("cannot be evaluated ({kind})"),
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::internal::Scenario;
+
+    use super::*;
+
+    fn parse(check: &str) -> Result<Vec<ResponseCheck>, String> {
+        let text = format!(
+            "name = 's'\nduration = '1m'\npopulation = [{{ name = 'n', count = 1 }}]\n\
+             expect = [{{ enrolled = {{ exactly = 'all' }} }}]\n[[check]]\nname = 'c'\n{check}"
+        );
+        let scenario = Scenario::parse("s", &text);
+        scenario.map(|it| it.checks).map_err(|it| it.to_string())
+    }
+
+    #[test]
+    fn expressions_see_status_headers_and_bodies() {
+        let response = CheckedResponse {
+            endpoint: Endpoint::Sync,
+            status: 200,
+            headers: vec![("vary", b"a"), ("vary", b"b")],
+            body: br#"{"desired": {"generation": 2, "name": "hunter2"}, "operation": null}"#,
+            request: br#"{"node_name": "n1"}"#,
+            node: "n1",
+            cluster: "c1",
+        };
+        for (check, expected) in [
+            (
+                "that = 'status == 200 and headers.vary == \"a, b\"'",
+                "pass",
+            ),
+            (
+                "that = 'body.operation is none and request.node_name == node'",
+                "pass",
+            ),
+            (
+                "that = '\"desired\" in text and headers.etag is undefined'",
+                "pass",
+            ),
+            (
+                "that = 'status == 1'\nwhen = 'status >= 500'",
+                "not selected",
+            ),
+            ("that = 'status == 1'\nendpoint = 'enroll'", "not selected"),
+            ("that = 'body.desired.generation > 2'", "`that` is false"),
+            ("that = 'body.desired.typo != 1'", "missing field"),
+            (
+                "that = 'status == 200'\nwhen = 'body.typo == 1'",
+                "`when` uses a missing",
+            ),
+            ("that = 'body.desired.name'", "instead of true or false"),
+            (
+                "that = 'body.desired.name | int > 0'",
+                "cannot be evaluated",
+            ),
+            ("that = '(text * 1000000) | length > 0'", "cost limit"),
+        ] {
+            let checks = CompiledChecks::new(&parse(check).unwrap());
+            let outcome = match checks.run(&response).pop() {
+                None => "not selected".to_owned(),
+                Some((_, Ok(()))) => "pass".to_owned(),
+                Some((_, Err(cause))) => cause,
+            };
+            assert!(
+                outcome.contains(expected) && !outcome.contains("hunter2"),
+                "{check}: {outcome}"
+            );
+        }
+    }
+
+    #[test]
+    fn mistakes_are_reported_before_the_run() {
+        for (check, expected) in [
+            ("that = 'status = 200'", "not a valid expression"),
+            ("that = ''", "not a valid expression"),
+            ("that = 'staus == 200'", "no variable `staus`"),
+            ("that = 'body.a.b | lenght > 0'", "lenght"),
+            ("that = 'true'", "does not depend on the response"),
+            ("that = 'status == 200'\nat_least = 0", "cannot fail"),
+            (
+                "that = 'status > 0'\n[[check]]\nname = 'c'\nthat = 'status > 0'",
+                "two checks",
+            ),
+        ] {
+            let error = parse(check).unwrap_err();
+            assert!(error.contains(expected), "{check}: {error}");
+        }
+    }
+
+    #[test]
+    fn share_decides_the_verdict() {
+        let check = parse("that = 'status == 200'\nat_least = 0.7")
+            .unwrap()
+            .remove(0);
+        for (passed, failed, verdict) in [
+            (7, 3, Verdict::Pass),
+            (69, 30, Verdict::Fail),
+            (0, 0, Verdict::NoData),
+        ] {
+            let counts = CheckCounts {
+                passed,
+                failed,
+                first_failure: None,
+            };
+            assert_eq!(check.evaluate(Some(&counts)).verdict, verdict);
+        }
+    }
+}
