@@ -369,7 +369,7 @@ mod tests {
             node: node.to_owned(),
         });
         let details = ViolationDetails::new(None, (agents.to_vec(), 3)).unwrap();
-        assert_eq!(details.to_string(), "by a, b");
+        assert_eq!(details.to_string(), "by a in c, b in c");
     }
 
     #[test]

@@ -34,6 +34,23 @@ impl<'a> Outcomes<'a> {
     /// Records the invariants and the protocol rules, and removes the expected failures among them from `result`. Returns the
     /// numbers of the removed invariants.
     pub(crate) fn record_invariants(&mut self, result: &mut RunResult) -> Vec<u8> {
+        if result.fleet.duplicate_identities > 0 {
+            let agents = result.fleet.doubled.names();
+            let exchanges = self.pool.select(|topic| match topic {
+                Topic::Agent(agent) => agents.contains(agent),
+                _ => agents.is_empty() && *topic == Topic::Slow(Endpoint::Enroll),
+            });
+            // It cannot be declared, because agents that share an identity invalidate the other checks.
+            self.failed.push(FailedCheck {
+                name: "duplicate identities".to_owned(),
+                message: "identities are duplicated or shared between agents".to_owned(),
+                expected: None,
+                exchanges: Vec::from_iter(exchanges.into_iter().map(|it| RecordedExchange {
+                    problem: None,
+                    ..it
+                })),
+            });
+        }
         let messages = summary::violations(result);
         let violated = Vec::from_iter(result.fleet.responses.violations.keys().copied());
         for (violation, message) in violated.into_iter().zip(messages) {

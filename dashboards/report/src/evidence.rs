@@ -11,7 +11,9 @@ pub(crate) fn by_check(details: &Details) -> Vec<Value> {
     checks
         .filter(|(_, it)| !it.exchanges.is_empty())
         .map(|(index, it)| {
-            let first = it.exchanges.iter().position(|it| it.problem.is_some());
+            let problems = || it.exchanges.iter().map(|it| it.problem.as_deref());
+            let cited = problems().position(|problem| problem.is_some_and(|text| it.message.ends_with(text)));
+            let first = cited.or_else(|| problems().position(|it| it.is_some()));
             let exchanges = it.exchanges.iter().enumerate();
             let exchanges = exchanges.map(|(position, it)| exchange(it, index == 0 && Some(position) == first));
             json!({"name": it.name, "expected": it.expected, "file": it.file_name(index), "exchanges": Vec::from_iter(exchanges)})

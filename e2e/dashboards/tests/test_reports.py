@@ -141,3 +141,31 @@ def test_compare(loadgen):
     loadgen("compare", "a", "slow.json", "--threshold=100")
     rows = json.loads(loadgen("compare", "slow.json", "a", "--threshold=10", "--json").stdout)["rows"]
     assert [it["assessment"] for it in rows if it["endpoint"] == "sync"] == ["better"] * 3 + ["within noise"] * 2
+
+
+CHECKED = """
+name = "checked"
+duration = "2s"
+generator.lateness_p99_at_most = "5s"
+population = [{ name = "nodes", count = 2, node = { boot_time = "0s" } }]
+expect = [{ enrolled = { exactly = "all" } }]
+check = [{ name = "markup", endpoint = "enroll", that = "'<b>' in text" }]
+"""
+
+IMPORT_HAR = """
+const [text, done] = arguments;
+import("./models/har/har.js")
+    .then(har => har.Importer.Importer.requestsFromHARLog(new har.HARFormat.HARRoot(JSON.parse(text)).log))
+    .then(requests => done(requests.map(it => it.statusCode)), error => done(String(error)));
+"""
+
+
+def test_evidence_is_shown_and_opens_in_the_developer_tools(loadgen, browser, tmp_path):
+    (tmp_path / "s.toml").write_text(CHECKED)
+    loadgen("run", "s.toml", "--out=out", exits=1)
+    browser.get((tmp_path / "out/report.html").as_uri())
+    browser.shows(".exchange[open]", '"token": "[redacted]"')
+    browser.check_layouts()
+    har = (tmp_path / "out" / browser.one("a[href$='.har']").text).read_text()
+    browser.get("devtools://devtools/bundled/inspector.html")
+    assert browser.execute_async_script(IMPORT_HAR, har) == [200, 200]

@@ -138,6 +138,7 @@ def test_lagging_replica_is_no_failure(lab):
 def test_header_file_is_reread(lab):
     portal = lab.reference("--nginx-directives=add_header X-Seen $http_authorization always;")
     lab.write("headers", "Authorization: Bearer first-do-not-print-this")
+    lab.write("access.log", "")
     rewrite = threading.Thread(target=rewrite_after_first_sync, args=[lab])
     rewrite.start()
     checks = [f"{{ name = '{it}', that = '\"{it}\" in headers[\"x-seen\"]', at_least = 0.05 }}," for it in ("first", "second")]
@@ -157,7 +158,8 @@ def test_rfc_9421_path_has_the_prefix_of_the_url(lab):
     sources = {path.name: path.read_text() for path in SOURCES.glob("*.py")}
     for name, text in sources.items():
         lab.write(name, text.replace("https://portal.invalid{path}", "https://portal.invalid/pbx{path}"))
-    strip = "--nginx-directives=location /pbx/ { proxy_pass http://portal/; proxy_http_version 1.1; }"
+    proxy = "proxy_pass http://portal/; proxy_http_version 1.1; proxy_set_header Connection '';"
+    strip = f"--nginx-directives=location /pbx/ {{ {proxy} }}"
     _, url, *options = lab.reference("--variant=rfc9421", strip, sources=lab.directory).controlled
     target = ["--portal", f"{url}/pbx", *options, f"--dialect={SOURCES / 'rfc9421.toml'}"]
     run(lab, [*target, "--shards=2"], [ALL_OK, CONVERGED], seconds=8, exits=0)

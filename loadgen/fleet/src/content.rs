@@ -176,7 +176,8 @@ impl Checker {
             .insert(agent, (parts, self.findings.source.clone()));
     }
 
-    fn search(&mut self, agent: usize) {
+    /// Searches the agent's latest response now. Until then, its capture stays in memory.
+    pub(crate) fn search(&mut self, agent: usize) {
         if let Some((parts, source)) = self.unsearched.remove(&agent) {
             let violation = self
                 .owners

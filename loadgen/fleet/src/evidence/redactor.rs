@@ -331,7 +331,7 @@ mod tests {
     fn shows_only_public_values() {
         let received = r#"{"portal_time": "2026-11-30T01:02:03Z", "debug": {"name": "hunter2\"", "pin": -1.5e3, "on": true},
             "desired": {"generation": 3, "generation": 3, "secrets": {"hcloud_token": "hunter2", "s3": {
-            "endpoint": "https://u:hunter2@s3.example/?X-Amz-Signature=hunter2", "access_key": {"sealed": "hunter2"}}}}}"#;
+            "endpoint": "https://u:hunter2@s3.example/?X-Amz-Signature=abc", "access_key": {"sealed": "hunter2"}}}}}"#;
         let record = record(&Dialect::default(), "/agent/v1/sync", "", (200, received));
         assert_eq!(
             Vec::from_iter(record.response.body.split_whitespace()).concat(),

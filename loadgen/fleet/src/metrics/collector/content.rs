@@ -14,13 +14,18 @@ impl MetricsCollector {
     pub(crate) fn new_content(&mut self, index: usize, body: &ResponseBody) -> Option<NewContent> {
         if self.agents[index].interference.origin != Origin::Target {
             self.content.skip_response(index);
+            self.content.search(index);
             return None;
         }
         self.content.now = self.agents[index].request_started;
-        match body {
+        let new = match body {
             ResponseBody::Events(_) => self.check_latest(index, |it| it.response(index, body)),
             _ => self.content.response(index, body),
+        };
+        if new.is_none() {
+            self.content.search(index);
         }
+        new
     }
 
     /// Runs content checks on the agent's latest exchange, which any violation then cites.

@@ -341,7 +341,13 @@ impl<S: Signer> AgentInterceptor<S> {
                 Finding::Document(generation) => collector.document_received(index, generation, at),
                 Finding::Snapshot(tag) => collector.snapshot_received(index, tag, at),
                 Finding::Text(parts) => {
-                    collector.check_latest(index, |it| it.search_later(index, parts))
+                    collector.check_latest(index, |it| {
+                        it.search_later(index, parts);
+                        // An error has no sealed values to wait for.
+                        if response.status >= 300 {
+                            it.search(index);
+                        }
+                    })
                 }
                 Finding::Release(version, summary) => {
                     collector.content.release_served(version, summary);
