@@ -240,7 +240,7 @@ fn named_agents(report: &mut PartReport) -> Vec<AgentName> {
     let mut ranked = Vec::new();
     for fleet in [&mut report.operations, &mut report.shard.fleet] {
         visit_rankings(fleet, &mut [], &mut |it| {
-            ranked.extend(it.names().into_iter().take(2).enumerate())
+            ranked.extend(it.names().into_iter().take(2).enumerate());
         });
     }
     ranked.sort_by_key(|(position, _)| *position);

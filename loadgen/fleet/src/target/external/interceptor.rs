@@ -347,7 +347,7 @@ impl<S: Signer> AgentInterceptor<S> {
                         if response.status >= 300 {
                             it.search(index);
                         }
-                    })
+                    });
                 }
                 Finding::Release(version, summary) => {
                     collector.content.release_served(version, summary);
