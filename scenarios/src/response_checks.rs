@@ -46,7 +46,7 @@ form! {
         when: String, optional;
         /// A minijinja expression that must be true. It can use status, headers, body, text, request, endpoint, node and cluster.
         that: String, required;
-        /// The share of the selected responses that must pass, from 0 to 1. Default 1.
+        /// The share of the responses that must pass, among those selected. Default 1.
         at_least: Share, optional;
         /// Whether the run can pass if no response was selected. Default false.
         allow_empty: bool, optional;
