@@ -156,5 +156,7 @@ def first_difference(original: Any, mutant: Any, path: str = "") -> str | None:
             if found := first_difference(original.get(name), mutant.get(name), f"{path}.{name}".lstrip(".")):
                 return found
         return None
+    if isinstance(original, list) and isinstance(mutant, list) and len(original) == len(mutant):
+        return first_difference(dict(enumerate(original)), dict(enumerate(mutant)), path)
     before, after = json.dumps(original, sort_keys=True), json.dumps(mutant, sort_keys=True)
     return None if before == after else f"{path} is {after[:100]} instead of {before[:100]}"
