@@ -63,11 +63,6 @@ impl Capture {
     }
 
     /// Captures a call to the control adapter, with the status and body of its response.
-    #[allow(
-        dead_code,
-        clippy::allow_attributes,
-        reason = "for the conformance check"
-    )]
     pub(crate) fn of_control_call(
         (method, path, body): (&str, &str, &Value),
         at: Timestamp,

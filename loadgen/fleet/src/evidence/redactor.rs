@@ -65,11 +65,6 @@ impl Redactor {
     }
 
     /// `secrets` are removed even from public fields, as are the values of `--header` and of the exchange's private fields.
-    #[allow(
-        dead_code,
-        clippy::allow_attributes,
-        reason = "for the conformance check"
-    )]
     pub(crate) fn record<'a>(
         &self,
         capture: &Capture,

@@ -100,7 +100,7 @@ impl Alteration {
 
     fn of_first_field(description: impl ToString, field: String) -> Self {
         Self::of(description, move |it| {
-            it.body.insert_str(1, &format!("{field},"))
+            it.body.insert_str(1, &format!("{field},"));
         })
     }
 
@@ -125,10 +125,10 @@ pub(super) fn of_signature() -> Vec<Alteration> {
         signed("without a timestamp", |it| it.timestamp = None),
         signed("without a signature", |it| it.signatures.clear()),
         signed("with two signatures", |it| {
-            it.signatures.extend_from_within(..)
+            it.signatures.extend_from_within(..);
         }),
         signed("with a signature that is not base64", |it| {
-            it.signatures[0].insert(8, '*')
+            it.signatures[0].insert(8, '*');
         }),
         signed("with a short signature", |it| it.signatures[0].truncate(44)),
         signed("with an unreduced scalar in the signature", add_group_order),
@@ -169,7 +169,7 @@ pub(super) fn of_request(
         Alteration::of("with a letter after the path", |it| it.path += "x"),
         Alteration::of("with a segment after the path", |it| it.path += "/x"),
         Alteration::of("with a segment before the path", |it| {
-            it.path.insert_str(0, "/x")
+            it.path.insert_str(0, "/x");
         }),
     ];
     for method in [Method::GET, Method::POST, Method::PUT, Method::DELETE] {
@@ -196,7 +196,7 @@ pub(super) fn of_request(
                 dialect.header_with(field).map_or("", |it| it.name())
             );
             all.push(Alteration::of(description, move |it| {
-                it.repeated_header = Some(field)
+                it.repeated_header = Some(field);
             }));
         }
     }
@@ -223,7 +223,7 @@ fn of_syntax(body: &Value, is_translated: bool) -> Vec<Alteration> {
         Alteration::of("with an array as its body", |it| it.body = "[]".to_owned()),
         Alteration::of("with null as its body", |it| it.body = "null".to_owned()),
         Alteration::of("with whitespace in the body", |it| {
-            it.body.insert_str(1, "\r\n\t ")
+            it.body.insert_str(1, "\r\n\t ");
         }),
         Alteration::of_first_field(
             "with an unknown field",
@@ -241,7 +241,7 @@ fn of_syntax(body: &Value, is_translated: bool) -> Vec<Alteration> {
         "application/json; charset=utf-8",
     ] {
         all.push(Alteration::of(format!("as {kind}"), move |it| {
-            it.content_type = kind
+            it.content_type = kind;
         }));
     }
     for bytes in [BODY_BYTES_MAX, BODY_BYTES_MAX + 1] {

@@ -245,16 +245,6 @@ impl ControlClient {
         self.send_all(calls, read).await
     }
 
-    /// The adapter's unmodified description of an operation, or `None` for a 404.
-    pub(crate) async fn operation_body(&self, id: &OperationId) -> ControlResult<Option<Value>> {
-        let call = call("GET", format!("/operations/{id}"), Value::Null);
-        self.send_one(call, |response| match response.status {
-            404 => Ok(None),
-            _ => response.success().map(Some),
-        })
-        .await
-    }
-
     /// Makes any call, and returns the status and body of its response. Only a call that queues an operation is not repeated.
     pub(crate) async fn request(
         &self,

@@ -234,7 +234,7 @@ impl Trial<'_> {
         let request = rotation(new, new, [old, new]);
         let replaced = |description, request: Request| {
             Some(Alteration::of(description, move |it| {
-                it.body.clone_from(&request.body)
+                it.body.clone_from(&request.body);
             }))
         };
         let specific = vec![
