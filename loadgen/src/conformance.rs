@@ -3,6 +3,8 @@
 mod agent;
 mod table;
 
+use std::time::Duration;
+
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use console::Usage;
@@ -11,7 +13,7 @@ use console::output::print_diagnostic;
 use console::run::{create_listener, interrupted, not_started, prepare, unless_interrupted};
 use fleet::conformance::{Basis, NOT_COVERED, Session, aliases, cases};
 use fleet::credentials::TokenCommand;
-use fleet::internal::{ModelOptions, Steps};
+use fleet::internal::{MAX_LAG, ModelOptions, SEQUENCES, Steps};
 use fleet::run::NotStarted;
 use record::Exit;
 
@@ -49,6 +51,12 @@ pub(crate) struct Options {
     /// Seed for the random sequences of the model cases.
     #[arg(long, value_name = "N", default_value = "1", env = "LOADGEN_SEED")]
     seed: u64,
+    /// Number of random sequences. Each creates two clusters with up to three agents each.
+    #[arg(long, value_name = "N", default_value_t = SEQUENCES, value_parser = clap::value_parser!(u16).range(1..=256), env = "LOADGEN_SEQUENCES")]
+    sequences: u16,
+    /// Time that a new document, operation or report may take to appear, from 1s to 30s. [default: 15s]
+    #[arg(long, value_name = "D", value_parser = read_max_lag, env = "LOADGEN_MAX_LAG")]
+    max_lag: Option<Duration>,
     /// Replay these steps of a failed model case instead of random sequences.
     #[arg(long, value_name = "STEPS", requires = "case", env = "LOADGEN_STEPS")]
     steps: Option<Steps>,
@@ -67,6 +75,13 @@ enum Subject {
 
 /// The prefix of the model's cases, which selects them all.
 const MODEL: &str = "model";
+
+fn read_max_lag(text: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(30);
+    Some(scenario::read_duration(text)?)
+        .filter(|it| allowed.contains(it))
+        .ok_or("it must be between 1s and 30s")
+}
 
 fn case_ids() -> impl Iterator<Item = &'static str> {
     cases().into_iter().chain(aliases()).map(|it| it.id)
@@ -127,10 +142,12 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
     };
     let model = ModelOptions {
         seed: options.seed,
+        sequences: options.sequences,
         steps: options.steps,
         print_progress: |line| print_diagnostic(line),
     };
-    session.plan(&cases, model, declarations);
+    let max_lag = options.max_lag.unwrap_or(MAX_LAG);
+    session.plan(&cases, model, max_lag, declarations);
     for (index, &case) in cases.iter().enumerate() {
         if case.id == "replay-late" {
             print_diagnostic("the next case waits for up to a minute");

@@ -21,7 +21,7 @@ pub(crate) fn by_check(details: &Details) -> Vec<Value> {
         .collect()
 }
 
-fn exchange(it: &RecordedExchange, is_open: bool) -> Value {
+pub(crate) fn exchange(it: &RecordedExchange, is_open: bool) -> Value {
     let status = it.status.map(|status| format!("HTTP {status}"));
     json!({
         "open": is_open, "at": it.at, "sender": it.sender, "problem": it.problem,

@@ -2,6 +2,8 @@
 
 mod charts;
 pub mod compare;
+#[doc(hidden)]
+pub mod conformance;
 mod distribution;
 mod evidence;
 mod faults;

@@ -74,7 +74,7 @@ impl Table {
         self
     }
 
-    fn with_toned_results(self) -> Self {
+    pub(crate) fn with_toned_results(self) -> Self {
         self.toned(|_, column, cell| (column == "Result").then(|| Tone::of_result(cell)))
     }
 }

@@ -17,7 +17,7 @@ mod owners;
 pub mod probe;
 mod revocation;
 mod rotation;
-mod session;
+pub(crate) mod session;
 mod signatures;
 mod state;
 mod text;

@@ -2,8 +2,9 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
-pub use crate::conformance::model::{ModelOptions, Steps};
+pub use crate::conformance::model::{ModelOptions, SEQUENCES, Steps};
 pub use crate::conformance::outcome::{CaseOutcome, Reproduction};
+pub use crate::conformance::session::MAX_LAG;
 pub use crate::explore::SearchError;
 pub use crate::live::capacity::PlanError;
 pub use crate::live::distributed::merge::MergeError;

@@ -12,12 +12,14 @@ use fleet::conformance::{Basis, Finding, decide};
 use fleet::internal::CaseOutcome;
 use record::internal::{Declarations, ExpectedFailures, har, shared_secrets_clause};
 use record::{Decision, Exit, Verdict};
+use report::conformance::CaseReport;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
 
 /// The number of a failure's last steps that are printed.
 const STEPS_SHOWN: usize = 20;
+const REPORT_FILE: &str = "conformance.html";
 
 #[derive(Debug, Args)]
 pub(super) struct OutputArgs {
@@ -30,7 +32,7 @@ pub(super) struct OutputArgs {
     /// Also write the results to FILE as JUnit XML.
     #[arg(long, value_name = "FILE", env = "LOADGEN_JUNIT")]
     junit: Option<PathBuf>,
-    /// Directory for the HAR files of failed cases.
+    /// Directory for the HAR files of failed cases, and for an HTML report that shows them.
     #[arg(
         long,
         value_name = "DIR",
@@ -192,9 +194,11 @@ impl Table {
                 decision = report_write_failure("JUnit report", path, &error, decision);
             }
         }
+        let report = self.write_report(&decision, not_covered);
         if self.options.json {
             let mut output = decision_json(&decision, None);
             output["not_covered"] = json!(not_covered);
+            output["report"] = json!(report.as_ref().map(|it| it.to_string_lossy()));
             output["cases"] = results()
                 .map(|(case, entry)| {
                     let mut row = json!(case);
@@ -216,22 +220,59 @@ impl Table {
             print_line(&output.to_string());
         } else {
             print_line(&format!("Not covered: {not_covered}."));
+            if let Some(path) = report {
+                print_line(&format!("Report: {}", path.display()));
+            }
             print_verdict(&decision);
         }
         decision.exit
     }
+
+    /// Writes the HTML report if there is evidence, or an earlier report to replace.
+    fn write_report(&self, decision: &Decision, not_covered: &str) -> Option<PathBuf> {
+        let directory = &self.options.evidence;
+        if self.entries.iter().all(|it| it.har.is_none()) && !directory.join(REPORT_FILE).exists() {
+            return None;
+        }
+        let cases = (self.cases.iter().zip(&self.entries)).map(|(case, entry)| CaseReport {
+            id: case.id,
+            requirement: format!("{} ({})", case.summary, case.rule),
+            status: entry.status().0,
+            details: entry.details(case),
+            evidence: (entry.har.as_ref()).map(|_| (har_name(case), &entry.outcome.exchanges[..])),
+        });
+        let verdict = match decision.exit {
+            Exit::Held => Verdict::Pass,
+            Exit::NotHeld => Verdict::Fail,
+            _ => Verdict::NoData,
+        };
+        let about = format!("Not covered: {not_covered}.");
+        let page =
+            report::conformance::html(verdict, &decision.reason, &about, &Vec::from_iter(cases));
+        write_evidence(directory, REPORT_FILE, &page)
+    }
 }
 
-/// Writes the exchanges of a failed case. A file that cannot be written is reported, and does not change the verdict.
+fn har_name(case: &Row) -> String {
+    format!("{}.har", case.id)
+}
+
+/// Writes the exchanges of a failed case, or removes those of an earlier check.
 fn write_har(directory: &Path, case: &Row, outcome: &CaseOutcome) -> Option<PathBuf> {
     if outcome.exchanges.is_empty() {
+        _ = std::fs::remove_file(directory.join(har_name(case)));
         return None;
     }
-    let path = directory.join(format!("{}.har", case.id));
     let text = har(
         &format!("{}: {}", case.id, case.summary),
         &outcome.exchanges,
     );
+    write_evidence(directory, &har_name(case), &text)
+}
+
+/// A file that cannot be written is reported, and does not change the verdict.
+fn write_evidence(directory: &Path, name: &str, text: &str) -> Option<PathBuf> {
+    let path = directory.join(name);
     match std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&path, text)) {
         Ok(()) => Some(path),
         Err(error) => {

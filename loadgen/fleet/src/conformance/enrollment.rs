@@ -149,12 +149,13 @@ pub(super) const CASES: &[Case] = &[
         summary: "another agent's signing key is rejected",
         check: |portal| {
             let agent = portal.enrolled()?;
-            enroll_with_field(
-                portal,
-                "signing_key",
-                json!(agent.node.keys.signing().public()),
-            )?
-            .error(409, "conflict")
+            let mut body = portal.node()?.enrollment();
+            body["signing_key"] = json!(agent.node.keys.signing().public());
+            let request = Request {
+                provokes_conflict: true,
+                ..Request::post("/enroll", body)
+            };
+            portal.send(&request)?.error(409, "conflict")
         },
     },
 ];

@@ -92,6 +92,8 @@ pub(super) struct Request {
     pub(super) extras: SignatureExtras,
     /// A signature header that is sent twice.
     pub(super) repeated_header: Option<HeaderField>,
+    /// Whether 409 `conflict` is the final response. Otherwise it asks for a retry (ENR-9).
+    pub(super) provokes_conflict: bool,
 }
 
 impl Request {
@@ -107,6 +109,7 @@ impl Request {
             signatures: Vec::new(),
             extras: SignatureExtras::default(),
             repeated_header: None,
+            provokes_conflict: false,
         }
     }
 

@@ -28,16 +28,17 @@ use self::step::Generator;
 pub use self::step::Steps;
 use self::topic::Topic;
 pub(super) use self::topic::{ALIASES, CASES};
-use self::trial::{Context, Counterexample, LAG, Limits, Results};
+use self::trial::{Context, Counterexample, Limits, Results};
 use super::session::delivery::pause;
 use super::{Case, Check, Reproduction, Session, failed, untested};
 
-const SEQUENCES: usize = 32;
+/// The default number of random sequences.
+pub const SEQUENCES: u16 = 32;
 const STEPS_PER_SEQUENCE: usize = 120;
 /// No step starts after this. One that has started may wait for a replica.
-const SEARCH_TIME: Duration = Duration::from_secs(55);
-/// Leaves time to confirm a shrunk sequence within two minutes.
-const SHRINK_UNTIL: Duration = Duration::from_secs(95);
+const SEARCH_TIME: Duration = Duration::from_secs(50);
+/// Leaves time to confirm a shrunk sequence while the request of `replay-late` is still valid.
+const SHRINK_UNTIL: Duration = Duration::from_secs(75);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A topic with fewer comparisons is untested.
 const COMPARISONS_MIN: u32 = 10;
@@ -48,6 +49,7 @@ const TOKENS_MAX: usize = 24;
 #[derive(Clone)]
 pub struct ModelOptions {
     pub seed: u64,
+    pub sequences: u16,
     /// Replaces the random sequences.
     pub steps: Option<Steps>,
     pub print_progress: fn(&str),
@@ -65,6 +67,7 @@ impl Default for ModelState {
     fn default() -> Self {
         let options = ModelOptions {
             seed: 1,
+            sequences: SEQUENCES,
             steps: None,
             print_progress: |_| {},
         };
@@ -118,6 +121,7 @@ fn search(portal: &mut Session) -> BTreeMap<Topic, Check<Option<Counterexample>>
     let (releases, unpublished) = publish_releases(portal);
     let ModelOptions {
         seed,
+        sequences,
         steps,
         print_progress,
     } = portal.model.options.clone();
@@ -125,7 +129,8 @@ fn search(portal: &mut Session) -> BTreeMap<Topic, Check<Option<Counterexample>>
     let mut generator = Generator::new(seed);
     let count = token_groups
         .as_ref()
-        .map_or(SEQUENCES, |it| it.len().div_ceil(2));
+        .map_or(usize::MAX, |it| it.len().div_ceil(2))
+        .min(sequences.into());
     let sequences = match steps {
         Some(steps) => vec![steps.0],
         None => (0..count)
@@ -152,7 +157,7 @@ fn search(portal: &mut Session) -> BTreeMap<Topic, Check<Option<Counterexample>>
     let limits = Limits {
         focus: None,
         is_replay,
-        lag: LAG,
+        lag: portal.max_lag,
         deadline: started + SEARCH_TIME,
     };
     let planned: usize = sequences.iter().map(Vec::len).sum();

@@ -5,7 +5,7 @@ use record::timeline::Capability;
 use super::Basis::{Project, Public};
 use super::operations::{event, start_operation};
 use super::rotation::rotation;
-use super::session::{Agent, LAG_SECONDS};
+use super::session::Agent;
 use super::state::manifest_request;
 use super::{Case, Check, Session, precondition};
 use crate::content::REVOCATION_SECONDS;
@@ -23,7 +23,7 @@ pub(super) const CASES: &[Case] = &[
             };
             // The public description sets no time. `revoked-endpoints` checks this project's limit.
             check(portal).or_else(|first| {
-                portal.wait(LAG_SECONDS - REVOCATION_SECONDS);
+                portal.wait(portal.max_lag.as_secs().saturating_sub(REVOCATION_SECONDS));
                 check(portal).map_err(|_| first)
             })
         },

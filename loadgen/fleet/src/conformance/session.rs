@@ -41,8 +41,8 @@ use crate::target::external::request_ids::RequestIds;
 
 /// With three instances that are chosen at random, the chance to miss one is 1 in 5,600.
 const CONNECTIONS: usize = 24;
-/// How long a replica may lag behind a write.
-pub(super) const LAG_SECONDS: u64 = 15;
+/// How long a replica may lag behind a write, by default.
+pub const MAX_LAG: Duration = Duration::from_secs(15);
 const IN_FLIGHT_MAX: usize = 8;
 /// How often a case runs if transient failures keep it from reaching a result.
 const CASE_ATTEMPTS: usize = 4;
@@ -84,6 +84,7 @@ pub struct Session {
     /// The node and cluster of each agent ID.
     names: RefCell<BTreeMap<String, String>>,
     pub(super) model: ModelState,
+    pub(super) max_lag: Duration,
     /// The number of sequences so far.
     pub(super) trials: u32,
     pub(super) declarations: Declarations,
@@ -220,6 +221,7 @@ impl Session {
             ),
             names: RefCell::default(),
             model: ModelState::default(),
+            max_lag: MAX_LAG,
             trials: 0,
             declarations: Declarations::default(),
             shared_secrets: BTreeSet::new(),
@@ -237,7 +239,14 @@ impl Session {
 
     /// Announces the cases that will run, so that they can share their work and their waits.
     #[doc(hidden)]
-    pub fn plan(&mut self, cases: &[&Case], model: ModelOptions, declarations: Declarations) {
+    pub fn plan(
+        &mut self,
+        cases: &[&Case],
+        model: ModelOptions,
+        max_lag: Duration,
+        declarations: Declarations,
+    ) {
+        self.max_lag = max_lag;
         (self.model, self.declarations) = (ModelState::new(model, cases), declarations);
         self.wants_late_replay = cases.iter().any(|it| it.id == "replay-late");
     }
@@ -317,7 +326,7 @@ impl Session {
         mut read: impl FnMut(&mut Self) -> Check<T>,
         is_current: impl Fn(&T) -> bool,
     ) -> Check<T> {
-        for _ in 0..LAG_SECONDS {
+        for _ in 0..self.max_lag.as_millis().div_ceil(1_000) {
             let value = read(self)?;
             if is_current(&value) {
                 return Ok(value);

@@ -15,6 +15,7 @@ use super::{Case, Check, Session, ensure, precondition, untested};
 
 /// The timestamp of the late replay is this far ahead, and so stays valid for 110 s.
 const LATE_SKEW: i64 = 50;
+const SKEW_PROBES_MAX: usize = 12;
 
 pub(super) const CASES: &[Case] = &[
     Case {
@@ -148,7 +149,7 @@ pub(super) const CASES: &[Case] = &[
             let prepared = portal
                 .to_replay
                 .take()
-                .filter(|it| it.1.elapsed().as_secs() < 90);
+                .filter(|it| it.1.elapsed().as_secs() < 100);
             let accepted = prepared.map_or_else(|| accepted_sync(portal, LATE_SKEW), Ok)?;
             portal.wait(62_u64.saturating_sub(accepted.1.elapsed().as_secs()));
             replay(portal, accepted, LATE_SKEW)
@@ -158,21 +159,12 @@ pub(super) const CASES: &[Case] = &[
         id: "skew-boundary",
         basis: Project,
         rule: "SIGN-4",
-        summary: "a clock may be exactly 60 s off, but not 61 s",
+        summary: "a clock may be 60 s off, but not 61 s",
+        // A portal that counts fractions of a second finds a timestamp from 60 s ago too old.
         check: |portal| {
-            for skew in [-61, -60, 60, 61] {
-                // The clocks of two instances can show different seconds for a moment.
-                let mut failures = Vec::new();
-                for _ in 0..8 {
-                    match probe_skew(portal, skew)? {
-                        Some(Ok(())) => break,
-                        Some(Err(finding)) if failures.len() == 2 => return Err(finding),
-                        Some(Err(finding)) => failures.push(finding),
-                        None => {}
-                    }
-                }
-            }
-            Ok(())
+            [-61, -59, 60, 61]
+                .into_iter()
+                .try_for_each(|skew| ensure_skew(portal, skew))
         },
     },
     Case {
@@ -312,12 +304,18 @@ fn probe_skew(portal: &mut Session, skew: i64) -> Check<Option<Check>> {
 }
 
 fn ensure_skew(portal: &mut Session, skew: i64) -> Check {
-    probe_skew(portal, skew)?.unwrap_or_else(|| {
-        portal.is_disturbed.set(true);
-        Err(untested(
-            "the request took so long that its timestamp crossed the limit",
-        ))
-    })
+    // The clocks of two instances can show different seconds for a moment, so one failure does not decide.
+    let mut failures = 0;
+    for _ in 0..SKEW_PROBES_MAX {
+        match probe_skew(portal, skew)? {
+            Some(Err(_)) if failures < 2 => failures += 1,
+            Some(outcome) => return outcome,
+            None => {}
+        }
+    }
+    Err(untested(
+        "the requests took so long that their timestamps crossed the limit",
+    ))
 }
 
 /// Sends a sync with a timestamp `skew` seconds ahead, which passes the clock check for that much longer.
@@ -341,6 +339,7 @@ fn replay(portal: &mut Session, (request, signed): (Request, Instant), skew: i64
         if response.code == "clock_skew"
             && signed.elapsed().as_secs() > skew.unsigned_abs() + CLOCK_SKEW_SECONDS_MAX / 2
         {
+            portal.is_disturbed.set(true);
             return Err(untested(
                 "the replay arrived after its timestamp had expired",
             ));

@@ -7,12 +7,14 @@ use tokio::time::Instant;
 
 use super::compare::Effect;
 use super::step::{NODES_PER_CLUSTER, Step};
-use super::trial::{self, Context, Counterexample, LAG, Limits};
+use super::trial::{self, Context, Counterexample, Limits};
 use super::values::plain;
 
 const AT_ONCE: usize = 8;
 /// Each attempt creates up to two clusters.
 const ATTEMPTS_MAX: usize = 120;
+/// The time after the deadline in which the steps of the confirmation may start.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(5);
 
 /// Simpler sequences, the most promising first. All keep the last step, which shows the difference.
 fn candidates(steps: &[Step]) -> Vec<Vec<Step>> {
@@ -89,7 +91,8 @@ pub(super) async fn shrink(
         found.into_iter().find(|it| it.difference.topic == topic)
     };
     // Waiting in full for every attempt would take minutes, so only the result is confirmed in that way.
-    let lag = (context.longest_lag.get() * 2 + Duration::from_millis(200)).min(LAG);
+    let max_lag = context.session.max_lag;
+    let lag = (context.longest_lag.get() * 2 + Duration::from_millis(200)).min(max_lag);
     let (mut best, mut tried) = (original.clone(), vec![original.steps.clone()]);
     while tried.len() < ATTEMPTS_MAX && Instant::now() + lag < deadline {
         let first = tried.len();
@@ -112,7 +115,7 @@ pub(super) async fn shrink(
         .unwrap_or(best);
     }
     if best.difference.effect == Effect::Late && best.steps != original.steps {
-        return attempt(&best.steps, LAG, deadline + LAG / 3)
+        return attempt(&best.steps, max_lag, deadline + CONFIRMATION_TIME)
             .await
             .unwrap_or(original);
     }

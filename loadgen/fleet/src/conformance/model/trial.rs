@@ -21,11 +21,10 @@ use super::topic::Topic;
 use super::values::Values;
 use super::world::World;
 use crate::conformance::exchanges::ExchangeLog;
-use crate::conformance::session::LAG_SECONDS;
+use crate::conformance::session::MAX_LAG;
 use crate::conformance::session::delivery::{Channel, pause};
 use crate::conformance::{Finding, Session};
 
-pub(super) const LAG: Duration = Duration::from_secs(LAG_SECONDS);
 /// With fewer responses while it waits for a write to appear, the portal is overloaded.
 const POLLS_MIN: u32 = 6;
 /// A new connection may reach another instance.
@@ -264,10 +263,11 @@ impl Trial<'_> {
                 return Ok(());
             };
             polls += 1;
-            if waited >= LAG && polls < POLLS_MIN {
+            if waited >= self.limits.lag.max(MAX_LAG) && polls < POLLS_MIN {
                 let reason = format!(
-                    "the portal was too slow to show whether it has {} within {LAG_SECONDS} s",
-                    first.expected
+                    "the portal was too slow to show whether it has {} within {} s",
+                    first.expected,
+                    waited.as_secs()
                 );
                 return Err(self.end(first.topic, Finding::Untested { reason }));
             }

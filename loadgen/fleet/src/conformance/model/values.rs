@@ -134,8 +134,9 @@ impl Values {
         }
     }
 
+    /// It is long enough to look like a key, so it is redacted if an error message quotes it.
     fn secret(&mut self) -> String {
-        let name = self.name();
+        let name = self.name() + "-generated-secret";
         match self.awkward {
             LONG => format!("canary-{name}{}", "-long".repeat(800)),
             text => format!("{text}canary-{name}{text}"),
@@ -409,5 +410,6 @@ mod tests {
         assert_ne!(secret("a"), secret("b"));
         assert_eq!(tags(&secret("a")).count(), 1);
         assert!(secret("a").contains(SECRET_PREFIX));
+        assert!(!crate::plan::secrets::redact(&secret("a"), []).contains(TAG_PREFIX));
     }
 }

@@ -65,6 +65,13 @@ pub(in crate::conformance) fn is_transient(status: u16) -> bool {
     status == 429 || status >= 500
 }
 
+/// Whether the portal cannot build the node's configuration yet.
+fn is_postponed(request: &Request, response: &Response) -> bool {
+    request.path == "/enroll"
+        && !request.provokes_conflict
+        && response.error(409, "conflict").is_ok()
+}
+
 pub(in crate::conformance) async fn pause(duration: Duration) {
     sleep_until(Instant::now() + duration).await;
 }
@@ -110,8 +117,9 @@ impl Session {
             let pairs = channels.iter_mut().zip(requests);
             join_all(pairs.map(|(channel, request)| self.exchange(channel, request))).await
         });
+        let may_pass = |status| is_transient(status) || status == 409;
         let is_disturbed =
-            (raw.iter()).any(|it| it.as_ref().map_or(true, |it| is_transient(it.status)));
+            (raw.iter()).any(|it| it.as_ref().map_or(true, |it| may_pass(it.status)));
         self.is_disturbed.update(|it| it || is_disturbed);
         let pairs = requests.iter().zip(raw);
         pairs
@@ -155,11 +163,16 @@ impl Session {
                     if availability == Availability::Unavailable {
                         self.availability.set(Availability::Available);
                     }
-                    return Ok(Delivered {
-                        response: self.response(&request, raw)?,
-                        was_retried: attempts > 1,
-                        request,
-                    });
+                    let response = self.response(&request, raw)?;
+                    if !is_postponed(&request, &response) {
+                        return Ok(Delivered {
+                            response,
+                            was_retried: attempts > 1,
+                            request,
+                        });
+                    }
+                    is_defect = false;
+                    ("HTTP 409 conflict".to_owned(), Duration::ZERO)
                 }
                 Ok(raw) => {
                     is_defect &= !matches!(raw.status, 429 | 503 | 504);
@@ -172,7 +185,7 @@ impl Session {
                 Err(NoResponse::Final(finding)) => return Err(finding),
             };
             if is_defect && attempts > 1 {
-                witnesses += u32::from(self.serves_other_requests(channel.log).await);
+                witnesses += u32::from(self.serves_other_requests().await);
             }
             let is_soon = retry_after.as_secs() <= RETRY_AFTER_SECONDS_MAX;
             if let Some(delay) = delays.next().filter(|_| is_soon) {
@@ -191,17 +204,18 @@ impl Session {
                 self.availability.set(Availability::Unavailable);
             }
             return Err(untested(format!(
-                "{target} still got {cause} at attempt {attempts}; check the portal's load and rate limits"
+                "{target} still got {cause} at attempt {attempts}; check the portal's logs, load and rate limits"
             )));
         }
     }
 
     /// Sends requests that change nothing, but for which the portal must read its database.
-    async fn serves_other_requests(&self, log: &ExchangeLog) -> bool {
+    async fn serves_other_requests(&self) -> bool {
         let request = Request::get("/releases/1999.1.1/manifest");
         let stranger = self.sign_as("agt_conformance_unknown", Keys([7; 32]), request, 0);
         let enrollment = self.last_enrollment.borrow().clone();
-        let mut channel = self.channel(log);
+        let log = ExchangeLog::default();
+        let mut channel = self.channel(&log);
         for request in [Some(stranger), enrollment].iter().flatten() {
             let response = self.exchange(&mut channel, request).await;
             if response.is_ok_and(|it| !is_transient(it.status)) {

@@ -120,11 +120,11 @@ impl Trial<'_> {
                     json!(keys.signing().public()),
                 )),
                 false => (self.world.other_keys(node)).map(|it| {
-                    set(
-                        "with another agent's signing key",
-                        "/signing_key",
-                        json!(it.signing().public()),
-                    )
+                    let key = json!(it.signing().public());
+                    Alteration {
+                        after_signing: |it| it.provokes_conflict = true,
+                        ..set("with another agent's signing key", "/signing_key", key)
+                    }
                 }),
             },
             match is_used {

@@ -1,0 +1,57 @@
+//! The HTML report of a conformance check.
+
+use record::Verdict;
+use record::internal::RecordedExchange;
+use serde_json::json;
+
+use crate::tables::Table;
+use crate::{evidence, text};
+
+/// The outcome of one case.
+pub struct CaseReport<'a> {
+    pub id: &'a str,
+    pub requirement: String,
+    pub status: &'a str,
+    /// The lines that explain the status.
+    pub details: Vec<String>,
+    /// The name of its HAR file and its exchanges, if it failed.
+    pub evidence: Option<(String, &'a [RecordedExchange])>,
+}
+
+/// A self-contained page with every case, and the exchanges of the failed ones.
+pub fn html(verdict: Verdict, reason: &str, about: &str, cases: &[CaseReport<'_>]) -> String {
+    let table = |title, has_passed| {
+        let selected = cases
+            .iter()
+            .filter(|it| (it.status == "pass") == has_passed);
+        let rows = selected.map(|it| {
+            let mut requirement = it.requirement.clone();
+            if it.evidence.is_none() {
+                requirement.extend(it.details.iter().map(|line| format!("; {line}")));
+            }
+            [it.status.to_owned(), it.id.to_owned(), requirement]
+        });
+        Table::new(title, ["Result", "Case", "Requirement"], rows).with_toned_results()
+    };
+    let failures = cases
+        .iter()
+        .filter_map(|case| Some((case, case.evidence.as_ref()?)));
+    let evidence = failures.enumerate().map(|(index, (case, (file, all)))| {
+        let exchanges = all
+            .iter()
+            .map(|it| evidence::exchange(it, index == 0 && it.problem.is_some()));
+        json!({"name": case.id, "file": file, "details": case.details.join("\n"), "exchanges": Vec::from_iter(exchanges)})
+    });
+    text::markup(
+        include_str!("report.html"),
+        &json!({
+            "scenario": "conformance",
+            "verdict": verdict,
+            "reason": reason,
+            "about": about,
+            "problems": table("Cases that did not pass", false),
+            "evidence": Vec::from_iter(evidence),
+            "tables": [table("Passed cases", true)],
+        }),
+    )
+}
