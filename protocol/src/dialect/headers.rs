@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 
 use super::file::{DialectError, DialectFile, is_header_name};
-use super::format::Encoding;
 
 /// Headers that the HTTP client sets or interprets.
 const TRANSPORT_HEADERS: [&str; 15] = [
@@ -211,16 +210,6 @@ pub(super) fn compile(file: &DialectFile) -> Result<Vec<HeaderTemplate>, Dialect
         );
     }
     for (name, template) in &file.headers {
-        let is_digest = ["content-digest", "repr-digest"]
-            .iter()
-            .any(|it| it.eq_ignore_ascii_case(name));
-        if is_digest
-            && template.contains("=:{body_sha256}:")
-            && file.body_hash_encoding != Encoding::Base64
-        {
-            let reason = r#"RFC 9530 requires base64 here; put body_hash_encoding = "base64" at the top of the file"#;
-            return Err(DialectError::new(&["headers", name], reason.to_owned()));
-        }
         headers.push(
             HeaderTemplate::parse(name, template, &headers)
                 .map_err(|reason| DialectError::new(&["headers", name], reason))?,

@@ -252,13 +252,4 @@ mod tests {
             );
         }
     }
-
-    #[test]
-    fn content_digest_must_be_base64() {
-        let mut file = json!({"headers": {"content-digest": "sha-256=:{body_sha256}:"}});
-        let error = serde_json::from_value::<Dialect>(file.clone()).unwrap_err();
-        assert!(error.to_string().contains("RFC 9530"), "{error}");
-        file["body_hash_encoding"] = "base64".into();
-        assert!(serde_json::from_value::<Dialect>(file).is_ok());
-    }
 }
