@@ -1,4 +1,4 @@
-"""`serve.py` with more choices for `--defect`: wrong and legal variants for the tests of `loadgen run`."""
+"""`serve.py` with more choices for `--defect`: wrong and legal variants for the tests of `loadgen run` and the model."""
 
 import json
 import random
@@ -28,6 +28,22 @@ class FailureBlocksQueue(Portal):
         return None if has_failed else super().operation(agent, leads)
 
 
+class UnsupportedBlocksQueue(Portal):
+    def operation(self, agent: sqlite3.Row, leads: bool) -> Json | None:
+        is_blocked = self.one("SELECT 1 FROM operations WHERE state = 'unsupported' AND cluster = ?", agent["cluster"])
+        return None if is_blocked else super().operation(agent, leads)
+
+
+class ManglesSecrets(Portal):
+    """Passes secrets through a template engine, which turns `$$` into `$`."""
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        if row := self.one("SELECT document FROM documents WHERE cluster = ?", agent["cluster"]):
+            response["desired"]["secrets"] = seal(json.loads(row[0].replace("$$", "$"))["secrets"], agent["sealing_key"])
+        return response
+
+
 class ReusesConsent(Portal):
     def operation(self, agent: sqlite3.Row, leads: bool) -> Json | None:
         offer = super().operation(agent, leads)
@@ -40,7 +56,8 @@ class ReusesConsent(Portal):
 class ShiftsWindow(Portal):
     def sync(self, agent: sqlite3.Row, report: Json) -> Json:
         response = super().sync(agent, report)
-        response["desired"]["maintenance_window"]["start"] = "04:30"
+        if response["desired"]:
+            response["desired"]["maintenance_window"]["start"] = "04:30"
         return response
 
 
@@ -59,7 +76,8 @@ class SharedRegistrySecret(Portal):
     def sync(self, agent: sqlite3.Row, report: Json) -> Json:
         response = super().sync(agent, report)
         addon = {"name": "registry", "enabled": False, "options": {}, "secret_options": {"pull": "do-not-print-this"}}
-        response["desired"]["addons"].append(seal(addon, agent["sealing_key"]))
+        if response["desired"]:
+            response["desired"]["addons"].append(seal(addon, agent["sealing_key"]))
         return response
 
 
@@ -73,15 +91,17 @@ class Occasional503(Portal):
 
     def handle(self, method: str, path: str, headers: Message, body: bytes) -> Json:
         self.requests += 1
-        if path.endswith("enroll"):
-            request = json.loads(body)
-            fails = request["token"] not in self.tokens and zlib.crc32(request["node_name"].encode()) % 2 == 0
-            self.tokens.add(request["token"])
-        else:
-            fails = self.requests % 10 == 0
-        if fails:
+        if self.requests % 10 == 0 and not path.endswith("enroll"):
             raise Problem(503, "internal", "try again")
         return super().handle(method, path, headers, body)
+
+    def enroll(self, request: Json) -> Json:
+        token = str(request["token"])
+        is_first = token not in self.tokens
+        self.tokens.add(token)
+        if is_first and zlib.crc32(str(request["node_name"]).encode()) % 2 == 0:
+            raise Problem(503, "internal", "try again")
+        return super().enroll(request)
 
 
 class LaggingReports(Portal):

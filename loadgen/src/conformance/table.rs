@@ -347,10 +347,13 @@ impl Entry {
             format!("received: {received}"),
         ]);
         if let (Some(path), Some(last)) = (&self.har, self.outcome.exchanges.last()) {
-            let ids = [&last.request_id, &last.portal_request_id]
-                .into_iter()
-                .flatten();
-            let ids: String = ids.map(|it| format!(", ID {it}")).collect();
+            let ids: String = [
+                ("request", &last.request_id),
+                ("portal's", &last.portal_request_id),
+            ]
+            .into_iter()
+            .filter_map(|(owner, id)| Some(format!(", {owner} ID {}", id.as_ref()?)))
+            .collect();
             lines.push(format!(
                 "evidence: {} (last request by {}{ids})",
                 path.display(),
@@ -371,6 +374,12 @@ impl Entry {
     }
 }
 
+/// Whether the argument of `--header` is neither a file nor a bare placeholder.
+fn may_be_secret(header: &str) -> bool {
+    let value = header.split_once(':').map(|it| it.1.trim());
+    !header.starts_with('@') && !matches!(value, Some("{request_id}" | "{traceparent}"))
+}
+
 /// This command line for a single case, with credentials replaced by `…`.
 fn repeat_command(case: &Row) -> String {
     let mut arguments = std::env::args_os()
@@ -388,7 +397,7 @@ fn repeat_command(case: &Row) -> String {
                 arguments.next();
                 continue;
             }
-            (Some("--header" | "--control-header"), header) if !header.starts_with('@') => {
+            (Some("--header" | "--control-header"), header) if may_be_secret(header) => {
                 format!("{}: …", header.split(':').next().unwrap_or_default())
             }
             (Some("--command"), command) => protocol::text::mask_urls(command),

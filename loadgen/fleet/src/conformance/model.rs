@@ -231,10 +231,7 @@ fn is_covered(topic: Topic, results: &[Results], minimum: u32, context: &Context
     if count >= minimum {
         return Ok(());
     }
-    let failure = context
-        .failed
-        .borrow()
-        .first()
+    let failure = (results.iter().find_map(|it| it.ended_at))
         .map(|it| format!("sequences ended at a difference in {}", it.case_id()));
     let cause = (untested_topics().map(|it| it.1.clone()).next())
         .or(failure)
@@ -243,7 +240,7 @@ fn is_covered(topic: Topic, results: &[Results], minimum: u32, context: &Context
             Some(_) => {
                 "provide more tokens, or omit --tokens so that --control creates them".to_owned()
             }
-            None => "the steps did not reach it in time".to_owned(),
+            None => "the steps did not reach it; raise --sequences, or if the portal is slow, select this case alone".to_owned(),
         });
     Err(untested(format!(
         "only {count} of at least {minimum} comparisons: {cause}"

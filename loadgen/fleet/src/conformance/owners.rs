@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use record::timeline::Capability;
 use scenario::portal::ClearText;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Basis::Project;
 use super::operations::sibling;
@@ -72,7 +72,13 @@ fn secret_owners(portal: &mut Session) -> Check {
             ("sync", sync_until(portal, agent, sent)?),
         ] {
             messages.push(json!({endpoint: message}));
-            let secrets = agent.node.keys.unseal(&mut message);
+            // Fields are named as in a run, so that one declaration serves both.
+            let mut document = message
+                .get_mut("desired")
+                .map(Value::take)
+                .unwrap_or_default();
+            let mut secrets = agent.node.keys.unseal(&mut document);
+            secrets.extend(agent.node.keys.unseal(&mut message));
             let declared = |field: &str| portal.declarations.shared_secret(field);
             let is_exclusive = |field: &str| {
                 (endpoint == "sync" || is_join_token(field)) && declared(field).is_none()

@@ -8,6 +8,8 @@ use agent_core::seed::{Seed, SeededRng};
 pub(super) const CLUSTERS: usize = 2;
 pub(super) const NODES_PER_CLUSTER: usize = 3;
 const REPLAYED_STEPS_MAX: usize = 1_000;
+/// One in this many sequences revokes a node early, because a slow portal does not reach the end of any.
+const EARLY_REVOCATION_INTERVAL: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
@@ -125,19 +127,27 @@ pub(super) struct Generator {
     rng: SeededRng,
     /// The next alteration of each action. Counting them covers all sooner than drawing them would.
     alterations: [u32; ACTIONS.len()],
+    sequences: usize,
 }
 
 impl Generator {
     pub(super) fn new(seed: u64) -> Self {
         let mut rng = Seed(seed).stream();
         let alterations = ACTIONS.map(|_| rng.between(0, 999) as u32);
-        Self { rng, alterations }
+        Self {
+            rng,
+            alterations,
+            sequences: 0,
+        }
     }
 
     pub(super) fn sequence(&mut self, length: usize) -> Vec<Step> {
         // Sequences with few nodes get deeper into a queue, and those with many test its scope.
         let nodes = self.rng.between(1, NODES_PER_CLUSTER as u64);
         let total: u64 = ACTIONS.iter().map(|it| it.2).sum();
+        self.sequences += 1;
+        let mut revoke_at = (self.sequences % EARLY_REVOCATION_INTERVAL == 2)
+            .then(|| self.rng.between(4, 12) as usize);
         let mut steps: Vec<Step> = Vec::new();
         while steps.len() < length {
             let cluster = usize::from(self.rng.between(0, 3) == 0);
@@ -157,6 +167,14 @@ impl Generator {
                 }
             }
             steps.push(self.step(action, node, altered));
+            let revokes_early = revoke_at.take_if(|it| steps.len() >= *it).is_some();
+            if revokes_early {
+                steps.push(self.step(Action::Revoke, node, 0));
+            }
+            // Few other steps send a valid enrollment with a used token.
+            if revokes_early || action == Action::Revoke {
+                steps.push(self.step(Action::Enroll, node, 30));
+            }
         }
         steps
     }
@@ -190,6 +208,15 @@ mod tests {
             assert_eq!(action as usize, index);
             assert!(sequence(1).0.iter().any(|it| it.action == action));
         }
+    }
+
+    #[test]
+    fn some_sequences_revoke_early() {
+        let mut generator = Generator::new(1);
+        let revokes_early = |_: &usize| {
+            (generator.sequence(120)[..20].iter()).any(|it| it.action == Action::Revoke)
+        };
+        assert_eq!((0..32).filter(revokes_early).count(), 8);
     }
 
     #[test]

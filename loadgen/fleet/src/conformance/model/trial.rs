@@ -79,6 +79,8 @@ pub(super) struct Results {
     pub(super) untested: Vec<(Topic, String)>,
     /// Why steps were left out that no topic depends on alone.
     pub(super) omissions: Vec<String>,
+    /// The topic of the difference that ended the sequence.
+    pub(super) ended_at: Option<Topic>,
 }
 
 /// Why a step ended early.
@@ -219,6 +221,7 @@ impl Trial<'_> {
                 difference.effect == Effect::Late && difference.topic == Topic::Operations;
             if difference.effect == Effect::Diverged || is_blocked {
                 flow = Err(Stop::Ended);
+                self.results.ended_at = Some(difference.topic);
             }
             if !self.is_settled(difference.topic) {
                 if self.limits.focus.is_none() {
