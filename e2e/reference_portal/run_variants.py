@@ -96,10 +96,10 @@ class Occasional503(Portal):
         return super().handle(method, path, headers, body)
 
     def enroll(self, request: Json) -> Json:
-        token = str(request["token"])
+        token, node = str(request["token"]), request.get("node_name")
         is_first = token not in self.tokens
         self.tokens.add(token)
-        if is_first and zlib.crc32(str(request["node_name"]).encode()) % 2 == 0:
+        if is_first and zlib.crc32(str(node).encode()) % 2 == 0:
             raise Problem(503, "internal", "try again")
         return super().enroll(request)
 

@@ -74,6 +74,7 @@ EDITS = {
     "signature-order": ('message = "', 'self.check_clock(int(at)); message = "'),
     "unknown-agent": ('401, "unknown_agent"', '404, "not_found"'),
     "skew-allowed": ("> 60:", "> 30:"),
+    "skew-boundary": ("> 60:", "> 61:"),
     "skew-past": ("abs(at - ", "(at - "),
     "skew-future": ("abs(at - ", "-(at - "),
     "skew-time": (", portal_time=timestamp()", ""),
@@ -86,29 +87,32 @@ EDITS = {
 # The other cases, each with the class in defects.py that it must detect and the cause that it must name.
 DEFECTS = {
     "document-content": ("DropsAddons", "addons.cert-manager is missing"),
-    "document-update": ("OldContent", "host.snapshot_retention is 7 instead of 8"),
-    "document-cluster": ("OtherClustersSecrets", "secrets.s3.secret_key of cluster clu_conformance-"),
-    "enroll-cluster": ("OtherClustersEnrollment", "secrets.hcloud_token of cluster clu_conformance-"),
+    "document-update": ("OldContent", "has another value"),
+    "document-cluster": ("OtherClustersSecrets", "secrets.s3.secret_key has another value"),
+    "enroll-cluster": ("OtherClustersEnrollment", "secrets.hcloud_token has a value that was removed, or set for"),
     "document-order": ("LaggingReplica", "expected: generation 2 or higher"),
     "manifest-content": ("ChangesManifests", "addons.cert-manager is missing"),
     "operation-content": ("ChangesParameters", "params.bucket has another value"),
-    "operation-cluster": ("OffersToEveryCluster", "/operation/id = null"),
-    "events-stored": ("DropsProgress", "events has 1 items instead of 2"),
+    "operation-cluster": ("OffersToEveryCluster", "of another cluster"),
+    "events-stored": ("DropsProgress", "events has 1 items instead of"),
     "result-stored": ("DropsResults", "result is missing"),
     "secret-owners": ("SharedJoinToken", "k3s.agent_token was also sent to cluster clu_conformance-"),
     "join-token": ("JoinTokenPerServer", "other tokens for the second server"),
-    "document-removal": ("MergesOptions", "addons.cert-manager.options.email was removed, but is still set"),
+    "document-removal": ("MergesOptions", "was removed, but is still set"),
     "operation-added": ("AddsForce", "params.force was added"),
     "revoked-endpoints": ("RevokesOnlySyncs", "HTTP 401 for GET /agent/v1/releases/"),
     "report-text": ("StoresLatin1", "document.message has another value"),
     "events-text": ("TruncatesEventText", "message has another value"),
-    "portal-time": ("LocalPortalTime", "s from this machine's clock; check its time zone"),
+    "portal-time": ("LocalPortalTime", "check its time zone"),
     "token-race": ("RacesOnTokens", "HTTP 200 for one of 6 simultaneous requests"),
     "enroll-race": ("RacesOnIdentities", "expected: one agent_id"),
     "replay-race": ("RacesOnSignatures", "HTTP 200 for one of 6 simultaneous requests"),
     "rotate-race": ("SyncUndoesRotation", "HTTP 401 bad_signature"),
 }
+# Includes the names of the former cases that the model covers.
 CASES = [*EDITS, *DEFECTS]
+# A quarter of the default sequences, for portals that other tests check in full.
+FEW_SEQUENCES = "--sequences=8"
 
 
 def check(lab, *options, exits):
@@ -127,19 +131,22 @@ def edited_portal(lab, old, new):
 
 def test_the_reference_portal_passes(lab):
     cases = json.loads(check(lab, *lab.reference("--workers=3").controlled, "--json", exits=0).stdout)["cases"]
-    assert {case["id"]: case["status"] for case in cases} == dict.fromkeys(CASES, "pass")
+    assert {case["status"] for case in cases} == {"pass"}
+    untried = {case["id"] for case in cases} - set(CASES)
+    assert len(untried) == 13 and all(case.startswith("model-") for case in untried)
+    assert not (lab.directory / "conformance-evidence").exists()
 
 
 def test_the_mock_passes_with_a_dialect(lab):
     lab.write("dialect.toml", 'base_path = "/v9"\nheader_signature = "X-Sig"\nmember_code = "error"')
     mock = lab.mock("serve", "--dialect=dialect.toml")
     target = ["--portal", mock.agents_url, "--control", mock.lab_url, "--release-key=ready.json", "--dialect=dialect.toml"]
-    assert f"PASS {len(CASES)} passed" in check(lab, *target, exits=0).stdout
+    assert "PASS 82 passed" in check(lab, *target, FEW_SEQUENCES, exits=0).stdout
 
 
 @pytest.mark.parametrize("case", EDITS)
 def test_a_wrong_portal_fails_its_case(lab, case):
-    done = check(lab, *edited_portal(lab, *EDITS[case]).controlled, "--case", case, exits=1)
+    done = check(lab, *edited_portal(lab, *EDITS[case]).controlled, "--case", case, "--max-lag=1s", exits=1)
     assert "0 passed, 1 failed, 0 untested" in done.stdout
     assert "made-up" not in done.stdout and "canary" not in done.stdout
 
@@ -147,7 +154,7 @@ def test_a_wrong_portal_fails_its_case(lab, case):
 @pytest.mark.parametrize("case", DEFECTS)
 def test_a_defect_fails_its_case_with_the_cause(lab, case):
     defect, cause = DEFECTS[case]
-    output = check(lab, *lab.reference("--defect", defect).controlled, "--case", case, exits=1).stdout
+    output = check(lab, *lab.reference("--defect", defect).controlled, "--case", case, "--max-lag=1s", exits=1).stdout
     assert cause in output and "canary" not in output
 
 
@@ -168,7 +175,7 @@ def test_a_race_passes_the_sequential_cases(lab, defect, sequential):
     ],
 )
 def test_a_defect_behind_three_workers_fails(lab, defect, case, cause):
-    output = check(lab, *lab.reference("--workers=3", "--defect", defect).controlled, "--case", case, exits=1).stdout
+    output = check(lab, *lab.reference("--workers=3", "--defect", defect).controlled, "--case", case, "--max-lag=1s", exits=1).stdout
     assert cause in output and "made-up" not in output
 
 
@@ -177,13 +184,14 @@ def test_a_replica_may_lag(lab):
         seen.append((time.time(), row))
         row = [old for at, old in seen if at < time.time() - 1.5][-1]
         desired = row and"""
-    cases = "--case=document-content,document-update,document-order,document-generation,rotate-sealed"
-    check(lab, *edited_portal(lab, "desired = row and", lag).controlled, cases, "--junit=junit.xml", exits=0)
+    options = ["--case=model-documents,document-order,rotate-sealed", "--steps=document.a1.0" + ",sync.a1.0" * 2, "--junit=junit.xml"]
+    check(lab, *edited_portal(lab, "desired = row and", lag).controlled, *options, exits=0)
     assert all(float(it.get("time")) > 1 for it in ElementTree.fromstring(lab.read("junit.xml")).iter("testcase"))
 
 
 def test_a_forgotten_operation_fails(lab):
-    output = check(lab, *lab.reference("--defect=ForgetsOperations").controlled, "--case=result-stored", exits=1).stdout
+    target = lab.reference("--defect=ForgetsOperations").controlled
+    output = check(lab, *target, "--case=result-stored", "--max-lag=1s", exits=1).stdout
     assert "the portal forgot it" in output
 
 

@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from test_conformance import CASES, check
+from test_conformance import CASES, FEW_SEQUENCES, check
 from test_external import ALL_OK, CONVERGED, ENROLLED, RESULTS, SAVE, SAVED, SKEW, SKEWED, control, fault, scenario
 
 SOURCES = Path(__file__).parent.parent
@@ -30,7 +30,7 @@ def camel_hex(lab):
 
 @pytest.mark.parametrize("target", [variant, camel_hex, mock])
 def test_conformance_passes(lab, target):
-    cases = json.loads(check(lab, *target(lab), "--json", exits=0).stdout)["cases"]
+    cases = json.loads(check(lab, *target(lab), FEW_SEQUENCES, "--json", exits=0).stdout)["cases"]
     assert {case["status"] for case in cases} == {"pass"}
 
 

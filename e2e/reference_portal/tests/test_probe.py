@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import pytest
-from test_conformance import check, edited_portal
+from test_conformance import FEW_SEQUENCES, check, edited_portal
 from test_external import ALL_OK, CONVERGED, ENROLLED, RESULTS, SAVE, SAVED, control, scenario
 
 try:
@@ -61,7 +61,7 @@ def test_the_camel_case_and_hex_dialect_is_found_and_works(lab):
     target.append(f"--dialect={PROPOSAL}")
     assert probe(lab, *target, exits=0).verdict == PASSED
     lab.run(scenario([ENROLLED, ALL_OK, CONVERGED, SAVED, RESULTS], [SAVE]), *target)
-    check(lab, *target, exits=0)
+    check(lab, *target, FEW_SEQUENCES, exits=0)
 
 
 @pytest.mark.parametrize(

@@ -79,14 +79,14 @@ impl ModelState {
     pub(super) fn new(options: ModelOptions, cases: &[&Case]) -> Self {
         Self {
             options,
-            selected: cases.iter().filter_map(|it| Topic::of(it.id)).collect(),
+            selected: cases.iter().flat_map(|it| Topic::failing(it.id)).collect(),
             outcomes: None,
         }
     }
 }
 
 /// Runs the search if this is the first of its cases, and leaves the evidence of a failure in the session.
-fn check(portal: &mut Session, topic: Topic) -> Check {
+fn check(portal: &mut Session, topic: Topic, case_id: &str) -> Check {
     is_testable(portal, topic)?;
     if !(portal.model.outcomes.as_ref()).is_some_and(|it| it.contains_key(&topic)) {
         if !portal.model.selected.contains(&topic) {
@@ -94,9 +94,9 @@ fn check(portal: &mut Session, topic: Topic) -> Check {
         }
         portal.model.outcomes = Some(search(portal));
     }
-    let outcome = portal.model.outcomes.as_ref().and_then(|it| it.get(&topic));
-    let Some(example) = outcome.cloned().transpose()?.flatten() else {
-        return Ok(());
+    let outcome = |topic| portal.model.outcomes.as_ref()?.get(&topic).cloned();
+    let Some(example) = Topic::failing(case_id).find_map(|it| outcome(it)?.ok()?) else {
+        return outcome(topic).transpose().map(drop);
     };
     portal.log = example.log;
     portal.reproduction = Some(Reproduction {
@@ -182,6 +182,14 @@ fn search(portal: &mut Session) -> BTreeMap<Topic, Check<Option<Counterexample>>
         print_progress(&format!(
             "model: {} steps were simplified or left out; the first because {first}",
             omissions.len()
+        ));
+    }
+
+    let endings: BTreeSet<_> = results.iter().filter_map(|it| it.ended_at).collect();
+    for topic in endings.difference(&context.selected) {
+        print_progress(&format!(
+            "model: sequences ended early at a difference that --case {} shows",
+            topic.case_id()
         ));
     }
 

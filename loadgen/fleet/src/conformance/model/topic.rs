@@ -19,7 +19,7 @@ macro_rules! topics {
         impl Topic {
             pub(super) const ALL: &[Self] = &[$(Self::$topic),*];
 
-            pub(super) fn of(case_id: &str) -> Option<Self> {
+            fn of(case_id: &str) -> Option<Self> {
                 match case_id {
                     $($id $(| $former)* => Some(Self::$topic),)*
                     _ => None,
@@ -32,7 +32,7 @@ macro_rules! topics {
         }
     };
     (@case $topic:ident, $id:literal, $basis:ident, $rule:literal, $summary:literal) => {
-        Case { id: $id, basis: $basis, rule: $rule, summary: $summary, check: |portal| super::check(portal, Topic::$topic) }
+        Case { id: $id, basis: $basis, rule: $rule, summary: $summary, check: |portal| super::check(portal, Topic::$topic, $id) }
     };
 }
 
@@ -60,5 +60,12 @@ topics! {
 impl Topic {
     pub(super) fn case_id(self) -> &'static str {
         CASES[self as usize].id
+    }
+
+    /// The topics whose differences fail a case. The former cases for stored events also checked their acknowledgement.
+    pub(super) fn failing(case_id: &str) -> impl Iterator<Item = Self> {
+        let own = Self::of(case_id);
+        let is_former = own == Some(Self::Storage) && case_id != Self::Storage.case_id();
+        own.into_iter().chain(is_former.then_some(Self::Events))
     }
 }

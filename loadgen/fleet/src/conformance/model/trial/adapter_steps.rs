@@ -209,7 +209,9 @@ impl Trial<'_> {
         let release = self.release(node, values).await?;
         let name = self.world.nodes[node].origin.token.node_name.clone();
         let mut body = values.operation(name.as_str(), &release, self.session.now());
-        let target = (!values.one_in(5)).then_some(node);
+        // The leader of a cluster from `--tokens` could be a real node.
+        let is_for_leader = values.one_in(5) && self.context.token_groups.is_none();
+        let target = (!is_for_leader).then_some(node);
         body["target"] = json!(target.map(|_| name));
         let id = self.world.clusters[cluster].id.clone();
         let response = match self

@@ -241,10 +241,11 @@ impl Trial<'_> {
         }
     }
 
-    /// Whether an offer with an unknown ID is one that a sequence queued.
+    /// Whether an offer with an unknown ID is one that a sequence queued, in this check or an earlier one.
     fn is_generated(&self, offer: &Value, model_offer: &Value, keys: Keys) -> bool {
         let id = offer["id"].as_str().unwrap_or_default().to_owned();
         self.context.ids.borrow().contains(&("operation", id))
+            || compare::stray_value(&Value::Null, offer).is_some()
             || (!model_offer.is_null() && compare::offer(keys, model_offer, offer).is_empty())
     }
 }
