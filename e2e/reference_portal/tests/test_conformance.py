@@ -109,7 +109,32 @@ DEFECTS = {
     "replay-race": ("RacesOnSignatures", "HTTP 200 for one of 6 simultaneous requests"),
     "rotate-race": ("SyncUndoesRotation", "HTTP 401 bad_signature"),
 }
-# Includes the names of the former cases that the model covers.
+# The former cases that the model covers, with the steps that its search finds. Replaying them is much quicker than searching.
+STEPS = {
+    "document-cluster": "document.b1.0,document.a1.182340,sync.a1.229060",
+    "document-content": "document.a1.238340,sync.a1.613760",
+    "document-generation": "document.a1.238340,document.a1.292840",
+    "document-removal": "document.a1.182340,queue.a1.836240,finish.a1.291840,document.a1.436860,sync.a1.235740",
+    "document-update": "document.a1.238340,sync.a1.613760,document.a1.292840,sync.a1.539840",
+    "enroll-cluster": "document.b1.0,enroll.a1.681700",
+    "events-gap": "queue.a1.374580,progress.a1.486440",
+    "events-other-agent": "queue.b2.509460,queue.a1.343540,misdirect.a2.965440",
+    "events-repeat": "queue.a1.482760,finish.a1.409660,progress.a1.823420",
+    "events-stored": "queue.a1.374580,progress.a1.486440,inspect.a1.351500",
+    "events-text": "queue.a2.159160,finish.a1.422720,inspect.a2.126740",
+    "manifest-content": "manifest.a1.82420",
+    "operation": "queue.a1.305360,progress.a1.149460",
+    "operation-added": "queue.a2.401680,finish.a1.463540",
+    "operation-cluster": "queue.b1.686720,sync.a1.613760",
+    "operation-content": "queue.a1.686720,sync.a1.759680",
+    "operation-repeat": "queue.a1.305360,progress.a1.149460,sync.a1.413380",
+    "operation-sealed": "queue.a1.686720,sync.a1.759680",
+    "operation-serial": "queue.a1.686720,sync.a1.759680,queue.a1.534180,sync.a1.440060",
+    "operation-target": "queue.a2.159160,sync.a1.155460",
+    "result-stored": "queue.a1.115940,finish.a1.956220,inspect.a1.886300",
+    "revoked-order": "revoke.b1.839380,rotate.b1.369980.471",
+    "revoked-token": "revoke.b1.839380,enroll.b1.588880",
+}
 CASES = [*EDITS, *DEFECTS]
 # A quarter of the default sequences, for portals that other tests check in full.
 FEW_SEQUENCES = "--sequences=8"
@@ -119,6 +144,10 @@ def check(lab, *options, exits):
     done = lab.call("loadgen", "conformance", "portal", *options)
     assert done.returncode == exits
     return done
+
+
+def selection(case):
+    return ["--case", case, "--max-lag=1s", *(["--steps", STEPS[case]] if case in STEPS else [])]
 
 
 def edited_portal(lab, old, new):
@@ -146,7 +175,7 @@ def test_the_mock_passes_with_a_dialect(lab):
 
 @pytest.mark.parametrize("case", EDITS)
 def test_a_wrong_portal_fails_its_case(lab, case):
-    done = check(lab, *edited_portal(lab, *EDITS[case]).controlled, "--case", case, "--max-lag=1s", exits=1)
+    done = check(lab, *edited_portal(lab, *EDITS[case]).controlled, *selection(case), exits=1)
     assert "0 passed, 1 failed, 0 untested" in done.stdout
     assert "made-up" not in done.stdout and "canary" not in done.stdout
 
@@ -154,7 +183,7 @@ def test_a_wrong_portal_fails_its_case(lab, case):
 @pytest.mark.parametrize("case", DEFECTS)
 def test_a_defect_fails_its_case_with_the_cause(lab, case):
     defect, cause = DEFECTS[case]
-    output = check(lab, *lab.reference("--defect", defect).controlled, "--case", case, "--max-lag=1s", exits=1).stdout
+    output = check(lab, *lab.reference("--defect", defect).controlled, *selection(case), exits=1).stdout
     assert cause in output and "canary" not in output
 
 
@@ -175,7 +204,7 @@ def test_a_race_passes_the_sequential_cases(lab, defect, sequential):
     ],
 )
 def test_a_defect_behind_three_workers_fails(lab, defect, case, cause):
-    output = check(lab, *lab.reference("--workers=3", "--defect", defect).controlled, "--case", case, "--max-lag=1s", exits=1).stdout
+    output = check(lab, *lab.reference("--workers=3", "--defect", defect).controlled, *selection(case), exits=1).stdout
     assert cause in output and "made-up" not in output
 
 
@@ -184,14 +213,23 @@ def test_a_replica_may_lag(lab):
         seen.append((time.time(), row))
         row = [old for at, old in seen if at < time.time() - 1.5][-1]
         desired = row and"""
-    options = ["--case=model-documents,document-order,rotate-sealed", "--steps=document.a1.0" + ",sync.a1.0" * 2, "--junit=junit.xml"]
+    options = [
+        "--case=model-documents,document-order,rotate-sealed",
+        "--steps=document.a1.0" + ",sync.a1.0" * 2,
+        "--junit=junit.xml",
+    ]
     check(lab, *edited_portal(lab, "desired = row and", lag).controlled, *options, exits=0)
     assert all(float(it.get("time")) > 1 for it in ElementTree.fromstring(lab.read("junit.xml")).iter("testcase"))
 
 
+def test_the_steps_of_the_former_cases_pass_on_a_correct_portal(lab):
+    check(lab, *lab.reference().controlled, "--case", ",".join(STEPS), "--steps", ",".join(STEPS.values()), exits=0)
+
+
 def test_a_forgotten_operation_fails(lab):
     target = lab.reference("--defect=ForgetsOperations").controlled
-    output = check(lab, *target, "--case=result-stored", "--max-lag=1s", exits=1).stdout
+    steps = "--steps=queue.a2.159160,inspect.a2.126740,finish.a1.422720,inspect.a2.126740"
+    output = check(lab, *target, "--case=result-stored", "--max-lag=1s", steps, exits=1).stdout
     assert "the portal forgot it" in output
 
 

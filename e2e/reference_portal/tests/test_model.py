@@ -21,7 +21,7 @@ FAILED_THEN_SYNC = "--steps=queue.a1.566540,queue.a1.521640,finish.a1.552440,syn
     ],
 )
 def test_a_difference_is_shrunk_and_replayed(lab, defect, case, step, cause):
-    options = ["--case", case, "--max-lag=1s", "--header=X-Request-Id: {request_id}", "--json"]
+    options = ["--case", case, FEW_SEQUENCES, "--max-lag=1s", "--header=X-Request-Id: {request_id}", "--json"]
     [row] = json.loads(check(lab, *variant(lab, defect), *options, exits=1).stdout)["cases"]
     assert cause in row["finding"]["received"]
     assert len(row["steps"]) <= 12 and step in "\n".join(row["steps"])
