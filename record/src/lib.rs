@@ -9,11 +9,14 @@ pub mod capacity;
 pub mod catalogue;
 pub mod consistency;
 pub mod counters;
+mod declarations;
 mod deprecated;
 mod details;
 pub mod evaluation;
 pub mod exposition;
+mod failed_checks;
 pub mod fleet;
+mod har;
 pub mod histogram;
 pub mod history;
 #[doc(hidden)]

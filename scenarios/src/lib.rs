@@ -5,12 +5,14 @@
 //! are embedded.
 
 pub mod capacity;
+mod declarations;
 #[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
 pub mod draft;
 pub mod evaluation;
 pub mod expect;
 mod explanation;
+mod failed_checks;
 mod failures;
 pub mod fault;
 pub mod finding;
@@ -24,6 +26,7 @@ pub mod population;
 pub mod portal;
 mod raw;
 pub mod reference;
+mod response_checks;
 pub mod scenario;
 pub mod share;
 pub mod shipped;

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`usage`], [`worker`] | resource usage of this process; workers in this or another process |
 //! | `plan` | inputs that are known before the run: agents, credentials, resource needs |
+//! | `evidence` | capturing and redacting the exchanges that explain a failure |
 //! | `content` | comparing the data that agents receive and the portal stores with the data that the run set |
 //! | `process` | agents that are real processes, and the checks of their requests |
 //! | `metrics` | collecting and merging measurements |
@@ -26,6 +27,7 @@ mod content;
     reason = "defines the facades"
 )]
 mod deprecated;
+mod evidence;
 pub mod explore;
 #[doc(hidden)]
 pub mod internal;
