@@ -335,7 +335,7 @@ pub(crate) struct SimOptions {
     pub out: Option<PathBuf>,
     /// Enable a deliberate defect in the agent or portal (protocol/src/mutant.rs).
     #[cfg(any(debug_assertions, mutants))]
-    #[arg(long, hide = true, value_name = "NAME")]
+    #[arg(long, hide = true, value_name = "NAME", value_parser = mutant_names())]
     pub mutant: Option<String>,
     /// Print one JSON line per seed.
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
@@ -459,4 +459,16 @@ pub(crate) struct ManOptions {
     /// Output directory [default: print the main page to stdout].
     #[arg(value_name = "DIR")]
     pub folder: Option<PathBuf>,
+}
+
+#[cfg(any(debug_assertions, mutants))]
+pub(crate) fn mutant_names() -> clap::builder::ValueParser {
+    let parse = |name: &str| {
+        let known = env!("MUTANT_NAMES").to_lowercase();
+        match known.split(',').any(|it| it == name) {
+            true => Ok(name.to_owned()),
+            false => Err(format!("no such mutant; use {}", known.replace(',', ", "))),
+        }
+    };
+    parse.into()
 }

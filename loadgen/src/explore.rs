@@ -94,7 +94,7 @@ struct CommonOptions {
     json: bool,
     /// Enable a deliberate defect in the agent or portal (protocol/src/mutant.rs).
     #[cfg(any(debug_assertions, mutants))]
-    #[arg(long, hide = true, value_name = "NAME")]
+    #[arg(long, hide = true, value_name = "NAME", value_parser = crate::cli::mutant_names())]
     mutant: Option<String>,
 }
 

@@ -5,13 +5,14 @@ use http::HeaderMap;
 use portal_core::EncodedResponse;
 use protocol::pbx::call::ResponseBody;
 use scenario::internal::Fault;
-use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
 use crate::journal::Entry;
 
 pub struct Tap {
-    pub observer: UnboundedSender<Capture>,
+    /// A request waits for room in this channel before its body is read, which bounds the memory that an agent can use.
+    pub observer: Sender<Capture>,
     /// How far the agent's clock is to appear ahead, in milliseconds. The portal shifts its own clock the other way, which is the
     /// same on the wire.
     pub clock_offset_ms: Box<dyn Fn() -> i64 + Send + Sync>,

@@ -18,7 +18,7 @@ pub const NAMES: [&str; 13] = [
 ];
 
 /// The names of the other invariants, whose numbers follow those of [`NAMES`]. A scenario cannot require them.
-const OTHER_NAMES: [&str; 9] = [
+const OTHER_NAMES: [&str; 10] = [
     "document-content",
     "generation-order",
     "operation-content",
@@ -28,7 +28,12 @@ const OTHER_NAMES: [&str; 9] = [
     "revocation",
     "k3s-survives",
     "operation-queue",
+    "no-flood",
 ];
+
+/// The number of `no-flood`.
+#[doc(hidden)]
+pub const FLOOD: u8 = 23;
 
 /// The start of a note about content that a run could not check.
 pub const UNCHECKED: &str = "unchecked: ";

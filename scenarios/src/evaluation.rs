@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use record::counters::EndpointCounters;
 use record::evaluation::{Evaluation, ViolationDetails, grouped};
 use record::internal::Details;
-use record::invariant::is_about_portal;
+use record::invariant::{FLOOD, is_about_portal};
 use record::label::Label;
 use record::micros::Micros;
 use record::outcome::{Class, Outcome};
@@ -350,6 +350,7 @@ impl Scenario {
         }));
         // Wrong content from an external portal can make a correct agent violate an invariant too.
         reports.sort_by_key(|it| !(result.run.portal.is_some() && is_about_portal(it.number)));
+        reports.sort_by_key(|it| it.number != FLOOD);
 
         if result.fleet.duplicate_identities > 0 {
             let offenders = ViolationDetails::from_agents(&result.fleet.doubled);

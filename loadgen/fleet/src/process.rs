@@ -5,6 +5,8 @@ pub(crate) mod command;
 pub(crate) mod exchange;
 pub(crate) mod monitor;
 pub(crate) mod node;
+mod output;
+mod placeholders;
 pub(crate) mod releases;
 
 use std::future::pending;
@@ -20,6 +22,7 @@ use self::child::Child;
 use self::exchange::Exchange;
 use self::monitor::{Checks, Monitor};
 use self::node::Node;
+use crate::plan::secrets::redact;
 
 /// `RestartSec` of the pbx unit (FILE-2).
 const RESTART_DELAY: Duration = Duration::from_secs(5);
@@ -42,6 +45,7 @@ pub(crate) enum Event {
     Started,
     Exchange(Box<Exchange>),
     Exited(ExitStatus),
+    Printed,
 }
 
 impl Supervisor {
@@ -57,8 +61,17 @@ impl Supervisor {
         }
     }
 
-    /// Waits for the next event. Cancel safe.
+    /// Waits for the next event, and stops an agent that floods. Cancel safe.
     pub(crate) async fn next(&mut self) -> io::Result<(Event, Checks)> {
+        let (event, checks) = self.next_event().await?;
+        if checks.has_flood() {
+            self.kill(Instant::now());
+            self.stop();
+        }
+        Ok((event, checks))
+    }
+
+    async fn next_event(&mut self) -> io::Result<(Event, Checks)> {
         let is_due = self.child.is_none() && self.node.has_command();
         let exit = async {
             match &mut self.child {
@@ -75,23 +88,37 @@ impl Supervisor {
             }
             status = exit => self.handle_exit(status?),
             () = sleep_until(self.start), if is_due => {
+                self.node.output.drain()?;
+                self.node.output.restarted();
                 self.child = Some(Child::spawn(&self.node)?);
                 self.start = Instant::now();
                 self.monitor.restarted();
                 Ok((Event::Started, Checks::default()))
             }
+            bytes = self.node.output.receive() => {
+                Ok((Event::Printed, self.monitor.printed(bytes?, self.origin.elapsed())))
+            }
         }
     }
 
     fn handle_exit(&mut self, status: ExitStatus) -> io::Result<(Event, Checks)> {
+        self.node.output.drain()?;
         let spec = &self.node.spec;
-        let description = format!("{status}; {}", self.node.last_output()?);
+        let description = format!("{status}; {}", self.quote_output(!status.success()));
         let checks = self.monitor.exited(spec.protocol, &description);
         self.kill(match spec.protocol {
             Protocol::Pbx => Instant::now() + RESTART_DELAY.mul_f64(spec.tempo),
             Protocol::CheckIn => self.start + TIMER_PERIOD.mul_f64(spec.tempo),
         });
         Ok((Event::Exited(status), checks))
+    }
+
+    /// Quotes the last line that the latest process printed, or the cause of its failure.
+    pub(crate) fn quote_output(&self, has_failed: bool) -> String {
+        let credential = self.node.spec.credential.as_str();
+        (self.node.output).quote(has_failed, |it| {
+            self.monitor.redact(&redact(it, [credential]))
+        })
     }
 
     /// Sends SIGKILL. The agent does not start again before `until`.
@@ -106,5 +133,8 @@ impl Supervisor {
     pub(crate) fn stop(&mut self) {
         block_in_place(|| self.child = None);
         self.node.script = None;
+        if let Err(error) = self.node.output.drain() {
+            tracing::warn!(%error, "cannot store an agent's last output");
+        }
     }
 }

@@ -91,14 +91,20 @@ pub struct InvariantCheckers {
     stats: StatsByInvariant,
 }
 
-/// The invariant that only agent processes can violate. Other runs do not report it.
+/// An invariant that only agent processes can violate. Other runs do not report it.
 const PROCESS: (u8, &str) = (18, "agent processes send valid requests and keep running");
+
+/// The other invariant of agent processes.
+const FLOOD: (u8, &str) = (
+    record::invariant::FLOOD,
+    "agent processes send and print no flood",
+);
 
 /// The invariant that only runs with operations report.
 const SURVIVAL: (u8, &str) = (21, "no operation leaves a healthy node without k3s");
 
 /// The results by invariant number. Some indices are unused.
-type StatsByInvariant = [InvariantStats; SURVIVAL.0 as usize + 1];
+type StatsByInvariant = [InvariantStats; FLOOD.0 as usize + 1];
 
 /// The checkers' state for one agent.
 #[derive(Debug, Clone)]
@@ -298,7 +304,7 @@ impl InvariantCheckers {
                 broken: stats.messages,
             }
         };
-        let others = [PROCESS, SURVIVAL].map(|it| report(&it));
+        let others = [PROCESS, SURVIVAL, FLOOD].map(|it| report(&it));
         let others = others.into_iter().filter(|it| it.judged > 0);
         NAMES.iter().map(report).chain(others).collect()
     }

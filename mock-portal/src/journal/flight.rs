@@ -17,6 +17,7 @@ use protocol::internal::HeaderField;
 use protocol::pbx::call::ResponseBody;
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
+use tokio::sync::mpsc::OwnedPermit;
 use tokio::time::Instant;
 
 use super::flag::{BodyFields, RequestTiming, report_hash};
@@ -147,8 +148,10 @@ pub(crate) struct Flight<'a> {
     pass: Pass<'a>,
     /// Whether the claimed agent has enrolled.
     is_known: bool,
-    tapped: Option<Box<(Arc<Tap>, Messages)>>,
+    tapped: Option<Box<Tapped>>,
 }
+
+type Tapped = (Arc<Tap>, Messages, OwnedPermit<Capture>);
 
 impl Journal {
     /// Records a request whose head has arrived. `node_of` looks up the node of the agent that it claims to be.
@@ -158,6 +161,11 @@ impl Journal {
         clock: Clock,
         node_of: impl FnOnce(&AgentId) -> Option<Node>,
     ) -> Flight<'_> {
+        let mut tap = None;
+        if let Some(it) = arrival.head.extensions.get::<Arc<Tap>>() {
+            // The observer may have finished.
+            tap = (it.observer.clone().reserve_owned().await.ok()).map(|permit| (it, permit));
+        }
         let pass = self.gate.enter().await;
         let started_at = clock.elapsed();
         let Arrival {
@@ -191,12 +199,12 @@ impl Journal {
             unknown_members: Vec::new(),
         };
         let is_known = entry.node.is_some();
-        let tapped = head.extensions.get::<Arc<Tap>>().map(|tap| {
+        let tapped = tap.map(|(tap, permit)| {
             let messages = Messages {
                 headers: head.headers.clone(),
                 ..Messages::default()
             };
-            Box::new((Arc::clone(tap), messages))
+            Box::new((Arc::clone(tap), messages, permit))
         });
         let mut ring = self.ring();
         let id = ring.next_id();
@@ -239,7 +247,7 @@ impl Flight<'_> {
     /// The portal's time for this request.
     pub(crate) fn now(&self) -> PortalNow {
         let mut now = self.clock.now();
-        if let Some((tap, _)) = self.tapped.as_deref() {
+        if let Some((tap, ..)) = self.tapped.as_deref() {
             now.wall =
                 Timestamp::from_unix_ms(now.wall.unix_ms().saturating_sub((tap.clock_offset_ms)()));
         }
@@ -253,7 +261,7 @@ impl Flight<'_> {
         content: Option<&ResponseBody>,
         faults: Option<&RequestFaults>,
     ) {
-        if let Some((_, messages)) = self.tapped.as_deref_mut() {
+        if let Some((_, messages, _)) = self.tapped.as_deref_mut() {
             messages.response = Some(response.clone());
             messages.content = content.cloned();
             messages.faults = faults
@@ -314,7 +322,7 @@ impl Flight<'_> {
     }
 
     fn record_body(&mut self, body: &Bytes, dialect: &Dialect) {
-        if let Some((_, messages)) = self.tapped.as_deref_mut() {
+        if let Some((_, messages, _)) = self.tapped.as_deref_mut() {
             messages.body = body.clone();
         }
         let body = &body[..];
@@ -437,9 +445,8 @@ impl Drop for Flight<'_> {
             unknown_members: outcome.unknown_members,
             ..entry
         };
-        if let Some((tap, messages)) = self.tapped.take().map(|it| *it) {
-            // The observer may have finished.
-            let _ = tap.observer.send(Capture {
+        if let Some((_, messages, permit)) = self.tapped.take().map(|it| *it) {
+            permit.send(Capture {
                 began: arrived,
                 ended: Instant::now(),
                 entry: entry.clone(),

@@ -1,6 +1,5 @@
 //! A process tree that cannot outlive its owner.
 
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitStatus, Stdio};
@@ -31,15 +30,14 @@ impl Child {
             .stderr(Stdio::null())
             .spawn()
             .map(Watchdog)?;
-        let log = File::options().create(true).append(true).open(node.log())?;
         let shell = tokio::process::Command::new("sh")
             .arg("-c")
             .args(&node.script)
             .envs(node.environment())
             .process_group(watchdog.0.id().cast_signed())
             .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
+            .stdout(node.output.writer.try_clone()?)
+            .stderr(node.output.writer.try_clone()?)
             .spawn()?;
         Ok(Self { watchdog, shell })
     }

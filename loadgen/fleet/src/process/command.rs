@@ -10,6 +10,7 @@ use protocol::id::AgentVersion;
 use protocol::sign::SigningKey;
 use record::result::Protocol;
 
+use super::placeholders::{expand, is_plain};
 use crate::plan::NotStarted;
 
 const PBX: &[&str] = &[
@@ -58,16 +59,11 @@ impl BuildOptions {
 
     fn read_files(self, protocol: Protocol) -> Result<Build, String> {
         if let Some(command) = &self.command {
-            let names = setting_names(protocol);
-            expand(command, |name| match name {
+            expand(command, setting_names(protocol), |name| match name {
                 "binary" if self.install.is_none() => {
                     Err("--command: {binary} needs --install FILE".to_owned())
                 }
-                _ if names.contains(&name) => Ok(""),
-                _ => Err(format!(
-                    "--command: unknown placeholder {{{name}}}; use {}, or put a space after the brace",
-                    names.join(", ")
-                )),
+                _ => Ok(String::new()),
             })?;
         }
         let read_key = |path: PathBuf| {
@@ -132,53 +128,10 @@ pub(super) fn variable(setting: &str) -> String {
     format!("LAB_{}", setting.to_uppercase())
 }
 
-/// Replaces each `{name}` by its quoted value. The shell's own `${name}` stays.
-pub(super) fn expand<'a, E>(
-    command: &str,
-    value: impl Fn(&str) -> Result<&'a str, E>,
-) -> Result<String, E> {
-    let is_name = |name: &str| {
-        !name.is_empty()
-            && name
-                .chars()
-                .all(|it| it.is_ascii_alphabetic() || "_-".contains(it))
-    };
-    let mut parts = command.split('{');
-    let mut script = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        match part.split_once('}') {
-            Some((name, rest)) if is_name(name) && !script.ends_with('$') => {
-                script.extend([&quoted(value(name)?), rest]);
-            }
-            _ => script.extend(["{", part]),
-        }
-    }
-    Ok(script)
-}
-
 /// Quotes an argument for the shell, if necessary.
 pub fn quoted(argument: &str) -> String {
-    let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-+:,@%".contains(char);
-    // Base64 padding cannot make an argument an assignment with a value.
-    let unpadded = argument.trim_end_matches('=');
-    match !unpadded.is_empty() && unpadded.chars().all(is_plain) {
+    match is_plain(argument) {
         true => argument.to_owned(),
         false => format!("'{}'", argument.replace('\'', r"'\''")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_stay_text_and_shell_syntax_is_kept() {
-        let script = expand("{ a {dir}/x ${dir} {1,2} {}; }", |_| {
-            Ok::<_, ()>("it's $(b) {dir}")
-        });
-        assert_eq!(
-            script.unwrap(),
-            r"{ a 'it'\''s $(b) {dir}'/x ${dir} {1,2} {}; }"
-        );
     }
 }

@@ -7,10 +7,12 @@
 mod check_in;
 mod documents;
 mod events;
+mod flood;
 mod pacing;
 mod rejections;
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use portal_core::NearMiss;
 use protocol::checkin::SiteId;
@@ -36,6 +38,7 @@ pub(crate) enum Invariant {
     ResultsDelivered = 11,
     UniqueSignatures = 12,
     ValidRequests = 18,
+    NoFlood = record::invariant::FLOOD as isize,
 }
 
 pub(crate) struct Violation {
@@ -48,6 +51,10 @@ pub(crate) struct Violation {
 pub(crate) struct Checks(pub(crate) Vec<(Invariant, Option<Violation>)>);
 
 impl Checks {
+    pub(super) fn has_flood(&self) -> bool {
+        (self.0.iter()).any(|it| matches!(it, (Invariant::NoFlood, Some(_))))
+    }
+
     fn ensure(
         &mut self,
         invariant: Invariant,
@@ -97,6 +104,7 @@ impl<K: PartialEq, V: Default> Recent<K, V> {
 
 pub(crate) struct Monitor {
     secrets: Vec<String>,
+    flood: flood::Flood,
     pacing: pacing::Pacing,
     rejections: rejections::Rejections,
     documents: documents::Documents,
@@ -108,6 +116,7 @@ impl Monitor {
     pub(super) fn new(tempo: f64, site: SiteId, keys: ReleaseKeys, secrets: &[String]) -> Self {
         Self {
             secrets: secrets.to_vec(),
+            flood: flood::Flood::new(tempo),
             pacing: pacing::Pacing::new(tempo),
             rejections: rejections::Rejections::default(),
             documents: documents::Documents::new(keys),
@@ -136,8 +145,15 @@ impl Monitor {
         self.redacted(checks)
     }
 
+    pub(super) fn printed(&mut self, bytes: usize, at: Duration) -> Checks {
+        let mut checks = Checks::default();
+        self.flood.printed(bytes, at, &mut checks);
+        checks
+    }
+
     pub(super) fn exchange(&mut self, exchange: &Exchange) -> Checks {
         let mut checks = Checks::default();
+        self.flood.observe(exchange, &mut checks);
         if exchange.is(Endpoint::CheckIn) {
             self.check_ins.observe(exchange, &mut checks);
         } else {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read as _, Seek as _, Write as _};
+use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use mock_portal::RunningServer;
 use mock_portal::internal::kubernetes::Kubernetes;
@@ -20,12 +20,16 @@ use protocol::verified::ReleaseKeys;
 use record::result::Protocol;
 use serde_json::json;
 use tempfile::TempDir;
-use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::mpsc::{Receiver, channel};
 
-use super::command::{Build, expand, setting_names, variable};
-use crate::plan::secrets::redact;
+use super::command::{Build, setting_names, variable};
+use super::output::Output;
+use super::placeholders::{expand, is_plain};
 
+/// The requests of one agent that may be in flight or wait for their evaluation. Further ones are held back.
+const CAPTURES_MAX: usize = 16;
 const CONFIG: &str = "etc/pbx-agent/config.yaml";
+const ALIAS: &str = "agents";
 const CA: &str = "ca.pem";
 const BINARY: &str = "var/lib/pbx-agent/bin/pbx-agent";
 /// Stands in for nginx and dnsmasq, and accepts every configuration.
@@ -62,11 +66,13 @@ pub(crate) struct NodeSpec {
 pub(crate) struct Node {
     pub(crate) spec: NodeSpec,
     pub(super) script: Option<String>,
-    pub(super) captures: UnboundedReceiver<Capture>,
+    pub(super) captures: Receiver<Capture>,
+    pub(super) output: Output,
     pub(super) dialect: Dialect,
     pub(super) release_keys: ReleaseKeys,
     settings: BTreeMap<&'static str, String>,
     directory: TempDir,
+    _alias: Option<TempDir>,
 }
 
 impl Node {
@@ -77,7 +83,7 @@ impl Node {
         clock_offset_ms: Box<dyn Fn() -> i64 + Send + Sync>,
     ) -> io::Result<Self> {
         let directory = scratch_directory(&spec.name, build.keep.as_deref())?;
-        let (observer, captures) = unbounded_channel();
+        let (observer, captures) = channel(CAPTURES_MAX);
         let address = portal
             .open_tap(
                 spec.listen,
@@ -116,13 +122,31 @@ impl Node {
             ("binary", path(BINARY)),
         ]);
         settings.retain(|name, _| setting_names(spec.protocol).contains(name));
-        let value = |name: &str| io::Result::Ok(settings[name].as_str());
+        let alias = plain_alias(directory.path())?;
+        let value = |name: &str| {
+            let value = &settings[name];
+            let value = match (&alias, directory.path().parent()) {
+                (Some(alias), Some(parent)) => (Path::new(value).strip_prefix(parent)).map_or_else(
+                    |_| value.clone(),
+                    |it| alias.path().join(ALIAS).join(it).display().to_string(),
+                ),
+                _ => value.clone(),
+            };
+            // The brackets of an IPv6 address are at most a pattern that matches no file.
+            match is_plain(&value) || name.ends_with("url") {
+                true => Ok(value),
+                false => Err(format!(
+                    "--command: the value of {{{name}}} has characters that a shell interprets; write \"${}\" instead",
+                    variable(name)
+                )),
+            }
+        };
+        let script =
+            (build.command.as_ref()).map(|it| expand(it, setting_names(spec.protocol), value));
         let node = Self {
-            script: build
-                .command
-                .as_ref()
-                .map(|it| expand(it, value))
-                .transpose()?,
+            script: script.transpose().map_err(io::Error::other)?,
+            output: Output::create(directory.path().join("agent.log"))?,
+            _alias: alias,
             release_keys: release_keys.with_dialect(&dialect),
             spec,
             captures,
@@ -191,10 +215,6 @@ impl Node {
         self.directory.path()
     }
 
-    pub(super) fn log(&self) -> PathBuf {
-        self.directory().join("agent.log")
-    }
-
     /// The settings, by the names of their own variables.
     pub(crate) fn variables(&self) -> impl Iterator<Item = (String, &String)> {
         self.settings
@@ -208,25 +228,18 @@ impl Node {
             .filter_map(|(alias, name)| Some(((*alias).to_owned(), self.settings.get(name)?)));
         self.variables().chain(aliases)
     }
+}
 
-    /// Quotes the last line that the agent printed.
-    pub(crate) fn last_output(&self) -> io::Result<String> {
-        const TAIL_BYTES: u64 = 400;
-        let (mut log, mut tail) = (File::open(self.log())?, Vec::new());
-        log.seek(io::SeekFrom::Start(
-            log.metadata()?.len().saturating_sub(TAIL_BYTES),
-        ))?;
-        log.take(TAIL_BYTES).read_to_end(&mut tail)?;
-        Ok(
-            match String::from_utf8_lossy(&tail).trim_end().lines().last() {
-                Some(line) => format!(
-                    "its last output: {}",
-                    redact(line.trim(), [self.spec.credential.as_str()])
-                ),
-                None => "it printed nothing".to_owned(),
-            },
-        )
-    }
+/// If a shell would interpret a character in the path, creates a directory in which `ALIAS` links to the path's parent.
+fn plain_alias(path: &Path) -> io::Result<Option<TempDir>> {
+    let is_plain = |path: &Path| path.to_str().is_some_and(is_plain);
+    let Some(parent) = path.parent().filter(|_| !is_plain(path)) else {
+        return Ok(None);
+    };
+    let temporary = Some(std::env::temp_dir()).filter(|it| is_plain(it));
+    let alias = tempfile::tempdir_in(temporary.unwrap_or_else(|| "/tmp".into()))?;
+    std::os::unix::fs::symlink(parent, alias.path().join(ALIAS))?;
+    Ok(Some(alias))
 }
 
 fn scratch_directory(name: &NodeName, keep: Option<&Path>) -> io::Result<TempDir> {

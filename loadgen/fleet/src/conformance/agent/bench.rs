@@ -168,11 +168,11 @@ impl Bench {
                 }
                 Event::Exited(status) if self.latest.is_none() => {
                     return Err(untested(format!(
-                        "the agent ended before its first request, with {status}{}",
-                        self.output()
+                        "the agent ended before its first request, with {status}; {}",
+                        self.agent.quote_output(!status.success())
                     )));
                 }
-                Event::Started | Event::Exited(_) => {}
+                Event::Started | Event::Exited(_) | Event::Printed => {}
             }
             if let Some(violation) = checks.0.into_iter().find_map(|(_, violation)| violation) {
                 return Err(failed(violation.expected, violation.received));
@@ -185,11 +185,10 @@ impl Bench {
     }
 
     fn output(&self) -> String {
-        let output = self.agent.node.last_output();
-        output.map_or_else(
-            |_| String::new(),
-            |line| format!("; {}", self.agent.monitor.redact(&line)),
-        )
+        match self.agent.node.has_command() {
+            true => format!("; {}", self.agent.quote_output(false)),
+            false => String::new(),
+        }
     }
 
     async fn first_request(&mut self) -> Check<Exchange> {

@@ -99,7 +99,7 @@ impl ProcessAgent {
             Event::Exited(_) if agent.node.spec.protocol == Protocol::Pbx => {
                 self.recorder.record(MetricsCollector::process_exited);
             }
-            Event::Exited(_) => {}
+            Event::Exited(_) | Event::Printed => {}
             Event::Exchange(exchange) => {
                 let can_update = agent
                     .monitor

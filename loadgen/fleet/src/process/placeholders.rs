@@ -1,0 +1,92 @@
+//! The placeholders in `--command`.
+//!
+//! Only values without a special character are inserted. They need no quoting, so they stay text in any position: inside quotes, in
+//! a here-document, and in the script of a nested shell.
+
+/// Whether no shell gives any character of `text` a meaning inside a word.
+pub(super) fn is_plain(text: &str) -> bool {
+    // Base64 padding cannot make an argument an assignment with a value.
+    let unpadded = text.trim_end_matches('=');
+    let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-+:,@%".contains(char);
+    !unpadded.is_empty() && unpadded.chars().all(is_plain)
+}
+
+/// Replaces each `{name}` by its value. Other braces belong to the shell, unless they look like a misspelling of one of `names`.
+pub(super) fn expand(
+    command: &str,
+    names: &[&str],
+    value: impl Fn(&str) -> Result<String, String>,
+) -> Result<String, String> {
+    let is_name_char = |it: char| it.is_ascii_alphanumeric() || "_-.".contains(it);
+    let mut parts = command.split('{');
+    let mut previous = parts.next().unwrap_or_default();
+    let mut script = previous.to_owned();
+    for part in parts {
+        let text = part.trim_start_matches(' ');
+        let (name, rest) = text.split_at(text.find(|it| !is_name_char(it)).unwrap_or(text.len()));
+        let is_known = names.contains(&name);
+        let tail = rest.strip_prefix('}').filter(|_| text.len() == part.len());
+        let is_variable = previous.ends_with('$');
+        let is_misspelt = is_known
+            && match (is_variable, tail) {
+                (true, _) => !command.contains(&format!("{name}=")),
+                (false, Some(tail)) => script.ends_with('{') && tail.starts_with('}'),
+                // `{ node agent.js; }` is a group, and `{dir,url}` a list.
+                (false, None) if text.len() < part.len() => rest.trim_start().starts_with('}'),
+                (false, None) => !rest.starts_with([',', ':']),
+            };
+        match tail.filter(|_| !is_variable && name.starts_with(char::is_alphabetic)) {
+            _ if is_misspelt => {
+                return Err(format!(
+                    "--command: the placeholder {name} is misspelt; write {{{name}}}"
+                ));
+            }
+            Some(tail) if is_known => script.extend([&value(name)?, tail]),
+            Some(_) if !name.contains("..") => {
+                return Err(format!(
+                    "--command: unknown placeholder {{{name}}}; use {}, or put a space after the brace",
+                    names.join(", ")
+                ));
+            }
+            _ => script.extend(["{", part]),
+        }
+        previous = part;
+    }
+    Ok(script)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn expanded(command: &str) -> Result<String, String> {
+        expand(command, &["dir", "node"], |_| Ok("/a".to_owned()))
+    }
+
+    #[test]
+    fn shell_syntax_is_kept() {
+        let shell = "${HOME} {1,2} {a..c} {} { node a.js; } dir=b; ${dir} '{\"node\":1}'";
+        assert_eq!(
+            expanded(&format!("{{dir}}/x \"{{dir}}\" {shell}")),
+            Ok(format!("/a/x \"/a\" {shell}"))
+        );
+    }
+
+    #[test]
+    fn misspelt_placeholders_are_rejected() {
+        for command in [
+            "{dri}",
+            "{DIR}",
+            "{dir2}",
+            "{ca.file}",
+            "{ dir }",
+            "{dir }",
+            "{dir",
+            "{dir)",
+            "{{dir}}",
+            "${dir}",
+        ] {
+            assert!(expanded(command).is_err(), "{command}");
+        }
+    }
+}
