@@ -83,7 +83,9 @@ pub fn load_scenario_with_source(
     Ok((scenario.map_err(LoadError::Mistakes)?, text))
 }
 
-pub(crate) fn load_declarations(path: &Path) -> Result<Declarations, Usage> {
+/// Reads the file of `--declarations`.
+#[doc(hidden)]
+pub fn load_declarations(path: &Path) -> Result<Declarations, Usage> {
     let name = path.display().to_string();
     let text = read_file(path, "a declarations file")
         .map_err(|reason| Usage(format!("--declarations {name}: {reason}")))?;

@@ -8,6 +8,7 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use console::Usage;
 use console::output::print_diagnostic;
+use console::read::load_declarations;
 use console::run::{create_listener, interrupted, not_started};
 use fleet::internal::{AgentSuite, SuiteEvent, SuiteOptions, agent_cases, not_covered};
 use fleet::run::NotStarted;
@@ -51,6 +52,9 @@ pub(super) struct Options {
         env = "LOADGEN_AGENT_CASE"
     )]
     case: Vec<String>,
+    /// TOML file with expected failures, each with a reason (docs/declarations.md).
+    #[arg(long, value_name = "FILE", env = "LOADGEN_AGENT_DECLARATIONS")]
+    declarations: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -69,16 +73,18 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         options.output.json,
         options.build.command.is_some(),
     );
-    if let Some(id) = options
-        .case
-        .iter()
-        .find(|id| cases.iter().all(|it| it.id != *id))
+    let declarations = options.declarations.as_deref().map(load_declarations);
+    let declarations = declarations.transpose()?.unwrap_or_default();
+    let selected = options.case.iter().map(|it| ("--case", it));
+    let declared = (declarations.cases.iter()).map(|it| ("--declarations", &it.name));
+    if let Some((option, id)) =
+        (selected.chain(declared)).find(|(_, id)| cases.iter().all(|it| it.id != *id))
     {
         return Err(Usage(format!(
-            "--case: the {protocol} protocol has no case {id:?}; see --list"
+            "{option}: the {protocol} protocol has no case {id:?}; see --list"
         )));
     }
-    let Some(mut table) = Table::select(&mut cases, &options.case, options.output, |it| Row {
+    let Some(table) = Table::select(&mut cases, &options.case, options.output, |it| Row {
         id: it.id,
         basis: it.basis,
         rule: it.rule,
@@ -86,6 +92,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     }) else {
         return Ok(Exit::Held);
     };
+    let mut table = table.with_declarations(declarations);
     if has_command && cases.len() > 1 && listen.port() != 0 {
         return Err(Usage(
             "--listen: with --command, each case has a port of its own; omit the port".to_owned(),
@@ -131,7 +138,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
                 _ = interrupts.next() => return false,
                 event = suite.events.recv() => match event {
                     Some(SuiteEvent::Message(line)) => print_diagnostic(&line),
-                    Some(SuiteEvent::Ended(index, outcome)) => table.record(index, outcome.into()),
+                    Some(SuiteEvent::Ended(index, outcome)) => table.record(index, outcome),
                     None => return true,
                 },
             }

@@ -7,6 +7,7 @@ mod bench;
 mod check_in;
 mod documents;
 mod enrollment;
+mod evidence;
 mod operations;
 mod responses;
 mod timing;
@@ -22,7 +23,8 @@ use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use self::bench::Bench;
-use super::{Basis, Check};
+use super::outcome::CaseOutcome;
+use super::{Basis, Check, Finding};
 use crate::plan::{NotStarted, preflight_failed};
 use crate::process::command::BuildOptions;
 
@@ -90,7 +92,7 @@ pub enum SuiteEvent {
     /// Progress, or an instruction for the user who starts the agent.
     Message(String),
     /// The case at this index has ended.
-    Ended(usize, Check),
+    Ended(usize, CaseOutcome),
 }
 
 /// Cases in progress. Dropping it ends their processes.
@@ -134,7 +136,13 @@ impl AgentSuite {
                 let _permit = jobs.acquire().await;
                 for (index, case) in cases {
                     bench.clear();
-                    let outcome = (case.check)(&mut bench).await;
+                    let mut outcome = CaseOutcome::from((case.check)(&mut bench).await);
+                    outcome.exchanges = bench.evidence.take(match &outcome.check {
+                        Err(Finding::Failed { expected, received }) => {
+                            Some(format!("expected {expected}; received {received}"))
+                        }
+                        _ => None,
+                    });
                     bench.notify(SuiteEvent::Ended(index, outcome));
                 }
                 bench.agent.stop();

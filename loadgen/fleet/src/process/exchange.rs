@@ -106,6 +106,11 @@ impl Exchange {
         self.entry.endpoint == Some(endpoint)
     }
 
+    /// Whether the response is missing, or a fault destroys it on its way.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.messages.response.is_none() || self.messages.faults.iter().any(|it| loss(it).is_some())
+    }
+
     pub(crate) fn is_injected(&self) -> bool {
         !self.entry.faults.is_empty()
     }

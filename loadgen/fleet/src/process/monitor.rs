@@ -4,6 +4,7 @@
 //! The bounds admit other readings of the public protocol description than ours. Times are only checked against lower bounds, which
 //! a busy machine cannot violate.
 
+pub(crate) mod backoff;
 mod check_in;
 mod documents;
 mod events;

@@ -68,7 +68,7 @@ pub(crate) struct Node {
     pub(super) script: Option<String>,
     pub(super) captures: Receiver<Capture>,
     pub(super) output: Output,
-    pub(super) dialect: Dialect,
+    pub(crate) dialect: Dialect,
     pub(super) release_keys: ReleaseKeys,
     settings: BTreeMap<&'static str, String>,
     directory: TempDir,
@@ -209,6 +209,10 @@ impl Node {
 
     pub(crate) fn has_command(&self) -> bool {
         self.script.is_some()
+    }
+
+    pub(crate) fn url(&self) -> &str {
+        &self.settings["url"]
     }
 
     pub(crate) fn directory(&self) -> &Path {

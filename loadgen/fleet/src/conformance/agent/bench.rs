@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout_at};
 
+use super::evidence::Evidence;
 use super::{SuiteEvent, SuiteOptions};
 use crate::conformance::{Check, failed, precondition, untested};
 use crate::plan::secrets::canaries;
@@ -39,6 +40,7 @@ pub(super) struct Bench {
     pub(super) agent: Supervisor,
     pub(super) portal: RunningServer,
     pub(super) downloads: Downloads,
+    pub(super) evidence: Evidence,
     pub(super) build: Arc<Build>,
     /// The source of documents and sites.
     pub(super) scenario: Scenario,
@@ -90,6 +92,7 @@ impl Bench {
         let scenario = Scenario::parse("conformance", include_str!("../scenario.toml"))
             .map_err(preflight_failed)?;
         Ok(Self {
+            evidence: Evidence::new(&node, portal.ca_pem.clone(), canaries(&scenario)),
             agent: Supervisor::new(node, &canaries(&scenario), Instant::now(), Instant::now()),
             downloads: Downloads::serve(&mut portal, ip, Arc::clone(&build))
                 .map_err(preflight_failed)?,
@@ -144,15 +147,14 @@ impl Bench {
 
     pub(super) fn add_rule(&self, mut rule: Value) -> Check {
         (rule["name"], rule["lasts"]) = ("case".into(), "until_cleared".into());
-        self.portal
-            .control()
-            .add_fault(&rule)
-            .map(drop)
-            .map_err(untested)
+        self.portal.control().add_fault(&rule).map_err(untested)?;
+        self.portal.faults_changed();
+        Ok(())
     }
 
     pub(super) fn clear(&self) {
         self.portal.control().clear_faults();
+        self.portal.faults_changed();
     }
 
     /// The next exchange, or `None` at the deadline.
@@ -164,6 +166,7 @@ impl Bench {
                 event.map_err(|error| untested(format!("cannot run the agent: {error}")))?;
             match &event {
                 Event::Exchange(exchange) => {
+                    self.evidence.push(exchange);
                     self.latest = Some(self.agent.monitor.redact(&exchange.to_string()));
                 }
                 Event::Exited(status) if self.latest.is_none() => {
@@ -218,40 +221,58 @@ impl Bench {
         )))
     }
 
-    /// Waits for an exchange that `matches`.
-    pub(super) async fn expect(
+    /// Waits for an exchange that `matches`, for as long as a reaction may take.
+    pub(super) async fn wait_for(
         &mut self,
-        expected: &str,
         mut matches: impl FnMut(&Self, &Exchange) -> bool,
-    ) -> Check<Exchange> {
+    ) -> Check<Option<Exchange>> {
         if self.latest.is_none() {
             let first = self.first_request().await?;
             if matches(self, &first) {
-                return Ok(first);
+                return Ok(Some(first));
             }
         }
-        let timeout = self.scaled(REACTION_SECONDS) + SLACK;
-        let deadline = Instant::now() + timeout;
+        let deadline = Instant::now() + self.timeout();
         while let Some(exchange) = self.next(deadline).await? {
             if matches(self, &exchange) {
-                return Ok(exchange);
+                return Ok(Some(exchange));
             }
         }
-        let latest = self.latest.as_deref().unwrap_or_default();
-        Err(failed(
-            expected,
-            format!(
-                "none within {}; the last request was {latest}{}",
-                Micros::from(timeout),
-                self.output()
-            ),
-        ))
+        Ok(None)
     }
 
-    /// Waits for `count` requests that the fault affects.
+    fn timeout(&self) -> Duration {
+        self.scaled(REACTION_SECONDS) + SLACK
+    }
+
+    /// Describes a wait that has timed out.
+    pub(super) fn silence(&self) -> String {
+        format!(
+            "none within {}; the last request was {}{}",
+            Micros::from(self.timeout()),
+            self.latest.as_deref().unwrap_or_default(),
+            self.output()
+        )
+    }
+
+    /// Like [`Self::wait_for`], and fails the case without such an exchange.
+    pub(super) async fn expect(
+        &mut self,
+        expected: &str,
+        matches: impl FnMut(&Self, &Exchange) -> bool,
+    ) -> Check<Exchange> {
+        let exchange = self.wait_for(matches).await?;
+        exchange.ok_or_else(|| failed(expected, self.silence()))
+    }
+
+    /// Waits for `count` requests that the fault affects. Without a first one, the case is untested.
     pub(super) async fn faulted(&mut self, count: usize) -> Check<Vec<Exchange>> {
-        let mut exchanges = Vec::new();
-        for number in 1..=count {
+        let first = self.wait_for(|_, it| it.is_injected()).await?;
+        let mut exchanges =
+            vec![first.ok_or_else(|| {
+                untested(format!("no request met the fault: {}", self.silence()))
+            })?];
+        for number in 2..=count {
             let expected = format!("attempt {number} of the request");
             exchanges.push(self.expect(&expected, |_, it| it.is_injected()).await?);
         }

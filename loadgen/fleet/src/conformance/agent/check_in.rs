@@ -83,11 +83,14 @@ async fn reports_apply(bench: &mut Bench) -> Check {
         ));
     }
     let CheckInReport { services, .. } = second.check_in().map_err(untested)?;
-    let has_result = services
-        .values()
-        .any(|it| it.last_apply != LastApply::Unknown);
+    let has = |result| services.values().any(|it| it.last_apply == result);
+    if has(LastApply::Failure) && !has(LastApply::Success) {
+        return Err(untested(
+            "every apply was reported as a failure, so requests cannot show that the result is true; see the agent's output with --keep",
+        ));
+    }
     ensure(
-        has_result,
+        has(LastApply::Success),
         "`success` or `failure` in lastApply after an apply",
         "no service with a result",
     )

@@ -1,29 +1,37 @@
-//! Intervals, backoff and jitter. The statistics tolerate a few waits that a busy machine has distorted.
+//! Intervals, backoff and jitter. `docs/own-agent.md` derives the false-alarm rate that each summary states.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint::Sync;
 use record::Micros;
-use serde_json::json;
-use tokio::time::Instant;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
 use super::bench::{Bench, problem};
-use crate::conformance::{Check, ensure};
+use crate::conformance::{Check, ensure, failed, untested};
+use crate::process::monitor::backoff::lower_quantile;
 
 super::cases! {
     "sync", Public, "SIGN-1", "enrolls, and sends valid signed reports" => syncs();
-    "sync-interval", Public, "SYNC-1", "syncs every 25 to 35 s, with jitter" => interval();
-    "backoff", Public, "ANS-8", "backs off exponentially to 5 minutes under a 503, and recovers" => backoff();
-    "backoff-jitter", Public, "ANS-8", "varies its backoff, and resets it after a success" => jitter();
-    "backoff-network", Public, "ANS-8", "backs off while connections are reset" => network();
-    "retry-after-jitter", Project, "ANS-7", "adds jitter to Retry-After" => retry_after_jitter();
-    "start-jitter", Project, "SYNC-10", "delays its first sync after a start at random" => start_jitter();
+    "sync-interval", Public, "SYNC-1", "syncs every 25 to 35 s, with jitter; false alarms below 0.05 %" => interval();
+    "backoff", Public, "ANS-8", "backs off exponentially to 5 minutes under a 503; false alarms below 0.01 %" => backoff();
+    "backoff-jitter", Public, "ANS-8", "starts each backoff at about 5 s, with jitter; false alarms below 0.05 %" => jitter();
+    "backoff-network", Public, "ANS-8", "backs off while connections are reset; false alarms below 0.01 %" => network();
+    "backoff-closed-port", Public, "ANS-8", "backs off while the port is closed; false alarms below 0.05 %" => closed_port();
+    "backoff-bad-request", Public, "ANS-2", "backs off after a 400; false alarms below 0.01 %" => bad_request();
+    "retry-after-jitter", Project, "ANS-7", "adds jitter to Retry-After; false alarms below 0.05 %" => retry_after_jitter();
+    "start-jitter", Project, "SYNC-10", "delays its first sync at random; false alarms below 0.05 %" => start_jitter();
 }
 
 /// The usual scheduling error of a wait.
-const NOISE: Duration = Duration::from_millis(50);
+const NOISE: Duration = Duration::from_millis(20);
 /// The largest error that is allowed for where a single wait decides.
 const STALL: Duration = Duration::from_secs(3);
+/// The number of waits from which jitter is evaluated.
+const SAMPLES: usize = 18;
 
 async fn syncs(bench: &mut Bench) -> Check {
     for _ in 0..2 {
@@ -32,22 +40,79 @@ async fn syncs(bench: &mut Bench) -> Check {
     Ok(())
 }
 
+/// Measures how late this machine's timers are.
+struct StallMeter {
+    longest_us: Arc<AtomicU64>,
+    _task: JoinSet<()>,
+}
+
+impl StallMeter {
+    fn start() -> Self {
+        let (longest_us, mut task) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
+        let shared = Arc::clone(&longest_us);
+        task.spawn(async move {
+            loop {
+                let due = Instant::now() + NOISE;
+                sleep_until(due).await;
+                shared.fetch_max(Micros::from(due.elapsed()).0, Relaxed);
+            }
+        });
+        Self {
+            longest_us,
+            _task: task,
+        }
+    }
+
+    /// The longest stall since the last call.
+    fn take(&self) -> Duration {
+        Duration::from_micros(self.longest_us.swap(0, Relaxed))
+    }
+}
+
+/// Wald's sequential test of whether 35 % of the intervals are out of range, or at most the 10 % that a busy machine may distort.
+#[derive(Default)]
+struct RangeTest {
+    log_ratio: f64,
+}
+
+impl RangeTest {
+    /// Returns whether the range is kept, once that is decided.
+    fn add(&mut self, is_in_range: bool) -> Option<bool> {
+        self.log_ratio += f64::ln(if is_in_range { 0.65 / 0.9 } else { 0.35 / 0.1 });
+        match self.log_ratio.exp() {
+            5000.0.. => Some(false),
+            ..=0.001 => Some(true),
+            _ => None,
+        }
+    }
+}
+
 async fn interval(bench: &mut Bench) -> Check {
     bench.running().await?;
-    let mut times = Vec::new();
-    for _ in 0..=24 {
-        times.push(bench.synced().await?.began);
-    }
-    let intervals: Vec<_> = times
-        .windows(2)
-        .map(|it| it[1].saturating_sub(it[0]))
-        .collect();
     let (low, high) = (bench.scaled(25.0), bench.scaled(35.0));
-    let error = bench.scaled(0.25) + NOISE;
-    let short = intervals.iter().filter(|it| **it + error < low).count();
-    let long = intervals.iter().filter(|it| **it > high + error).count();
-    // A late sync makes one interval longer and the next one shorter.
-    let is_in_range = short.abs_diff(long) <= 4 && short + long <= intervals.len() / 2;
+    let (mut test, mut intervals, stalls) = (RangeTest::default(), Vec::new(), StallMeter::start());
+    let deadline = Instant::now() + bench.scaled(6000.0).min(Duration::from_mins(22));
+    let (mut previous, mut previous_stall) = (bench.synced().await?.began, Duration::ZERO);
+    let is_in_range = loop {
+        if Instant::now() > deadline {
+            return Err(untested(format!(
+                "the {} are neither clearly in range nor out of it; use a larger --tempo or an idle machine",
+                list(&intervals)
+            )));
+        }
+        let (began, stall) = (bench.synced().await?.began, stalls.take());
+        let interval = began.saturating_sub(std::mem::replace(&mut previous, began));
+        // A late sync makes one interval longer and the next one shorter.
+        let stall = stall.max(std::mem::replace(&mut previous_stall, stall));
+        let error = bench.scaled(0.25) + NOISE + stall;
+        if error > bench.scaled(3.0) {
+            continue;
+        }
+        intervals.push(interval);
+        if let Some(is_kept) = test.add(interval + error >= low && interval <= high + error) {
+            break is_kept;
+        }
+    };
     ensure(
         is_in_range,
         format!(
@@ -64,71 +129,128 @@ async fn interval(bench: &mut Bench) -> Check {
     )
 }
 
-async fn backoff(bench: &mut Bench) -> Check {
+/// Holds the fault until a wait has grown beyond any sync interval, and for at least `count` waits.
+async fn grows(bench: &mut Bench, fault: Value, count: usize) -> Check {
     bench.running().await?;
-    bench.inject_times(8, Sync, problem("internal"))?;
-    let mut attempts = bench.faulted(8).await?;
-    attempts.push(bench.synced().await?);
-    let waits: Vec<_> = attempts
-        .windows(2)
-        .map(|it| it[1].began.saturating_sub(it[0].ended))
-        .collect();
-    let most = bench.scaled(360.0);
+    bench.inject(Sync, fault)?;
+    let (grown, most) = (bench.scaled(45.0), bench.scaled(360.0));
+    let (mut waits, mut previous) = (Vec::new(), bench.faulted(1).await?.remove(0));
+    while waits.len() < count || waits.iter().all(|it| *it < grown) {
+        // Decorrelated jitter, the slowest legal form, needs longer in 1 of 100,000 outages.
+        ensure(
+            waits.iter().any(|it| *it >= grown)
+                || waits.iter().sum::<Duration>() < bench.scaled(700.0),
+            format!("waits that grow beyond {}", Micros::from(grown)),
+            list(&waits),
+        )?;
+        let expected = format!("another attempt, with no wait above {}", Micros::from(most));
+        let attempt = bench.expect(&expected, |_, it| it.is_injected()).await?;
+        waits.push(attempt.began.saturating_sub(previous.ended));
+        previous = attempt;
+        ensure(
+            waits.iter().all(|it| *it <= most + STALL),
+            format!("no wait above {}, including jitter", Micros::from(most)),
+            list(&waits),
+        )?;
+    }
+    // The outage cases check the recovery, for which a whole backoff leaves no time here.
+    Ok(())
+}
+
+async fn backoff(bench: &mut Bench) -> Check {
+    grows(bench, problem("internal"), 8).await
+}
+
+async fn network(bench: &mut Bench) -> Check {
+    grows(bench, json!({"reset": "before"}), 4).await
+}
+
+/// Refused connections are invisible, but an agent that does not back off is back as soon as the port opens.
+async fn closed_port(bench: &mut Bench) -> Check {
+    bench.running().await?;
+    let (mut delays, soon) = (Vec::new(), bench.scaled(10.0));
+    // A legal agent is back that soon after at most 30 % of such outages. Their lengths differ, so that no schedule fits them all.
+    for seconds in [150.0, 170.0, 190.0, 150.0, 170.0, 190.0, 160.0] {
+        bench.add_rule(json!({"fault": "refuse"}))?;
+        bench.watch(seconds).await?;
+        bench.clear();
+        let opened = Instant::now();
+        bench.synced().await?;
+        if opened.elapsed() > soon {
+            return Ok(());
+        }
+        delays.push(opened.elapsed());
+    }
+    Err(failed(
+        format!(
+            "a backoff that grows beyond {} while the port is closed",
+            Micros::from(soon)
+        ),
+        format!("after it opened, {}", list(&delays)),
+    ))
+}
+
+/// The waits after each of `times` failures in a row, in [`SAMPLES`] separate outages.
+async fn first_waits(bench: &mut Bench, times: usize, fault: Value) -> Check<Vec<Vec<Duration>>> {
+    bench.running().await?;
+    let (mut waits, most) = (vec![Vec::new(); times], bench.scaled(60.0));
+    for _ in 0..SAMPLES {
+        bench.inject_times(times as u32, Sync, fault.clone())?;
+        let mut attempts = bench.faulted(times).await?;
+        attempts.push(bench.synced().await?);
+        for (waits, pair) in waits.iter_mut().zip(attempts.windows(2)) {
+            waits.push(pair[1].began.saturating_sub(pair[0].ended));
+            ensure(
+                waits.iter().all(|it| *it <= most + STALL),
+                format!(
+                    "a wait of at most {} early in each outage",
+                    Micros::from(most)
+                ),
+                list(waits),
+            )?;
+        }
+    }
+    Ok(waits)
+}
+
+/// Full jitter gives the shortest first waits, from zero to 5 s.
+fn ensure_not_too_short(bench: &Bench, waits: &[Duration]) -> Check {
+    let least = bench.scaled(lower_quantile(waits.iter().map(|_| 5.0), 1e-5));
     ensure(
-        waits.iter().all(|it| *it <= most + STALL),
-        format!("no wait above {}, including jitter", Micros::from(most)),
-        list(&waits),
+        waits.iter().sum::<Duration>() >= least,
+        format!("first waits of at least {} in all", Micros::from(least)),
+        list(waits),
     )
 }
 
 async fn jitter(bench: &mut Bench) -> Check {
-    bench.running().await?;
-    let (mut waits, most) = (Vec::new(), bench.scaled(40.0));
-    // The first wait may be fixed at the minimum, so the second is measured.
-    for _ in 0..12 {
-        bench.inject_times(2, Sync, problem("internal"))?;
-        let failed_at = bench.faulted(2).await?[1].ended;
-        let wait = bench.synced().await?.began.saturating_sub(failed_at);
-        waits.push(wait);
-        ensure(
-            wait <= most + STALL,
-            format!(
-                "a second wait of at most {} in each outage",
-                Micros::from(most)
-            ),
-            list(&waits),
-        )?;
-    }
+    let waits = first_waits(bench, 2, problem("internal")).await?;
+    ensure_not_too_short(bench, &waits[0])?;
     ensure(
-        has_jitter(&waits, bench.scaled(0.3)),
+        waits[0].iter().any(|it| *it <= bench.scaled(20.0) + NOISE),
+        format!("first waits of about {}", Micros::from(bench.scaled(5.0))),
+        list(&waits[0]),
+    )?;
+    // The first wait may be fixed at the minimum.
+    ensure(
+        has_jitter(&waits[1], bench.scaled(0.3)),
         "jitter in the backoff",
-        list(&waits),
+        list(&waits[1]),
     )
 }
 
-async fn network(bench: &mut Bench) -> Check {
-    bench.running().await?;
-    bench.inject_times(5, Sync, json!({"reset": "before"}))?;
-    bench.faulted(5).await?;
-    bench.synced().await.map(drop)
+async fn bad_request(bench: &mut Bench) -> Check {
+    let waits = first_waits(bench, 1, problem("invalid_request")).await?;
+    ensure_not_too_short(bench, &waits[0])
 }
 
 async fn retry_after_jitter(bench: &mut Bench) -> Check {
-    bench.running().await?;
-    let mut waits = Vec::new();
-    for _ in 0..12 {
-        bench.inject_times(
-            1,
-            Sync,
-            json!({"problem": {"code": "too_many_requests", "retry_after": "1"}}),
-        )?;
-        let failed_at = bench.faulted(1).await?[0].ended;
-        waits.push(bench.synced().await?.began.saturating_sub(failed_at));
-    }
+    let fault = json!({"problem": {"code": "too_many_requests", "retry_after": "1"}});
+    let waits = first_waits(bench, 1, fault).await?;
     ensure(
-        has_jitter(&waits, bench.scaled(0.6)),
+        has_jitter(&waits[0], bench.scaled(0.6)),
         "jitter after Retry-After",
-        list(&waits),
+        list(&waits[0]),
     )
 }
 
@@ -136,7 +258,7 @@ async fn start_jitter(bench: &mut Bench) -> Check {
     bench.needs_command()?;
     bench.running().await?;
     let mut waits = Vec::new();
-    for _ in 0..12 {
+    for _ in 0..SAMPLES {
         bench.restart().await?;
         let started = Instant::now();
         bench
@@ -161,10 +283,8 @@ fn has_jitter(waits: &[Duration], width: Duration) -> bool {
 }
 
 fn list(waits: &[Duration]) -> String {
-    let seconds: Vec<_> = waits
-        .iter()
-        .map(|it| format!("{:.2}", it.as_secs_f64()))
-        .collect();
+    let last = &waits[waits.len().saturating_sub(30)..];
+    let seconds = Vec::from_iter(last.iter().map(|it| format!("{:.2}", it.as_secs_f64())));
     format!("waits of {} s", seconds.join(", "))
 }
 
@@ -178,5 +298,33 @@ mod tests {
             |ms: [u64; 6]| has_jitter(&ms.map(Duration::from_millis), Duration::from_millis(15));
         assert!(!varies([500, 900, 502, 501, 640, 510]));
         assert!(varies([500, 900, 502, 501, 640, 530]));
+    }
+
+    /// The exact probability of a rejection within 200 intervals, if this share is out of range.
+    fn rejection_rate(share: f64) -> f64 {
+        // The undecided tests and their probabilities, by the number of intervals out of range.
+        let (mut open, mut rejected) = (std::collections::BTreeMap::from([(0, (0.0, 1.0))]), 0.0);
+        for _ in 0..200 {
+            for (count, (log_ratio, probability)) in std::mem::take(&mut open) {
+                for (added, chance) in [(0, 1.0 - share), (1, share)] {
+                    let mut test = RangeTest { log_ratio };
+                    match test.add(added == 0) {
+                        Some(is_kept) => rejected += f64::from(!is_kept) * probability * chance,
+                        None => {
+                            open.entry(count + added).or_insert((test.log_ratio, 0.0)).1 +=
+                                probability * chance
+                        }
+                    }
+                }
+            }
+        }
+        rejected
+    }
+
+    #[test]
+    fn a_range_of_20_to_40_s_is_rejected_and_noise_is_not() {
+        assert!(rejection_rate(0.1) < 2e-4);
+        // Outside 24.3 to 35.7 s, the tolerance at a tempo of 0.05.
+        assert!(rejection_rate(0.43) > 0.999);
     }
 }

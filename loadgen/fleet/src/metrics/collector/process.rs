@@ -50,6 +50,9 @@ impl MetricsCollector {
             exchange.ended.into(),
             exchange.outcome,
         );
+        if self.agents[index].last_call.is_none() {
+            self.waive_recoveries(index, started);
+        }
         if let Some(report) = exchange.report() {
             self.process_reported(index, report, started);
         }

@@ -24,6 +24,15 @@ impl MetricsCollector {
         }
     }
 
+    /// Takes an agent out of the recoveries before `at`, for a process that is first seen then and so has not met their outages.
+    #[cfg(feature = "portal")]
+    pub(super) fn waive_recoveries(&mut self, index: usize, at: Micros) {
+        self.advance_recoveries(index, at);
+        for recovery in std::mem::take(&mut self.agents[index].pending_recoveries) {
+            self.fleet.recoveries[recovery].owed -= 1;
+        }
+    }
+
     /// For each agent that has synced: the time from its last sync to `at`, and its sync interval.
     pub fn last_syncs(&self, at: Micros) -> impl Iterator<Item = (Micros, Micros)> {
         self.agents

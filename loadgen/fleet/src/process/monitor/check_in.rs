@@ -106,19 +106,16 @@ impl CheckIns {
         let mut ensure = |holds, expected: &str, received: String| {
             checks.ensure(Invariant::ValidRequests, holds, expected, received);
         };
-        let unknown = &exchange.entry.unknown_members;
-        ensure(
-            unknown.is_empty(),
-            "only known fields (CHK-2)",
-            unknown.join(", "),
-        );
         let report = match exchange.check_in() {
             Ok(report) => report,
             Err(error) => {
+                // The Manager ignores unknown fields, but one may be the missing field.
+                let unknown = exchange.entry.unknown_members.iter();
+                let unknown = String::from_iter(unknown.map(|it| format!("; {it} is unknown")));
                 return ensure(
                     false,
                     "the fields and types of a check-in (CHK-2)",
-                    error.to_string(),
+                    format!("{error}{unknown}"),
                 );
             }
         };

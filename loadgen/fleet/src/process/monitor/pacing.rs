@@ -9,6 +9,7 @@ use protocol::pbx::call::RetryAfter;
 use protocol::problem::ProblemCode;
 use record::{Micros, Outcome};
 
+use super::backoff::least_total;
 use super::{Checks, Exchange, Invariant, Recent};
 
 /// The average interval below which syncs are too frequent, and how many may be early, for example after an operation.
@@ -35,20 +36,24 @@ struct Failure {
     /// The failures in a row that have this outcome.
     count: u32,
     duty: Duty,
+    /// The request, if the agent may go on to another one without a wait.
+    digest: Option<Sha256Hex>,
+    backoff: Waits,
+}
+
+/// The waits of an outage so far.
+#[derive(Default, Clone, Copy)]
+struct Waits {
+    count: u32,
+    total: Duration,
 }
 
 /// What a response requires of the next request.
 enum Duty {
     None,
-    BackOff(u32),
-    BackOffBeforeRepeating(Sha256Hex),
+    BackOff,
     WaitSeconds(u64),
     AdoptTime(i64),
-}
-
-/// The shortest backoff that counts as exponential from 5 s: jitter may halve it, and it may grow by as little as half.
-fn backoff_min(failures: u32) -> Duration {
-    Duration::from_secs_f64((2.5 * 1.5_f64.powf(f64::from(failures) - 1.0)).min(150.0))
 }
 
 impl Pacing {
@@ -68,22 +73,32 @@ impl Pacing {
             return;
         };
         let previous = self.failures.remove(&endpoint);
+        let mut backoff = Waits::default();
         match &previous {
-            Some(failure) => self.check_retry(failure, exchange, checks),
+            Some(failure) => backoff = self.check_retry(failure, exchange, checks),
             None if endpoint == Endpoint::Sync => self.check_rate(exchange, checks),
             None => {}
         }
         self.check_signature(exchange, checks);
         if exchange.outcome.is_success() {
             // One backoff may serve all endpoints, and any success resets it.
-            self.failures.values_mut().for_each(|it| it.count = 0);
+            self.failures
+                .values_mut()
+                .for_each(|it| (it.count, it.backoff) = (0, Waits::default()));
             return;
         }
         let count = previous
             .filter(|it| it.outcome == exchange.outcome)
             .map_or(1, |it| it.count + 1);
         let failure = Failure {
-            at: exchange.ended,
+            // The agent's timeout counts as a wait.
+            at: match exchange.outcome {
+                Outcome::Aborted => exchange.began,
+                _ => exchange.ended,
+            },
+            digest: (endpoint != Endpoint::Sync && exchange.entry.status < 500)
+                .then_some(exchange.digest),
+            backoff,
             outcome: exchange.outcome,
             count,
             duty: duty(exchange, count),
@@ -91,42 +106,46 @@ impl Pacing {
         self.failures.insert(endpoint, failure);
     }
 
-    fn check_retry(&self, failure: &Failure, exchange: &Exchange, checks: &mut Checks) {
+    /// Returns the waits of the outage, including this one.
+    fn check_retry(&self, failure: &Failure, exchange: &Exchange, checks: &mut Checks) -> Waits {
         let (name, waited) = (exchange.name(), exchange.began.saturating_sub(failure.at));
-        let Failure { outcome, count, .. } = failure;
-        let (least, reason) = match failure.duty {
-            Duty::BackOff(step) => (
-                backoff_min(step).mul_f64(self.tempo),
-                format!("as a backoff after {count} × `{outcome}` (ANS-8)"),
-            ),
-            Duty::BackOffBeforeRepeating(digest) if digest == exchange.digest => (
-                backoff_min(1).mul_f64(self.tempo),
-                "before repeating a request that got 400 (ANS-2)".to_owned(),
-            ),
-            Duty::WaitSeconds(seconds) => (
-                Duration::from_secs(seconds),
-                "as set by Retry-After (ANS-7)".to_owned(),
+        match failure.duty {
+            Duty::BackOff if failure.digest.is_none_or(|it| it == exchange.digest) => {
+                let (count, total) = (failure.backoff.count + 1, failure.backoff.total + waited);
+                let least = Duration::from_secs_f64(least_total(count) * self.tempo);
+                checks.ensure(
+                    Invariant::Pacing,
+                    total + TIMER_ERROR >= least,
+                    format_args!(
+                        "waits of at least {} in all, as a backoff after {count} failures, the last `{}` (ANS-8)",
+                        Micros::from(least),
+                        failure.outcome
+                    ),
+                    format_args!("{count} more {name} requests within {}", Micros::from(total)),
+                );
+                return Waits { count, total };
+            }
+            Duty::WaitSeconds(seconds) => checks.ensure(
+                Invariant::Pacing,
+                waited + TIMER_ERROR >= Duration::from_secs(seconds),
+                format_args!("a wait of at least {seconds} s as set by Retry-After (ANS-7)"),
+                format_args!("{name} after {}", Micros::from(waited)),
             ),
             Duty::AdoptTime(seconds) => {
                 let error = exchange
                     .signed_at
                     .unwrap_or_default()
                     .abs_diff(seconds.unsigned_abs() + waited.as_secs());
-                return checks.ensure(
+                checks.ensure(
                     Invariant::ValidRequests,
                     error <= CLOCK_ERROR_SECONDS_MAX,
                     "the portal's time in the signature after `clock_skew` (ANS-5)",
                     format_args!("{name} with a time that is {error} s off"),
                 );
             }
-            Duty::None | Duty::BackOffBeforeRepeating(_) => return,
-        };
-        checks.ensure(
-            Invariant::Pacing,
-            waited + TIMER_ERROR >= least,
-            format_args!("a wait of at least {} {reason}", Micros::from(least)),
-            format_args!("{name} after {}", Micros::from(waited)),
-        );
+            Duty::None | Duty::BackOff => {}
+        }
+        Waits::default()
     }
 
     fn check_rate(&mut self, exchange: &Exchange, checks: &mut Checks) {
@@ -175,8 +194,8 @@ fn duty(exchange: &Exchange, count: u32) -> Duty {
     let Some(error) = exchange.error() else {
         // HTTP clients may repeat a request at once if its reused connection broke.
         return match exchange.outcome {
-            Outcome::Reset | Outcome::ClosedEarly if count > 1 => Duty::BackOff(count - 1),
-            _ => Duty::None,
+            Outcome::Reset | Outcome::ClosedEarly if count == 1 => Duty::None,
+            _ => Duty::BackOff,
         };
     };
     match (error.status, error.code, &error.retry_after) {
@@ -185,18 +204,15 @@ fn duty(exchange: &Exchange, count: u32) -> Duty {
             match retry_after.wait_seconds(error.date.unwrap_or(exchange.entry.at)) {
                 // Both dates are rounded to seconds.
                 Some(seconds) => Duty::WaitSeconds(seconds.saturating_sub(2)),
-                None => Duty::BackOff(1),
+                None => Duty::BackOff,
             }
         }
-        (500.., _, RetryAfter::Absent) | (_, Some(ProblemCode::Conflict), _) => {
-            Duty::BackOff(count)
-        }
-        (400, code, _) if code != Some(ProblemCode::Replayed) => {
-            Duty::BackOffBeforeRepeating(exchange.digest)
-        }
+        (500.., _, retry_after) if *retry_after != RetryAfter::Absent => Duty::None,
         (_, Some(ProblemCode::ClockSkew), _) if count == 1 && exchange.signed_at.is_some() => error
             .portal_time
             .map_or(Duty::None, |time| Duty::AdoptTime(time.unix_seconds())),
-        _ => Duty::None,
+        // The portal's clock may have jumped again.
+        (_, Some(ProblemCode::ClockSkew), _) if count == 2 => Duty::None,
+        _ => Duty::BackOff,
     }
 }

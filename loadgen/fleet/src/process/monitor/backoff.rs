@@ -1,0 +1,49 @@
+//! How short the waits of a legal backoff can be.
+//!
+//! "Exponentially from 5 seconds up to 5 minutes, with jitter" admits full jitter, where any single wait can be near zero, and
+//! decorrelated jitter, which can stay near 5 s for several attempts. Only the sum of several waits can therefore be too short.
+
+/// The probability that a legal agent violates [`least_total`] at one retry.
+const FALSE_ALARM_RATE: f64 = 1e-7;
+const FIRST_SECONDS: f64 = 5.0;
+const LONGEST_SECONDS: f64 = 300.0;
+
+/// The value that a sum of uniform variables from zero to `widths` falls below with at most this probability.
+pub(crate) fn lower_quantile(widths: impl Iterator<Item = f64>, probability: f64) -> f64 {
+    // P(sum ≤ s) ≤ sⁿ / (n! · ∏ widths), the volume of a simplex.
+    let (count, log) = widths.fold((0.0, probability.ln()), |(count, log), width| {
+        (count + 1.0, log + ((count + 1.0_f64) * width).ln())
+    });
+    match count > 0.0 {
+        true => (log / count).exp(),
+        false => 0.0,
+    }
+}
+
+/// The least sum of the first `count` waits in an outage, in the agent's seconds.
+pub(crate) fn least_total(count: u32) -> f64 {
+    let ceilings = (0..count).map(|it| (FIRST_SECONDS * f64::from(it).exp2()).min(LONGEST_SECONDS));
+    let full = lower_quantile(ceilings, FALSE_ALARM_RATE);
+    // Each wait after the first is uniform from 5 s to at least 15 s.
+    let ranges = (1..count).map(|_| 2.0 * FIRST_SECONDS);
+    let decorrelated = FIRST_SECONDS * f64::from(count) + lower_quantile(ranges, FALSE_ALARM_RATE);
+    full.min(decorrelated)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quantiles_match_the_exact_distribution() {
+        assert!((lower_quantile([5.0].into_iter(), 0.01) - 0.05).abs() < 1e-9);
+        assert!((lower_quantile([1.0, 1.0].into_iter(), 0.125) - 0.5).abs() < 1e-9);
+    }
+
+    #[test]
+    fn constant_waits_become_too_short() {
+        let first_failure =
+            |wait: f64| (1..100).find(|it| wait * f64::from(*it) < least_total(*it));
+        assert_eq!([0.1, 1.0, 5.0].map(first_failure), [4, 6, 10].map(Some));
+    }
+}
