@@ -248,6 +248,7 @@ impl AgentApi {
         };
         let now = flight.now();
         let mut encoded = decision.encode(&self.dialect);
+        flight.rewrite(&mut encoded);
         if let Some(triggered) = &mut triggered {
             triggered.corrupt(&self.portal, &mut encoded, now);
         }

@@ -1,8 +1,11 @@
 //! A listener for a single agent, which copies every exchange to an observer. The port identifies the agent, whatever it sends.
 
+use std::sync::{Arc, OnceLock};
+
 use bytes::Bytes;
 use http::HeaderMap;
 use portal_core::EncodedResponse;
+use protocol::endpoint::Endpoint;
 use protocol::pbx::call::ResponseBody;
 use scenario::internal::Fault;
 use tokio::sync::mpsc::Sender;
@@ -16,7 +19,11 @@ pub struct Tap {
     /// How far the agent's clock is to appear ahead, in milliseconds. The portal shifts its own clock the other way, which is the
     /// same on the wire.
     pub clock_offset_ms: Box<dyn Fn() -> i64 + Send + Sync>,
+    pub rewrite: Arc<OnceLock<Rewrite>>,
 }
+
+/// Returns another body for a successful response, or `None` to keep it.
+pub type Rewrite = Box<dyn Fn(Endpoint, &[u8]) -> Option<Vec<u8>> + Send + Sync>;
 
 /// A request that has ended. Unlike the journal, it contains secrets.
 pub struct Capture {
@@ -35,4 +42,6 @@ pub struct Messages {
     /// The content of a successful response, before faults changed its bytes.
     pub content: Option<ResponseBody>,
     pub faults: Vec<Fault>,
+    /// Whether [`Tap::rewrite`] changed the response, but not `content`.
+    pub is_rewritten: bool,
 }

@@ -38,7 +38,7 @@ pub(crate) use self::compare::difference;
 use self::documents::DocumentHistory;
 pub(crate) use self::findings::{Findings, Invariant, Unchecked};
 use self::operations::OperationHistory;
-pub(crate) use self::operations::{Receipt, TEXT_FIELDS, added_parameter, text_fingerprint};
+pub(crate) use self::operations::{Receipt, TEXT_FIELDS, added_parameter};
 pub(crate) use self::owners::{Owners, is_join_token, join_tokens};
 use self::queue::IdleSyncs;
 pub(crate) use self::removals::leftover;

@@ -113,6 +113,11 @@ impl Supervisor {
         Ok((Event::Exited(status), checks))
     }
 
+    /// The current time, on the scale of exchanges.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.origin.elapsed()
+    }
+
     /// Quotes the last line that the latest process printed, or the cause of its failure.
     pub(crate) fn quote_output(&self, has_failed: bool) -> String {
         let credential = self.node.spec.credential.as_str();

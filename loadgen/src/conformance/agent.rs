@@ -44,7 +44,7 @@ pub(super) struct Options {
     /// Number of cases that run at once [default: all].
     #[arg(long, value_name = "N", requires = "command", env = "LOADGEN_JOBS", value_parser = clap::value_parser!(u16).range(1..))]
     jobs: Option<u16>,
-    /// Run only these cases, separated by commas.
+    /// Run only these cases, separated by commas. A final * matches any ending, as in `fault-*`.
     #[arg(
         long,
         value_name = "ID",
@@ -75,16 +75,28 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     );
     let declarations = options.declarations.as_deref().map(load_declarations);
     let declarations = declarations.transpose()?.unwrap_or_default();
-    let selected = options.case.iter().map(|it| ("--case", it));
-    let declared = (declarations.cases.iter()).map(|it| ("--declarations", &it.name));
-    if let Some((option, id)) =
-        (selected.chain(declared)).find(|(_, id)| cases.iter().all(|it| it.id != *id))
-    {
-        return Err(Usage(format!(
-            "{option}: the {protocol} protocol has no case {id:?}; see --list"
-        )));
+    let unknown = |option: &str, id: &str| {
+        Usage(format!("{option}: the {protocol} protocol has no case {id:?}; see --list"))
+    };
+    let mut declared = declarations.cases.iter().map(|it| &it.name);
+    if let Some(id) = declared.find(|id| cases.iter().all(|it| it.id != *id)) {
+        return Err(unknown("--declarations", id));
     }
-    let Some(table) = Table::select(&mut cases, &options.case, options.output, |it| Row {
+    let mut ids = Vec::new();
+    for pattern in &options.case {
+        let matches = |id: &&str| pattern.strip_suffix('*').map_or(id == pattern, |it| id.starts_with(it));
+        let count = ids.len();
+        ids.extend(cases.iter().map(|it| it.id).filter(matches).map(str::to_owned));
+        if ids.len() == count {
+            return Err(unknown("--case", pattern));
+        }
+    }
+    let mut not_covered = not_covered(protocol).to_owned();
+    if !has_command && ids.is_empty() && !options.output.list {
+        cases.retain(|it| !it.is_generated);
+        not_covered.push_str("; the generated cases, which need --command");
+    }
+    let Some(table) = Table::select(&mut cases, &ids, options.output, |it| Row {
         id: it.id,
         basis: it.basis,
         rule: it.rule,
@@ -120,16 +132,19 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         Err(NotStarted::Usage(errors)) => return Err(Usage(errors.join("\n"))),
         Err(NotStarted::Preflight(errors)) => return Ok(not_started(errors, json)),
     };
-    let (order, minutes) = match (has_command && settings.jobs > 1, protocol) {
-        (true, Protocol::Pbx) => ("side by side", 17.0),
-        (true, Protocol::CheckIn) => ("side by side", 4.0),
-        (false, Protocol::Pbx) => ("in turn", 160.0),
-        (false, Protocol::CheckIn) => ("in turn", 15.0),
+    let (order, minutes) = match (has_command, protocol) {
+        (true, _) if settings.jobs < cases.len() => (format!("{} at a time", settings.jobs), None),
+        // Request timeouts, which a tempo need not shorten, take three minutes.
+        (true, Protocol::Pbx) => ("side by side".to_owned(), Some((48.0 * tempo).clamp(4.0, 24.0))),
+        (true, Protocol::CheckIn) => ("side by side".to_owned(), Some((48.0 * tempo).clamp(2.0, 19.0))),
+        (false, Protocol::Pbx) => ("in turn".to_owned(), Some(210.0 * tempo)),
+        (false, Protocol::CheckIn) => ("in turn".to_owned(), Some(15.0 * tempo)),
     };
+    let estimate = minutes.map(|it| format!("; a whole check takes about {}", pluralize(it.ceil() as u64, "minute")));
     print_diagnostic(&format!(
-        "running {} {order}; a whole check takes about {}",
+        "running {} {order}{}",
         pluralize(cases.len() as u64, "case"),
-        pluralize((minutes * tempo).ceil() as u64, "minute")
+        estimate.unwrap_or_default()
     ));
     let is_complete = runtime.block_on(async {
         loop {
@@ -146,7 +161,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     });
     drop(suite);
     Ok(match is_complete {
-        true => table.conclude(not_covered(protocol)),
+        true => table.conclude(&not_covered),
         false => interrupted("interrupted before the last case ended", json),
     })
 }

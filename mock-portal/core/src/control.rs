@@ -23,8 +23,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId, ServerId};
+use protocol::internal::Kind;
 use protocol::limits::BODY_BYTES_MAX;
-use protocol::pbx::operation::{OperationKind, ParamsError};
+use protocol::pbx::operation::ParamsError;
 use protocol::verified::sign_manifest;
 use scenario::fault::FaultId;
 use scenario::internal::{ActiveRule, FaultRule, Injection};
@@ -282,8 +283,8 @@ impl<'a> Control<'a> {
             }
             Err(error) => return Err(ControlError::invalid("params", error.to_string())),
         }
-        if input.kind == OperationKind::DiagCollect && input.consent.is_none() {
-            warnings.push("diag.collect without consent will be refused".to_owned());
+        if Kind::of(&input.kind).is_some_and(|it| it.needs_consent()) && input.consent.is_none() {
+            warnings.push(format!("{} without consent will be refused", input.kind));
         }
         if let Some(release) = params.release(&input.kind)
             && self.portal.releases().manifest(&release).is_none()

@@ -254,6 +254,16 @@ impl Flight<'_> {
         now
     }
 
+    /// Lets the tap, if there is one, change a successful response.
+    pub(crate) fn rewrite(&mut self, response: &mut EncodedResponse) {
+        if let Some((tap, messages, _)) = self.tapped.as_deref_mut()
+            && let (Some(rewrite), Some(endpoint), ..300) = (tap.rewrite.get(), self.endpoint, response.status)
+            && let Some(body) = rewrite(endpoint, &response.body)
+        {
+            (response.body, messages.is_rewritten) = (body, true);
+        }
+    }
+
     /// Copies the response for the tap, if there is one.
     pub(crate) fn record_response(
         &mut self,

@@ -104,6 +104,18 @@ impl Message {
         paths
     }
 
+    /// The paths of the fields that hold a sealed box, or a map of them.
+    #[doc(hidden)]
+    pub fn sealed_paths(self) -> Vec<String> {
+        let mut paths = Vec::new();
+        visit(self.fields(), "", &mut |path, kind| {
+            if let Sealed | Kind::SealedMap = kind {
+                paths.push(path.to_owned());
+            }
+        });
+        paths
+    }
+
     pub(super) const fn fields(self) -> Fields {
         self.entry().1
     }

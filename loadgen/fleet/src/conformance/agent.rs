@@ -4,16 +4,22 @@
 //! With a command, each case has a portal and a process of its own. An agent that the user starts goes through them in turn.
 
 mod bench;
+mod catalog;
 mod check_in;
+mod connections;
 mod documents;
 mod enrollment;
 mod evidence;
+mod faults;
+mod neighbour;
 mod operations;
 mod responses;
+mod secrets;
 mod timing;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use protocol::dialect::Dialect;
@@ -21,6 +27,7 @@ use record::result::Protocol;
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::time::{Instant, sleep_until};
 
 use self::bench::Bench;
 use super::outcome::CaseOutcome;
@@ -34,8 +41,32 @@ pub struct AgentCase {
     pub basis: Basis,
     pub rule: &'static str,
     pub summary: &'static str,
-    check: fn(&mut Bench) -> BoxFuture<'_, Check>,
+    /// Derived from the fault catalogue or the message schema. Most such cases need an agent of their own.
+    pub is_generated: bool,
+    check: &'static (dyn Fn(&mut Bench) -> BoxFuture<'_, Check> + Sync),
 }
+
+impl AgentCase {
+    /// The case lives as long as the process.
+    fn generated(
+        id: String,
+        (basis, rule): (Basis, &'static str),
+        summary: String,
+        check: impl Fn(&mut Bench) -> BoxFuture<'_, Check> + Sync + 'static,
+    ) -> Self {
+        Self {
+            id: id.leak(),
+            basis,
+            rule,
+            summary: summary.leak(),
+            is_generated: true,
+            check: Box::leak(Box::new(check)),
+        }
+    }
+}
+
+/// Keeps the agents from starting all at once.
+const START_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Declares a module's `CASES`. Each check gets the bench as its first argument.
 macro_rules! cases {
@@ -45,13 +76,17 @@ macro_rules! cases {
             basis: super::Basis::$basis,
             rule: $rule,
             summary: $summary,
-            check: |bench| Box::pin($check(bench, $($argument),*)),
+            is_generated: false,
+            check: &|bench| Box::pin($check(bench, $($argument),*)),
         }),*];
     };
 }
 use cases;
 
 pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
+    static PBX: LazyLock<[Vec<AgentCase>; 2]> = LazyLock::new(|| [secrets::cases(), catalog::cases(Protocol::Pbx)]);
+    static CHECK_IN: LazyLock<Vec<AgentCase>> = LazyLock::new(|| catalog::cases(Protocol::CheckIn));
+
     let groups: &[&[AgentCase]] = match protocol {
         Protocol::Pbx => &[
             enrollment::CASES,
@@ -59,8 +94,10 @@ pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
             documents::CASES,
             operations::CASES,
             responses::CASES,
+            &PBX[0],
+            &PBX[1],
         ],
-        Protocol::CheckIn => &[check_in::CASES],
+        Protocol::CheckIn => &[check_in::CASES, &CHECK_IN],
     };
     let mut cases: Vec<_> = groups.iter().copied().flatten().collect();
     cases.sort_by_key(|case| case.basis == Basis::Project);
@@ -120,7 +157,7 @@ impl AgentSuite {
         };
         // All files are written before the first process starts, which could otherwise inherit a binary that is open for writing.
         let benches = cases.chunks(per_agent).map(|cases| {
-            let only_case = (cases.len() == 1).then(|| cases[0].1.id);
+            let only_case = (cases.len() == 1).then(|| cases[0].1);
             let bench = runtime.block_on(Bench::new(
                 only_case,
                 Arc::clone(&build),
@@ -130,9 +167,11 @@ impl AgentSuite {
             Ok((bench, cases.to_vec()))
         });
         let jobs = Arc::new(Semaphore::new(options.jobs));
-        for (mut bench, cases) in benches.collect::<Result<Vec<_>, NotStarted>>()? {
+        let (benches, mut start) = (benches.collect::<Result<Vec<_>, NotStarted>>()?, Instant::now());
+        for (mut bench, cases) in benches {
             let jobs = Arc::clone(&jobs);
             runtime.spawn(async move {
+                sleep_until(start).await;
                 let _permit = jobs.acquire().await;
                 for (index, case) in cases {
                     bench.clear();
@@ -147,6 +186,7 @@ impl AgentSuite {
                 }
                 bench.agent.stop();
             });
+            start += START_INTERVAL;
         }
         Ok(Self {
             events,

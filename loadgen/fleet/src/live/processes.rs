@@ -102,13 +102,7 @@ impl ProcessSetup for Arc<Build> {
         let mut server = portal.running.try_lock().map_err(preflight_failed)?;
         let downloads = Downloads::serve(&mut server, Ipv4Addr::LOCALHOST.into(), Arc::clone(self))
             .map_err(preflight_failed)?;
-        let mut first_release = portal_core::first_release();
-        downloads.attach(&mut first_release);
-        let payload = serde_json::to_vec(&first_release).map_err(preflight_failed)?;
-        server
-            .control()
-            .publish_release(&payload)
-            .map_err(preflight_failed)?;
+        downloads.publish_first_release(&server, None).map_err(preflight_failed)?;
         portal.before_publish = Some(Box::new(move |manifest| downloads.attach(manifest)));
 
         let (contexts, secrets) = (shard.population_contexts(), canaries(scenario));
@@ -133,6 +127,7 @@ impl ProcessSetup for Arc<Build> {
                     .expect("the embedded portal issues a credential for every agent")
                     .to_owned(),
                 tempo: population.tempo,
+                may_update: true,
                 listen: (Ipv4Addr::LOCALHOST, 0).into(),
                 kubernetes: clusters.entry(spec.cluster.clone()).or_default().clone(),
             };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use portal_core::Settings;
 use protocol::id::AgentVersion;
@@ -46,6 +46,8 @@ pub struct BuildOptions {
 pub(crate) struct Build {
     pub(crate) command: Option<String>,
     pub(super) binary: Option<Vec<u8>>,
+    /// The copy of `binary` that agents share if they are offered no update.
+    pub(super) shared_binary: OnceLock<PathBuf>,
     pub(crate) updates: BTreeMap<AgentVersion, Arc<[u8]>>,
     signing_key: Option<SigningKey>,
     pub(super) keep: Option<PathBuf>,
@@ -89,6 +91,7 @@ impl BuildOptions {
                 .install
                 .map(|path| read("--install", &path, BINARY_BYTES_MAX))
                 .transpose()?,
+            shared_binary: OnceLock::new(),
             updates,
             signing_key: self.signing_key.map(read_key).transpose()?,
             keep: self.keep,

@@ -112,12 +112,16 @@ impl Exchange {
     }
 
     pub(crate) fn is_injected(&self) -> bool {
-        !self.entry.faults.is_empty()
+        !self.entry.faults.is_empty() || self.messages.is_rewritten
     }
 
     /// The content of a successful response, even if it may not have arrived.
     pub(crate) fn content(&self) -> Option<&ResponseBody> {
-        self.messages.content.as_ref()
+        match (&self.reply, self.messages.is_rewritten) {
+            (Some(Reply::Done(content)), true) => Some(content),
+            (_, true) => None,
+            (_, false) => self.messages.content.as_ref(),
+        }
     }
 
     pub(crate) fn error(&self) -> Option<&ErrorResponse> {

@@ -6,11 +6,12 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
+use std::sync::{Arc, OnceLock};
 
 use mock_portal::RunningServer;
 use mock_portal::internal::kubernetes::Kubernetes;
 use mock_portal::internal::node_services::{METADATA_PATH, metadata};
-use mock_portal::internal::tap::{Capture, Tap};
+use mock_portal::internal::tap::{Capture, Rewrite, Tap};
 use mock_portal::tls::Certificate;
 use protocol::checkin::SiteId;
 use protocol::dialect::Dialect;
@@ -58,6 +59,8 @@ pub(crate) struct NodeSpec {
     /// The enrollment token or the API key.
     pub(crate) credential: String,
     pub(crate) tempo: f64,
+    /// If not, the agent's binary is a hard link to another agent's, which saves the space of hundreds of copies.
+    pub(crate) may_update: bool,
     pub(crate) listen: SocketAddr,
     /// Shared by the servers of a cluster.
     pub(crate) kubernetes: Kubernetes,
@@ -70,6 +73,7 @@ pub(crate) struct Node {
     pub(super) output: Output,
     pub(crate) dialect: Dialect,
     pub(super) release_keys: ReleaseKeys,
+    rewrite: Arc<OnceLock<Rewrite>>,
     settings: BTreeMap<&'static str, String>,
     directory: TempDir,
     _alias: Option<TempDir>,
@@ -84,12 +88,14 @@ impl Node {
     ) -> io::Result<Self> {
         let directory = scratch_directory(&spec.name, build.keep.as_deref())?;
         let (observer, captures) = channel(CAPTURES_MAX);
+        let rewrite = Arc::default();
         let address = portal
             .open_tap(
                 spec.listen,
                 Tap {
                     observer,
                     clock_offset_ms,
+                    rewrite: Arc::clone(&rewrite),
                 },
             )
             .map_err(io::Error::other)?;
@@ -150,16 +156,28 @@ impl Node {
             release_keys: release_keys.with_dialect(&dialect),
             spec,
             captures,
+            rewrite,
             dialect,
             settings,
             directory,
         };
         node.write(CA, 0o644, portal.ca_pem.as_deref().unwrap_or_default())?;
         if let Some(binary) = &build.binary {
-            node.write(BINARY, 0o755, binary)?;
+            node.install(binary, build)?;
         }
         node.write_host_files(&services)?;
         Ok(node)
+    }
+
+    fn install(&self, binary: &[u8], build: &Build) -> io::Result<()> {
+        let path = self.directory().join(BINARY);
+        if !self.spec.may_update {
+            path.parent().map(fs::create_dir_all).transpose()?;
+            if fs::hard_link(build.shared_binary.get_or_init(|| path.clone()), &path).is_ok() {
+                return Ok(());
+            }
+        }
+        self.write(BINARY, 0o755, binary)
     }
 
     fn write_host_files(&self, kubernetes_url: &str) -> io::Result<()> {
@@ -209,6 +227,11 @@ impl Node {
 
     pub(crate) fn has_command(&self) -> bool {
         self.script.is_some()
+    }
+
+    /// Changes the portal's responses to this agent from now on. Only the first call has an effect.
+    pub(crate) fn rewrite_responses(&self, rewrite: Rewrite) {
+        self.rewrite.get_or_init(|| rewrite);
     }
 
     pub(crate) fn url(&self) -> &str {

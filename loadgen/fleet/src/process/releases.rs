@@ -7,7 +7,7 @@ use mock_portal::RunningServer;
 use mock_portal::internal::node_services::Files;
 use mock_portal::serve::BindError;
 use protocol::hash::Sha256Hex;
-use protocol::id::{Arch, ReleaseVersion};
+use protocol::id::{AgentVersion, Arch, ReleaseVersion};
 use protocol::pbx::release::{AgentArtifact, Manifest};
 
 use super::command::Build;
@@ -44,6 +44,18 @@ impl Downloads {
         };
         manifest.agent.artifacts = Arch::ALL.iter().map(artifact).collect();
         self.files.add(path, content);
+    }
+
+    /// Publishes the portal's initial release again with downloads from this server, and for an agent of another `version`.
+    pub(crate) fn publish_first_release(&self, portal: &RunningServer, version: Option<&AgentVersion>) -> Result<(), String> {
+        let mut manifest = portal_core::first_release();
+        if let Some(version) = version {
+            manifest.agent.version = version.clone();
+        }
+        self.attach(&mut manifest);
+        let payload = serde_json::to_vec(&manifest).map_err(|it| it.to_string())?;
+        let published = portal.control().publish_release(&payload);
+        published.map(drop).map_err(|it| it.to_string())
     }
 
     pub(crate) fn was_requested(&self, release: &ReleaseVersion) -> bool {

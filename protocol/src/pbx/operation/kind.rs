@@ -83,6 +83,11 @@ impl Kind {
         )
     }
 
+    /// Whether the kind runs only with the user's consent (OP-11).
+    pub fn needs_consent(&self) -> bool {
+        *self == Self::DiagCollect
+    }
+
     /// The paths of the secret fields in this kind's parameters.
     pub fn secrets(&self) -> &'static [&'static [&'static str]] {
         const S3: SecretPaths = &[&["access_key"], &["secret_key"]];

@@ -8,7 +8,7 @@ use mock_portal::{Config, RunningServer, Server};
 use portal_core::manager::KeyInput;
 use protocol::checkin::SiteId;
 use protocol::endpoint::Endpoint;
-use protocol::id::ServerId;
+use protocol::id::{AgentVersion, ServerId};
 use protocol::pbx::sync::SyncReport;
 use record::Micros;
 use record::result::Protocol;
@@ -18,7 +18,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout_at};
 
 use super::evidence::Evidence;
-use super::{SuiteEvent, SuiteOptions};
+use super::{AgentCase, SuiteEvent, SuiteOptions};
 use crate::conformance::{Check, failed, precondition, untested};
 use crate::plan::secrets::canaries;
 use crate::plan::{NotStarted, preflight_failed};
@@ -50,11 +50,15 @@ pub(super) struct Bench {
     /// Describes the latest exchange.
     latest: Option<String>,
     has_timed_out: bool,
+    /// Added to each timeout, for a request timeout of the agent.
+    pub(super) extra_timeout: Duration,
+    /// The agent's version, once it has synced at the stated tempo.
+    version: Option<AgentVersion>,
 }
 
 impl Bench {
     pub(super) async fn new(
-        only_case: Option<&str>,
+        only_case: Option<&AgentCase>,
         build: Arc<Build>,
         options: &SuiteOptions,
         events: UnboundedSender<SuiteEvent>,
@@ -65,9 +69,11 @@ impl Bench {
         config.settings.dialect = options.dialect.clone();
         config.certificate = Some(Certificate::self_signed(Some(ip)).map_err(preflight_failed)?);
         (config.chance, config.check_in_keys) = (false, true);
+        // Otherwise the portal would end a stalled response for an agent without a timeout.
+        config.patience.idle = Duration::from_hours(1);
         let mut portal = Server::start(config).await.map_err(preflight_failed)?;
 
-        let input = json!({"cluster_id": "clu_conformance", "node_name": only_case.unwrap_or("conformance")});
+        let input = json!({"cluster_id": "clu_conformance", "node_name": only_case.map_or("conformance", |it| it.id)});
         let input = serde_json::from_value(input).map_err(preflight_failed)?;
         let (made, _) = portal
             .control()
@@ -84,6 +90,7 @@ impl Bench {
                 Protocol::CheckIn => portal.manager.make_key(KeyInput { admin: true }).key,
             },
             tempo: options.tempo,
+            may_update: only_case.is_none_or(|it| !it.is_generated),
             listen: options.listen,
             kubernetes: Default::default(),
         };
@@ -91,14 +98,17 @@ impl Bench {
             Node::create(spec, &build, &mut portal, Box::new(|| 0)).map_err(preflight_failed)?;
         let scenario = Scenario::parse("conformance", include_str!("../scenario.toml"))
             .map_err(preflight_failed)?;
+        let downloads = Downloads::serve(&mut portal, ip, Arc::clone(&build)).map_err(preflight_failed)?;
+        downloads.publish_first_release(&portal, None).map_err(preflight_failed)?;
         Ok(Self {
             evidence: Evidence::new(&node, portal.ca_pem.clone(), canaries(&scenario)),
             agent: Supervisor::new(node, &canaries(&scenario), Instant::now(), Instant::now()),
-            downloads: Downloads::serve(&mut portal, ip, Arc::clone(&build))
-                .map_err(preflight_failed)?,
+            downloads,
             is_shared: only_case.is_none(),
             latest: None,
             has_timed_out: false,
+            extra_timeout: Duration::ZERO,
+            version: None,
             portal,
             build,
             scenario,
@@ -145,11 +155,19 @@ impl Bench {
         self.add_rule(json!({"fault": fault, "when": {"endpoint": endpoint}, "times": times}))
     }
 
+    /// A rule without a name replaces the previous one without a name.
     pub(super) fn add_rule(&self, mut rule: Value) -> Check {
-        (rule["name"], rule["lasts"]) = ("case".into(), "until_cleared".into());
+        rule["name"] = rule["name"].as_str().unwrap_or("case").into();
+        rule["lasts"] = "until_cleared".into();
         self.portal.control().add_fault(&rule).map_err(untested)?;
         self.portal.faults_changed();
         Ok(())
+    }
+
+    /// How often the active rules of the case's own fault have been injected.
+    pub(super) fn injections(&self) -> u64 {
+        let rules = self.portal.control().faults().into_iter();
+        rules.filter(|it| it.name.starts_with("case")).map(|it| it.struck).sum()
     }
 
     pub(super) fn clear(&self) {
@@ -232,7 +250,14 @@ impl Bench {
                 return Ok(Some(first));
             }
         }
-        let deadline = Instant::now() + self.timeout();
+        self.wait_until(Instant::now() + self.timeout(), matches).await
+    }
+
+    pub(super) async fn wait_until(
+        &mut self,
+        deadline: Instant,
+        mut matches: impl FnMut(&Self, &Exchange) -> bool,
+    ) -> Check<Option<Exchange>> {
         while let Some(exchange) = self.next(deadline).await? {
             if matches(self, &exchange) {
                 return Ok(Some(exchange));
@@ -241,8 +266,8 @@ impl Bench {
         Ok(None)
     }
 
-    fn timeout(&self) -> Duration {
-        self.scaled(REACTION_SECONDS) + SLACK
+    pub(super) fn timeout(&self) -> Duration {
+        self.scaled(REACTION_SECONDS) + SLACK + self.extra_timeout
     }
 
     /// Describes a wait that has timed out.
@@ -282,8 +307,7 @@ impl Bench {
     /// Lets the monitor check the requests of this many of the agent's seconds.
     pub(super) async fn watch(&mut self, seconds: f64) -> Check {
         let deadline = Instant::now() + self.scaled(seconds);
-        while self.next(deadline).await?.is_some() {}
-        Ok(())
+        self.wait_until(deadline, |_, _| false).await.map(drop)
     }
 
     pub(super) async fn synced(&mut self) -> Check<Exchange> {
@@ -318,6 +342,15 @@ impl Bench {
             ));
         }
         precondition("the second sync", report)
+    }
+
+    /// Like [`Self::running`], but waits only the first time.
+    pub(super) async fn version(&mut self) -> Check<AgentVersion> {
+        let version = match self.version.take() {
+            Some(version) => version,
+            None => self.running().await?.agent_version,
+        };
+        Ok(self.version.insert(version).clone())
     }
 
     /// Kills the agent and starts it again, or asks the user to.

@@ -23,12 +23,23 @@ super::cases! {
 }
 
 impl Bench {
-    /// Changes the site, and waits until the agent has received it.
-    async fn new_snapshot(&mut self) -> Check<Exchange> {
+    pub(super) fn change_site(&mut self) -> Check {
         let (id, site) = (self.agent.node.spec.site, &mut self.scenario.portal.site);
         site.services += 1;
         let input = serde_json::from_value(site.to_json(id.0)).map_err(untested)?;
         self.portal.manager.put_site(id, input).map_err(untested)?;
+        Ok(())
+    }
+
+    /// Waits until the agent has a snapshot and returns its ETag.
+    pub(super) async fn settled(&mut self) -> Check {
+        precondition("the check-in", self.new_snapshot().await)?;
+        precondition("returning the ETag", self.not_modified().await).map(drop)
+    }
+
+    /// Changes the site, and waits until the agent has received it.
+    async fn new_snapshot(&mut self) -> Check<Exchange> {
+        self.change_site()?;
         let exchange = self
             .expect("a check-in", |_, it| {
                 it.is(CheckIn) && it.outcome != Outcome::NotModified
@@ -43,7 +54,7 @@ impl Bench {
         }
     }
 
-    async fn not_modified(&mut self) -> Check<Exchange> {
+    pub(super) async fn not_modified(&mut self) -> Check<Exchange> {
         self.expect("a check-in that gets 304", |_, it| {
             it.outcome == Outcome::NotModified
         })
@@ -97,8 +108,7 @@ async fn reports_apply(bench: &mut Bench) -> Check {
 }
 
 async fn unchanged(bench: &mut Bench) -> Check {
-    precondition("the check-in", bench.new_snapshot().await)?;
-    precondition("returning the ETag", bench.not_modified().await)?;
+    bench.settled().await?;
     let first = bench.not_modified().await?.began;
     let mut last = first;
     for _ in 0..6 {
@@ -115,8 +125,7 @@ async fn unchanged(bench: &mut Bench) -> Check {
 }
 
 async fn survives(bench: &mut Bench, times: u32, fault: Value) -> Check {
-    precondition("the check-in", bench.new_snapshot().await)?;
-    precondition("returning the ETag", bench.not_modified().await)?;
+    bench.settled().await?;
     bench.inject_times(times, CheckIn, fault)?;
     bench.faulted(times as usize).await?;
     bench.not_modified().await.map(drop)

@@ -2,7 +2,7 @@
 
 use protocol::endpoint::Endpoint::{self, Sync};
 use protocol::hash::Sha256Hex;
-use protocol::id::{AgentVersion, Generation};
+use protocol::id::{AgentVersion, ClusterId, Generation};
 use protocol::pbx::release::Manifest;
 use protocol::pbx::sync::DocumentResult::{
     self, Applied, ManifestRejected, StaleDocument, UnopenableSecret, UnsealedSecret,
@@ -31,7 +31,7 @@ super::cases! {
 
 impl Bench {
     /// A release that the agent has not seen, and so has not cached.
-    fn new_release(&self, version: &AgentVersion) -> Check<Manifest> {
+    pub(super) fn new_release(&self, version: &AgentVersion) -> Check<Manifest> {
         let mut manifest = portal_core::first_release();
         let number = self.portal.control().releases().len();
         manifest.version = format!("2027.1.{number}").parse().map_err(untested)?;
@@ -40,7 +40,7 @@ impl Bench {
         Ok(manifest)
     }
 
-    fn publish(&self, manifest: &Manifest) -> Check {
+    pub(super) fn publish(&self, manifest: &Manifest) -> Check {
         let payload = serde_json::to_vec(manifest).map_err(untested)?;
         self.portal
             .control()
@@ -50,23 +50,29 @@ impl Bench {
     }
 
     /// Publishes a release, and sets a document without add-ons that names it.
-    fn roll_out(&self, manifest: &Manifest) -> Check<Generation> {
+    pub(super) fn roll_out(&self, manifest: &Manifest) -> Check<Generation> {
         self.publish(manifest)?;
+        self.set_document(&self.agent.node.spec.cluster, manifest, false)
+    }
+
+    pub(super) fn set_document(&self, cluster: &ClusterId, manifest: &Manifest, has_addons: bool) -> Check<Generation> {
         let mut document = json!(self.scenario.portal.document);
         document["release"] = json!(manifest.version);
         document["agent_version"] = json!(manifest.agent.version);
-        document["addons"] = json!([]);
+        if !has_addons {
+            document["addons"] = json!([]);
+        }
         let input = serde_json::from_value(document).map_err(untested)?;
         let (set, _) = self
             .portal
             .control()
-            .set_desired(&self.agent.node.spec.cluster, input)
+            .set_desired(cluster, input)
             .map_err(untested)?;
         Ok(set.generation)
     }
 
     /// Waits for the agent's decision on a document.
-    async fn decided(&mut self, generation: Generation) -> Check<SyncReport> {
+    pub(super) async fn decided(&mut self, generation: Generation) -> Check<SyncReport> {
         let is_decided = |it: &SyncReport| match it.document.result {
             Applied => it.document.applied_generation == generation,
             DocumentResult::Pending => false,
@@ -76,7 +82,7 @@ impl Bench {
             .await
     }
 
-    fn ensure_result(&self, report: &SyncReport, expected: DocumentResult) -> Check {
+    pub(super) fn ensure_result(&self, report: &SyncReport, expected: DocumentResult) -> Check {
         let (result, message) = (
             &report.document.result,
             report.document.message.as_deref().unwrap_or_default(),
@@ -92,7 +98,7 @@ impl Bench {
         )
     }
 
-    async fn apply(&mut self, version: &AgentVersion) -> Check<SyncReport> {
+    pub(super) async fn apply(&mut self, version: &AgentVersion) -> Check<SyncReport> {
         let generation = self.roll_out(&self.new_release(version)?)?;
         let report = self.decided(generation).await?;
         if report.document.result == ManifestRejected {
@@ -105,7 +111,7 @@ impl Bench {
     }
 
     /// Rejecting a bad document proves nothing unless the agent accepts a good one.
-    async fn with_document(&mut self) -> Check<SyncReport> {
+    pub(super) async fn with_document(&mut self) -> Check<SyncReport> {
         let version = self.running().await?.agent_version;
         precondition("applying a valid document", self.apply(&version).await)
     }

@@ -21,14 +21,18 @@ super::cases! {
     "events-lost", Project, "OPS-8", "repeats events unchanged after a lost response" => rotates(Some((Events, lost_response())));
 }
 
-const ROTATE: &str = "agent.rotate_key";
-const UNKNOWN: &str = "conformance.unknown";
+pub(super) const ROTATE: &str = "agent.rotate_key";
+pub(super) const UNKNOWN: &str = "conformance.unknown";
 
 impl Bench {
-    fn queue(&self, kind: &str) -> Check<OperationId> {
+    pub(super) fn queue(&self, kind: &str) -> Check<OperationId> {
+        self.queue_with(kind, &json!({}))
+    }
+
+    pub(super) fn queue_with(&self, kind: &str, params: &Value) -> Check<OperationId> {
         let spec = &self.agent.node.spec;
         let input =
-            serde_json::from_value(json!({"kind": kind, "target": spec.name})).map_err(untested)?;
+            serde_json::from_value(json!({"kind": kind, "target": spec.name, "params": params})).map_err(untested)?;
         let (posted, _) = self
             .portal
             .control()
@@ -37,14 +41,20 @@ impl Bench {
         Ok(posted.id)
     }
 
+    pub(super) fn has_ended(&self, id: &OperationId) -> bool {
+        let stored = self.portal.control().operation(id);
+        stored.is_ok_and(|it| it.events.iter().any(OperationEvent::is_final))
+    }
+
     /// Waits until the agent knows that the portal has the final event.
+    pub(super) async fn ended(&mut self, id: &OperationId) -> Check {
+        self.expect("the operation's final event", |bench, it| it.outcome.is_success() && bench.has_ended(id))
+            .await
+            .map(drop)
+    }
+
     async fn ends_as(&mut self, id: &OperationId, expected: OperationStatus) -> Check {
-        self.expect("the operation's final event", |bench, exchange| {
-            let stored = bench.portal.control().operation(id);
-            exchange.outcome.is_success()
-                && stored.is_ok_and(|it| it.events.iter().any(OperationEvent::is_final))
-        })
-        .await?;
+        self.ended(id).await?;
         let stored = self.portal.control().operation(id).map_err(untested)?;
         let message = stored
             .events
@@ -84,8 +94,8 @@ impl Bench {
     }
 }
 
-async fn rotates(bench: &mut Bench, fault: Option<(Endpoint, Value)>) -> Check {
-    bench.running().await?;
+pub(super) async fn rotates(bench: &mut Bench, fault: Option<(Endpoint, Value)>) -> Check {
+    bench.version().await?;
     if let Some((endpoint, fault)) = fault {
         bench.inject_times(2, endpoint, fault)?;
     }

@@ -260,7 +260,7 @@ impl Session {
         let request_id =
             (self.request_ids.as_ref()).map(|it| it.add(&mut exchange.headers, "conformance"));
         let (mut capture, started) = (
-            Capture::of_request(&exchange, self.clock.now().wall),
+            Capture::of_request(&exchange, self.clock.now().wall.corrected(0)),
             Instant::now(),
         );
         capture.request_id = request_id;
@@ -282,7 +282,7 @@ impl Session {
     ) -> Result<(u16, Value), String> {
         let adapter = self.control.as_ref().ok_or("needs --control")?;
         let _permit = self.in_flight.acquire().await;
-        let (at, started) = (self.clock.now().wall, Instant::now());
+        let (at, started) = (self.clock.now().wall.corrected(0), Instant::now());
         let result =
             (adapter.request(method, path, body.clone()).await).map_err(|it| it.to_string());
         let response = result

@@ -27,6 +27,8 @@ pub(super) struct CheckIns {
     content: Option<serde_json::Value>,
     /// Whether it has just received a changed snapshot.
     must_report: bool,
+    /// Whether a fault may have changed the latest tag on its way.
+    is_tag_garbled: bool,
 }
 
 impl CheckIns {
@@ -40,6 +42,7 @@ impl CheckIns {
             current: None,
             content: None,
             must_report: false,
+            is_tag_garbled: false,
         }
     }
 
@@ -77,6 +80,11 @@ impl CheckIns {
         }
 
         self.must_report = false;
+        if exchange.entry.status == 200 {
+            let is_flipped = (exchange.messages.faults.iter()).any(|it| matches!(it, Fault::FlipBit(_)));
+            self.is_tag_garbled = is_flipped || (self.is_tag_garbled && exchange.is_injected());
+            self.current = None;
+        }
         if let Some(tag) = exchange.received_tag() {
             let is_unusable = |fault: &Fault| {
                 matches!(
@@ -132,6 +140,7 @@ impl CheckIns {
         );
 
         let defect = match (exchange.sent_tag(), self.current.as_deref()) {
+            _ if self.is_tag_garbled => None,
             (Some(sent), _) if self.received.get(&sent.to_owned()).is_none() => {
                 Some(format!("a tag that no 200 had: {sent:.16}…"))
             }

@@ -1,0 +1,75 @@
+//! Outages in which no request arrives: a closed port and TLS errors.
+
+use std::time::Duration;
+
+use protocol::endpoint::Endpoint::{self, CheckIn, Enroll};
+use record::Micros;
+use scenario::internal::Fault;
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::bench::{Bench, problem};
+use super::catalog::Sample;
+use crate::conformance::{Check, ensure, failed, untested};
+use crate::process::monitor::backoff::least_total;
+
+/// Injects the samples in turn into `failures` connections, and waits for the recovery. A closed port cannot count them, and stays
+/// closed until the deadline.
+pub(super) async fn outage(
+    bench: &mut Bench,
+    samples: &[&Sample],
+    endpoint: Endpoint,
+    failures: u32,
+    deadline: Instant,
+) -> Check {
+    if endpoint == Enroll {
+        // This shows that the agent is running, and so meets the outage.
+        bench.inject(Enroll, problem("internal"))?;
+        bench.faulted(1).await?;
+    }
+    bench.add_rule(json!({"fault": samples[0].written}))?;
+    if samples[0].fault == Fault::Refuse {
+        let deadline = deadline.max(Instant::now() + bench.scaled(70.0));
+        bench.wait_until(deadline, |_, _| false).await?;
+    } else {
+        fail_handshakes(bench, samples, endpoint, failures, deadline).await?;
+    }
+    bench.clear();
+    match endpoint {
+        CheckIn => bench.not_modified().await.map(drop),
+        _ => bench.syncs_again(&format!("after its {} requests could not connect", endpoint.label())).await,
+    }
+}
+
+async fn fail_handshakes(
+    bench: &mut Bench,
+    samples: &[&Sample],
+    endpoint: Endpoint,
+    failures: u32,
+    deadline: Instant,
+) -> Check {
+    // Open connections are not affected, so they are dropped.
+    bench.portal.restart(true).await.map_err(untested)?;
+    let (since, mut attempts) = (bench.agent.elapsed(), 0);
+    let mut timeout = Instant::now() + bench.timeout();
+    while attempts < failures && (attempts == 0 || Instant::now() < deadline) && Instant::now() < timeout {
+        let poll = Instant::now() + bench.scaled(2.0).max(Duration::from_millis(100));
+        if let Some(exchange) = bench.wait_until(poll, |_, it| it.began > since).await? {
+            return Err(failed("no request without a valid certificate", exchange));
+        }
+        if let count @ 1.. = bench.injections() {
+            attempts += u32::try_from(count).map_err(untested)?;
+            timeout = Instant::now() + bench.timeout();
+            bench.add_rule(json!({"fault": samples[attempts as usize % samples.len()].written}))?;
+        }
+    }
+    if attempts == 0 {
+        return Err(untested(format!("no connection met the fault: {}", bench.silence())));
+    }
+    let (least, total) = (bench.scaled(least_total(attempts - 1)), bench.agent.elapsed() - since);
+    ensure(
+        endpoint == CheckIn || total >= least,
+        format!("waits of at least {} in all, as a backoff after TLS errors (ANS-8)", Micros::from(least)),
+        format!("{attempts} connections within {}", Micros::from(total)),
+    )
+}
