@@ -14,6 +14,7 @@ def report(state: Json) -> Json:
         "hostname": os.environ["LAB_NODE"],
         "currentTime": int(time.time() * (1000 if planted("milliseconds") else 1)),
         "ipv4Address": None,
+        **({"agentVersion": "1.4.0"} if planted("extra-field") else {}),
         "servcies" if planted("misspelled") else "services": {
             "nginx": {"state": "active", "lastApply": state.get("result", "unknown")}
         },
@@ -29,7 +30,7 @@ def main() -> None:
         response = send("POST", "/api/v1/agents", json.dumps(report(state)).encode(), headers)
         if response.status == 304 and planted("ignores-304"):
             continue
-        if response.status != 200:
+        if response.status != 200 or "etag" not in response.headers:
             return
         state = {"tag": response.headers["etag"], "result": "unknown" if planted("no-result") else "success"}
         save(state)

@@ -4,16 +4,19 @@ import http.client
 import json
 import os
 import sys
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 Json = dict[str, Any]
 STATE = Path(os.environ["LAB_DIR"]) / "state.json"
+TEMPO = float(os.environ["LAB_TEMPO"])
+BODY_BYTES_MAX = 256 * 1024
 
 
 def planted(defect: str) -> bool:
-    """Whether the command line names this defect."""
+    """Whether the command line names this defect or legal variant."""
     return defect in sys.argv[1:]
 
 
@@ -36,13 +39,25 @@ class Response:
 
 
 def send(method: str, path: str, body: bytes, headers: dict[str, str]) -> Response:
-    connection = http.client.HTTPSConnection(os.environ["LAB_URL"].removeprefix("https://"), timeout=30)
+    timeout = None if planted("no-timeout") else max(30 * TEMPO, 8)
+    connection = http.client.HTTPSConnection(os.environ["LAB_URL"].removeprefix("https://"), timeout=timeout)
     try:
         connection.request(method, path, body or None, {"Content-Type": "application/json", **headers})
         response = connection.getresponse()
         received = {name.lower(): value for name, value in response.getheaders()}
-        return Response(response.status, received, json.loads(response.read() or "{}"))
+        data = response.read(BODY_BYTES_MAX)
+        if response.length or response.read(1):
+            raise ValueError("the body is incomplete or too large")
+        content = json.loads(data or "{}")
+        if not isinstance(content, dict) or (response.status == 200 and not content):
+            raise ValueError("the body is not a JSON object with fields")
+        return Response(response.status, received, content)
     except (OSError, ValueError, http.client.HTTPException) as error:
+        if planted("crashes-on-html") and isinstance(error, json.JSONDecodeError):
+            raise SystemExit(f"error: {error}") from error
+        if planted("no-backoff-when-refused") and isinstance(error, ConnectionRefusedError):
+            time.sleep(TEMPO)
+            return send(method, path, body, headers)
         print(f"{path}: {error}", file=sys.stderr)
         return Response(0, {}, {})
     finally:

@@ -1,4 +1,4 @@
-"""A pbx agent without a node: `pbx.py [DEFECT]`.
+"""A pbx agent without a node: `pbx.py [DEFECT | VARIANT]`.
 
 It makes other choices than `pbx-agent` where the public description allows them. Its "binary" is a file with a version number.
 """
@@ -10,6 +10,7 @@ import sys
 import time
 from base64 import b64decode, b64encode
 from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
 from hashlib import sha256
 from typing import NoReturn
 from urllib.request import ProxyHandler, build_opener
@@ -18,10 +19,10 @@ from nacl.exceptions import BadSignatureError
 from nacl.public import PrivateKey
 from nacl.signing import SigningKey, VerifyKey
 
-from common import Json, Response, load, planted, save, send
+from common import TEMPO, Json, Response, load, planted, save, send
 
-TEMPO = float(os.environ["LAB_TEMPO"])
 IMAGE = sha256(b"").hexdigest()
+INTERVAL = (20, 40) if planted("wide-interval") else (25, 35)
 
 
 def text(value: bytes) -> str:
@@ -46,6 +47,11 @@ def public_keys(seed: str) -> Json:
     return {"signing_key": text(bytes(signing_key(seed).verify_key)), "sealing_key": text(bytes(sealing.public_key))}
 
 
+def requested_wait(response: Response) -> float:
+    value = response.headers["retry-after"]
+    return int(value) if value.isdigit() else max(parsedate_to_datetime(value).timestamp() - time.time(), 0)
+
+
 def idle() -> NoReturn:
     while not planted("exits-when-idle"):
         time.sleep(60)
@@ -59,6 +65,7 @@ class Agent:
             save(self.state)
         self.offset = 0.0
         self.failures = 0
+        self.wait = 5.0
         self.sequence = 0
         self.seen, self.result = self.state["applied"], "applied"
 
@@ -72,8 +79,18 @@ class Agent:
 
     def back_off(self) -> None:
         seconds = 5 if planted("constant-backoff") else min(5 * 2**self.failures, 590 if planted("no-backoff-limit") else 300)
+        if planted("full-jitter"):
+            self.wait = random.uniform(0, seconds)
+        elif planted("decorrelated-jitter"):
+            self.wait = min(random.uniform(5, 3 * (self.wait if self.failures else 5)), 300)
+        elif planted("uniform-jitter"):
+            self.wait = random.uniform(5, min(2 * seconds, 300))
+        else:
+            self.wait = seconds * (1 if planted("no-backoff-jitter") else random.uniform(0.85, 1.15))
         self.failures += 1
-        time.sleep(seconds * TEMPO * (1 if planted("no-backoff-jitter") else random.uniform(0.85, 1.15)))
+        if planted("gives-up") and self.failures == 10:
+            idle()
+        time.sleep(self.wait * TEMPO)
 
     def call(self, path: str, message: Json | None = None) -> Response:
         """Retries until the request succeeds or is rejected for good."""
@@ -96,7 +113,7 @@ class Agent:
             elif code == "clock_skew" and not planted("ignores-skew"):
                 self.offset = datetime.fromisoformat(response.body["portal_time"]).timestamp() - time.time()
             elif response.status == 429 and not planted("ignores-retry-after"):
-                time.sleep(int(response.headers["retry-after"]))
+                time.sleep(requested_wait(response) + random.uniform(0, 10) * TEMPO)
             else:
                 self.back_off()
 
@@ -140,6 +157,8 @@ class Agent:
     def apply(self, document: Json) -> None:
         secrets = document["secrets"]
         values = [secrets["hcloud_token"], secrets["s3"]["access_key"], secrets["s3"]["secret_key"]]
+        if not planted("accepts-clear-addon-secrets"):
+            values += [value for addon in document["addons"] for value in addon.get("secret_options", {}).values()]
         is_sealed = all(isinstance(value, dict) for value in values) or planted("accepts-clear-secrets")
         self.seen, self.result = document["generation"], self.follow(document["release"]) if is_sealed else "unsealed_secret"
         if self.result == "applied":
@@ -168,6 +187,8 @@ class Agent:
             steps = ["register", "generate", "confirm"] if planted("step-order") else ["generate", "register", "confirm"]
             events = [{"step": step, "state": state} for step in steps for state in ("started", "succeeded")]
             events.append({"state": "succeeded"})
+        elif operation["kind"] == "diag.collect" and planted("ignores-consent"):
+            events = [{"step": "collect", "state": "started"}, {"step": "collect", "state": "succeeded"}, {"state": "succeeded"}]
         first = 2 if planted("event-gap") else 1
         events = [{**event, "sequence": sequence, "at": now()} for sequence, event in enumerate(events, first)]
         self.state["events"][operation["id"]] = events
@@ -191,21 +212,30 @@ class Agent:
             "problems": [],
         }
 
+    def sync(self) -> None:
+        due = time.monotonic() + TEMPO * (30 if planted("no-sync-jitter") else random.uniform(*INTERVAL))
+        response = self.call("sync", self.report())
+        if response.status == 426 and not planted("ignores-426"):
+            self.follow(response.body["release"])
+        if (document := response.body.get("desired")) and document["generation"] > self.state["applied"]:
+            self.apply(document)
+        if operation := response.body.get("operation"):
+            self.operate(operation)
+        time.sleep(max(due - time.monotonic(), 20 * TEMPO))
+
     def run(self) -> NoReturn:
-        if "id" not in self.state:
-            self.enroll()
-        elif planted("stalls-after-restart"):
-            idle()
+        if "id" in self.state:
+            if planted("stalls-after-restart"):
+                idle()
+            time.sleep(random.uniform(0, 30) * TEMPO)
         while True:
-            due = time.monotonic() + TEMPO * (30 if planted("no-sync-jitter") else random.uniform(25, 35))
-            response = self.call("sync", self.report())
-            if response.status == 426 and not planted("ignores-426"):
-                self.follow(response.body["release"])
-            if (document := response.body.get("desired")) and document["generation"] > self.state["applied"]:
-                self.apply(document)
-            if operation := response.body.get("operation"):
-                self.operate(operation)
-            time.sleep(max(due - time.monotonic(), 20 * TEMPO))
+            try:
+                if "id" not in self.state:
+                    self.enroll()
+                self.sync()
+            except (LookupError, TypeError, ValueError, AttributeError, OSError) as error:
+                print(f"unusable response: {error!r}", file=sys.stderr)
+                self.back_off()
 
 
 if __name__ == "__main__":

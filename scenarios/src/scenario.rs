@@ -1,5 +1,6 @@
 //! The validated scenario.
 
+mod adaptation;
 pub(crate) mod validated;
 
 pub use self::validated::{GeneratorLimits, Overrides, schema};

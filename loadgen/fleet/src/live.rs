@@ -3,6 +3,7 @@
 //! [`run`] checks and prepares a run. The coordinator then drives the timeline over one or more [`shard`]s, in which each
 //! agent runs on a simulated [`node`].
 
+mod adaptation;
 mod agent;
 mod assembly;
 mod backend;

@@ -28,7 +28,7 @@ pub(super) struct OutputArgs {
     public_only: bool,
     /// List the cases without running them.
     #[arg(long, env = "LOADGEN_LIST", value_parser = yes_or_no())]
-    list: bool,
+    pub(super) list: bool,
     /// Also write the results to FILE as JUnit XML.
     #[arg(long, value_name = "FILE", env = "LOADGEN_JUNIT")]
     junit: Option<PathBuf>,

@@ -137,7 +137,10 @@ impl Scenario {
             duration: run.overrides.get(DURATION).cloned(),
             seed: number(SEED),
         };
-        Self::parse_redacted(&run.scenario, &run.scenario_toml, overrides)
+        let mut scenario = Self::parse_redacted(&run.scenario, &run.scenario_toml, overrides)?;
+        let adapted = scenario.adapt_as_stored(&run.overrides);
+        adapted.map_err(|error| ValidationErrors::of_file(&run.scenario, error))?;
+        Ok(scenario)
     }
 }
 
@@ -247,6 +250,11 @@ impl Scenario {
             }
         }
         rules
+    }
+
+    /// Whether an expectation needs agents that accept the portal's manifests.
+    pub fn needs_manifests(&self) -> bool {
+        self.expect.iter().any(Expectation::needs_manifests)
     }
 
     /// The measurement window.

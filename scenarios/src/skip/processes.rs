@@ -18,15 +18,22 @@ use crate::timeline::entry::{Action, TimelineEntry};
 const NEEDS_NODE: &str = "needs a simulated node";
 const NOT_VISIBLE: &str = "needs a simulated node, because the portal cannot see it";
 const NEEDS_BINARY: &str = "needs the new agent's binary: pass --update VERSION=FILE";
+const NEEDS_KEY: &str = "the agent rejects the portal's manifests: pass the secret half of its release key as --signing-key";
 /// The invariants that requests cannot show.
 const HIDDEN_INVARIANTS: [u8; 6] = [1, 2, 3, 8, 10, 13];
 
 /// The populations whose agents are processes.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Processes {
     pub populations: BTreeSet<String>,
     /// The versions that the processes can update to.
     pub versions: BTreeSet<AgentVersion>,
+    /// Whether the processes distrust the portal's release key.
+    pub rejects_manifests: bool,
+    /// Their version, if it has replaced the scenario's first.
+    pub agent_version: Option<AgentVersion>,
+    /// The scenario's own tempo, if it has been slowed down to real time.
+    pub(crate) written_tempo: Option<f64>,
 }
 
 impl Processes {
@@ -73,6 +80,9 @@ impl Processes {
         );
         if has_processes && is_client_side(expected) {
             return Some(NOT_VISIBLE);
+        }
+        if has_processes && self.rejects_manifests && expectation.needs_manifests() {
+            return Some(NEEDS_KEY);
         }
         let during = expected.during();
         let mut earlier = timeline

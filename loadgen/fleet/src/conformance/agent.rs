@@ -13,6 +13,7 @@ mod evidence;
 mod faults;
 mod neighbour;
 mod operations;
+mod probe;
 mod responses;
 mod secrets;
 mod timing;
@@ -25,13 +26,15 @@ use futures_util::future::BoxFuture;
 use protocol::dialect::Dialect;
 use record::result::Protocol;
 use tokio::runtime::Runtime;
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{Instant, sleep_until};
 
-use self::bench::Bench;
+use self::bench::{Bench, IGNORES_TEMPO};
+use self::probe::DISTINCT_TEMPO;
+pub(crate) use self::probe::Probe;
 use super::outcome::CaseOutcome;
-use super::{Basis, Check, Finding};
+use super::{Basis, Check, Finding, untested};
 use crate::plan::{NotStarted, preflight_failed};
 use crate::process::command::BuildOptions;
 
@@ -116,6 +119,7 @@ pub fn not_covered(protocol: Protocol) -> &'static str {
     }
 }
 
+#[derive(Clone)]
 pub struct SuiteOptions {
     pub protocol: Protocol,
     pub tempo: f64,
@@ -159,7 +163,8 @@ impl AgentSuite {
         let benches = cases.chunks(per_agent).map(|cases| {
             let only_case = (cases.len() == 1).then(|| cases[0].1);
             let bench = runtime.block_on(Bench::new(
-                only_case,
+                only_case.map(|it| it.id),
+                only_case.is_none_or(|it| !it.is_generated),
                 Arc::clone(&build),
                 options,
                 sender.clone(),
@@ -168,14 +173,26 @@ impl AgentSuite {
         });
         let jobs = Arc::new(Semaphore::new(options.jobs));
         let (benches, mut start) = (benches.collect::<Result<Vec<_>, NotStarted>>()?, Instant::now());
+        let can_probe = build.command.is_some() && options.protocol == Protocol::Pbx && options.tempo <= DISTINCT_TEMPO;
+        let options = SuiteOptions { listen: (options.listen.ip(), 0).into(), ..options.clone() };
+        let probe = Arc::new((Probe { build, options }, OnceCell::new()));
         for (mut bench, cases) in benches {
-            let jobs = Arc::clone(&jobs);
+            let (jobs, probe) = (Arc::clone(&jobs), Arc::clone(&probe));
             runtime.spawn(async move {
                 sleep_until(start).await;
                 let _permit = jobs.acquire().await;
                 for (index, case) in cases {
                     bench.clear();
-                    let mut outcome = CaseOutcome::from((case.check)(&mut bench).await);
+                    let mut check = (case.check)(&mut bench).await;
+                    if can_probe && bench.was_silent && matches!(check, Err(Finding::Failed { .. })) {
+                        // The timeouts are too short for an agent that runs in real time.
+                        bench.agent.stop();
+                        let (probe, ignores_tempo) = &*probe;
+                        if *ignores_tempo.get_or_init(|| probe.ignores_tempo()).await == Some(true) {
+                            check = Err(untested(IGNORES_TEMPO));
+                        }
+                    }
+                    let mut outcome = CaseOutcome::from(check);
                     outcome.exchanges = bench.evidence.take(match &outcome.check {
                         Err(Finding::Failed { expected, received }) => {
                             Some(format!("expected {expected}; received {received}"))

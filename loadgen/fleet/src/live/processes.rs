@@ -11,9 +11,10 @@ use portal_core::Settings;
 use protocol::id::EnrollmentToken;
 use record::result::Protocol;
 use record::shard::ShardId;
-use scenario::internal::{Processes, Scenario};
+use scenario::internal::Scenario;
 use scenario::{Population, Share};
 
+use super::adaptation::adapt;
 use super::agent::process::ProcessAgent;
 use super::assembly::ProcessSetup;
 use super::options::Options;
@@ -37,14 +38,20 @@ pub fn prepare_processes(
     names: &[String],
 ) -> Result<PreparedRun, NotStarted> {
     let populations = select(&scenario, names).map_err(|error| NotStarted::Usage(vec![error]))?;
-    let build = Arc::new(build.load(populations[0].protocol)?);
-    let first_version = scenario.portal.document.iter().map(|it| &it.agent_version);
-    scenario.processes = Processes {
-        populations: populations.iter().map(|it| it.name.clone()).collect(),
-        versions: build.updates.keys().chain(first_version).cloned().collect(),
+    let protocol = populations[0].protocol;
+    let build = Arc::new(build.load(protocol)?);
+    scenario.processes.populations = populations.iter().map(|it| it.name.clone()).collect();
+    let messages = match protocol {
+        Protocol::Pbx => adapt(&mut scenario, &build)?,
+        // The run itself is the timer of a check-in agent.
+        Protocol::CheckIn => Vec::new(),
     };
+    let first_version = scenario.portal.document.iter().map(|it| &it.agent_version);
+    scenario.processes.versions = build.updates.keys().chain(first_version).cloned().collect();
     options.shards = None;
-    prepare_part(scenario, options, None, ShardId::WHOLE, Some(&build))
+    let mut run = prepare_part(scenario, options, None, ShardId::WHOLE, Some(&build))?;
+    run.messages.splice(..0, messages);
+    Ok(run)
 }
 
 fn select<'a>(scenario: &'a Scenario, names: &[String]) -> Result<Vec<&'a Population>, String> {
@@ -102,7 +109,7 @@ impl ProcessSetup for Arc<Build> {
         let mut server = portal.running.try_lock().map_err(preflight_failed)?;
         let downloads = Downloads::serve(&mut server, Ipv4Addr::LOCALHOST.into(), Arc::clone(self))
             .map_err(preflight_failed)?;
-        downloads.publish_first_release(&server, None).map_err(preflight_failed)?;
+        downloads.publish_first_release(&server, scenario.processes.agent_version.as_ref()).map_err(preflight_failed)?;
         portal.before_publish = Some(Box::new(move |manifest| downloads.attach(manifest)));
 
         let (contexts, secrets) = (shard.population_contexts(), canaries(scenario));

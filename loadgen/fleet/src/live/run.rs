@@ -46,7 +46,7 @@ pub struct PreparedRun {
     scenario: Arc<Scenario>,
     coordinator: Coordinator,
     interrupt: watch::Sender<Interrupt>,
-    messages: Vec<String>,
+    pub(super) messages: Vec<String>,
     /// The lock that keeps other runs out of the identities directory.
     directory_lock: Option<File>,
 }

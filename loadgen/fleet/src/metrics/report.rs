@@ -79,7 +79,7 @@ pub(crate) fn run_info(
         scenario: scenario.name.clone(),
         scenario_toml: scenario.text.clone(),
         scenario_sha256: Sha256Hex::of(scenario.text.as_bytes()),
-        overrides: scenario.overrides.to_map(),
+        overrides: scenario.stored_overrides(),
         seed: scenario.seed,
         window,
         portal: None,

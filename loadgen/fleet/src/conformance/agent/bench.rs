@@ -18,7 +18,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout_at};
 
 use super::evidence::Evidence;
-use super::{AgentCase, SuiteEvent, SuiteOptions};
+use super::{SuiteEvent, SuiteOptions};
 use crate::conformance::{Check, failed, precondition, untested};
 use crate::plan::secrets::canaries;
 use crate::plan::{NotStarted, preflight_failed};
@@ -36,6 +36,8 @@ const SLACK: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_mins(2);
 const USER_TIMEOUT: Duration = Duration::from_mins(30);
 
+pub(super) const IGNORES_TEMPO: &str = "the agent does not sync at the stated tempo; omit --tempo for a build that has none";
+
 pub(super) struct Bench {
     pub(super) agent: Supervisor,
     pub(super) portal: RunningServer,
@@ -50,6 +52,8 @@ pub(super) struct Bench {
     /// Describes the latest exchange.
     latest: Option<String>,
     has_timed_out: bool,
+    /// Whether an expected request did not arrive in time.
+    pub(super) was_silent: bool,
     /// Added to each timeout, for a request timeout of the agent.
     pub(super) extra_timeout: Duration,
     /// The agent's version, once it has synced at the stated tempo.
@@ -57,8 +61,10 @@ pub(super) struct Bench {
 }
 
 impl Bench {
+    /// An agent without a `name` goes through several cases.
     pub(super) async fn new(
-        only_case: Option<&AgentCase>,
+        name: Option<&str>,
+        may_update: bool,
         build: Arc<Build>,
         options: &SuiteOptions,
         events: UnboundedSender<SuiteEvent>,
@@ -73,7 +79,7 @@ impl Bench {
         config.patience.idle = Duration::from_hours(1);
         let mut portal = Server::start(config).await.map_err(preflight_failed)?;
 
-        let input = json!({"cluster_id": "clu_conformance", "node_name": only_case.map_or("conformance", |it| it.id)});
+        let input = json!({"cluster_id": "clu_conformance", "node_name": name.unwrap_or("conformance")});
         let input = serde_json::from_value(input).map_err(preflight_failed)?;
         let (made, _) = portal
             .control()
@@ -90,7 +96,7 @@ impl Bench {
                 Protocol::CheckIn => portal.manager.make_key(KeyInput { admin: true }).key,
             },
             tempo: options.tempo,
-            may_update: only_case.is_none_or(|it| !it.is_generated),
+            may_update,
             listen: options.listen,
             kubernetes: Default::default(),
         };
@@ -104,9 +110,10 @@ impl Bench {
             evidence: Evidence::new(&node, portal.ca_pem.clone(), canaries(&scenario)),
             agent: Supervisor::new(node, &canaries(&scenario), Instant::now(), Instant::now()),
             downloads,
-            is_shared: only_case.is_none(),
+            is_shared: name.is_none(),
             latest: None,
             has_timed_out: false,
+            was_silent: false,
             extra_timeout: Duration::ZERO,
             version: None,
             portal,
@@ -287,6 +294,7 @@ impl Bench {
         matches: impl FnMut(&Self, &Exchange) -> bool,
     ) -> Check<Exchange> {
         let exchange = self.wait_for(matches).await?;
+        self.was_silent |= exchange.is_none();
         exchange.ok_or_else(|| failed(expected, self.silence()))
     }
 
@@ -337,9 +345,7 @@ impl Bench {
         let since = Instant::now();
         let report = self.reported("a second sync", |_| true).await;
         if self.agent.node.spec.tempo < 1.0 && since.elapsed() > self.scaled(35.0) + SLACK {
-            return Err(untested(
-                "the agent does not sync at the stated tempo; omit --tempo for a build that has none",
-            ));
+            return Err(untested(IGNORES_TEMPO));
         }
         precondition("the second sync", report)
     }

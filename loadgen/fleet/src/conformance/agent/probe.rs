@@ -1,0 +1,72 @@
+//! Starts an agent against a portal of its own, to learn what a scenario or a case has to take into account.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol::endpoint::Endpoint::Sync;
+use protocol::id::AgentVersion;
+use protocol::pbx::call::Request;
+use protocol::pbx::sync::DocumentResult::ManifestRejected;
+use tokio::sync::mpsc::unbounded_channel;
+use tokio::time::{Instant, timeout};
+
+use super::SuiteOptions;
+use super::bench::Bench;
+use crate::conformance::{Check, untested};
+use crate::process::command::Build;
+
+/// A sync interval in real time is longer than this, and shorter than the second value.
+const REAL_INTERVAL: (Duration, Duration) = (Duration::from_secs(23), Duration::from_secs(40));
+/// Up to this tempo, an agent that obeys it never has a real interval.
+pub(super) const DISTINCT_TEMPO: f64 = 0.5;
+
+/// Each question starts a new agent. The answer is `None` if that agent does not work well enough.
+pub(crate) struct Probe {
+    pub(crate) build: Arc<Build>,
+    pub(crate) options: SuiteOptions,
+}
+
+impl Probe {
+    async fn ask<T>(&self, limit: Duration, question: impl AsyncFnOnce(&mut Bench) -> Check<T>) -> Option<T> {
+        let build = Arc::clone(&self.build);
+        let mut bench = Bench::new(Some("probe"), true, build, &self.options, unbounded_channel().0).await.ok()?;
+        bench.extra_timeout = limit;
+        let answer = timeout(limit, question(&mut bench)).await;
+        bench.agent.kill(Instant::now());
+        answer.ok()?.ok()
+    }
+
+    pub(crate) async fn version(&self) -> Option<AgentVersion> {
+        self.ask(Duration::from_mins(1), async |bench| match bench.expect("a request", |_, _| true).await?.request {
+            Some(Request::Enroll(request)) => Ok(request.agent_version.clone()),
+            _ => Err(untested("the first request is not an enrollment")),
+        })
+        .await
+    }
+
+    /// Whether the agent syncs in real time.
+    pub(crate) async fn ignores_tempo(&self) -> Option<bool> {
+        self.ask(Duration::from_mins(2), async |bench| {
+            let mut previous = bench.synced().await?.began;
+            // An agent may send its second sync early.
+            for _ in 0..2 {
+                let next = bench.wait_until(Instant::now() + REAL_INTERVAL.1, |_, it| it.is(Sync)).await?;
+                let began = next.ok_or_else(|| untested("no further sync"))?.began;
+                if began.saturating_sub(std::mem::replace(&mut previous, began)) > REAL_INTERVAL.0 {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+        .await
+    }
+
+    /// Whether the agent distrusts the key that signs the portal's manifests.
+    pub(crate) async fn rejects_manifests(&self, version: &AgentVersion) -> Option<bool> {
+        self.ask(Duration::from_mins(2), async |bench| {
+            let generation = bench.roll_out(&bench.new_release(version)?)?;
+            Ok(bench.decided(generation).await?.document.result == ManifestRejected)
+        })
+        .await
+    }
+}

@@ -1,0 +1,283 @@
+//! Adapts a scenario to an agent process that has no tempo, or has another version than the scenario names.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use protocol::id::AgentVersion;
+use serde_json::{Value, json};
+
+use super::validated::Scenario;
+use crate::expect::expectation::Expected;
+use crate::expect::{PeakLimit, TimeRange};
+use crate::fault::RuleDuration;
+use crate::fault::catalog::{Fault, RetryAfter};
+use crate::fault::rule::Injection;
+use crate::form::leaf::{DURATION_MAX, duration_text};
+use crate::population::Arrival;
+use crate::share::Share;
+use crate::timeline::entry::Action;
+
+/// The keys among a result's overrides.
+const REAL_TIME: &str = "real-time";
+const AGENT_VERSION: &str = "agent-version";
+
+impl Scenario {
+    /// The version that agents have at the start.
+    pub fn first_agent_version(&self) -> AgentVersion {
+        match &self.portal.document {
+            Some(document) => document.agent_version.clone(),
+            None => AgentVersion::new("1.4.0").expect("the version is valid"),
+        }
+    }
+
+    /// Replaces the first agent version wherever the scenario names it.
+    ///
+    /// # Errors
+    /// If agents are to update to `version` later.
+    pub fn use_agent_version(&mut self, version: &AgentVersion) -> Result<(), String> {
+        let first = self.first_agent_version();
+        let mut named = Vec::from_iter(self.portal.document.iter_mut().map(|it| &mut it.agent_version));
+        named.extend(self.timeline.iter_mut().filter_map(|step| match &mut step.action {
+            Action::SetDocument { document, .. } => Some(&mut document.agent_version),
+            Action::Release(release) => Some(&mut release.agent_version),
+            _ => None,
+        }));
+        named.extend(self.expect.iter_mut().filter_map(|it| match &mut it.expected {
+            Expected::Updated { to, .. } => Some(to),
+            _ => None,
+        }));
+        if *version != first && named.iter().any(|it| *it == version) {
+            return Err(format!(
+                "the agent has version {version}, to which the scenario updates from {first}; start an older build, and pass this one as --update {version}=FILE"
+            ));
+        }
+        for name in named.into_iter().filter(|it| **it == first) {
+            name.clone_from(version);
+        }
+        self.processes.agent_version = Some(version.clone());
+        Ok(())
+    }
+
+    /// Slows the whole scenario down until its slowest population has a tempo of 1. Network delays and latency limits stay.
+    ///
+    /// # Errors
+    /// If the run would be too long.
+    pub fn use_real_time(&mut self) -> Result<(), String> {
+        let tempo = self.populations.iter().map(|it| it.tempo).fold(0.0, f64::max);
+        if self.duration.as_secs_f64() / tempo > DURATION_MAX.as_secs_f64() {
+            return Err(format!(
+                "in real time, the scenario would take longer than {}; shorten it, or raise its `tempo`",
+                duration_text(DURATION_MAX)
+            ));
+        }
+        let stretch = Stretch { tempo };
+        stretch.time(&mut self.duration);
+        stretch.time(&mut self.warm_up);
+        self.resolved_times.values_mut().for_each(|it| stretch.time(it));
+        for population in &mut self.populations {
+            population.tempo /= tempo;
+            match &mut population.arrival {
+                Arrival::AllAtOnce => {}
+                Arrival::Ramp { over } => stretch.time(over),
+                Arrival::Stages(stages) => stages.iter_mut().for_each(|it| stretch.time(&mut it.over)),
+            }
+        }
+        for step in &mut self.timeline {
+            stretch.time(&mut step.at);
+            match &mut step.action {
+                Action::Crash { lasts, .. } => stretch.time(lasts),
+                Action::Inject(injection) => stretch.injection(injection)?,
+                _ => {}
+            }
+        }
+        for expectation in &mut self.expect {
+            expectation.each.iter_mut().for_each(|it| stretch.time(it));
+            stretch.expected(&mut expectation.expected);
+        }
+        self.processes.written_tempo = Some(tempo);
+        Ok(())
+    }
+
+    /// The overrides and adaptations, as stored in a result.
+    pub fn stored_overrides(&self) -> BTreeMap<String, String> {
+        let mut map = self.overrides.to_map();
+        let processes = &self.processes;
+        map.extend(processes.written_tempo.map(|it| (REAL_TIME.to_owned(), format!("instead of tempo {it}"))));
+        map.extend((processes.agent_version.iter()).map(|it| (AGENT_VERSION.to_owned(), it.to_string())));
+        map
+    }
+
+    /// Repeats the adaptations among [`Self::stored_overrides`].
+    pub(super) fn adapt_as_stored(&mut self, overrides: &BTreeMap<String, String>) -> Result<(), String> {
+        if let Some(version) = overrides.get(AGENT_VERSION) {
+            self.use_agent_version(&AgentVersion::new(version).map_err(|it| it.to_string())?)?;
+        }
+        match overrides.contains_key(REAL_TIME) {
+            true => self.use_real_time(),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Converts from a tempo to real time.
+struct Stretch {
+    tempo: f64,
+}
+
+impl Stretch {
+    /// Whole seconds stay whole, as time ranges require.
+    fn time(&self, time: &mut Duration) {
+        let unit_ms = if time.subsec_nanos() == 0 { 1000.0 } else { 1.0 };
+        let units = (time.as_secs_f64() / self.tempo * 1000.0 / unit_ms).round();
+        *time = Duration::from_millis((units * unit_ms) as u64).min(DURATION_MAX);
+    }
+
+    fn text(&self, mut time: Duration) -> Value {
+        self.time(&mut time);
+        duration_text(time).into()
+    }
+
+    fn range(&self, range: &mut TimeRange) {
+        range.from.iter_mut().chain(&mut range.to).for_each(|it| self.time(it));
+    }
+
+    fn injection(&self, Injection { rule, written }: &mut Injection) -> Result<(), String> {
+        if let RuleDuration::For(lasts) = &mut rule.lasts {
+            written["lasts"] = self.text(*lasts);
+            self.time(lasts);
+        }
+        if !rule.when.after.is_zero() {
+            written["when"]["after"] = self.text(rule.when.after);
+            self.time(&mut rule.when.after);
+        }
+        let Some(fields) = written["fault"].as_object_mut().and_then(|it| it.values_mut().next()) else {
+            return Ok(());
+        };
+        match &rule.fault {
+            Fault::Problem(problem) => {
+                let seconds = |line: &String| match line.parse::<u32>() {
+                    Ok(seconds) => (f64::from(seconds) / self.tempo).round().to_string(),
+                    Err(_) => line.clone(),
+                };
+                fields["retry_after"] = match &problem.retry_after {
+                    Some(RetryAfter::Lines(lines)) => lines.iter().map(seconds).collect(),
+                    Some(RetryAfter::Date(form, period)) => json!({form.word(): self.text(*period)}),
+                    None => return Ok(()),
+                };
+            }
+            Fault::Clock(clock) | Fault::NodeClock(clock) => {
+                fields["drift_ppm"] = json!((clock.drift_ppm as f64 * self.tempo).round() as i64);
+                if let Some(period) = clock.drifts_for {
+                    fields["drifts_for"] = self.text(period);
+                }
+            }
+            _ => return Ok(()),
+        }
+        let stretched = Injection::from_json(&json!({"name": rule.name, "fault": written["fault"]}));
+        rule.fault = stretched.map_err(|it| it.to_string())?.rule.fault;
+        Ok(())
+    }
+
+    fn expected(&self, expected: &mut Expected) {
+        match expected {
+            Expected::Latency { during, .. }
+            | Expected::Count { during, .. }
+            | Expected::Share { during, .. }
+            | Expected::SyncDeficit { during, .. }
+            | Expected::Agents { during, .. }
+            | Expected::Retries { during, .. } => self.range(during),
+            Expected::Throughput { limit, during, .. } => {
+                *limit = limit.map(|it| it * self.tempo);
+                self.range(during);
+            }
+            Expected::Staleness { at_most, during, .. } => {
+                self.time(at_most);
+                self.range(during);
+            }
+            Expected::Peak { at_most, during } => {
+                match at_most {
+                    PeakLimit::Times(_, steady) => self.range(steady),
+                    PeakLimit::OfFleet(share) => *share = Share::new(share.get() * self.tempo).unwrap_or(*share),
+                }
+                self.range(during);
+            }
+            Expected::Convergence { within, .. } => self.time(within),
+            Expected::Recovery { after, within, .. } => {
+                self.time(after);
+                self.time(within);
+            }
+            Expected::Enrolled { .. }
+            | Expected::Operations { .. }
+            | Expected::Updated { .. }
+            | Expected::Results { .. }
+            | Expected::DuplicateIdentities { .. } => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shipped::SHIPPED;
+
+    /// A scenario whose times are `n` times those at a tempo of 0.2.
+    fn scenario(n: u32, version: &str) -> Scenario {
+        let (tempo, drift, rate) = (f64::from(n) / 5.0, 5000 / n, 10 / n);
+        let [t1, t2, t3, t9] = [10, 20, 30, 90].map(|it| it * n);
+        let text = format!(
+            r#"
+            name = "s"
+            duration = "{t9}s"
+            warm_up = "{t1}s"
+            portal.document = {{ release = "2026.11.1", agent_version = "{version}" }}
+            population = [{{ name = "a", count = 9, tempo = {tempo:?}, arrival.ramp.over = "{t1}s" }}]
+            timeline = [
+                {{ at = "{t1}s", do.inject = {{ name = "a", fault.problem = {{ code = "too_many_requests", retry_after = ["{t1}"] }}, when.after = "{n}s", lasts = "{t1}s" }} }},
+                {{ at = "{t2}s", do.inject = {{ name = "b", fault.node_clock = {{ drift_ppm = {drift} }}, lasts = "{t1}s" }} }},
+                {{ at = "{t2}s", do.crash = {{ share = 1, lasts = "{n}s" }} }},
+                {{ at = "{t3}s", do.release = {{ version = "2026.12.1", agent_version = "1.5.0" }} }},
+                {{ at = "{t3}s", do.set_document = {{ release = "2026.11.1", agent_version = "{version}" }} }},
+            ]
+            expect = [
+                {{ recovery = {{ after = "{t2}s", within = "{t1}s" }} }},
+                {{ throughput = {{ endpoint = "sync", at_least = {rate}, from = "{t1}s", to = "{t3}s" }} }},
+                {{ latency = {{ of = "response", percentile = 99, at_most = "1s", from = "{t2}s" }} }},
+            ]"#
+        );
+        Scenario::parse("s", &text).unwrap()
+    }
+
+    #[test]
+    fn an_adapted_scenario_equals_one_written_for_the_agent() {
+        let (mut adapted, mut expected) = (scenario(1, "1.4.0"), scenario(5, "0.2.0"));
+        adapted.use_agent_version(&"0.2.0".parse().unwrap()).unwrap();
+        adapted.use_real_time().unwrap();
+        assert_eq!(adapted.step_texts(), expected.step_texts());
+        for (adapted, expected) in adapted.fault_rules().iter().zip(expected.fault_rules()) {
+            assert_eq!(adapted.rule, expected.rule);
+            assert_eq!(Injection::from_json(&adapted.written).unwrap().rule, expected.rule);
+        }
+        (expected.timeline, expected.text, expected.processes) =
+            (adapted.timeline.clone(), adapted.text.clone(), adapted.processes.clone());
+        assert_eq!(adapted, expected);
+
+        let mut stored = scenario(1, "1.4.0");
+        stored.adapt_as_stored(&adapted.stored_overrides()).unwrap();
+        assert_eq!(stored, adapted);
+    }
+
+    #[test]
+    fn an_agent_cannot_start_with_the_version_of_an_update() {
+        let error = scenario(1, "1.4.0").use_agent_version(&"1.5.0".parse().unwrap());
+        assert!(error.unwrap_err().contains("--update 1.5.0=FILE"));
+    }
+
+    #[test]
+    fn every_shipped_scenario_can_run_in_real_time() {
+        for shipped in SHIPPED {
+            let mut scenario = Scenario::parse(shipped.name, shipped.text).unwrap();
+            scenario.use_real_time().unwrap();
+            assert!(scenario.populations.iter().all(|it| it.tempo == 1.0), "{}", shipped.name);
+        }
+    }
+}
