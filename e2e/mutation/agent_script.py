@@ -14,7 +14,7 @@ import time
 import urllib.request
 from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import redirect_stderr
+from contextlib import redirect_stderr, redirect_stdout
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
@@ -28,6 +28,7 @@ SECONDS, REQUESTS_MAX = 3000, 40
 RELEASE_KEY = SigningKey(bytes(32))
 BINARY = b"1.5.0"
 SEALED = {"sealed": "AAAA"}
+SECRETS = {"hcloud_token": SEALED, "s3": {"access_key": SEALED, "secret_key": SEALED}}
 SETTINGS = {"URL": "https://portal", "METADATA_URL": "http://metadata", "TOKEN": "token", "CLUSTER": "cluster", "NODE": "node"}
 SETTINGS |= {"TEMPO": "1", "SITE_ID": "7", "API_KEY": "key", "RELEASE_KEY": b64encode(bytes(RELEASE_KEY.verify_key)).decode()}
 
@@ -53,14 +54,14 @@ def problem(status: int, code: str, **fields: str) -> Reply:
 
 def manifest(version: str = "1.4.0", binary: bytes = BINARY, key: SigningKey = RELEASE_KEY) -> Reply:
     artifact = {"url": "https://portal/binary", "sha256": hashlib.sha256(binary).hexdigest()}
-    payload = json.dumps({"agent": {"version": version, "artifacts": [artifact, artifact]}}).encode()
+    payload = json.dumps({"version": "2026.11.1", "agent": {"version": version, "artifacts": [artifact, artifact]}}).encode()
     signature = key.sign(b"DSSEv1 4 kind %d %s" % (len(payload), payload)).signature
     signatures = [{"sig": b64encode(signature).decode()}]
     return Reply(body={"payloadType": "kind", "payload": b64encode(payload).decode(), "signatures": signatures})
 
 
 def document(generation: int, token: Any = SEALED, option: Any = SEALED) -> Reply:
-    secrets = {"hcloud_token": token, "s3": {"access_key": SEALED, "secret_key": SEALED}}
+    secrets = {**SECRETS, "hcloud_token": token}
     addons = [{"secret_options": {"key": option}}, {}]
     return Reply(body={"desired": {"generation": generation, "release": "2026.11.1", "secrets": secrets, "addons": addons}})
 
@@ -73,7 +74,8 @@ def snapshot(tag: str) -> Reply:
     return Reply(body={"site": {}}, headers={"ETag": tag})
 
 
-OK, UNAVAILABLE, ROTATE = Reply(body={"agent_id": "agent"}), problem(503, "internal"), operation("agent.rotate_key")
+OK = Reply(body={"agent_id": "agent", "k3s": {"token": SEALED, "agent_token": SEALED}, "secrets": SECRETS})
+UNAVAILABLE, ROTATE = problem(503, "internal"), operation("agent.rotate_key")
 DEFAULTS = {"manifest": manifest(), "agents": Reply(304, b"")}
 ERRORS: list[list[Any]] = [
     [UNAVAILABLE] * 12 + [OK, UNAVAILABLE],
@@ -85,12 +87,13 @@ ERRORS: list[list[Any]] = [
     [problem(409, "image_mismatch")],
     [problem(409, "clock_skew", portal_time="2027-01-15T09:00:00Z")],
     [Reply(429, {"code": "too_many_requests"}, {"Retry-After": it}) for it in ("70", "Fri, 15 Jan 2027 08:10:00 GMT")],
-    [problem(426, "protocol_too_old", release="2026.12.1")],
+    [problem(426, "protocol_too_old", release="2026.11.1")],
 ]
 # The responses of each endpoint, in order. Later requests succeed.
 SCRIPTS: dict[str, list[dict[str, list[Any]]]] = {
     "pbx.py": [
         {"sync": [document(1), document(3), document(3), document(2), Kill, document(4, token="a"), document(5, option="b")]},
+        {"enroll": [Reply(body={**OK.body, "k3s": {"token": "a", "agent_token": SEALED}})]},
         {"sync": [ROTATE, ROTATE, Kill, ROTATE, operation("unknown"), operation("diag.collect")]},
         *(
             {"sync": [document(1), document(1)], "manifest": [reply, reply]}
@@ -173,6 +176,7 @@ def run(program: Path, script: dict[str, list[Any]]) -> list[dict[str, Any]]:
         patch.object(http.client, "HTTPSConnection", world.connect),
         patch.object(urllib.request, "build_opener", lambda *_: world),
         redirect_stderr(io.StringIO()),
+        redirect_stdout(io.StringIO()),
     ):
         try:
             for _ in range(8):

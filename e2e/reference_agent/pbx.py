@@ -47,6 +47,15 @@ def public_keys(seed: str) -> Json:
     return {"signing_key": text(bytes(signing_key(seed).verify_key)), "sealing_key": text(bytes(sealing.public_key))}
 
 
+def cloud_secrets(message: Json) -> list[object]:
+    secrets = message["secrets"]
+    return [secrets["hcloud_token"], secrets["s3"]["access_key"], secrets["s3"]["secret_key"]]
+
+
+def are_sealed(values: list[object]) -> bool:
+    return all(isinstance(value, dict) for value in values) or planted("accepts-clear-secrets")
+
+
 def requested_wait(response: Response) -> float:
     value = response.headers["retry-after"]
     return int(value) if value.isdigit() else max(parsedate_to_datetime(value).timestamp() - time.time(), 0)
@@ -129,7 +138,10 @@ class Agent:
             "server_id": int(download(os.environ["LAB_METADATA_URL"])),
             "boot_image_sha256": IMAGE,
         }
-        self.state["id"] = self.call("enroll", request).body["agent_id"]
+        response = self.call("enroll", request).body
+        if not are_sealed([response["k3s"]["token"], response["k3s"]["agent_token"], *cloud_secrets(response)]):
+            raise ValueError("a secret in clear")
+        self.state["id"] = response["agent_id"]
         save(self.state)
 
     def follow(self, release: str) -> str:
@@ -144,7 +156,10 @@ class Agent:
         except BadSignatureError:
             if not planted("trusts-any-manifest"):
                 return "manifest_rejected"
-        agent = json.loads(payload)["agent"]
+        manifest = json.loads(payload)
+        if manifest["version"] != release:
+            return "manifest_rejected"
+        agent = manifest["agent"]
         if agent["version"] == self.state["version"]:
             return "applied"
         binary = download(agent["artifacts"][0]["url"])
@@ -155,12 +170,10 @@ class Agent:
         sys.exit()
 
     def apply(self, document: Json) -> None:
-        secrets = document["secrets"]
-        values = [secrets["hcloud_token"], secrets["s3"]["access_key"], secrets["s3"]["secret_key"]]
+        values = cloud_secrets(document)
         if not planted("accepts-clear-addon-secrets"):
             values += [value for addon in document["addons"] for value in addon.get("secret_options", {}).values()]
-        is_sealed = all(isinstance(value, dict) for value in values) or planted("accepts-clear-secrets")
-        self.seen, self.result = document["generation"], self.follow(document["release"]) if is_sealed else "unsealed_secret"
+        self.seen, self.result = document["generation"], self.follow(document["release"]) if are_sealed(values) else "unsealed_secret"
         if self.result == "applied":
             self.state["applied"] = self.seen
             save(self.state)
@@ -175,7 +188,8 @@ class Agent:
             if send("POST", path, body, self.headers("POST", path, body)).status != 200:
                 return
         else:
-            self.call("rotate-key", request)
+            while self.call("rotate-key", request).status == 404:
+                self.back_off()
         self.state["seed"] = self.state.pop("next_seed")
 
     def operate(self, operation: Json) -> None:

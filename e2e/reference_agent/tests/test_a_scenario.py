@@ -18,6 +18,19 @@ expect = [
     { agents = { population = "real", state = "converged", at_least = 1, from = "25s" } },
 ]
 """
+SHORT = """
+name = "short"
+duration = "10s"
+population = [{ name = "real", count = 1, tempo = 0.2, node.boot_time = "0s" }]
+expect = [{ count = { endpoint = "sync", outcome = "ok", at_least = 2 } }]
+"""
+LATE = """
+name = "late"
+duration = "14s"
+population = [{ name = "real", count = 1, tempo = 0.05, node.boot_time = "0s" }]
+timeline = [{ at = "2s", do.inject = { name = "closed", fault = "refuse", lasts = "2s" } }]
+expect = [{ recovery = { after = "closed.end", within = "9s" } }]
+"""
 
 
 @pytest.mark.parametrize("scenario", ["clock-skew", "storm-426"])
@@ -27,8 +40,22 @@ def test_shipped(lab, scenario):
     lab.call("view", "out", exits=0)
 
 
-def test_check_in(lab):
-    lab.call("run", "bad-config", "--agents=3", "--command=opensource-agent --root {dir}", exits=0)
+def test_scenario_adapts_to_a_build_without_a_tempo(lab):
+    (lab.directory / "s.toml").write_text(SHORT)
+    _, log = lab.call("run", "s.toml", "--out=out", "--command=pbx-agent --root {dir} run", exits=0)
+    assert "which replaces 1.4.0" in log and "runs in real time: 50 s instead of 10 s" in log
+    assert "instead of tempo 0.2" in lab.call("view", "out", exits=0)[0]
+
+
+def test_agent_that_missed_the_outage_has_not_recovered(lab):
+    (lab.directory / "s.toml").write_text(LATE)
+    command = lab.python("pbx.py")[1]
+    assert "NO_DATA" in lab.call("run", "s.toml", f"--command=sleep 8; {command}", exits=5)[0]
+
+
+@pytest.mark.parametrize("scenario", ["bad-config", "flapping-etag"])
+def test_check_in(lab, scenario):
+    lab.call("run", scenario, "--agents=3", "--command=opensource-agent --root {dir}", exits=0)
 
 
 def run(lab, text, *arguments, exits):

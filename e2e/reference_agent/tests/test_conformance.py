@@ -33,6 +33,13 @@ PBX_DEFECTS = [
     ("step-order", "event-order", "[register, generate, confirm]"),
     ("event-gap", "event-order", "event 2 before event 1"),
     ("rotates-once", "rotation-lost", "the old key"),
+    ("wide-interval", "sync-interval", "intervals of"),
+    ("no-timeout", "fault-hang-before", "a timeout for a request without a response"),
+    ("crashes-on-html", "fault-page-502", "error: Expecting value"),
+    ("gives-up", "outage-problem-sync", "which failed 10 times"),
+    ("no-backoff-when-refused", "backoff-closed-port", "while the port is closed"),
+    ("accepts-clear-addon-secrets", "clear-document-addons-secret-options", "not sealed"),
+    ("ignores-consent", "consent-diag-collect", "diag.collect to end as `refused`"),
     ("stalls-after-restart", "restart", "the operation's final event"),
 ]
 CHECK_IN_DEFECTS = [
@@ -82,17 +89,47 @@ MUTANTS = [
 
 def test_pbx_agent_passes(lab):
     cases = lab.check(*lab.pbx_agent(), "--junit=junit.xml", exits=0)
-    assert len(cases) == len(ElementTree.parse(lab.directory / "junit.xml").findall(".//testcase")) == 44
+    assert len(cases) == len(ElementTree.parse(lab.directory / "junit.xml").findall(".//testcase")) > 200
 
 
 def test_independent_agent_passes(lab):
-    assert len(lab.check(*lab.python("pbx.py"), "--public-only", "--jobs=12", exits=0)) == 33
+    assert len(lab.check(*lab.python("pbx.py"), "--public-only", exits=0)) > 100
 
 
 @pytest.mark.parametrize("is_ours", [True, False])
 def test_check_in_agents_pass(lab, is_ours):
     command = ["--command", "opensource-agent --root {dir}"] if is_ours else lab.python("check_in.py")
-    assert len(lab.check(CHECK_IN, *command, exits=0)) == 8
+    assert len(lab.check(CHECK_IN, "--jobs=30", *command, exits=0, tempo=0.05)) > 80
+
+
+@pytest.mark.parametrize("variant", ["full-jitter", "decorrelated-jitter", "uniform-jitter"])
+def test_legal_jitter_passes(lab, variant):
+    lab.check("--case=backoff*,outage-problem-sync", *lab.python("pbx.py", variant), exits=0)
+
+
+def test_extra_check_in_field_passes(lab):
+    lab.check(CHECK_IN, "--case=fields", *lab.python("check_in.py", "extra-field"), exits=0)
+
+
+def test_failure_has_evidence_and_can_be_declared(lab):
+    defect = lab.python("pbx.py", "ignores-skew")
+    lab.finding("clock-skew", *defect)
+    entries = json.loads((lab.directory / "conformance-evidence/clock-skew.har").read_text())["log"]["entries"]
+    assert entries[-1]["response"]["status"] == 409
+    (lab.directory / "known.toml").write_text('[[expected_failure]]\ncase = "clock-skew"\nreason = "has no clock offset yet"\n')
+    lab.check("--case=sync,clock-skew", "--declarations=known.toml", *defect, exits=0)
+
+
+def test_placeholder_stays_text_in_quotes(lab):
+    command = """--command=ls "{dir}/etc" '{dir}/etc' && sh -c "ls {dir}/etc" """
+    (row,) = lab.check("--case=sync", "--keep=a b'; touch injected; '", command, exits=5)
+    assert "exit status: 0" in row["finding"]["reason"]
+    assert not (lab.directory / "injected").exists()
+
+
+def test_output_is_bounded(lab):
+    assert "a flood of" in lab.finding("sync", "--keep=kept", "--command=yes")
+    assert sum(log.stat().st_size for log in lab.directory.glob("kept/*/agent.log*")) < 9 << 20
 
 
 def test_dialect(lab):
@@ -124,6 +161,11 @@ def test_what_cannot_be_shown_is_untested(lab):
     assert "--signing-key" in reason(*lab.pbx_agent("PBX_RELEASE_KEYS="))
     assert "not found" in reason("--command=no-such-agent")
     assert "omit --tempo" in reason(*lab.pbx_agent("PBX_AGENT_TEMPO=1"))
+
+
+def test_ignored_tempo_is_no_failure(lab):
+    (row,) = lab.check("--case=outage-problem-enroll", "--command=pbx-agent --root {dir} run", exits=5, tempo=0.02)
+    assert "omit --tempo" in row["finding"]["reason"]
 
 
 def test_compiled_in_key(lab):

@@ -90,7 +90,7 @@ impl Supervisor {
             () = sleep_until(self.start), if is_due => {
                 self.node.output.drain()?;
                 self.node.output.restarted();
-                self.child = Some(Child::spawn(&self.node)?);
+                self.child = Some(block_in_place(|| Child::spawn(&self.node))?);
                 self.start = Instant::now();
                 self.monitor.restarted();
                 Ok((Event::Started, Checks::default()))

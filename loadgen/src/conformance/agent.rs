@@ -76,7 +76,9 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     let declarations = options.declarations.as_deref().map(load_declarations);
     let declarations = declarations.transpose()?.unwrap_or_default();
     let unknown = |option: &str, id: &str| {
-        Usage(format!("{option}: the {protocol} protocol has no case {id:?}; see --list"))
+        Usage(format!(
+            "{option}: the {protocol} protocol has no case {id:?}; see --list"
+        ))
     };
     let mut declared = declarations.cases.iter().map(|it| &it.name);
     if let Some(id) = declared.find(|id| cases.iter().all(|it| it.id != *id)) {
@@ -84,9 +86,19 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     }
     let mut ids = Vec::new();
     for pattern in &options.case {
-        let matches = |id: &&str| pattern.strip_suffix('*').map_or(id == pattern, |it| id.starts_with(it));
+        let matches = |id: &&str| {
+            pattern
+                .strip_suffix('*')
+                .map_or(id == pattern, |it| id.starts_with(it))
+        };
         let count = ids.len();
-        ids.extend(cases.iter().map(|it| it.id).filter(matches).map(str::to_owned));
+        ids.extend(
+            cases
+                .iter()
+                .map(|it| it.id)
+                .filter(matches)
+                .map(str::to_owned),
+        );
         if ids.len() == count {
             return Err(unknown("--case", pattern));
         }
@@ -135,12 +147,23 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     let (order, minutes) = match (has_command, protocol) {
         (true, _) if settings.jobs < cases.len() => (format!("{} at a time", settings.jobs), None),
         // Request timeouts, which a tempo need not shorten, take three minutes.
-        (true, Protocol::Pbx) => ("side by side".to_owned(), Some((48.0 * tempo).clamp(4.0, 24.0))),
-        (true, Protocol::CheckIn) => ("side by side".to_owned(), Some((48.0 * tempo).clamp(2.0, 19.0))),
+        (true, Protocol::Pbx) => (
+            "side by side".to_owned(),
+            Some((48.0 * tempo).clamp(4.0, 24.0)),
+        ),
+        (true, Protocol::CheckIn) => (
+            "side by side".to_owned(),
+            Some((48.0 * tempo).clamp(2.0, 19.0)),
+        ),
         (false, Protocol::Pbx) => ("in turn".to_owned(), Some(210.0 * tempo)),
         (false, Protocol::CheckIn) => ("in turn".to_owned(), Some(15.0 * tempo)),
     };
-    let estimate = minutes.map(|it| format!("; a whole check takes about {}", pluralize(it.ceil() as u64, "minute")));
+    let estimate = minutes.map(|it| {
+        format!(
+            "; a whole check takes about {}",
+            pluralize(it.ceil() as u64, "minute")
+        )
+    });
     print_diagnostic(&format!(
         "running {} {order}{}",
         pluralize(cases.len() as u64, "case"),

@@ -294,7 +294,7 @@ fn print_case(cases: &[Row], index: usize, status: &str) {
         });
     }
     print_line(&format!(
-        "  {status}{:<20}{} ({})",
+        "  {status}{:<19} {} ({})",
         case.id, case.summary, case.rule
     ));
 }

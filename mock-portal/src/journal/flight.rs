@@ -257,7 +257,8 @@ impl Flight<'_> {
     /// Lets the tap, if there is one, change a successful response.
     pub(crate) fn rewrite(&mut self, response: &mut EncodedResponse) {
         if let Some((tap, messages, _)) = self.tapped.as_deref_mut()
-            && let (Some(rewrite), Some(endpoint), ..300) = (tap.rewrite.get(), self.endpoint, response.status)
+            && let (Some(rewrite), Some(endpoint), ..300) =
+                (tap.rewrite.get(), self.endpoint, response.status)
             && let Some(body) = rewrite(endpoint, &response.body)
         {
             (response.body, messages.is_rewritten) = (body, true);

@@ -36,16 +36,29 @@ impl Scenario {
     /// If agents are to update to `version` later.
     pub fn use_agent_version(&mut self, version: &AgentVersion) -> Result<(), String> {
         let first = self.first_agent_version();
-        let mut named = Vec::from_iter(self.portal.document.iter_mut().map(|it| &mut it.agent_version));
-        named.extend(self.timeline.iter_mut().filter_map(|step| match &mut step.action {
-            Action::SetDocument { document, .. } => Some(&mut document.agent_version),
-            Action::Release(release) => Some(&mut release.agent_version),
-            _ => None,
-        }));
-        named.extend(self.expect.iter_mut().filter_map(|it| match &mut it.expected {
-            Expected::Updated { to, .. } => Some(to),
-            _ => None,
-        }));
+        let mut named = Vec::from_iter(
+            self.portal
+                .document
+                .iter_mut()
+                .map(|it| &mut it.agent_version),
+        );
+        named.extend(
+            self.timeline
+                .iter_mut()
+                .filter_map(|step| match &mut step.action {
+                    Action::SetDocument { document, .. } => Some(&mut document.agent_version),
+                    Action::Release(release) => Some(&mut release.agent_version),
+                    _ => None,
+                }),
+        );
+        named.extend(
+            self.expect
+                .iter_mut()
+                .filter_map(|it| match &mut it.expected {
+                    Expected::Updated { to, .. } => Some(to),
+                    _ => None,
+                }),
+        );
         if *version != first && named.iter().any(|it| *it == version) {
             return Err(format!(
                 "the agent has version {version}, to which the scenario updates from {first}; start an older build, and pass this one as --update {version}=FILE"
@@ -63,7 +76,11 @@ impl Scenario {
     /// # Errors
     /// If the run would be too long.
     pub fn use_real_time(&mut self) -> Result<(), String> {
-        let tempo = self.populations.iter().map(|it| it.tempo).fold(0.0, f64::max);
+        let tempo = self
+            .populations
+            .iter()
+            .map(|it| it.tempo)
+            .fold(0.0, f64::max);
         if self.duration.as_secs_f64() / tempo > DURATION_MAX.as_secs_f64() {
             return Err(format!(
                 "in real time, the scenario would take longer than {}; shorten it, or raise its `tempo`",
@@ -73,13 +90,17 @@ impl Scenario {
         let stretch = Stretch { tempo };
         stretch.time(&mut self.duration);
         stretch.time(&mut self.warm_up);
-        self.resolved_times.values_mut().for_each(|it| stretch.time(it));
+        self.resolved_times
+            .values_mut()
+            .for_each(|it| stretch.time(it));
         for population in &mut self.populations {
             population.tempo /= tempo;
             match &mut population.arrival {
                 Arrival::AllAtOnce => {}
                 Arrival::Ramp { over } => stretch.time(over),
-                Arrival::Stages(stages) => stages.iter_mut().for_each(|it| stretch.time(&mut it.over)),
+                Arrival::Stages(stages) => {
+                    stages.iter_mut().for_each(|it| stretch.time(&mut it.over))
+                }
             }
         }
         for step in &mut self.timeline {
@@ -102,13 +123,22 @@ impl Scenario {
     pub fn stored_overrides(&self) -> BTreeMap<String, String> {
         let mut map = self.overrides.to_map();
         let processes = &self.processes;
-        map.extend(processes.written_tempo.map(|it| (REAL_TIME.to_owned(), format!("instead of tempo {it}"))));
-        map.extend((processes.agent_version.iter()).map(|it| (AGENT_VERSION.to_owned(), it.to_string())));
+        map.extend(
+            processes
+                .written_tempo
+                .map(|it| (REAL_TIME.to_owned(), format!("instead of tempo {it}"))),
+        );
+        map.extend(
+            (processes.agent_version.iter()).map(|it| (AGENT_VERSION.to_owned(), it.to_string())),
+        );
         map
     }
 
     /// Repeats the adaptations among [`Self::stored_overrides`].
-    pub(super) fn adapt_as_stored(&mut self, overrides: &BTreeMap<String, String>) -> Result<(), String> {
+    pub(super) fn adapt_as_stored(
+        &mut self,
+        overrides: &BTreeMap<String, String>,
+    ) -> Result<(), String> {
         if let Some(version) = overrides.get(AGENT_VERSION) {
             self.use_agent_version(&AgentVersion::new(version).map_err(|it| it.to_string())?)?;
         }
@@ -127,7 +157,11 @@ struct Stretch {
 impl Stretch {
     /// Whole seconds stay whole, as time ranges require.
     fn time(&self, time: &mut Duration) {
-        let unit_ms = if time.subsec_nanos() == 0 { 1000.0 } else { 1.0 };
+        let unit_ms = if time.subsec_nanos() == 0 {
+            1000.0
+        } else {
+            1.0
+        };
         let units = (time.as_secs_f64() / self.tempo * 1000.0 / unit_ms).round();
         *time = Duration::from_millis((units * unit_ms) as u64).min(DURATION_MAX);
     }
@@ -138,7 +172,11 @@ impl Stretch {
     }
 
     fn range(&self, range: &mut TimeRange) {
-        range.from.iter_mut().chain(&mut range.to).for_each(|it| self.time(it));
+        range
+            .from
+            .iter_mut()
+            .chain(&mut range.to)
+            .for_each(|it| self.time(it));
     }
 
     fn injection(&self, Injection { rule, written }: &mut Injection) -> Result<(), String> {
@@ -150,7 +188,10 @@ impl Stretch {
             written["when"]["after"] = self.text(rule.when.after);
             self.time(&mut rule.when.after);
         }
-        let Some(fields) = written["fault"].as_object_mut().and_then(|it| it.values_mut().next()) else {
+        let Some(fields) = written["fault"]
+            .as_object_mut()
+            .and_then(|it| it.values_mut().next())
+        else {
             return Ok(());
         };
         match &rule.fault {
@@ -161,7 +202,9 @@ impl Stretch {
                 };
                 fields["retry_after"] = match &problem.retry_after {
                     Some(RetryAfter::Lines(lines)) => lines.iter().map(seconds).collect(),
-                    Some(RetryAfter::Date(form, period)) => json!({form.word(): self.text(*period)}),
+                    Some(RetryAfter::Date(form, period)) => {
+                        json!({form.word(): self.text(*period)})
+                    }
                     None => return Ok(()),
                 };
             }
@@ -173,7 +216,8 @@ impl Stretch {
             }
             _ => return Ok(()),
         }
-        let stretched = Injection::from_json(&json!({"name": rule.name, "fault": written["fault"]}));
+        let stretched =
+            Injection::from_json(&json!({"name": rule.name, "fault": written["fault"]}));
         rule.fault = stretched.map_err(|it| it.to_string())?.rule.fault;
         Ok(())
     }
@@ -190,14 +234,18 @@ impl Stretch {
                 *limit = limit.map(|it| it * self.tempo);
                 self.range(during);
             }
-            Expected::Staleness { at_most, during, .. } => {
+            Expected::Staleness {
+                at_most, during, ..
+            } => {
                 self.time(at_most);
                 self.range(during);
             }
             Expected::Peak { at_most, during } => {
                 match at_most {
                     PeakLimit::Times(_, steady) => self.range(steady),
-                    PeakLimit::OfFleet(share) => *share = Share::new(share.get() * self.tempo).unwrap_or(*share),
+                    PeakLimit::OfFleet(share) => {
+                        *share = Share::new(share.get() * self.tempo).unwrap_or(*share)
+                    }
                 }
                 self.range(during);
             }
@@ -250,15 +298,23 @@ mod tests {
     #[test]
     fn an_adapted_scenario_equals_one_written_for_the_agent() {
         let (mut adapted, mut expected) = (scenario(1, "1.4.0"), scenario(5, "0.2.0"));
-        adapted.use_agent_version(&"0.2.0".parse().unwrap()).unwrap();
+        adapted
+            .use_agent_version(&"0.2.0".parse().unwrap())
+            .unwrap();
         adapted.use_real_time().unwrap();
         assert_eq!(adapted.step_texts(), expected.step_texts());
         for (adapted, expected) in adapted.fault_rules().iter().zip(expected.fault_rules()) {
             assert_eq!(adapted.rule, expected.rule);
-            assert_eq!(Injection::from_json(&adapted.written).unwrap().rule, expected.rule);
+            assert_eq!(
+                Injection::from_json(&adapted.written).unwrap().rule,
+                expected.rule
+            );
         }
-        (expected.timeline, expected.text, expected.processes) =
-            (adapted.timeline.clone(), adapted.text.clone(), adapted.processes.clone());
+        (expected.timeline, expected.text, expected.processes) = (
+            adapted.timeline.clone(),
+            adapted.text.clone(),
+            adapted.processes.clone(),
+        );
         assert_eq!(adapted, expected);
 
         let mut stored = scenario(1, "1.4.0");
@@ -277,7 +333,11 @@ mod tests {
         for shipped in SHIPPED {
             let mut scenario = Scenario::parse(shipped.name, shipped.text).unwrap();
             scenario.use_real_time().unwrap();
-            assert!(scenario.populations.iter().all(|it| it.tempo == 1.0), "{}", shipped.name);
+            assert!(
+                scenario.populations.iter().all(|it| it.tempo == 1.0),
+                "{}",
+                shipped.name
+            );
         }
     }
 }

@@ -16,23 +16,25 @@ mod operations;
 mod probe;
 mod responses;
 mod secrets;
+mod stalls;
 mod timing;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use protocol::dialect::Dialect;
+use record::Micros;
 use record::result::Protocol;
 use tokio::runtime::Runtime;
-use tokio::sync::{OnceCell, Semaphore};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::Instant;
 
 use self::bench::{Bench, IGNORES_TEMPO};
 use self::probe::DISTINCT_TEMPO;
 pub(crate) use self::probe::Probe;
+use self::stalls::{STALL, Stalls};
 use super::outcome::CaseOutcome;
 use super::{Basis, Check, Finding, untested};
 use crate::plan::{NotStarted, preflight_failed};
@@ -68,8 +70,8 @@ impl AgentCase {
     }
 }
 
-/// Keeps the agents from starting all at once.
-const START_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of agents that start at the same time.
+const STARTS_MAX: usize = 4;
 
 /// Declares a module's `CASES`. Each check gets the bench as its first argument.
 macro_rules! cases {
@@ -87,7 +89,8 @@ macro_rules! cases {
 use cases;
 
 pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
-    static PBX: LazyLock<[Vec<AgentCase>; 2]> = LazyLock::new(|| [secrets::cases(), catalog::cases(Protocol::Pbx)]);
+    static PBX: LazyLock<[Vec<AgentCase>; 2]> =
+        LazyLock::new(|| [secrets::cases(), catalog::cases(Protocol::Pbx)]);
     static CHECK_IN: LazyLock<Vec<AgentCase>> = LazyLock::new(|| catalog::cases(Protocol::CheckIn));
 
     let groups: &[&[AgentCase]] = match protocol {
@@ -171,43 +174,85 @@ impl AgentSuite {
             ))?;
             Ok((bench, cases.to_vec()))
         });
-        let jobs = Arc::new(Semaphore::new(options.jobs));
-        let (benches, mut start) = (benches.collect::<Result<Vec<_>, NotStarted>>()?, Instant::now());
-        let can_probe = build.command.is_some() && options.protocol == Protocol::Pbx && options.tempo <= DISTINCT_TEMPO;
-        let options = SuiteOptions { listen: (options.listen.ip(), 0).into(), ..options.clone() };
-        let probe = Arc::new((Probe { build, options }, OnceCell::new()));
-        for (mut bench, cases) in benches {
-            let (jobs, probe) = (Arc::clone(&jobs), Arc::clone(&probe));
-            runtime.spawn(async move {
-                sleep_until(start).await;
-                let _permit = jobs.acquire().await;
-                for (index, case) in cases {
-                    bench.clear();
-                    let mut check = (case.check)(&mut bench).await;
-                    if can_probe && bench.was_silent && matches!(check, Err(Finding::Failed { .. })) {
-                        // The timeouts are too short for an agent that runs in real time.
-                        bench.agent.stop();
-                        let (probe, ignores_tempo) = &*probe;
-                        if *ignores_tempo.get_or_init(|| probe.ignores_tempo()).await == Some(true) {
-                            check = Err(untested(IGNORES_TEMPO));
-                        }
-                    }
-                    let mut outcome = CaseOutcome::from(check);
-                    outcome.exchanges = bench.evidence.take(match &outcome.check {
-                        Err(Finding::Failed { expected, received }) => {
-                            Some(format!("expected {expected}; received {received}"))
-                        }
-                        _ => None,
-                    });
-                    bench.notify(SuiteEvent::Ended(index, outcome));
-                }
-                bench.agent.stop();
-            });
-            start += START_INTERVAL;
+        let benches = benches.collect::<Result<Vec<_>, NotStarted>>()?;
+        let can_probe = build.command.is_some()
+            && options.protocol == Protocol::Pbx
+            && options.tempo <= DISTINCT_TEMPO;
+        let options = SuiteOptions {
+            listen: (options.listen.ip(), 0).into(),
+            ..options.clone()
+        };
+        let runner = Arc::new(Runner {
+            jobs: Semaphore::new(options.jobs),
+            starts: Arc::new(Semaphore::new(STARTS_MAX)),
+            stalls: Stalls::default(),
+            probe: can_probe.then_some(Probe { build, options }),
+            ignores_tempo: OnceCell::new(),
+        });
+        runtime.spawn(runner.stalls.clone().measure());
+        for (bench, cases) in benches {
+            runtime.spawn(Arc::clone(&runner).run(bench, cases));
         }
         Ok(Self {
             events,
             _runtime: runtime,
         })
+    }
+}
+
+/// The state that the cases of a suite share.
+struct Runner {
+    jobs: Semaphore,
+    starts: Arc<Semaphore>,
+    stalls: Stalls,
+    probe: Option<Probe>,
+    ignores_tempo: OnceCell<Option<bool>>,
+}
+
+impl Runner {
+    async fn run(self: Arc<Self>, mut bench: Bench, cases: Vec<(usize, &'static AgentCase)>) {
+        let _permit = self.jobs.acquire().await;
+        bench.starting = Arc::clone(&self.starts).acquire_owned().await.ok();
+        bench.stalls = self.stalls.clone();
+        for (index, case) in cases {
+            bench.clear();
+            let started = Instant::now();
+            let (mut check, mut problem) = ((case.check)(&mut bench).await, None);
+            if let Err(Finding::Failed { expected, received }) = &check {
+                let failure = format!("expected {expected}; received {received}");
+                match self.other_cause(&mut bench, started, &failure).await {
+                    Some(cause) => check = Err(untested(cause)),
+                    None => problem = Some(failure),
+                }
+            }
+            let mut outcome = CaseOutcome::from(check);
+            outcome.exchanges = bench.evidence.take(problem);
+            bench.notify(SuiteEvent::Ended(index, outcome));
+        }
+        bench.agent.stop();
+    }
+
+    /// Why a failure may not be the agent's fault.
+    async fn other_cause(
+        &self,
+        bench: &mut Bench,
+        started: Instant,
+        failure: &str,
+    ) -> Option<String> {
+        let stall = self.stalls.longest_since(started);
+        if stall > STALL {
+            return Some(format!(
+                "this machine stalled for {}; repeat the case, or pass --jobs. The stall may have caused this: {failure}",
+                Micros::from(stall)
+            ));
+        }
+        // The timeouts are too short for an agent that runs in real time.
+        let probe = self.probe.as_ref().filter(|_| bench.was_silent)?;
+        bench.agent.stop();
+        let ignores_tempo = self
+            .ignores_tempo
+            .get_or_init(|| probe.ignores_tempo())
+            .await;
+        (*ignores_tempo == Some(true)).then(|| IGNORES_TEMPO.to_owned())
     }
 }

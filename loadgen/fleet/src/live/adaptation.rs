@@ -14,8 +14,12 @@ use crate::plan::{NotStarted, preflight_failed};
 use crate::process::command::Build;
 
 /// Probes the agent, changes the scenario, and describes the changes.
-pub(super) fn adapt(scenario: &mut Scenario, build: &Arc<Build>) -> Result<Vec<String>, NotStarted> {
-    let processes = (scenario.populations.iter()).filter(|it| scenario.processes.populations.contains(&it.name));
+pub(super) fn adapt(
+    scenario: &mut Scenario,
+    build: &Arc<Build>,
+) -> Result<Vec<String>, NotStarted> {
+    let processes = (scenario.populations.iter())
+        .filter(|it| scenario.processes.populations.contains(&it.name));
     let tempo = processes.map(|it| it.tempo).fold(f64::INFINITY, f64::min);
     let probe = Probe {
         build: Arc::clone(build),
@@ -29,12 +33,27 @@ pub(super) fn adapt(scenario: &mut Scenario, build: &Arc<Build>) -> Result<Vec<S
     };
     let runtime = Runtime::new().map_err(preflight_failed)?;
     let Some(version) = runtime.block_on(probe.version()) else {
-        return Ok(vec!["a trial start of the agent sent no enrollment, so its version and tempo are unknown".to_owned()]);
+        return Ok(vec![
+            "a trial start of the agent sent no enrollment, so its version and tempo are unknown"
+                .to_owned(),
+        ]);
     };
     let (ignores_tempo, rejects_manifests) = runtime.block_on(async {
         tokio::join!(
-            async { if tempo < 1.0 { probe.ignores_tempo().await } else { Some(false) } },
-            async { if scenario.needs_manifests() { probe.rejects_manifests(&version).await } else { None } },
+            async {
+                if tempo < 1.0 {
+                    probe.ignores_tempo().await
+                } else {
+                    Some(false)
+                }
+            },
+            async {
+                if scenario.needs_manifests() {
+                    probe.rejects_manifests(&version).await
+                } else {
+                    None
+                }
+            },
         )
     });
     scenario.processes.rejects_manifests = rejects_manifests == Some(true);
@@ -45,7 +64,9 @@ pub(super) fn adapt(scenario: &mut Scenario, build: &Arc<Build>) -> Result<Vec<S
     if version == first || !build.updates.contains_key(&first) {
         scenario.use_agent_version(&version).map_err(refuse)?;
         if version != first {
-            messages.push(format!("the agent has version {version}, which replaces {first} in the scenario"));
+            messages.push(format!(
+                "the agent has version {version}, which replaces {first} in the scenario"
+            ));
         }
     }
     match ignores_tempo {

@@ -109,7 +109,9 @@ impl ProcessSetup for Arc<Build> {
         let mut server = portal.running.try_lock().map_err(preflight_failed)?;
         let downloads = Downloads::serve(&mut server, Ipv4Addr::LOCALHOST.into(), Arc::clone(self))
             .map_err(preflight_failed)?;
-        downloads.publish_first_release(&server, scenario.processes.agent_version.as_ref()).map_err(preflight_failed)?;
+        downloads
+            .publish_first_release(&server, scenario.processes.agent_version.as_ref())
+            .map_err(preflight_failed)?;
         portal.before_publish = Some(Box::new(move |manifest| downloads.attach(manifest)));
 
         let (contexts, secrets) = (shard.population_contexts(), canaries(scenario));

@@ -221,6 +221,11 @@ impl Monitor {
         redact(text, self.secrets.iter().map(String::as_str))
     }
 
+    /// Whether the current run has sent a check-in.
+    pub(crate) fn has_checked_in(&self) -> bool {
+        self.check_ins.count > 0
+    }
+
     /// Why the agent must send nothing more.
     pub(crate) fn idle(&self) -> Option<IdleWhy> {
         self.rejections.idle()

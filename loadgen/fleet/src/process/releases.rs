@@ -47,7 +47,11 @@ impl Downloads {
     }
 
     /// Publishes the portal's initial release again with downloads from this server, and for an agent of another `version`.
-    pub(crate) fn publish_first_release(&self, portal: &RunningServer, version: Option<&AgentVersion>) -> Result<(), String> {
+    pub(crate) fn publish_first_release(
+        &self,
+        portal: &RunningServer,
+        version: Option<&AgentVersion>,
+    ) -> Result<(), String> {
         let mut manifest = portal_core::first_release();
         if let Some(version) = version {
             manifest.agent.version = version.clone();

@@ -14,10 +14,12 @@ use record::Micros;
 use record::result::Protocol;
 use scenario::internal::Scenario;
 use serde_json::{Value, json};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout_at};
 
 use super::evidence::Evidence;
+use super::stalls::Stalls;
 use super::{SuiteEvent, SuiteOptions};
 use crate::conformance::{Check, failed, precondition, untested};
 use crate::plan::secrets::canaries;
@@ -35,8 +37,11 @@ const SLACK: Duration = Duration::from_secs(10);
 /// The time until the first request, with a command and without.
 const START_TIMEOUT: Duration = Duration::from_mins(2);
 const USER_TIMEOUT: Duration = Duration::from_mins(30);
+/// An agent that takes longer for its first request is assumed to wait, and not to compute.
+const BUSY_START: Duration = Duration::from_millis(1500);
 
-pub(super) const IGNORES_TEMPO: &str = "the agent does not sync at the stated tempo; omit --tempo for a build that has none";
+pub(super) const IGNORES_TEMPO: &str =
+    "the agent does not sync at the stated tempo; omit --tempo for a build that has none";
 
 pub(super) struct Bench {
     pub(super) agent: Supervisor,
@@ -52,6 +57,9 @@ pub(super) struct Bench {
     /// Describes the latest exchange.
     latest: Option<String>,
     has_timed_out: bool,
+    pub(super) stalls: Stalls,
+    /// Keeps other agents from starting while this one does.
+    pub(super) starting: Option<OwnedSemaphorePermit>,
     /// Whether an expected request did not arrive in time.
     pub(super) was_silent: bool,
     /// Added to each timeout, for a request timeout of the agent.
@@ -79,7 +87,8 @@ impl Bench {
         config.patience.idle = Duration::from_hours(1);
         let mut portal = Server::start(config).await.map_err(preflight_failed)?;
 
-        let input = json!({"cluster_id": "clu_conformance", "node_name": name.unwrap_or("conformance")});
+        let input =
+            json!({"cluster_id": "clu_conformance", "node_name": name.unwrap_or("conformance")});
         let input = serde_json::from_value(input).map_err(preflight_failed)?;
         let (made, _) = portal
             .control()
@@ -104,8 +113,11 @@ impl Bench {
             Node::create(spec, &build, &mut portal, Box::new(|| 0)).map_err(preflight_failed)?;
         let scenario = Scenario::parse("conformance", include_str!("../scenario.toml"))
             .map_err(preflight_failed)?;
-        let downloads = Downloads::serve(&mut portal, ip, Arc::clone(&build)).map_err(preflight_failed)?;
-        downloads.publish_first_release(&portal, None).map_err(preflight_failed)?;
+        let downloads =
+            Downloads::serve(&mut portal, ip, Arc::clone(&build)).map_err(preflight_failed)?;
+        downloads
+            .publish_first_release(&portal, None)
+            .map_err(preflight_failed)?;
         Ok(Self {
             evidence: Evidence::new(&node, portal.ca_pem.clone(), canaries(&scenario)),
             agent: Supervisor::new(node, &canaries(&scenario), Instant::now(), Instant::now()),
@@ -114,6 +126,8 @@ impl Bench {
             latest: None,
             has_timed_out: false,
             was_silent: false,
+            stalls: Stalls::default(),
+            starting: None,
             extra_timeout: Duration::ZERO,
             version: None,
             portal,
@@ -174,7 +188,10 @@ impl Bench {
     /// How often the active rules of the case's own fault have been injected.
     pub(super) fn injections(&self) -> u64 {
         let rules = self.portal.control().faults().into_iter();
-        rules.filter(|it| it.name.starts_with("case")).map(|it| it.struck).sum()
+        rules
+            .filter(|it| it.name.starts_with("case"))
+            .map(|it| it.struck)
+            .sum()
     }
 
     pub(super) fn clear(&self) {
@@ -234,8 +251,12 @@ impl Bench {
                     self.notify(SuiteEvent::Message(format!("  {name}={}", quoted(value))));
                 }
             }
-            if let Some(exchange) = self.next(Instant::now() + timeout).await? {
-                return Ok(exchange);
+            for timeout in [BUSY_START, timeout] {
+                let first = self.next(Instant::now() + timeout).await;
+                self.starting = None;
+                if let Some(exchange) = first? {
+                    return Ok(exchange);
+                }
             }
         }
         self.has_timed_out = true;
@@ -257,7 +278,8 @@ impl Bench {
                 return Ok(Some(first));
             }
         }
-        self.wait_until(Instant::now() + self.timeout(), matches).await
+        self.wait_until(Instant::now() + self.timeout(), matches)
+            .await
     }
 
     pub(super) async fn wait_until(

@@ -50,7 +50,9 @@ fn parameters(key: &str) -> Option<Vec<(String, Value)>> {
             named("body", json!({"share": 0.9})),
         ],
         "slow" => vec![named("", json!({"bytes": 100, "every": "2ms"}))],
-        "page" => Vec::from_iter([200, 401, 404, 500, 502, 504].map(|it| (it.to_string(), json!(it)))),
+        "page" => {
+            Vec::from_iter([200, 401, 404, 500, 502, 504].map(|it| (it.to_string(), json!(it))))
+        }
         "redirect" => vec![named("", json!({"status": 307}))],
         "content_type" => vec![named("none", json!("")), named("html", json!("text/html"))],
         // Within the skew that a portal accepts.
@@ -58,7 +60,10 @@ fn parameters(key: &str) -> Option<Vec<(String, Value)>> {
         "date_offset_ms" => vec![named("", json!(3_600_000))],
         "problem" => Vec::from_iter(ProblemCode::ALL.iter().map(|code| {
             let retry_after = (*code == ProblemCode::TooManyRequests).then_some("2");
-            (code.to_string(), json!({"code": code, "retry_after": retry_after}))
+            (
+                code.to_string(),
+                json!({"code": code, "retry_after": retry_after}),
+            )
         })),
         _ => return None,
     })
@@ -94,7 +99,9 @@ fn entries() -> Vec<(String, Vec<Sample>)> {
             let fault = parse(&written, None).filter(|it| !it.site().is_at_node())?;
             let (demand, basis, rule) = requirement(&fault);
             Some(Sample {
-                name: format!("{key}-{name}").trim_end_matches('-').replace('_', "-"),
+                name: format!("{key}-{name}")
+                    .trim_end_matches('-')
+                    .replace('_', "-"),
                 written,
                 fault,
                 demand,
@@ -102,9 +109,16 @@ fn entries() -> Vec<(String, Vec<Sample>)> {
                 rule,
             })
         };
-        Some((key.replace('_', "-"), forms.into_iter().filter_map(sample).collect()))
+        Some((
+            key.replace('_', "-"),
+            forms.into_iter().filter_map(sample).collect(),
+        ))
     };
-    alternatives.into_iter().flatten().filter_map(entry).collect()
+    alternatives
+        .into_iter()
+        .flatten()
+        .filter_map(entry)
+        .collect()
 }
 
 /// A fault that is not listed has to be tolerated, as a choice of this project.
@@ -113,7 +127,9 @@ fn requirement(fault: &Fault) -> (Demand, Basis, &'static str) {
     use ProblemCode::{ClockSkew, Conflict, ImageMismatch, Internal, TooManyRequests};
 
     match fault {
-        Fault::Refuse | Fault::Reset(_) | Fault::Close(_) | Fault::Page(500..) => (Retry, Public, "ANS-8"),
+        Fault::Refuse | Fault::Reset(_) | Fault::Close(_) | Fault::Page(500..) => {
+            (Retry, Public, "ANS-8")
+        }
         Fault::Hang(_) | Fault::Pause => (Retry, Project, "WIRE-7"),
         Fault::Tls(_) => (Retry, Project, "WIRE-2"),
         Fault::Revoke => (Stop, Public, "ANS-4"),
@@ -126,13 +142,19 @@ fn requirement(fault: &Fault) -> (Demand, Basis, &'static str) {
             (_, 401) => (Stop, Public, "ANS-4"),
             _ => (Survive, Project, "ANS-9"),
         },
-        Fault::Delay(_) | Fault::Slow(_) | Fault::Http(_) | Fault::Clock(_) => (Accept, Public, "ANS-1"),
+        Fault::Delay(_) | Fault::Slow(_) | Fault::Http(_) | Fault::Clock(_) => {
+            (Accept, Public, "ANS-1")
+        }
         Fault::Json(Json::Shuffled | Json::Escaped) => (Accept, Public, "ANS-1"),
-        Fault::Json(Json::UnknownMembers | Json::OtherTexts) | Fault::DateOffsetMs(_) => (Accept, Project, "WIRE-5"),
+        Fault::Json(Json::UnknownMembers | Json::OtherTexts) | Fault::DateOffsetMs(_) => {
+            (Accept, Project, "WIRE-5")
+        }
         Fault::Page(_)
         | Fault::Redirect(_)
         | Fault::Json(Json::Half | Json::Empty | Json::Array)
-        | Fault::Framing(Framing::MalformedChunk | Framing::EndlessBody) => (Survive, Project, "ANS-9"),
+        | Fault::Framing(Framing::MalformedChunk | Framing::EndlessBody) => {
+            (Survive, Project, "ANS-9")
+        }
         _ => (Tolerate, Project, "ANS-9"),
     }
 }
@@ -156,10 +178,15 @@ impl Sample {
 
         match &self.fault {
             // A connection has no endpoint, so it meets the request that an agent repeats by itself.
-            fault if fault.site() == FaultSite::Connection => matches!(endpoint, Enroll | Sync | CheckIn),
+            fault if fault.site() == FaultSite::Connection => {
+                matches!(endpoint, Enroll | Sync | CheckIn)
+            }
             Fault::Problem(problem) => match problem.code {
-                InvalidToken | TokenUsed | TokenExpired | ServerMismatch | ImageMismatch | Conflict => endpoint == Enroll,
-                BadSignature | UnknownAgent | Revoked | Replayed | ClockSkew => !matches!(endpoint, Enroll | CheckIn),
+                InvalidToken | TokenUsed | TokenExpired | ServerMismatch | ImageMismatch
+                | Conflict => endpoint == Enroll,
+                BadSignature | UnknownAgent | Revoked | Replayed | ClockSkew => {
+                    !matches!(endpoint, Enroll | CheckIn)
+                }
                 InvalidKey => matches!(endpoint, Enroll | RotateKey),
                 ProtocolTooOld => matches!(endpoint, Enroll | Sync),
                 _ => true,
@@ -178,7 +205,10 @@ pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
     };
     let source = |sample: &Sample| match protocol {
         Protocol::Pbx => (sample.basis, sample.rule),
-        Protocol::CheckIn => (sample.basis, if sample.stalls() { "CHK-5" } else { "CHK-1" }),
+        Protocol::CheckIn => (
+            sample.basis,
+            if sample.stalls() { "CHK-5" } else { "CHK-1" },
+        ),
     };
     let (mut brief, mut long) = (Vec::new(), Vec::new());
     for (key, samples) in entries() {
@@ -191,9 +221,12 @@ pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
                 _ if endpoints.is_empty() => {}
                 Demand::Stop => brief.extend(endpoints.iter().map(|&endpoint| {
                     let id = format!("{id}-{}", endpoint.label());
-                    AgentCase::generated(id, source, "stops, and keeps running".to_owned(), move |bench| {
-                        Box::pin(faults::stops(bench, sample, endpoint))
-                    })
+                    AgentCase::generated(
+                        id,
+                        source,
+                        "stops, and keeps running".to_owned(),
+                        move |bench| Box::pin(faults::stops(bench, sample, endpoint)),
+                    )
                 })),
                 Demand::Accept => {
                     let summary = format!("accepts it in every response to {labels}");
@@ -217,7 +250,10 @@ pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
             samples.retain(|it| Some(it.demand) == severest && it.demand <= Demand::Tolerate);
             if let Some(first) = samples.first() {
                 let (id, source) = (format!("outage-{key}-{}", endpoint.label()), source(first));
-                let summary = format!("{recovers} after up to {} in a row", faults::OUTAGE_FAILURES);
+                let summary = format!(
+                    "{recovers} after up to {} in a row",
+                    faults::OUTAGE_FAILURES
+                );
                 let samples: &[_] = samples.leak();
                 long.push(AgentCase::generated(id, source, summary, move |bench| {
                     Box::pin(faults::outlasts(bench, samples, endpoint))
@@ -238,10 +274,25 @@ mod tests {
         let without_samples = entries.iter().filter(|(_, samples)| samples.is_empty());
         assert_eq!(
             Vec::from_iter(without_samples.map(|(key, _)| key)),
-            ["partition", "api-down", "unhealthy", "task", "crash", "fetch", "disk", "boot-delay", "node-clock", "k3s"],
+            [
+                "partition",
+                "api-down",
+                "unhealthy",
+                "task",
+                "crash",
+                "fetch",
+                "disk",
+                "boot-delay",
+                "node-clock",
+                "k3s"
+            ],
             "only node faults have no sample; give a new fault keywords, or add it to `parameters`"
         );
-        let cases = Vec::from_iter([Protocol::Pbx, Protocol::CheckIn].into_iter().flat_map(cases));
+        let cases = Vec::from_iter(
+            [Protocol::Pbx, Protocol::CheckIn]
+                .into_iter()
+                .flat_map(cases),
+        );
         for sample in entries.iter().flat_map(|(_, samples)| samples) {
             let id = format!("fault-{}", sample.name);
             assert!(cases.iter().any(|it| it.id.starts_with(&id)), "{id}");

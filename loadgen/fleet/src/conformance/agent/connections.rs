@@ -6,12 +6,27 @@ use protocol::endpoint::Endpoint::{self, CheckIn, Enroll};
 use record::Micros;
 use scenario::internal::Fault;
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep};
 
 use super::bench::{Bench, problem};
 use super::catalog::Sample;
 use crate::conformance::{Check, ensure, failed, untested};
 use crate::process::monitor::backoff::least_total;
+
+impl Bench {
+    async fn close_port(&mut self) -> Check {
+        self.add_rule(json!({"fault": "refuse"}))?;
+        let address = self.agent.node.url().trim_start_matches("https://");
+        for _ in 0..100 {
+            sleep(Duration::from_millis(50)).await;
+            if TcpStream::connect(address).await.is_err() {
+                return Ok(());
+            }
+        }
+        Err(untested("the portal did not close its port"))
+    }
+}
 
 /// Injects the samples in turn into `failures` connections, and waits for the recovery. A closed port cannot count them, and stays
 /// closed until the deadline.
@@ -27,7 +42,8 @@ pub(super) async fn outage(
         bench.inject(Enroll, problem("internal"))?;
         bench.faulted(1).await?;
     }
-    bench.add_rule(json!({"fault": samples[0].written}))?;
+    // Closing the port also drops the open connections, which a TLS fault would not affect.
+    bench.close_port().await?;
     if samples[0].fault == Fault::Refuse {
         let deadline = deadline.max(Instant::now() + bench.scaled(70.0));
         bench.wait_until(deadline, |_, _| false).await?;
@@ -37,7 +53,14 @@ pub(super) async fn outage(
     bench.clear();
     match endpoint {
         CheckIn => bench.not_modified().await.map(drop),
-        _ => bench.syncs_again(&format!("after its {} requests could not connect", endpoint.label())).await,
+        _ => {
+            bench
+                .syncs_again(&format!(
+                    "after its {} requests could not connect",
+                    endpoint.label()
+                ))
+                .await
+        }
     }
 }
 
@@ -48,11 +71,13 @@ async fn fail_handshakes(
     failures: u32,
     deadline: Instant,
 ) -> Check {
-    // Open connections are not affected, so they are dropped.
-    bench.portal.restart(true).await.map_err(untested)?;
+    bench.add_rule(json!({"fault": samples[0].written}))?;
     let (since, mut attempts) = (bench.agent.elapsed(), 0);
     let mut timeout = Instant::now() + bench.timeout();
-    while attempts < failures && (attempts == 0 || Instant::now() < deadline) && Instant::now() < timeout {
+    while attempts < failures
+        && (attempts == 0 || Instant::now() < deadline)
+        && Instant::now() < timeout
+    {
         let poll = Instant::now() + bench.scaled(2.0).max(Duration::from_millis(100));
         if let Some(exchange) = bench.wait_until(poll, |_, it| it.began > since).await? {
             return Err(failed("no request without a valid certificate", exchange));
@@ -64,12 +89,21 @@ async fn fail_handshakes(
         }
     }
     if attempts == 0 {
-        return Err(untested(format!("no connection met the fault: {}", bench.silence())));
+        return Err(untested(format!(
+            "no connection met the fault: {}",
+            bench.silence()
+        )));
     }
-    let (least, total) = (bench.scaled(least_total(attempts - 1)), bench.agent.elapsed() - since);
+    let (least, total) = (
+        bench.scaled(least_total(attempts - 1)),
+        bench.agent.elapsed() - since,
+    );
     ensure(
         endpoint == CheckIn || total >= least,
-        format!("waits of at least {} in all, as a backoff after TLS errors (ANS-8)", Micros::from(least)),
+        format!(
+            "waits of at least {} in all, as a backoff after TLS errors (ANS-8)",
+            Micros::from(least)
+        ),
         format!("{attempts} connections within {}", Micros::from(total)),
     )
 }

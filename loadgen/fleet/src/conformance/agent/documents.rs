@@ -55,7 +55,12 @@ impl Bench {
         self.set_document(&self.agent.node.spec.cluster, manifest, false)
     }
 
-    pub(super) fn set_document(&self, cluster: &ClusterId, manifest: &Manifest, has_addons: bool) -> Check<Generation> {
+    pub(super) fn set_document(
+        &self,
+        cluster: &ClusterId,
+        manifest: &Manifest,
+        has_addons: bool,
+    ) -> Check<Generation> {
         let mut document = json!(self.scenario.portal.document);
         document["release"] = json!(manifest.version);
         document["agent_version"] = json!(manifest.agent.version);

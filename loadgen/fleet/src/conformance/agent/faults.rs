@@ -35,7 +35,11 @@ impl Bench {
     }
 
     /// Brings the agent to the state in which the fault can occur at the endpoint, and returns its version.
-    async fn prepare(&mut self, endpoint: Endpoint, samples: &[&Sample]) -> Check<Option<AgentVersion>> {
+    async fn prepare(
+        &mut self,
+        endpoint: Endpoint,
+        samples: &[&Sample],
+    ) -> Check<Option<AgentVersion>> {
         self.needs_own_agent()?;
         if samples.iter().any(|it| it.stalls()) {
             self.extra_timeout = REQUEST_TIMEOUT;
@@ -45,7 +49,10 @@ impl Bench {
             CheckIn => return self.settled().await.map(|()| None),
             _ => self.version().await?,
         };
-        if samples.iter().any(|it| it.fault == Fault::Document(Document::Foreign)) {
+        if samples
+            .iter()
+            .any(|it| it.fault == Fault::Document(Document::Foreign))
+        {
             neighbour::enroll(self, &version)?;
         }
         if matches!(samples[0].fault, Fault::Operation(_)) {
@@ -71,11 +78,15 @@ impl Bench {
         for (index, sample) in samples.iter().enumerate() {
             let when = json!({"endpoint": endpoint, "from": index + 1, "every": samples.len()});
             let name = (index > 0).then(|| format!("case-{index}"));
-            self.add_rule(json!({"name": name, "fault": sample.written, "when": when, "times": times}))?;
+            self.add_rule(
+                json!({"name": name, "fault": sample.written, "when": when, "times": times}),
+            )?;
             if sample.fault == Fault::Framing(Framing::EndlessBody) {
                 // An agent without a limit must not fill the machine's memory.
                 let fault = json!({"slow": {"bytes": 65_536, "every": "50ms", "part": "body"}});
-                self.add_rule(json!({"name": "throttle", "fault": fault, "when": when}))?;
+                self.add_rule(
+                    json!({"name": "throttle", "fault": fault, "when": when, "times": times}),
+                )?;
             }
         }
         let mut operation = None;
@@ -88,17 +99,30 @@ impl Bench {
             }
             _ => {}
         }
-        Ok(Trial { endpoint, operation })
+        Ok(Trial {
+            endpoint,
+            operation,
+        })
     }
 
     /// Waits for the first request that the fault affects. `None` if there is none.
     async fn met(&mut self, trial: &Trial) -> Check<Option<Exchange>> {
-        let is_over = |bench: &Self| trial.operation.as_ref().is_some_and(|it| bench.has_ended(it));
+        let is_over = |bench: &Self| {
+            trial
+                .operation
+                .as_ref()
+                .is_some_and(|it| bench.has_ended(it))
+        };
         // An agent without key rotation ends the operation at once.
-        let exchange = self.wait_for(|bench, it| it.is_injected() || (bench.injections() == 0 && is_over(bench))).await?;
+        let exchange = self
+            .wait_for(|bench, it| it.is_injected() || (bench.injections() == 0 && is_over(bench)))
+            .await?;
         match exchange {
             // A request that the portal holds is seen only when the agent gives up on it.
-            None if self.injections() > 0 => Err(failed("a timeout for a request without a response", self.silence())),
+            None if self.injections() > 0 => Err(failed(
+                "a timeout for a request without a response",
+                self.silence(),
+            )),
             exchange => Ok(exchange.filter(Exchange::is_injected)),
         }
     }
@@ -114,11 +138,13 @@ impl Bench {
             (CheckIn, ..) => return self.checks_in_again(&after, sample, last).await,
             (Manifest, _, Demand::Retry) => {
                 let is_done = |_: &Self, it: &Exchange| it.is(Manifest) && it.outcome.is_success();
-                self.expect(&format!("another attempt {after}"), is_done).await?;
+                self.expect(&format!("another attempt {after}"), is_done)
+                    .await?;
             }
             (RotateKey, Some(id), _) | (Events, Some(id), Demand::Retry) => {
                 let expected = format!("the operation's final event {after}");
-                self.expect(&expected, |bench, _| bench.has_ended(id)).await?;
+                self.expect(&expected, |bench, _| bench.has_ended(id))
+                    .await?;
             }
             _ => {}
         }
@@ -126,8 +152,11 @@ impl Bench {
     }
 
     pub(super) async fn syncs_again(&mut self, after: &str) -> Check {
-        let is_done = |_: &Self, it: &Exchange| it.is(Sync) && it.outcome.is_success() && !it.is_injected();
-        self.expect(&format!("a successful sync {after}"), is_done).await.map(drop)
+        let is_done =
+            |_: &Self, it: &Exchange| it.is(Sync) && it.outcome.is_success() && !it.is_injected();
+        self.expect(&format!("a successful sync {after}"), is_done)
+            .await
+            .map(drop)
     }
 
     async fn checks_in_again(&mut self, after: &str, sample: &Sample, last: &Exchange) -> Check {
@@ -136,9 +165,13 @@ impl Bench {
             self.watch(30.0).await?;
             self.clear();
         }
-        let next = self.expect(&format!("a check-in {after}"), |_, it| it.is(CheckIn)).await?;
+        let next = self
+            .expect(&format!("a check-in {after}"), |_, it| it.is(CheckIn))
+            .await?;
         ensure(
-            sample.fault.cut().is_none() || last.received_tag().is_none() || next.sent_tag() != last.received_tag(),
+            sample.fault.cut().is_none()
+                || last.received_tag().is_none()
+                || next.sent_tag() != last.received_tag(),
             "no ETag of a snapshot that did not arrive completely",
             "that ETag in If-None-Match",
         )?;
@@ -149,7 +182,10 @@ impl Bench {
 fn not_met(endpoints: &[&str]) -> Check {
     match endpoints {
         [] => Ok(()),
-        _ => Err(untested(format!("the agent sent no {} request that met the fault", endpoints.join(" or ")))),
+        _ => Err(untested(format!(
+            "the agent sent no {} request that met the fault",
+            endpoints.join(" or ")
+        ))),
     }
 }
 
@@ -223,7 +259,11 @@ pub(super) async fn accepts(bench: &mut Bench, sample: &Sample) -> Check {
     if bench.agent.node.spec.protocol == Protocol::CheckIn {
         for _ in 0..2 {
             bench.change_site()?;
-            bench.expect("a check-in that gets a snapshot", |_, it| it.received_tag().is_some()).await?;
+            bench
+                .expect("a check-in that gets a snapshot", |_, it| {
+                    it.received_tag().is_some()
+                })
+                .await?;
             bench.not_modified().await?;
         }
     } else {

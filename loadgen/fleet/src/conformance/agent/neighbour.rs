@@ -19,8 +19,13 @@ use crate::conformance::{Check, untested};
 const CLUSTER: &str = "clu_neighbour";
 
 pub(super) fn enroll(bench: &Bench, version: &AgentVersion) -> Check {
-    let input = from_value(json!({"cluster_id": CLUSTER, "node_name": "neighbour"})).map_err(untested)?;
-    let (made, _) = bench.portal.control().make_tokens(&input).map_err(untested)?;
+    let input =
+        from_value(json!({"cluster_id": CLUSTER, "node_name": "neighbour"})).map_err(untested)?;
+    let (made, _) = bench
+        .portal
+        .control()
+        .make_tokens(&input)
+        .map_err(untested)?;
     let key = SigningKey::from_seed([1; 32]).public();
     let request = json!({
         "protocol": 1, "token": made.tokens[0].token.expose(), "cluster_id": CLUSTER, "node_name": input.node_name,
@@ -40,5 +45,7 @@ pub(super) fn enroll(bench: &Bench, version: &AgentVersion) -> Check {
     portal.respond_typed(call, PortalNow { wall, monotonic_ms });
     let manifest = bench.new_release(version)?;
     bench.publish(&manifest)?;
-    bench.set_document(&input.cluster_id, &manifest, false).map(drop)
+    bench
+        .set_document(&input.cluster_id, &manifest, false)
+        .map(drop)
 }

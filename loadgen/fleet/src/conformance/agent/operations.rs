@@ -32,7 +32,8 @@ impl Bench {
     pub(super) fn queue_with(&self, kind: &str, params: &Value) -> Check<OperationId> {
         let spec = &self.agent.node.spec;
         let input =
-            serde_json::from_value(json!({"kind": kind, "target": spec.name, "params": params})).map_err(untested)?;
+            serde_json::from_value(json!({"kind": kind, "target": spec.name, "params": params}))
+                .map_err(untested)?;
         let (posted, _) = self
             .portal
             .control()
@@ -48,9 +49,11 @@ impl Bench {
 
     /// Waits until the agent knows that the portal has the final event.
     pub(super) async fn ended(&mut self, id: &OperationId) -> Check {
-        self.expect("the operation's final event", |bench, it| it.outcome.is_success() && bench.has_ended(id))
-            .await
-            .map(drop)
+        self.expect("the operation's final event", |bench, it| {
+            it.outcome.is_success() && bench.has_ended(id)
+        })
+        .await
+        .map(drop)
     }
 
     async fn ends_as(&mut self, id: &OperationId, expected: OperationStatus) -> Check {

@@ -27,9 +27,21 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    async fn ask<T>(&self, limit: Duration, question: impl AsyncFnOnce(&mut Bench) -> Check<T>) -> Option<T> {
+    async fn ask<T>(
+        &self,
+        limit: Duration,
+        question: impl AsyncFnOnce(&mut Bench) -> Check<T>,
+    ) -> Option<T> {
         let build = Arc::clone(&self.build);
-        let mut bench = Bench::new(Some("probe"), true, build, &self.options, unbounded_channel().0).await.ok()?;
+        let mut bench = Bench::new(
+            Some("probe"),
+            true,
+            build,
+            &self.options,
+            unbounded_channel().0,
+        )
+        .await
+        .ok()?;
         bench.extra_timeout = limit;
         let answer = timeout(limit, question(&mut bench)).await;
         bench.agent.kill(Instant::now());
@@ -37,9 +49,11 @@ impl Probe {
     }
 
     pub(crate) async fn version(&self) -> Option<AgentVersion> {
-        self.ask(Duration::from_mins(1), async |bench| match bench.expect("a request", |_, _| true).await?.request {
-            Some(Request::Enroll(request)) => Ok(request.agent_version.clone()),
-            _ => Err(untested("the first request is not an enrollment")),
+        self.ask(Duration::from_mins(1), async |bench| {
+            match bench.expect("a request", |_, _| true).await?.request {
+                Some(Request::Enroll(request)) => Ok(request.agent_version.clone()),
+                _ => Err(untested("the first request is not an enrollment")),
+            }
         })
         .await
     }
@@ -50,7 +64,9 @@ impl Probe {
             let mut previous = bench.synced().await?.began;
             // An agent may send its second sync early.
             for _ in 0..2 {
-                let next = bench.wait_until(Instant::now() + REAL_INTERVAL.1, |_, it| it.is(Sync)).await?;
+                let next = bench
+                    .wait_until(Instant::now() + REAL_INTERVAL.1, |_, it| it.is(Sync))
+                    .await?;
                 let began = next.ok_or_else(|| untested("no further sync"))?.began;
                 if began.saturating_sub(std::mem::replace(&mut previous, began)) > REAL_INTERVAL.0 {
                     return Ok(true);

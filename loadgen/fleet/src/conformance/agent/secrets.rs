@@ -23,32 +23,47 @@ pub(super) fn cases() -> Vec<AgentCase> {
         let path: &str = path.leak();
         if let Some(field) = path.strip_prefix("desired.") {
             let summary = format!("rejects a document with {field} in clear");
-            cases.push(AgentCase::generated(id("clear-document", field), (Public, "SEAL-2"), summary, move |bench| {
-                Box::pin(in_document(bench, path))
-            }));
+            cases.push(AgentCase::generated(
+                id("clear-document", field),
+                (Public, "SEAL-2"),
+                summary,
+                move |bench| Box::pin(in_document(bench, path)),
+            ));
         }
     }
     for path in Message::EnrollResponse.sealed_paths() {
         let path: &str = path.leak();
         let summary = format!("rejects an enrollment with {path} in clear");
-        cases.push(AgentCase::generated(id("clear-enroll", path), (Project, "SEAL-2"), summary, move |bench| {
-            Box::pin(in_enrollment(bench, path))
-        }));
+        cases.push(AgentCase::generated(
+            id("clear-enroll", path),
+            (Project, "SEAL-2"),
+            summary,
+            move |bench| Box::pin(in_enrollment(bench, path)),
+        ));
     }
     for &kind in Kind::ALL {
         for field in kind.secrets() {
             let field = field.join(".");
-            let (id, summary) = (id("clear", &format!("{kind}.{field}")), format!("does not run {kind} with {field} in clear"));
+            let (id, summary) = (
+                id("clear", &format!("{kind}.{field}")),
+                format!("does not run {kind} with {field} in clear"),
+            );
             let path: &str = format!("operation.params.{field}").leak();
-            cases.push(AgentCase::generated(id, (Project, "OPS-10"), summary, move |bench| {
-                Box::pin(in_operation(bench, kind, path))
-            }));
+            cases.push(AgentCase::generated(
+                id,
+                (Project, "OPS-10"),
+                summary,
+                move |bench| Box::pin(in_operation(bench, kind, path)),
+            ));
         }
         if kind.needs_consent() {
             let summary = format!("does not run {kind} without consent");
-            cases.push(AgentCase::generated(id("consent", kind.as_str()), (Public, "OP-11"), summary, move |bench| {
-                Box::pin(without_consent(bench, kind))
-            }));
+            cases.push(AgentCase::generated(
+                id("consent", kind.as_str()),
+                (Public, "OP-11"),
+                summary,
+                move |bench| Box::pin(without_consent(bench, kind)),
+            ));
         }
     }
     cases
@@ -68,16 +83,23 @@ fn unseal(message: &mut Value, path: &str) -> Option<()> {
 impl Bench {
     fn send_in_clear(&self, endpoint: Endpoint, path: &'static str) {
         let dialect = self.agent.node.dialect.clone();
-        self.agent.node.rewrite_responses(Box::new(move |called, body| {
-            let message = Message::response(endpoint).filter(|_| called == endpoint)?;
-            let mut value = serde_json::from_slice(&dialect.to_canonical(message, body).ok()?).ok()?;
-            unseal(&mut value, path)?;
-            Some(dialect.to_wire(message, value.to_string().into_bytes()))
-        }));
+        self.agent
+            .node
+            .rewrite_responses(Box::new(move |called, body| {
+                let message = Message::response(endpoint).filter(|_| called == endpoint)?;
+                let mut value =
+                    serde_json::from_slice(&dialect.to_canonical(message, body).ok()?).ok()?;
+                unseal(&mut value, path)?;
+                Some(dialect.to_wire(message, value.to_string().into_bytes()))
+            }));
     }
 
     /// Queues an operation, and fails if it succeeds or has an event that `is_forbidden`.
-    async fn does_not_run(&mut self, kind: Kind, is_forbidden: fn(&OperationEvent) -> bool) -> Check {
+    async fn does_not_run(
+        &mut self,
+        kind: Kind,
+        is_forbidden: fn(&OperationEvent) -> bool,
+    ) -> Check {
         // The addresses are those of the mock.
         let url = self.agent.node.url();
         let params = match kind {
@@ -98,7 +120,10 @@ impl Bench {
             }
         };
         let expected = format!("{kind} to end as `refused` or `unsupported`");
-        self.expect(&expected, |bench, _| bench.has_ended(&id) || forbidden(bench).is_some()).await?;
+        self.expect(&expected, |bench, _| {
+            bench.has_ended(&id) || forbidden(bench).is_some()
+        })
+        .await?;
         forbidden(self).map_or(Ok(()), |received| Err(failed(expected, received)))
     }
 }
@@ -139,7 +164,11 @@ async fn in_operation(bench: &mut Bench, kind: Kind, path: &'static str) -> Chec
 async fn without_consent(bench: &mut Bench, kind: Kind) -> Check {
     bench.running().await?;
     // The step itself may be where an agent looks for the consent.
-    bench.does_not_run(kind, |it| it.state == EventState::Succeeded || it.result.is_some()).await
+    bench
+        .does_not_run(kind, |it| {
+            it.state == EventState::Succeeded || it.result.is_some()
+        })
+        .await
 }
 
 #[cfg(test)]
@@ -149,9 +178,20 @@ mod tests {
     #[test]
     fn every_secret_of_a_response_has_a_case() {
         let summaries = Vec::from_iter(cases().iter().map(|it| it.summary));
-        for path in Message::ALL.iter().filter(|it| it.name().ends_with("response")).flat_map(|it| it.sealed_paths()) {
-            let field = path.trim_start_matches("desired.").trim_start_matches("operation.params.");
-            assert!(summaries.iter().any(|it| it.contains(&format!(" {field} in clear"))), "{path}");
+        for path in Message::ALL
+            .iter()
+            .filter(|it| it.name().ends_with("response"))
+            .flat_map(|it| it.sealed_paths())
+        {
+            let field = path
+                .trim_start_matches("desired.")
+                .trim_start_matches("operation.params.");
+            assert!(
+                summaries
+                    .iter()
+                    .any(|it| it.contains(&format!(" {field} in clear"))),
+                "{path}"
+            );
         }
     }
 }

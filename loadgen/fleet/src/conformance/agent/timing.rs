@@ -1,16 +1,14 @@
-//! Intervals, backoff and jitter. `docs/own-agent.md` derives the false-alarm rate that each summary states.
+//! Intervals, backoff and jitter. `docs/agent-checks.md` derives the false-alarm rate that each summary states.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint::Sync;
 use record::Micros;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::bench::{Bench, problem};
+use super::stalls::{NOISE, STALL};
 use crate::conformance::{Check, ensure, failed, untested};
 use crate::process::monitor::backoff::lower_quantile;
 
@@ -26,10 +24,6 @@ super::cases! {
     "start-jitter", Project, "SYNC-10", "delays its first sync at random; false alarms below 0.05 %" => start_jitter();
 }
 
-/// The usual scheduling error of a wait.
-const NOISE: Duration = Duration::from_millis(20);
-/// The largest error that is allowed for where a single wait decides.
-const STALL: Duration = Duration::from_secs(3);
 /// The number of waits from which jitter is evaluated.
 const SAMPLES: usize = 18;
 
@@ -38,35 +32,6 @@ async fn syncs(bench: &mut Bench) -> Check {
         bench.synced().await?;
     }
     Ok(())
-}
-
-/// Measures how late this machine's timers are.
-struct StallMeter {
-    longest_us: Arc<AtomicU64>,
-    _task: JoinSet<()>,
-}
-
-impl StallMeter {
-    fn start() -> Self {
-        let (longest_us, mut task) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
-        let shared = Arc::clone(&longest_us);
-        task.spawn(async move {
-            loop {
-                let due = Instant::now() + NOISE;
-                sleep_until(due).await;
-                shared.fetch_max(Micros::from(due.elapsed()).0, Relaxed);
-            }
-        });
-        Self {
-            longest_us,
-            _task: task,
-        }
-    }
-
-    /// The longest stall since the last call.
-    fn take(&self) -> Duration {
-        Duration::from_micros(self.longest_us.swap(0, Relaxed))
-    }
 }
 
 /// Wald's sequential test of whether 35 % of the intervals are out of range, or at most the 10 % that a busy machine may distort.
@@ -90,7 +55,7 @@ impl RangeTest {
 async fn interval(bench: &mut Bench) -> Check {
     bench.running().await?;
     let (low, high) = (bench.scaled(25.0), bench.scaled(35.0));
-    let (mut test, mut intervals, stalls) = (RangeTest::default(), Vec::new(), StallMeter::start());
+    let (mut test, mut intervals) = (RangeTest::default(), Vec::new());
     let deadline = Instant::now() + bench.scaled(6000.0).min(Duration::from_mins(22));
     let (mut previous, mut previous_stall) = (bench.synced().await?.began, Duration::ZERO);
     let is_in_range = loop {
@@ -100,7 +65,9 @@ async fn interval(bench: &mut Bench) -> Check {
                 list(&intervals)
             )));
         }
-        let (began, stall) = (bench.synced().await?.began, stalls.take());
+        let since = Instant::now();
+        let began = bench.synced().await?.began;
+        let stall = bench.stalls.longest_since(since);
         let interval = began.saturating_sub(std::mem::replace(&mut previous, began));
         // A late sync makes one interval longer and the next one shorter.
         let stall = stall.max(std::mem::replace(&mut previous_stall, stall));

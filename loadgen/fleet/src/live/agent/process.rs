@@ -99,6 +99,9 @@ impl ProcessAgent {
             Event::Exited(_) if agent.node.spec.protocol == Protocol::Pbx => {
                 self.recorder.record(MetricsCollector::process_exited);
             }
+            Event::Exited(status) if status.success() && agent.monitor.has_checked_in() => {
+                self.recorder.record(MetricsCollector::process_run_ended);
+            }
             Event::Exited(_) | Event::Printed => {}
             Event::Exchange(exchange) => {
                 let can_update = agent

@@ -1,5 +1,6 @@
 //! Derives the state of an agent process from its exchanges with the portal.
 
+use agent_core::checkin::log_event::RunOutcome;
 use agent_core::log_event::LogEvent;
 use agent_core::time::{Monotonic, Now};
 use protocol::checkin::LastApply;
@@ -25,6 +26,13 @@ impl MetricsCollector {
             });
             self.referees
                 .record_check(&self.agents[index].node, now, invariant as u8, message);
+        }
+    }
+
+    /// Records the end of a check-in run. It has finished without a 304 if its last check-in succeeded.
+    pub(crate) fn process_run_ended(&mut self, index: usize, at: Micros) {
+        if self.agents[index].last_call == Some((Endpoint::CheckIn, Outcome::Ok)) {
+            self.check_in_ended(index, &RunOutcome::Finished, at);
         }
     }
 
@@ -191,10 +199,6 @@ impl MetricsCollector {
                 exchange.sent_tag().and_then(|it| it.parse().ok()).as_ref(),
             );
         }
-        self.check_in_ended(
-            index,
-            &agent_core::checkin::log_event::RunOutcome::Finished,
-            at,
-        );
+        self.check_in_ended(index, &RunOutcome::Finished, at);
     }
 }

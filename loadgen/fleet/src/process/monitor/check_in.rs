@@ -19,7 +19,8 @@ pub(super) struct CheckIns {
     site: SiteId,
     /// `None` once the start of a process has been seen.
     run_gap: Option<Duration>,
-    count: u32,
+    /// The check-ins of the current run.
+    pub(super) count: u32,
     last_at: Duration,
     received: Recent<String, ()>,
     /// The tag that the agent certainly has.
@@ -81,7 +82,8 @@ impl CheckIns {
 
         self.must_report = false;
         if exchange.entry.status == 200 {
-            let is_flipped = (exchange.messages.faults.iter()).any(|it| matches!(it, Fault::FlipBit(_)));
+            let is_flipped =
+                (exchange.messages.faults.iter()).any(|it| matches!(it, Fault::FlipBit(_)));
             self.is_tag_garbled = is_flipped || (self.is_tag_garbled && exchange.is_injected());
             self.current = None;
         }
