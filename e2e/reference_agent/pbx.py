@@ -1,4 +1,4 @@
-"""A pbx agent without a node: `pbx.py [DEFECT]`.
+"""A pbx agent without a node: `pbx.py [DEFECT | VARIANT]`.
 
 It makes other choices than `pbx-agent` where the public description allows them. Its "binary" is a file with a version number.
 """
@@ -10,6 +10,7 @@ import sys
 import time
 from base64 import b64decode, b64encode
 from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
 from hashlib import sha256
 from typing import NoReturn
 from urllib.request import ProxyHandler, build_opener
@@ -18,10 +19,10 @@ from nacl.exceptions import BadSignatureError
 from nacl.public import PrivateKey
 from nacl.signing import SigningKey, VerifyKey
 
-from common import Json, Response, load, planted, save, send
+from common import TEMPO, Json, Response, load, planted, save, send
 
-TEMPO = float(os.environ["LAB_TEMPO"])
 IMAGE = sha256(b"").hexdigest()
+INTERVAL = (20, 40) if planted("wide-interval") else (25, 35)
 
 
 def text(value: bytes) -> str:
@@ -46,6 +47,20 @@ def public_keys(seed: str) -> Json:
     return {"signing_key": text(bytes(signing_key(seed).verify_key)), "sealing_key": text(bytes(sealing.public_key))}
 
 
+def cloud_secrets(message: Json) -> list[object]:
+    secrets = message["secrets"]
+    return [secrets["hcloud_token"], secrets["s3"]["access_key"], secrets["s3"]["secret_key"]]
+
+
+def are_sealed(values: list[object]) -> bool:
+    return all(isinstance(value, dict) for value in values) or planted("accepts-clear-secrets")
+
+
+def requested_wait(response: Response) -> float:
+    value = response.headers["retry-after"]
+    return int(value) if value.isdigit() else max(parsedate_to_datetime(value).timestamp() - time.time(), 0)
+
+
 def idle() -> NoReturn:
     while not planted("exits-when-idle"):
         time.sleep(60)
@@ -59,6 +74,7 @@ class Agent:
             save(self.state)
         self.offset = 0.0
         self.failures = 0
+        self.wait = 5.0
         self.sequence = 0
         self.seen, self.result = self.state["applied"], "applied"
 
@@ -72,8 +88,18 @@ class Agent:
 
     def back_off(self) -> None:
         seconds = 5 if planted("constant-backoff") else min(5 * 2**self.failures, 590 if planted("no-backoff-limit") else 300)
+        if planted("full-jitter"):
+            self.wait = random.uniform(0, seconds)
+        elif planted("decorrelated-jitter"):
+            self.wait = min(random.uniform(5, 3 * (self.wait if self.failures else 5)), 300)
+        elif planted("uniform-jitter"):
+            self.wait = random.uniform(5, min(2 * seconds, 300))
+        else:
+            self.wait = seconds * (1 if planted("no-backoff-jitter") else random.uniform(0.85, 1.15))
         self.failures += 1
-        time.sleep(seconds * TEMPO * (1 if planted("no-backoff-jitter") else random.uniform(0.85, 1.15)))
+        if planted("gives-up") and self.failures == 10:
+            idle()
+        time.sleep(self.wait * TEMPO)
 
     def call(self, path: str, message: Json | None = None) -> Response:
         """Retries until the request succeeds or is rejected for good."""
@@ -96,7 +122,7 @@ class Agent:
             elif code == "clock_skew" and not planted("ignores-skew"):
                 self.offset = datetime.fromisoformat(response.body["portal_time"]).timestamp() - time.time()
             elif response.status == 429 and not planted("ignores-retry-after"):
-                time.sleep(int(response.headers["retry-after"]))
+                time.sleep(requested_wait(response) + random.uniform(0, 10) * TEMPO)
             else:
                 self.back_off()
 
@@ -112,7 +138,10 @@ class Agent:
             "server_id": int(download(os.environ["LAB_METADATA_URL"])),
             "boot_image_sha256": IMAGE,
         }
-        self.state["id"] = self.call("enroll", request).body["agent_id"]
+        response = self.call("enroll", request).body
+        if not are_sealed([response["k3s"]["token"], response["k3s"]["agent_token"], *cloud_secrets(response)]):
+            raise ValueError("a secret in clear")
+        self.state["id"] = response["agent_id"]
         save(self.state)
 
     def follow(self, release: str) -> str:
@@ -127,7 +156,10 @@ class Agent:
         except BadSignatureError:
             if not planted("trusts-any-manifest"):
                 return "manifest_rejected"
-        agent = json.loads(payload)["agent"]
+        manifest = json.loads(payload)
+        if manifest["version"] != release:
+            return "manifest_rejected"
+        agent = manifest["agent"]
         if agent["version"] == self.state["version"]:
             return "applied"
         binary = download(agent["artifacts"][0]["url"])
@@ -138,10 +170,10 @@ class Agent:
         sys.exit()
 
     def apply(self, document: Json) -> None:
-        secrets = document["secrets"]
-        values = [secrets["hcloud_token"], secrets["s3"]["access_key"], secrets["s3"]["secret_key"]]
-        is_sealed = all(isinstance(value, dict) for value in values) or planted("accepts-clear-secrets")
-        self.seen, self.result = document["generation"], self.follow(document["release"]) if is_sealed else "unsealed_secret"
+        values = cloud_secrets(document)
+        if not planted("accepts-clear-addon-secrets"):
+            values += [value for addon in document["addons"] for value in addon.get("secret_options", {}).values()]
+        self.seen, self.result = document["generation"], self.follow(document["release"]) if are_sealed(values) else "unsealed_secret"
         if self.result == "applied":
             self.state["applied"] = self.seen
             save(self.state)
@@ -156,7 +188,8 @@ class Agent:
             if send("POST", path, body, self.headers("POST", path, body)).status != 200:
                 return
         else:
-            self.call("rotate-key", request)
+            while self.call("rotate-key", request).status == 404:
+                self.back_off()
         self.state["seed"] = self.state.pop("next_seed")
 
     def operate(self, operation: Json) -> None:
@@ -168,6 +201,8 @@ class Agent:
             steps = ["register", "generate", "confirm"] if planted("step-order") else ["generate", "register", "confirm"]
             events = [{"step": step, "state": state} for step in steps for state in ("started", "succeeded")]
             events.append({"state": "succeeded"})
+        elif operation["kind"] == "diag.collect" and planted("ignores-consent"):
+            events = [{"step": "collect", "state": "started"}, {"step": "collect", "state": "succeeded"}, {"state": "succeeded"}]
         first = 2 if planted("event-gap") else 1
         events = [{**event, "sequence": sequence, "at": now()} for sequence, event in enumerate(events, first)]
         self.state["events"][operation["id"]] = events
@@ -191,21 +226,30 @@ class Agent:
             "problems": [],
         }
 
+    def sync(self) -> None:
+        due = time.monotonic() + TEMPO * (30 if planted("no-sync-jitter") else random.uniform(*INTERVAL))
+        response = self.call("sync", self.report())
+        if response.status == 426 and not planted("ignores-426"):
+            self.follow(response.body["release"])
+        if (document := response.body.get("desired")) and document["generation"] > self.state["applied"]:
+            self.apply(document)
+        if operation := response.body.get("operation"):
+            self.operate(operation)
+        time.sleep(max(due - time.monotonic(), 20 * TEMPO))
+
     def run(self) -> NoReturn:
-        if "id" not in self.state:
-            self.enroll()
-        elif planted("stalls-after-restart"):
-            idle()
+        if "id" in self.state:
+            if planted("stalls-after-restart"):
+                idle()
+            time.sleep(random.uniform(0, 30) * TEMPO)
         while True:
-            due = time.monotonic() + TEMPO * (30 if planted("no-sync-jitter") else random.uniform(25, 35))
-            response = self.call("sync", self.report())
-            if response.status == 426 and not planted("ignores-426"):
-                self.follow(response.body["release"])
-            if (document := response.body.get("desired")) and document["generation"] > self.state["applied"]:
-                self.apply(document)
-            if operation := response.body.get("operation"):
-                self.operate(operation)
-            time.sleep(max(due - time.monotonic(), 20 * TEMPO))
+            try:
+                if "id" not in self.state:
+                    self.enroll()
+                self.sync()
+            except (LookupError, TypeError, ValueError, AttributeError, OSError) as error:
+                print(f"unusable response: {error!r}", file=sys.stderr)
+                self.back_off()
 
 
 if __name__ == "__main__":

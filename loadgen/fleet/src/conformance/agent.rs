@@ -4,25 +4,39 @@
 //! With a command, each case has a portal and a process of its own. An agent that the user starts goes through them in turn.
 
 mod bench;
+mod catalog;
 mod check_in;
+mod connections;
 mod documents;
 mod enrollment;
+mod evidence;
+mod faults;
+mod neighbour;
 mod operations;
+mod probe;
 mod responses;
+mod secrets;
+mod stalls;
 mod timing;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use futures_util::future::BoxFuture;
 use protocol::dialect::Dialect;
+use record::Micros;
 use record::result::Protocol;
 use tokio::runtime::Runtime;
-use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::Instant;
 
-use self::bench::Bench;
-use super::{Basis, Check};
+use self::bench::{Bench, IGNORES_TEMPO};
+use self::probe::DISTINCT_TEMPO;
+pub(crate) use self::probe::Probe;
+use self::stalls::{STALL, Stalls};
+use super::outcome::CaseOutcome;
+use super::{Basis, Check, Finding, untested};
 use crate::plan::{NotStarted, preflight_failed};
 use crate::process::command::BuildOptions;
 
@@ -32,8 +46,32 @@ pub struct AgentCase {
     pub basis: Basis,
     pub rule: &'static str,
     pub summary: &'static str,
-    check: fn(&mut Bench) -> BoxFuture<'_, Check>,
+    /// Derived from the fault catalogue or the message schema. Most such cases need an agent of their own.
+    pub is_generated: bool,
+    check: &'static (dyn Fn(&mut Bench) -> BoxFuture<'_, Check> + Sync),
 }
+
+impl AgentCase {
+    /// The case lives as long as the process.
+    fn generated(
+        id: String,
+        (basis, rule): (Basis, &'static str),
+        summary: String,
+        check: impl Fn(&mut Bench) -> BoxFuture<'_, Check> + Sync + 'static,
+    ) -> Self {
+        Self {
+            id: id.leak(),
+            basis,
+            rule,
+            summary: summary.leak(),
+            is_generated: true,
+            check: Box::leak(Box::new(check)),
+        }
+    }
+}
+
+/// The number of agents that start at the same time.
+const STARTS_MAX: usize = 4;
 
 /// Declares a module's `CASES`. Each check gets the bench as its first argument.
 macro_rules! cases {
@@ -43,13 +81,18 @@ macro_rules! cases {
             basis: super::Basis::$basis,
             rule: $rule,
             summary: $summary,
-            check: |bench| Box::pin($check(bench, $($argument),*)),
+            is_generated: false,
+            check: &|bench| Box::pin($check(bench, $($argument),*)),
         }),*];
     };
 }
 use cases;
 
 pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
+    static PBX: LazyLock<[Vec<AgentCase>; 2]> =
+        LazyLock::new(|| [secrets::cases(), catalog::cases(Protocol::Pbx)]);
+    static CHECK_IN: LazyLock<Vec<AgentCase>> = LazyLock::new(|| catalog::cases(Protocol::CheckIn));
+
     let groups: &[&[AgentCase]] = match protocol {
         Protocol::Pbx => &[
             enrollment::CASES,
@@ -57,8 +100,10 @@ pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
             documents::CASES,
             operations::CASES,
             responses::CASES,
+            &PBX[0],
+            &PBX[1],
         ],
-        Protocol::CheckIn => &[check_in::CASES],
+        Protocol::CheckIn => &[check_in::CASES, &CHECK_IN],
     };
     let mut cases: Vec<_> = groups.iter().copied().flatten().collect();
     cases.sort_by_key(|case| case.basis == Basis::Project);
@@ -77,6 +122,7 @@ pub fn not_covered(protocol: Protocol) -> &'static str {
     }
 }
 
+#[derive(Clone)]
 pub struct SuiteOptions {
     pub protocol: Protocol,
     pub tempo: f64,
@@ -90,7 +136,7 @@ pub enum SuiteEvent {
     /// Progress, or an instruction for the user who starts the agent.
     Message(String),
     /// The case at this index has ended.
-    Ended(usize, Check),
+    Ended(usize, CaseOutcome),
 }
 
 /// Cases in progress. Dropping it ends their processes.
@@ -118,31 +164,95 @@ impl AgentSuite {
         };
         // All files are written before the first process starts, which could otherwise inherit a binary that is open for writing.
         let benches = cases.chunks(per_agent).map(|cases| {
-            let only_case = (cases.len() == 1).then(|| cases[0].1.id);
+            let only_case = (cases.len() == 1).then(|| cases[0].1);
             let bench = runtime.block_on(Bench::new(
-                only_case,
+                only_case.map(|it| it.id),
+                only_case.is_none_or(|it| !it.is_generated),
                 Arc::clone(&build),
                 options,
                 sender.clone(),
             ))?;
             Ok((bench, cases.to_vec()))
         });
-        let jobs = Arc::new(Semaphore::new(options.jobs));
-        for (mut bench, cases) in benches.collect::<Result<Vec<_>, NotStarted>>()? {
-            let jobs = Arc::clone(&jobs);
-            runtime.spawn(async move {
-                let _permit = jobs.acquire().await;
-                for (index, case) in cases {
-                    bench.clear();
-                    let outcome = (case.check)(&mut bench).await;
-                    bench.notify(SuiteEvent::Ended(index, outcome));
-                }
-                bench.agent.stop();
-            });
+        let benches = benches.collect::<Result<Vec<_>, NotStarted>>()?;
+        let can_probe = build.command.is_some()
+            && options.protocol == Protocol::Pbx
+            && options.tempo <= DISTINCT_TEMPO;
+        let options = SuiteOptions {
+            listen: (options.listen.ip(), 0).into(),
+            ..options.clone()
+        };
+        let runner = Arc::new(Runner {
+            jobs: Semaphore::new(options.jobs),
+            starts: Arc::new(Semaphore::new(STARTS_MAX)),
+            stalls: Stalls::default(),
+            probe: can_probe.then_some(Probe { build, options }),
+            ignores_tempo: OnceCell::new(),
+        });
+        runtime.spawn(runner.stalls.clone().measure());
+        for (bench, cases) in benches {
+            runtime.spawn(Arc::clone(&runner).run(bench, cases));
         }
         Ok(Self {
             events,
             _runtime: runtime,
         })
+    }
+}
+
+/// The state that the cases of a suite share.
+struct Runner {
+    jobs: Semaphore,
+    starts: Arc<Semaphore>,
+    stalls: Stalls,
+    probe: Option<Probe>,
+    ignores_tempo: OnceCell<Option<bool>>,
+}
+
+impl Runner {
+    async fn run(self: Arc<Self>, mut bench: Bench, cases: Vec<(usize, &'static AgentCase)>) {
+        let _permit = self.jobs.acquire().await;
+        bench.starting = Arc::clone(&self.starts).acquire_owned().await.ok();
+        bench.stalls = self.stalls.clone();
+        for (index, case) in cases {
+            bench.clear();
+            let started = Instant::now();
+            let (mut check, mut problem) = ((case.check)(&mut bench).await, None);
+            if let Err(Finding::Failed { expected, received }) = &check {
+                let failure = format!("expected {expected}; received {received}");
+                match self.other_cause(&mut bench, started, &failure).await {
+                    Some(cause) => check = Err(untested(cause)),
+                    None => problem = Some(failure),
+                }
+            }
+            let mut outcome = CaseOutcome::from(check);
+            outcome.exchanges = bench.evidence.take(problem);
+            bench.notify(SuiteEvent::Ended(index, outcome));
+        }
+        bench.agent.stop();
+    }
+
+    /// Why a failure may not be the agent's fault.
+    async fn other_cause(
+        &self,
+        bench: &mut Bench,
+        started: Instant,
+        failure: &str,
+    ) -> Option<String> {
+        let stall = self.stalls.longest_since(started);
+        if stall > STALL {
+            return Some(format!(
+                "this machine stalled for {}; repeat the case, or pass --jobs. The stall may have caused this: {failure}",
+                Micros::from(stall)
+            ));
+        }
+        // The timeouts are too short for an agent that runs in real time.
+        let probe = self.probe.as_ref().filter(|_| bench.was_silent)?;
+        bench.agent.stop();
+        let ignores_tempo = self
+            .ignores_tempo
+            .get_or_init(|| probe.ignores_tempo())
+            .await;
+        (*ignores_tempo == Some(true)).then(|| IGNORES_TEMPO.to_owned())
     }
 }

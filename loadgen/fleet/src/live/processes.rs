@@ -11,9 +11,10 @@ use portal_core::Settings;
 use protocol::id::EnrollmentToken;
 use record::result::Protocol;
 use record::shard::ShardId;
-use scenario::internal::{Processes, Scenario};
+use scenario::internal::Scenario;
 use scenario::{Population, Share};
 
+use super::adaptation::adapt;
 use super::agent::process::ProcessAgent;
 use super::assembly::ProcessSetup;
 use super::options::Options;
@@ -37,14 +38,20 @@ pub fn prepare_processes(
     names: &[String],
 ) -> Result<PreparedRun, NotStarted> {
     let populations = select(&scenario, names).map_err(|error| NotStarted::Usage(vec![error]))?;
-    let build = Arc::new(build.load(populations[0].protocol)?);
-    let first_version = scenario.portal.document.iter().map(|it| &it.agent_version);
-    scenario.processes = Processes {
-        populations: populations.iter().map(|it| it.name.clone()).collect(),
-        versions: build.updates.keys().chain(first_version).cloned().collect(),
+    let protocol = populations[0].protocol;
+    let build = Arc::new(build.load(protocol)?);
+    scenario.processes.populations = populations.iter().map(|it| it.name.clone()).collect();
+    let messages = match protocol {
+        Protocol::Pbx => adapt(&mut scenario, &build)?,
+        // The run itself is the timer of a check-in agent.
+        Protocol::CheckIn => Vec::new(),
     };
+    let first_version = scenario.portal.document.iter().map(|it| &it.agent_version);
+    scenario.processes.versions = build.updates.keys().chain(first_version).cloned().collect();
     options.shards = None;
-    prepare_part(scenario, options, None, ShardId::WHOLE, Some(&build))
+    let mut run = prepare_part(scenario, options, None, ShardId::WHOLE, Some(&build))?;
+    run.messages.splice(..0, messages);
+    Ok(run)
 }
 
 fn select<'a>(scenario: &'a Scenario, names: &[String]) -> Result<Vec<&'a Population>, String> {
@@ -102,12 +109,8 @@ impl ProcessSetup for Arc<Build> {
         let mut server = portal.running.try_lock().map_err(preflight_failed)?;
         let downloads = Downloads::serve(&mut server, Ipv4Addr::LOCALHOST.into(), Arc::clone(self))
             .map_err(preflight_failed)?;
-        let mut first_release = portal_core::first_release();
-        downloads.attach(&mut first_release);
-        let payload = serde_json::to_vec(&first_release).map_err(preflight_failed)?;
-        server
-            .control()
-            .publish_release(&payload)
+        downloads
+            .publish_first_release(&server, scenario.processes.agent_version.as_ref())
             .map_err(preflight_failed)?;
         portal.before_publish = Some(Box::new(move |manifest| downloads.attach(manifest)));
 
@@ -133,6 +136,7 @@ impl ProcessSetup for Arc<Build> {
                     .expect("the embedded portal issues a credential for every agent")
                     .to_owned(),
                 tempo: population.tempo,
+                may_update: true,
                 listen: (Ipv4Addr::LOCALHOST, 0).into(),
                 kubernetes: clusters.entry(spec.cluster.clone()).or_default().clone(),
             };

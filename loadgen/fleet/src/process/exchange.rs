@@ -106,13 +106,22 @@ impl Exchange {
         self.entry.endpoint == Some(endpoint)
     }
 
+    /// Whether the response is missing, or a fault destroys it on its way.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.messages.response.is_none() || self.messages.faults.iter().any(|it| loss(it).is_some())
+    }
+
     pub(crate) fn is_injected(&self) -> bool {
-        !self.entry.faults.is_empty()
+        !self.entry.faults.is_empty() || self.messages.is_rewritten
     }
 
     /// The content of a successful response, even if it may not have arrived.
     pub(crate) fn content(&self) -> Option<&ResponseBody> {
-        self.messages.content.as_ref()
+        match (&self.reply, self.messages.is_rewritten) {
+            (Some(Reply::Done(content)), true) => Some(content),
+            (_, true) => None,
+            (_, false) => self.messages.content.as_ref(),
+        }
     }
 
     pub(crate) fn error(&self) -> Option<&ErrorResponse> {

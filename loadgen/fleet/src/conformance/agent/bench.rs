@@ -8,15 +8,18 @@ use mock_portal::{Config, RunningServer, Server};
 use portal_core::manager::KeyInput;
 use protocol::checkin::SiteId;
 use protocol::endpoint::Endpoint;
-use protocol::id::ServerId;
+use protocol::id::{AgentVersion, ServerId};
 use protocol::pbx::sync::SyncReport;
 use record::Micros;
 use record::result::Protocol;
 use scenario::internal::Scenario;
 use serde_json::{Value, json};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout_at};
 
+use super::evidence::Evidence;
+use super::stalls::Stalls;
 use super::{SuiteEvent, SuiteOptions};
 use crate::conformance::{Check, failed, precondition, untested};
 use crate::plan::secrets::canaries;
@@ -34,11 +37,17 @@ const SLACK: Duration = Duration::from_secs(10);
 /// The time until the first request, with a command and without.
 const START_TIMEOUT: Duration = Duration::from_mins(2);
 const USER_TIMEOUT: Duration = Duration::from_mins(30);
+/// An agent that takes longer for its first request is assumed to wait, and not to compute.
+const BUSY_START: Duration = Duration::from_millis(1500);
+
+pub(super) const IGNORES_TEMPO: &str =
+    "the agent does not sync at the stated tempo; omit --tempo for a build that has none";
 
 pub(super) struct Bench {
     pub(super) agent: Supervisor,
     pub(super) portal: RunningServer,
     pub(super) downloads: Downloads,
+    pub(super) evidence: Evidence,
     pub(super) build: Arc<Build>,
     /// The source of documents and sites.
     pub(super) scenario: Scenario,
@@ -48,11 +57,22 @@ pub(super) struct Bench {
     /// Describes the latest exchange.
     latest: Option<String>,
     has_timed_out: bool,
+    pub(super) stalls: Stalls,
+    /// Keeps other agents from starting while this one does.
+    pub(super) starting: Option<OwnedSemaphorePermit>,
+    /// Whether an expected request did not arrive in time.
+    pub(super) was_silent: bool,
+    /// Added to each timeout, for a request timeout of the agent.
+    pub(super) extra_timeout: Duration,
+    /// The agent's version, once it has synced at the stated tempo.
+    version: Option<AgentVersion>,
 }
 
 impl Bench {
+    /// An agent without a `name` goes through several cases.
     pub(super) async fn new(
-        only_case: Option<&str>,
+        name: Option<&str>,
+        may_update: bool,
         build: Arc<Build>,
         options: &SuiteOptions,
         events: UnboundedSender<SuiteEvent>,
@@ -63,9 +83,12 @@ impl Bench {
         config.settings.dialect = options.dialect.clone();
         config.certificate = Some(Certificate::self_signed(Some(ip)).map_err(preflight_failed)?);
         (config.chance, config.check_in_keys) = (false, true);
+        // Otherwise the portal would end a stalled response for an agent without a timeout.
+        config.patience.idle = Duration::from_hours(1);
         let mut portal = Server::start(config).await.map_err(preflight_failed)?;
 
-        let input = json!({"cluster_id": "clu_conformance", "node_name": only_case.unwrap_or("conformance")});
+        let input =
+            json!({"cluster_id": "clu_conformance", "node_name": name.unwrap_or("conformance")});
         let input = serde_json::from_value(input).map_err(preflight_failed)?;
         let (made, _) = portal
             .control()
@@ -82,6 +105,7 @@ impl Bench {
                 Protocol::CheckIn => portal.manager.make_key(KeyInput { admin: true }).key,
             },
             tempo: options.tempo,
+            may_update,
             listen: options.listen,
             kubernetes: Default::default(),
         };
@@ -89,13 +113,23 @@ impl Bench {
             Node::create(spec, &build, &mut portal, Box::new(|| 0)).map_err(preflight_failed)?;
         let scenario = Scenario::parse("conformance", include_str!("../scenario.toml"))
             .map_err(preflight_failed)?;
+        let downloads =
+            Downloads::serve(&mut portal, ip, Arc::clone(&build)).map_err(preflight_failed)?;
+        downloads
+            .publish_first_release(&portal, None)
+            .map_err(preflight_failed)?;
         Ok(Self {
+            evidence: Evidence::new(&node, portal.ca_pem.clone(), canaries(&scenario)),
             agent: Supervisor::new(node, &canaries(&scenario), Instant::now(), Instant::now()),
-            downloads: Downloads::serve(&mut portal, ip, Arc::clone(&build))
-                .map_err(preflight_failed)?,
-            is_shared: only_case.is_none(),
+            downloads,
+            is_shared: name.is_none(),
             latest: None,
             has_timed_out: false,
+            was_silent: false,
+            stalls: Stalls::default(),
+            starting: None,
+            extra_timeout: Duration::ZERO,
+            version: None,
             portal,
             build,
             scenario,
@@ -142,17 +176,27 @@ impl Bench {
         self.add_rule(json!({"fault": fault, "when": {"endpoint": endpoint}, "times": times}))
     }
 
+    /// A rule without a name replaces the previous one without a name.
     pub(super) fn add_rule(&self, mut rule: Value) -> Check {
-        (rule["name"], rule["lasts"]) = ("case".into(), "until_cleared".into());
-        self.portal
-            .control()
-            .add_fault(&rule)
-            .map(drop)
-            .map_err(untested)
+        rule["name"] = rule["name"].as_str().unwrap_or("case").into();
+        rule["lasts"] = "until_cleared".into();
+        self.portal.control().add_fault(&rule).map_err(untested)?;
+        self.portal.faults_changed();
+        Ok(())
+    }
+
+    /// How often the active rules of the case's own fault have been injected.
+    pub(super) fn injections(&self) -> u64 {
+        let rules = self.portal.control().faults().into_iter();
+        rules
+            .filter(|it| it.name.starts_with("case"))
+            .map(|it| it.struck)
+            .sum()
     }
 
     pub(super) fn clear(&self) {
         self.portal.control().clear_faults();
+        self.portal.faults_changed();
     }
 
     /// The next exchange, or `None` at the deadline.
@@ -164,15 +208,16 @@ impl Bench {
                 event.map_err(|error| untested(format!("cannot run the agent: {error}")))?;
             match &event {
                 Event::Exchange(exchange) => {
+                    self.evidence.push(exchange);
                     self.latest = Some(self.agent.monitor.redact(&exchange.to_string()));
                 }
                 Event::Exited(status) if self.latest.is_none() => {
                     return Err(untested(format!(
-                        "the agent ended before its first request, with {status}{}",
-                        self.output()
+                        "the agent ended before its first request, with {status}; {}",
+                        self.agent.quote_output(!status.success())
                     )));
                 }
-                Event::Started | Event::Exited(_) => {}
+                Event::Started | Event::Exited(_) | Event::Printed => {}
             }
             if let Some(violation) = checks.0.into_iter().find_map(|(_, violation)| violation) {
                 return Err(failed(violation.expected, violation.received));
@@ -185,11 +230,10 @@ impl Bench {
     }
 
     fn output(&self) -> String {
-        let output = self.agent.node.last_output();
-        output.map_or_else(
-            |_| String::new(),
-            |line| format!("; {}", self.agent.monitor.redact(&line)),
-        )
+        match self.agent.node.has_command() {
+            true => format!("; {}", self.agent.quote_output(false)),
+            false => String::new(),
+        }
     }
 
     async fn first_request(&mut self) -> Check<Exchange> {
@@ -207,8 +251,12 @@ impl Bench {
                     self.notify(SuiteEvent::Message(format!("  {name}={}", quoted(value))));
                 }
             }
-            if let Some(exchange) = self.next(Instant::now() + timeout).await? {
-                return Ok(exchange);
+            for timeout in [BUSY_START, timeout] {
+                let first = self.next(Instant::now() + timeout).await;
+                self.starting = None;
+                if let Some(exchange) = first? {
+                    return Ok(exchange);
+                }
             }
         }
         self.has_timed_out = true;
@@ -219,40 +267,67 @@ impl Bench {
         )))
     }
 
-    /// Waits for an exchange that `matches`.
-    pub(super) async fn expect(
+    /// Waits for an exchange that `matches`, for as long as a reaction may take.
+    pub(super) async fn wait_for(
         &mut self,
-        expected: &str,
         mut matches: impl FnMut(&Self, &Exchange) -> bool,
-    ) -> Check<Exchange> {
+    ) -> Check<Option<Exchange>> {
         if self.latest.is_none() {
             let first = self.first_request().await?;
             if matches(self, &first) {
-                return Ok(first);
+                return Ok(Some(first));
             }
         }
-        let timeout = self.scaled(REACTION_SECONDS) + SLACK;
-        let deadline = Instant::now() + timeout;
-        while let Some(exchange) = self.next(deadline).await? {
-            if matches(self, &exchange) {
-                return Ok(exchange);
-            }
-        }
-        let latest = self.latest.as_deref().unwrap_or_default();
-        Err(failed(
-            expected,
-            format!(
-                "none within {}; the last request was {latest}{}",
-                Micros::from(timeout),
-                self.output()
-            ),
-        ))
+        self.wait_until(Instant::now() + self.timeout(), matches)
+            .await
     }
 
-    /// Waits for `count` requests that the fault affects.
+    pub(super) async fn wait_until(
+        &mut self,
+        deadline: Instant,
+        mut matches: impl FnMut(&Self, &Exchange) -> bool,
+    ) -> Check<Option<Exchange>> {
+        while let Some(exchange) = self.next(deadline).await? {
+            if matches(self, &exchange) {
+                return Ok(Some(exchange));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn timeout(&self) -> Duration {
+        self.scaled(REACTION_SECONDS) + SLACK + self.extra_timeout
+    }
+
+    /// Describes a wait that has timed out.
+    pub(super) fn silence(&self) -> String {
+        format!(
+            "none within {}; the last request was {}{}",
+            Micros::from(self.timeout()),
+            self.latest.as_deref().unwrap_or_default(),
+            self.output()
+        )
+    }
+
+    /// Like [`Self::wait_for`], and fails the case without such an exchange.
+    pub(super) async fn expect(
+        &mut self,
+        expected: &str,
+        matches: impl FnMut(&Self, &Exchange) -> bool,
+    ) -> Check<Exchange> {
+        let exchange = self.wait_for(matches).await?;
+        self.was_silent |= exchange.is_none();
+        exchange.ok_or_else(|| failed(expected, self.silence()))
+    }
+
+    /// Waits for `count` requests that the fault affects. Without a first one, the case is untested.
     pub(super) async fn faulted(&mut self, count: usize) -> Check<Vec<Exchange>> {
-        let mut exchanges = Vec::new();
-        for number in 1..=count {
+        let first = self.wait_for(|_, it| it.is_injected()).await?;
+        let mut exchanges =
+            vec![first.ok_or_else(|| {
+                untested(format!("no request met the fault: {}", self.silence()))
+            })?];
+        for number in 2..=count {
             let expected = format!("attempt {number} of the request");
             exchanges.push(self.expect(&expected, |_, it| it.is_injected()).await?);
         }
@@ -262,8 +337,7 @@ impl Bench {
     /// Lets the monitor check the requests of this many of the agent's seconds.
     pub(super) async fn watch(&mut self, seconds: f64) -> Check {
         let deadline = Instant::now() + self.scaled(seconds);
-        while self.next(deadline).await?.is_some() {}
-        Ok(())
+        self.wait_until(deadline, |_, _| false).await.map(drop)
     }
 
     pub(super) async fn synced(&mut self) -> Check<Exchange> {
@@ -293,11 +367,18 @@ impl Bench {
         let since = Instant::now();
         let report = self.reported("a second sync", |_| true).await;
         if self.agent.node.spec.tempo < 1.0 && since.elapsed() > self.scaled(35.0) + SLACK {
-            return Err(untested(
-                "the agent does not sync at the stated tempo; omit --tempo for a build that has none",
-            ));
+            return Err(untested(IGNORES_TEMPO));
         }
         precondition("the second sync", report)
+    }
+
+    /// Like [`Self::running`], but waits only the first time.
+    pub(super) async fn version(&mut self) -> Check<AgentVersion> {
+        let version = match self.version.take() {
+            Some(version) => version,
+            None => self.running().await?.agent_version,
+        };
+        Ok(self.version.insert(version).clone())
     }
 
     /// Kills the agent and starts it again, or asks the user to.

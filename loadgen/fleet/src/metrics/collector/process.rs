@@ -1,5 +1,6 @@
 //! Derives the state of an agent process from its exchanges with the portal.
 
+use agent_core::checkin::log_event::RunOutcome;
 use agent_core::log_event::LogEvent;
 use agent_core::time::{Monotonic, Now};
 use protocol::checkin::LastApply;
@@ -28,6 +29,13 @@ impl MetricsCollector {
         }
     }
 
+    /// Records the end of a check-in run. It has finished without a 304 if its last check-in succeeded.
+    pub(crate) fn process_run_ended(&mut self, index: usize, at: Micros) {
+        if self.agents[index].last_call == Some((Endpoint::CheckIn, Outcome::Ok)) {
+            self.check_in_ended(index, &RunOutcome::Finished, at);
+        }
+    }
+
     /// Records the exit of a pbx agent, which is a crash unless it is updating itself.
     pub(crate) fn process_exited(&mut self, index: usize, at: Micros) {
         self.agents[index].exits = self.agents[index].updating;
@@ -50,6 +58,9 @@ impl MetricsCollector {
             exchange.ended.into(),
             exchange.outcome,
         );
+        if self.agents[index].last_call.is_none() {
+            self.waive_recoveries(index, started);
+        }
         if let Some(report) = exchange.report() {
             self.process_reported(index, report, started);
         }
@@ -188,10 +199,6 @@ impl MetricsCollector {
                 exchange.sent_tag().and_then(|it| it.parse().ok()).as_ref(),
             );
         }
-        self.check_in_ended(
-            index,
-            &agent_core::checkin::log_event::RunOutcome::Finished,
-            at,
-        );
+        self.check_in_ended(index, &RunOutcome::Finished, at);
     }
 }

@@ -19,7 +19,8 @@ pub(super) struct CheckIns {
     site: SiteId,
     /// `None` once the start of a process has been seen.
     run_gap: Option<Duration>,
-    count: u32,
+    /// The check-ins of the current run.
+    pub(super) count: u32,
     last_at: Duration,
     received: Recent<String, ()>,
     /// The tag that the agent certainly has.
@@ -27,6 +28,8 @@ pub(super) struct CheckIns {
     content: Option<serde_json::Value>,
     /// Whether it has just received a changed snapshot.
     must_report: bool,
+    /// Whether a fault may have changed the latest tag on its way.
+    is_tag_garbled: bool,
 }
 
 impl CheckIns {
@@ -40,6 +43,7 @@ impl CheckIns {
             current: None,
             content: None,
             must_report: false,
+            is_tag_garbled: false,
         }
     }
 
@@ -77,6 +81,12 @@ impl CheckIns {
         }
 
         self.must_report = false;
+        if exchange.entry.status == 200 {
+            let is_flipped =
+                (exchange.messages.faults.iter()).any(|it| matches!(it, Fault::FlipBit(_)));
+            self.is_tag_garbled = is_flipped || (self.is_tag_garbled && exchange.is_injected());
+            self.current = None;
+        }
         if let Some(tag) = exchange.received_tag() {
             let is_unusable = |fault: &Fault| {
                 matches!(
@@ -106,19 +116,16 @@ impl CheckIns {
         let mut ensure = |holds, expected: &str, received: String| {
             checks.ensure(Invariant::ValidRequests, holds, expected, received);
         };
-        let unknown = &exchange.entry.unknown_members;
-        ensure(
-            unknown.is_empty(),
-            "only known fields (CHK-2)",
-            unknown.join(", "),
-        );
         let report = match exchange.check_in() {
             Ok(report) => report,
             Err(error) => {
+                // The Manager ignores unknown fields, but one may be the missing field.
+                let unknown = exchange.entry.unknown_members.iter();
+                let unknown = String::from_iter(unknown.map(|it| format!("; {it} is unknown")));
                 return ensure(
                     false,
                     "the fields and types of a check-in (CHK-2)",
-                    error.to_string(),
+                    format!("{error}{unknown}"),
                 );
             }
         };
@@ -135,6 +142,7 @@ impl CheckIns {
         );
 
         let defect = match (exchange.sent_tag(), self.current.as_deref()) {
+            _ if self.is_tag_garbled => None,
             (Some(sent), _) if self.received.get(&sent.to_owned()).is_none() => {
                 Some(format!("a tag that no 200 had: {sent:.16}…"))
             }
