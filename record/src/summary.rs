@@ -5,11 +5,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use crate::evaluation::{Quantity, grouped};
+use crate::evaluation::{Evaluation, Quantity, grouped};
 use crate::history::{AgentHistory, HistoryEvent};
 use crate::requests::{Row, has_warm_up, measured, whole_run};
 use crate::responses::ErrorCount;
 use crate::result::RunResult;
+use crate::verdict::Verdict;
 
 /// Error kinds listed under each heading. The result file has the rest.
 const ERRORS_SHOWN: usize = 12;
@@ -152,6 +153,20 @@ pub fn violations(result: &RunResult) -> Vec<String> {
         .collect()
 }
 
+/// One line for each expectation. None fails in an overloaded run, whose own lateness may be the cause.
+#[doc(hidden)]
+pub fn expectations(result: &RunResult) -> Vec<String> {
+    let line = |evaluation: &Evaluation| match (evaluation.verdict, result.verdict) {
+        (Verdict::Fail, Verdict::Overloaded) => Evaluation {
+            verdict: Verdict::Overloaded,
+            ..evaluation.clone()
+        }
+        .to_string(),
+        _ => evaluation.to_string(),
+    };
+    result.expectations.iter().map(line).collect()
+}
+
 /// One line for each invariant that was violated or lacked required data, and one for all that held.
 pub fn invariants(result: &RunResult) -> Vec<String> {
     let mut lines: Vec<String> = violations(result)
@@ -166,6 +181,14 @@ pub fn invariants(result: &RunResult) -> Vec<String> {
             report.name
         );
         match (report.judged, report.breaches) {
+            (checks, count @ 1..)
+                if result.verdict == Verdict::Overloaded
+                    && crate::invariant::checks_durations(report.number) =>
+            {
+                lines.push(format!(
+                    "{name}: not evaluated, because the generator's lateness can explain the {count} of {checks} checks that did not pass"
+                ));
+            }
             (checks, violation_count @ 1..) => {
                 lines.push(format!(
                     "{name}: {checks} checks, {violation_count} violations"

@@ -305,8 +305,8 @@ impl Scenario {
         for report in result.referees.iter().filter(|it| it.breaches > 0) {
             if let Some(max_lateness) = self.explaining_lateness(report, result) {
                 messages.push(format!(
-                    "the generator was up to {max_lateness} late, which may have caused this: {}; {OVERLOAD_ADVICE}",
-                    describe_violations(report)
+                    "the generator was up to {max_lateness} late, so invariant {} could not be evaluated; {OVERLOAD_ADVICE}",
+                    record::invariant::name(report.number)
                 ));
             }
         }

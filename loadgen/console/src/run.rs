@@ -524,10 +524,9 @@ pub fn print_notes(result: &RunResult, saved: Option<SavedResult>, decision: Dec
 
 /// The steps of a capacity search, a line for each expectation, and the invariants.
 pub fn evaluation_lines(result: &RunResult) -> Vec<String> {
-    let expectations = result.expectations.iter().map(ToString::to_string);
     let steps = result.capacity.iter().flat_map(Capacity::table);
     steps
-        .chain(expectations)
+        .chain(summary::expectations(result))
         .chain(summary::invariants(result))
         .collect()
 }

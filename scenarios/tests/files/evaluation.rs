@@ -254,6 +254,9 @@ fn overloaded_generator_overrides_expectations() {
         3,
         "OVERLOADED the generator could not keep up: 99 % of requests started at most 150 ms late, 100 ms is allowed; try fewer `--agents` or an idle machine",
     );
+    assert_eq!(late.expectations[1].verdict, Verdict::Fail);
+    let lines = record::summary::expectations(&late);
+    assert!(lines[1].starts_with("overloaded "), "{lines:?}");
 
     let mut dropped = run(on_time);
     dropped.account.planned(Endpoint::Sync);
@@ -697,12 +700,16 @@ fn late_generator_explains_timing_violation() {
     for _ in 0..100 {
         late.samples.lateness.record(Micros::from_ms(1));
     }
+    let mut late = leaders(late);
     check(
-        &mut leaders(late),
+        &mut late,
         3,
-        &format!(
-            "OVERLOADED the generator was up to 4 s late, which may have caused this: {violation}; try fewer `--agents` or an idle machine"
-        ),
+        "OVERLOADED the generator was up to 4 s late, so invariant single-leader could not be evaluated; try fewer `--agents` or an idle machine",
+    );
+    let lines = record::summary::invariants(&late);
+    assert!(
+        lines[0].starts_with("invariant single-leader (leaders): not evaluated, because"),
+        "{lines:?}"
     );
 }
 
