@@ -265,34 +265,41 @@ impl Shard {
     pub(super) fn population_contexts(&self) -> Vec<Arc<PopulationContext>> {
         let manifest_cache = ManifestCache::default();
         let build_context =
-            |(population, outages): (&Population, &watch::Sender<Outage>)| PopulationContext {
-                kind: PopulationConfig::for_population(
-                    &self.scenario,
-                    population,
-                    &self.release_keys,
-                    &self.faults,
-                ),
-                transport: match (population.protocol, &self.external) {
-                    (Protocol::CheckIn, None) => {
-                        self.check_in_transport.clone().without_stale_connections()
-                    }
-                    (Protocol::Pbx, None) => self.transport.clone().without_stale_connections(),
-                    _ => self.transport.clone(),
-                },
-                spoken: self
-                    .external
-                    .as_ref()
-                    .map(|it| it.dialect_headers.clone())
-                    .unwrap_or_default(),
-                api_key: self.address.api_key.clone(),
-                clock: self.clock,
-                shelf: manifest_cache.clone(),
-                stage: self.stage.subscribe(),
-                arrivals: self.arrivals.subscribe(),
-                outages: outages.subscribe(),
+            |((population, outages), range): ((_, &watch::Sender<Outage>), &IndexRange)| {
+                PopulationContext {
+                    kind: PopulationConfig::for_population(
+                        &self.scenario,
+                        population,
+                        &self.release_keys,
+                        &self.faults,
+                    )
+                    .for_range(*range),
+                    transport: match (population.protocol, &self.external) {
+                        (Protocol::CheckIn, None) => {
+                            self.check_in_transport.clone().without_stale_connections()
+                        }
+                        (Protocol::Pbx, None) => self.transport.clone().without_stale_connections(),
+                        _ => self.transport.clone(),
+                    },
+                    spoken: self
+                        .external
+                        .as_ref()
+                        .map(|it| it.dialect_headers.clone())
+                        .unwrap_or_default(),
+                    api_key: self.address.api_key.clone(),
+                    clock: self.clock,
+                    shelf: manifest_cache.clone(),
+                    stage: self.stage.subscribe(),
+                    arrivals: self.arrivals.subscribe(),
+                    outages: outages.subscribe(),
+                }
             };
         let populations = self.scenario.populations.iter().zip(&self.outages);
-        populations.map(build_context).map(Arc::new).collect()
+        populations
+            .zip(&self.rosters)
+            .map(build_context)
+            .map(Arc::new)
+            .collect()
     }
 }
 

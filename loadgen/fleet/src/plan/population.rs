@@ -239,6 +239,8 @@ pub struct PopulationConfig {
     quirks: Arc<Quirks>,
     /// The population's index, and the number of populations.
     position: (u64, u64),
+    /// The agents that this process runs.
+    range: IndexRange,
 }
 
 impl PopulationConfig {
@@ -270,7 +272,21 @@ impl PopulationConfig {
                 population_index.unwrap_or(0) as u64,
                 scenario.populations.len() as u64,
             ),
+            range: IndexRange {
+                first: 0,
+                count: population.count,
+            },
         }
+    }
+
+    /// The settings for a shard that has only these agents.
+    pub(crate) fn for_range(self, range: IndexRange) -> Self {
+        Self { range, ..self }
+    }
+
+    /// The time at which an agent starts.
+    pub(crate) fn start_of(&self, index: u64) -> Duration {
+        (self.population).start_of(arrival_rank(&self.population, self.range, index))
     }
 
     /// The simulated server of an agent.
@@ -336,7 +352,7 @@ impl PopulationConfig {
     /// agent's start and the end of the run.
     pub fn crash_time(&self, spec: &AgentSpec) -> Option<Duration> {
         let crashes = self.population.node.crash_share.selects(spec.index);
-        let starts_at = self.population.start_of(spec.index);
+        let starts_at = self.start_of(spec.index);
         crashes.then(|| {
             let draw = spec.lineage.derive(Purpose::CrashMoment).fraction();
             starts_at + self.duration.saturating_sub(starts_at).mul_f64(draw)
@@ -491,6 +507,15 @@ pub fn split(populations: &[Population], part: u64, parts: u64) -> Vec<IndexRang
     ranges
 }
 
+/// An agent's position in the order of arrival. The shards' clusters arrive in turn; in the order of their indices, one shard at a time
+/// would do all enrollments.
+fn arrival_rank(population: &Population, range: IndexRange, index: u64) -> u64 {
+    let servers = population.servers_per_cluster;
+    let (first, own) = (range.first / servers, range.count.div_ceil(servers).max(1));
+    let cluster = ((index / servers - first) * population.clusters() + first) / own;
+    (cluster * servers + index % servers).min(population.count - 1)
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -568,6 +593,22 @@ mod tests {
 
     // Each part has whole clusters, each agent is in one part, and part sizes differ by at most one
     // cluster.
+    #[test]
+    fn shards_arrive_in_turn() {
+        let text = "name = \"s\"\nduration = \"2s\"\n[[population]]\nname = \"a\"\ncount = 12\nservers_per_cluster = 2\n\
+                    [[expect]]\nenrolled = { exactly = \"all\" }\n";
+        let populations = Scenario::parse("s.toml", text).unwrap().populations;
+        let ranks = |part, parts| {
+            let range = split(&populations, part, parts)[0];
+            let indices = range.first..range.first + range.count;
+            Vec::from_iter(indices.map(|index| arrival_rank(&populations[0], range, index)))
+        };
+        assert_eq!(ranks(0, 1), Vec::from_iter(0..12));
+        assert_eq!(ranks(0, 3), [0, 1, 6, 7]);
+        assert_eq!(ranks(1, 3), [2, 3, 8, 9]);
+        assert_eq!(ranks(2, 3), [4, 5, 10, 11]);
+    }
+
     #[test]
     fn split_covers_fleet_with_whole_clusters() {
         let text = "name = \"s\"\nduration = \"2s\"\n[[population]]\nname = \"a\"\ncount = 7\nservers_per_cluster = 3\n\

@@ -73,7 +73,7 @@ impl<'a> Presence<'a> {
     /// Waits until the agent is to start, and returns the time at which that was due; none if the run has ended.
     pub(super) async fn start(&self) -> Option<Duration> {
         let Some(size) = self.size else {
-            let planned = self.context.kind.population.start_of(self.index);
+            let planned = self.context.kind.start_of(self.index);
             return self.context.wait_for_arrival(planned).await;
         };
         let mut size = size.clone();

@@ -37,7 +37,7 @@ impl ProcessAgent {
             ..
         } = &self;
         if context
-            .wait_for_arrival(context.kind.population.start_of(spec.index))
+            .wait_for_arrival(context.kind.start_of(spec.index))
             .await
             .is_none()
         {
