@@ -156,7 +156,10 @@ impl DataFile {
         }
         fs::set_permissions(path, Permissions::from_mode(0o600)).map_err(io)?;
         let opened = catch_corruption(path, || {
-            Database::create(path).map_err(|error| open_error(path, error))
+            let mut database = Database::create(path).map_err(|error| open_error(path, error))?;
+            // Opening verifies no checksums, and a later write would panic at a damaged page.
+            (database.check_integrity()).map_err(|error| open_error(path, error))?;
+            Ok(database)
         });
         Ok(Self {
             path: path.to_owned(),
