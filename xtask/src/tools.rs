@@ -64,6 +64,12 @@ pub(crate) const REFERENCE_PORTAL: PythonEnvironment = PythonEnvironment {
     packages: "e2e/reference_portal/requirements.txt",
 };
 
+/// The mutation tool, its test runner and its linters.
+pub(crate) const MUTATION: PythonEnvironment = PythonEnvironment {
+    home: "python-mutation",
+    packages: "e2e/mutation/requirements.txt",
+};
+
 /// Selenium, its test runner and its linter.
 pub(crate) const DASHBOARDS: PythonEnvironment = PythonEnvironment {
     home: "python-dashboards",

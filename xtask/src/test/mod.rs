@@ -22,7 +22,8 @@ use crate::project::{Project, Stopwatch};
 use count::Count;
 pub(crate) use tiers::PRODUCT_PATHS;
 use tiers::{
-    API, BACKGROUND, CARGO_TEST, MACOS, OWN_AGENT, PRIVILEGED, RELEASED, TIERS, Tier, WAITING,
+    API, BACKGROUND, CARGO_TEST, MACOS, OWN_AGENT, PRIVILEGED, RELEASED, SHIPPED_SCENARIOS, TIERS,
+    Tier, WAITING,
 };
 
 /// Options of `cargo xtask test`.
@@ -71,7 +72,15 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     }
     let is_selected = |name: &str| match options.tiers.is_empty() {
         true => {
-            !([API, CARGO_TEST, MACOS, OWN_AGENT, RELEASED].contains(&name)
+            !([
+                API,
+                CARGO_TEST,
+                MACOS,
+                OWN_AGENT,
+                RELEASED,
+                SHIPPED_SCENARIOS,
+            ]
+            .contains(&name)
                 || PRIVILEGED.contains(&name))
                 || options.with.iter().any(|t| t == name)
         }

@@ -8,11 +8,12 @@ use super::Outcome;
 use super::count::{Count, number_before};
 use crate::binaries::Build;
 use crate::project::Project;
-use crate::tools;
+use crate::{dist, tools};
 
 const REFERENCE_PORTAL: &str = "e2e/reference_portal";
 
 const REFERENCE_AGENT: &str = "e2e/reference_agent";
+const MUTATION: &str = "e2e/mutation";
 const FIRMWARE: &str = "e2e/firmware";
 const DASHBOARDS: &str = "e2e/dashboards";
 const CLUSTER: &str = "e2e/cluster";
@@ -21,6 +22,7 @@ pub(super) fn lint(project: &Project) -> Result<Outcome> {
     let packages = [
         (REFERENCE_PORTAL, &tools::REFERENCE_PORTAL),
         (REFERENCE_AGENT, &tools::REFERENCE_PORTAL),
+        (MUTATION, &tools::MUTATION),
         (CLUSTER, &tools::CLUSTER),
         (DASHBOARDS, &tools::DASHBOARDS),
         (FIRMWARE, &tools::CLUSTER),
@@ -85,6 +87,22 @@ pub(super) fn own_agent(project: &Project) -> Result<Outcome> {
             "--dist=worksteal",
             &agent,
             REFERENCE_AGENT,
+        ],
+    )
+}
+
+pub(super) fn shipped_scenarios(project: &Project) -> Result<Outcome> {
+    dist::static_binary(project, &dist::OPENSOURCE_AGENT)?;
+    let agent = dist::static_binary(project, &dist::PBX_AGENT)?;
+    let agents = agent.parent().context("the agent has no directory")?;
+    with_loadgen(
+        project,
+        "shipped-scenarios",
+        &["setsid"],
+        &tools::REFERENCE_PORTAL,
+        &[
+            &format!("--released={}", agents.display()),
+            &format!("{REFERENCE_AGENT}/tests/shipped_scenarios.py"),
         ],
     )
 }

@@ -35,6 +35,9 @@ pub(super) const RELEASED: &str = "released";
 /// The tier that tests agent processes. It does not fit the time limit of CI, so it runs only when it is named.
 pub(super) const OWN_AGENT: &str = "own-agent";
 
+/// The tier that runs the shipped scenarios in real time. It takes 45 minutes, so it runs only when it is named.
+pub(super) const SHIPPED_SCENARIOS: &str = "shipped-scenarios";
+
 /// The tier that checks the build for macOS. It needs a second toolchain, so it runs only when it is named.
 pub(super) const MACOS: &str = "macos";
 
@@ -151,6 +154,12 @@ pub(super) const TIERS: &[Tier] = &[
         description: "loadgen passes both real agents and independent ones as processes, and fails their defects (runs only when named)",
         min_count: 80,
         run: pytest::own_agent,
+    },
+    Tier {
+        name: SHIPPED_SCENARIOS,
+        description: "the published agents pass the shipped scenarios as processes (runs only when named)",
+        min_count: 25,
+        run: pytest::shipped_scenarios,
     },
     Tier {
         name: "dashboards",
