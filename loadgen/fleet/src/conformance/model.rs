@@ -244,11 +244,17 @@ fn is_covered(topic: Topic, results: &[Results], minimum: u32, context: &Context
     let cause = (untested_topics().map(|it| it.1.clone()).next())
         .or(failure)
         .or_else(|| results.iter().find_map(|it| it.omissions.first().cloned()))
-        .unwrap_or_else(|| match context.token_groups {
-            Some(_) => {
-                "provide more tokens, or omit --tokens so that --control creates them".to_owned()
-            }
-            None => "the steps did not reach it; raise --sequences, or if the portal is slow, select this case alone".to_owned(),
+        .unwrap_or_else(|| {
+            let cause = match (&context.session.model.options.steps, &context.token_groups) {
+                (Some(_), _) => "--steps has no step for it",
+                (None, Some(_)) => {
+                    "provide more tokens, or omit --tokens so that --control creates them"
+                }
+                (None, None) => {
+                    "raise --sequences, or if the portal is slow, select this case alone"
+                }
+            };
+            cause.to_owned()
         });
     Err(untested(format!(
         "only {count} of at least {minimum} comparisons: {cause}"
