@@ -13,7 +13,7 @@ from pathlib import Path
 from mutants import Mutant, temporary_copy
 
 VERDICTS = {0: "pass", 1: "fail", 5: "untested"}
-# A conformance check mostly waits, but its first seconds are busy.
+# A check is busy during the model's search, and gets fewer steps done if it has to share a core.
 START_INTERVAL_SECONDS = 1
 
 
