@@ -32,7 +32,15 @@ VARIANTS = {
     "extra-field": ("check_in.py", "extra-field"),
 }
 # Cases are independent, so a mutant that fails one of these needs no others.
-FIRST_CASES = {"pbx.py": ["sync", "document,event-order,operation-unknown,clock-skew,retry-after,update"], "check_in.py": ["etag"]}
+FIRST_CASES = {
+    "pbx.py": [
+        "sync",
+        "document,event-order,operation-unknown,clock-skew,retry-after,update",
+        "enroll-*,token-used,image-mismatch,clear-*,manifest-*,too-old,update-hash,rotation-lost,operation-twice,restart,revoked,"
+        "bad-request,replayed,retry-after-*,sync-interval,backoff,backoff-jitter",
+    ],
+    "check_in.py": ["etag*,fields,apply-report,unchanged,run-limit,outage"],
+}
 CPU_SECONDS = 20
 
 
@@ -54,7 +62,10 @@ class Visibility:
                             if not (before and after):
                                 return program, f"{(before or after)['path']} is {'missing' if before else 'added'}"
                             if before != after:
-                                return program, f"{next(key for key in before if before[key] != after.get(key))} of {before['path']}"
+                                return (
+                                    program,
+                                    f"{next(key for key in before if before[key] != after.get(key))} of {before['path']}",
+                                )
         finally:
             signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         return None
@@ -90,7 +101,9 @@ def draw(options: argparse.Namespace) -> list[tuple[Mutant, str, str]]:
         if difference := visibility.difference(mutant):
             sample.append((mutant, *difference))
         if len(sample) == options.size:
-            print(f"{len(mutants)} mutants; {options.size} of the first {examined} in the {options.sample} half change requests")
+            print(
+                f"{len(mutants)} mutants; {options.size} of the first {examined} in the {options.sample} half change requests"
+            )
             return [it for it in sample if not options.only or it[0].id in options.only]
     raise MeasurementError(f"the {options.sample} half has only {len(sample)} visible mutants; lower --size")
 
@@ -98,8 +111,10 @@ def draw(options: argparse.Namespace) -> list[tuple[Mutant, str, str]]:
 def run_mutants(options: argparse.Namespace) -> int:
     sample = draw(options)
     checker = Checker(options.loadgen, options.tempo, options.arguments, options.out / options.sample)
-    with ThreadPoolExecutor(options.jobs) as pool, ExitStack() as copies:
-        originals = {program: pool.submit(checker.check, program, SOURCES / program) for program in {it[1] for it in sample}}
+    with ExitStack() as copies, ThreadPoolExecutor(options.jobs) as whole_checks, ThreadPoolExecutor(5 * options.jobs) as pool:
+        originals = {
+            program: whole_checks.submit(checker.check, program, SOURCES / program) for program in {it[1] for it in sample}
+        }
 
         def check(mutant: Mutant, program: Path) -> Result:
             (checker.output / mutant.id).mkdir(parents=True, exist_ok=True)
@@ -109,7 +124,7 @@ def run_mutants(options: argparse.Namespace) -> int:
                 # An agent that cannot enroll or sync is the same in every case.
                 if result.failed or (cases == "sync" and result.untested):
                     return result
-            return checker.check(mutant.id, program)
+            return whole_checks.submit(checker.check, mutant.id, program).result()
 
         programs = [copies.enter_context(temporary_copy(SOURCES, mutant)) / program for mutant, program, _ in sample]
         results = list(pool.map(check, [it[0] for it in sample], programs))
@@ -151,7 +166,7 @@ def parse_options() -> argparse.Namespace:
     common.add_argument("--out", type=absolute, default=ROOT / "target/mutation/agent", help="directory for the results")
     common.add_argument("--tempo", type=float, default=0.1, help="the agents' time scale (default: 0.1)")
     common.add_argument("--only", type=lambda text: text.split(","), help="mutant IDs or variant names, separated by commas")
-    common.add_argument("--jobs", type=positive, default=3, help="checks at a time; each needs up to 4 GB (default: 3)")
+    common.add_argument("--jobs", type=positive, default=2, help="whole checks at a time (default: 2)")
     common.add_argument("arguments", nargs="*", help="further arguments for loadgen, after --")
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     commands = parser.add_subparsers(required=True)

@@ -173,7 +173,10 @@ class Agent:
         values = cloud_secrets(document)
         if not planted("accepts-clear-addon-secrets"):
             values += [value for addon in document["addons"] for value in addon.get("secret_options", {}).values()]
-        self.seen, self.result = document["generation"], self.follow(document["release"]) if are_sealed(values) else "unsealed_secret"
+        self.seen, self.result = (
+            document["generation"],
+            self.follow(document["release"]) if are_sealed(values) else "unsealed_secret",
+        )
         if self.result == "applied":
             self.state["applied"] = self.seen
             save(self.state)
@@ -202,7 +205,11 @@ class Agent:
             events = [{"step": step, "state": state} for step in steps for state in ("started", "succeeded")]
             events.append({"state": "succeeded"})
         elif operation["kind"] == "diag.collect" and planted("ignores-consent"):
-            events = [{"step": "collect", "state": "started"}, {"step": "collect", "state": "succeeded"}, {"state": "succeeded"}]
+            events = [
+                {"step": "collect", "state": "started"},
+                {"step": "collect", "state": "succeeded"},
+                {"state": "succeeded"},
+            ]
         first = 2 if planted("event-gap") else 1
         events = [{**event, "sequence": sequence, "at": now()} for sequence, event in enumerate(events, first)]
         self.state["events"][operation["id"]] = events

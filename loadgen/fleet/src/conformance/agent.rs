@@ -15,6 +15,7 @@ mod neighbour;
 mod operations;
 mod probe;
 mod responses;
+mod runner;
 mod secrets;
 mod stalls;
 mod timing;
@@ -24,19 +25,15 @@ use std::sync::{Arc, LazyLock};
 
 use futures_util::future::BoxFuture;
 use protocol::dialect::Dialect;
-use record::Micros;
 use record::result::Protocol;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-use tokio::sync::{OnceCell, Semaphore};
-use tokio::time::Instant;
 
-use self::bench::{Bench, IGNORES_TEMPO};
-use self::probe::DISTINCT_TEMPO;
+use self::bench::Bench;
 pub(crate) use self::probe::Probe;
-use self::stalls::{STALL, Stalls};
+use self::runner::Runner;
 use super::outcome::CaseOutcome;
-use super::{Basis, Check, Finding, untested};
+use super::{Basis, Check};
 use crate::plan::{NotStarted, preflight_failed};
 use crate::process::command::BuildOptions;
 
@@ -69,9 +66,6 @@ impl AgentCase {
         }
     }
 }
-
-/// The number of agents that start at the same time.
-const STARTS_MAX: usize = 4;
 
 /// Declares a module's `CASES`. Each check gets the bench as its first argument.
 macro_rules! cases {
@@ -157,102 +151,23 @@ impl AgentSuite {
         let (sender, events) = unbounded_channel();
         let mut cases: Vec<_> = cases.iter().copied().enumerate().collect();
         cases.sort_by_key(|(_, case)| case.id == responses::LAST);
-        let per_agent = if build.command.is_some() {
-            1
-        } else {
-            cases.len().max(1)
+        let per_agent = match build.command {
+            Some(_) => 1,
+            None => cases.len().max(1),
         };
+        let runner = Arc::new(Runner::new(build, options.clone(), sender));
         // All files are written before the first process starts, which could otherwise inherit a binary that is open for writing.
         let benches = cases.chunks(per_agent).map(|cases| {
             let only_case = (cases.len() == 1).then(|| cases[0].1);
-            let bench = runtime.block_on(Bench::new(
-                only_case.map(|it| it.id),
-                only_case.is_none_or(|it| !it.is_generated),
-                Arc::clone(&build),
-                options,
-                sender.clone(),
-            ))?;
-            Ok((bench, cases.to_vec()))
+            Ok((runtime.block_on(runner.bench(only_case))?, cases.to_vec()))
         });
-        let benches = benches.collect::<Result<Vec<_>, NotStarted>>()?;
-        let can_probe = build.command.is_some()
-            && options.protocol == Protocol::Pbx
-            && options.tempo <= DISTINCT_TEMPO;
-        let options = SuiteOptions {
-            listen: (options.listen.ip(), 0).into(),
-            ..options.clone()
-        };
-        let runner = Arc::new(Runner {
-            jobs: Semaphore::new(options.jobs),
-            starts: Arc::new(Semaphore::new(STARTS_MAX)),
-            stalls: Stalls::default(),
-            probe: can_probe.then_some(Probe { build, options }),
-            ignores_tempo: OnceCell::new(),
-        });
-        runtime.spawn(runner.stalls.clone().measure());
-        for (bench, cases) in benches {
+        for (bench, cases) in benches.collect::<Result<Vec<_>, NotStarted>>()? {
             runtime.spawn(Arc::clone(&runner).run(bench, cases));
         }
+        runtime.spawn(runner.stalls.clone().measure());
         Ok(Self {
             events,
             _runtime: runtime,
         })
-    }
-}
-
-/// The state that the cases of a suite share.
-struct Runner {
-    jobs: Semaphore,
-    starts: Arc<Semaphore>,
-    stalls: Stalls,
-    probe: Option<Probe>,
-    ignores_tempo: OnceCell<Option<bool>>,
-}
-
-impl Runner {
-    async fn run(self: Arc<Self>, mut bench: Bench, cases: Vec<(usize, &'static AgentCase)>) {
-        let _permit = self.jobs.acquire().await;
-        bench.starting = Arc::clone(&self.starts).acquire_owned().await.ok();
-        bench.stalls = self.stalls.clone();
-        for (index, case) in cases {
-            bench.clear();
-            let started = Instant::now();
-            let (mut check, mut problem) = ((case.check)(&mut bench).await, None);
-            if let Err(Finding::Failed { expected, received }) = &check {
-                let failure = format!("expected {expected}; received {received}");
-                match self.other_cause(&mut bench, started, &failure).await {
-                    Some(cause) => check = Err(untested(cause)),
-                    None => problem = Some(failure),
-                }
-            }
-            let mut outcome = CaseOutcome::from(check);
-            outcome.exchanges = bench.evidence.take(problem);
-            bench.notify(SuiteEvent::Ended(index, outcome));
-        }
-        bench.agent.stop();
-    }
-
-    /// Why a failure may not be the agent's fault.
-    async fn other_cause(
-        &self,
-        bench: &mut Bench,
-        started: Instant,
-        failure: &str,
-    ) -> Option<String> {
-        let stall = self.stalls.longest_since(started);
-        if stall > STALL {
-            return Some(format!(
-                "this machine stalled for {}; repeat the case, or pass --jobs. The stall may have caused this: {failure}",
-                Micros::from(stall)
-            ));
-        }
-        // The timeouts are too short for an agent that runs in real time.
-        let probe = self.probe.as_ref().filter(|_| bench.was_silent)?;
-        bench.agent.stop();
-        let ignores_tempo = self
-            .ignores_tempo
-            .get_or_init(|| probe.ignores_tempo())
-            .await;
-        (*ignores_tempo == Some(true)).then(|| IGNORES_TEMPO.to_owned())
     }
 }
