@@ -99,7 +99,7 @@ impl Scenario {
                 Arrival::AllAtOnce => {}
                 Arrival::Ramp { over } => stretch.time(over),
                 Arrival::Stages(stages) => {
-                    stages.iter_mut().for_each(|it| stretch.time(&mut it.over))
+                    stages.iter_mut().for_each(|it| stretch.time(&mut it.over));
                 }
             }
         }
@@ -244,7 +244,7 @@ impl Stretch {
                 match at_most {
                     PeakLimit::Times(_, steady) => self.range(steady),
                     PeakLimit::OfFleet(share) => {
-                        *share = Share::new(share.get() * self.tempo).unwrap_or(*share)
+                        *share = Share::new(share.get() * self.tempo).unwrap_or(*share);
                     }
                 }
                 self.range(during);

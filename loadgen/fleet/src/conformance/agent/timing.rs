@@ -279,7 +279,7 @@ mod tests {
                         Some(is_kept) => rejected += f64::from(!is_kept) * probability * chance,
                         None => {
                             open.entry(count + added).or_insert((test.log_ratio, 0.0)).1 +=
-                                probability * chance
+                                probability * chance;
                         }
                     }
                 }
