@@ -68,7 +68,8 @@ def test_processes_beside_engines(lab):
 
 
 def test_defect_violates_an_invariant(lab):
-    assert "as a backoff after" in run(lab, MIXED, *lab.python("pbx.py", "constant-backoff"), exits=6)
+    long_outage = MIXED.replace('"10s", do.inject', '"8s", do.inject').replace('lasts = "3s"', 'lasts = "6s"')
+    assert "as a backoff after" in run(lab, long_outage, *lab.python("pbx.py", "constant-backoff"), exits=6)
 
 
 def test_preflight_names_what_needs_a_simulated_node(lab):

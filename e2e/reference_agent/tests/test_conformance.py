@@ -34,9 +34,9 @@ PBX_DEFECTS = [
     ("event-gap", "event-order", "event 2 before event 1"),
     ("rotates-once", "rotation-lost", "the old key"),
     ("wide-interval", "sync-interval", "intervals of"),
-    ("no-timeout", "fault-hang-before", "a timeout for a request without a response"),
+    ("no-timeout", "fault-hang-before", "a timeout or size limit"),
     ("crashes-on-html", "fault-page-502", "error: Expecting value"),
-    ("gives-up", "outage-problem-sync", "which failed 10 times"),
+    ("gives-up", "outage-problem-internal-sync", "which failed 10 times"),
     ("no-backoff-when-refused", "backoff-closed-port", "while the port is closed"),
     ("accepts-clear-addon-secrets", "clear-document-addons-secret-options", "not sealed"),
     ("ignores-consent", "consent-diag-collect", "diag.collect to end as `refused`"),
@@ -104,7 +104,7 @@ def test_check_in_agents_pass(lab, is_ours):
 
 @pytest.mark.parametrize("variant", ["full-jitter", "decorrelated-jitter", "uniform-jitter"])
 def test_legal_jitter_passes(lab, variant):
-    lab.check("--case=backoff*,outage-problem-sync", *lab.python("pbx.py", variant), exits=0)
+    lab.check("--case=backoff*,outage-problem-internal-sync", *lab.python("pbx.py", variant), exits=0)
 
 
 def test_extra_check_in_field_passes(lab):
@@ -164,7 +164,8 @@ def test_what_cannot_be_shown_is_untested(lab):
 
 
 def test_ignored_tempo_is_no_failure(lab):
-    (row,) = lab.check("--case=outage-problem-enroll", "--command=pbx-agent --root {dir} run", exits=5, tempo=0.02)
+    command = lab.python("pbx.py", "no-backoff-jitter")[1]
+    (row,) = lab.check("--case=outage-refuse-enroll", f"--command=LAB_TEMPO=1 {command}", exits=5, tempo=0.02)
     assert "omit --tempo" in row["finding"]["reason"]
 
 

@@ -248,13 +248,21 @@ pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
             let mut samples = Vec::from_iter(samples.iter().filter(|it| it.applies_to(endpoint)));
             let severest = samples.iter().map(|it| it.demand).min();
             samples.retain(|it| Some(it.demand) == severest && it.demand <= Demand::Tolerate);
-            if let Some(first) = samples.first() {
-                let (id, source) = (format!("outage-{key}-{}", endpoint.label()), source(first));
+            // An agent counts the failures under each rule separately.
+            samples.sort_by_key(|it| it.rule);
+            for group in samples.chunk_by(|a, b| a.rule == b.rule) {
+                let last = group[group.len() - 1];
+                let name = if group.len() < samples.len() {
+                    &last.name
+                } else {
+                    &key
+                };
+                let (id, source) = (format!("outage-{name}-{}", endpoint.label()), source(last));
                 let summary = format!(
                     "{recovers} after up to {} in a row",
                     faults::OUTAGE_FAILURES
                 );
-                let samples: &[_] = samples.leak();
+                let samples: &[_] = group.to_vec().leak();
                 long.push(AgentCase::generated(id, source, summary, move |bench| {
                     Box::pin(faults::outlasts(bench, samples, endpoint))
                 }));

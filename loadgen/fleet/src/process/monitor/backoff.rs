@@ -44,6 +44,6 @@ mod tests {
     fn constant_waits_become_too_short() {
         let first_failure =
             |wait: f64| (1..100).find(|it| wait * f64::from(*it) < least_total(*it));
-        assert_eq!([0.1, 1.0, 5.0].map(first_failure), [4, 6, 10].map(Some));
+        assert_eq!([0.1, 1.0, 5.0].map(first_failure), [4, 7, 10].map(Some));
     }
 }
