@@ -185,7 +185,7 @@ impl Bench {
         Ok(())
     }
 
-    /// How often the active rules of the case's own fault have been injected.
+    /// How often the case's own faults have been injected since [`Self::clear`].
     pub(super) fn injections(&self) -> u64 {
         let rules = self.portal.control().faults().into_iter();
         rules

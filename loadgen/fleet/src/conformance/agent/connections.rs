@@ -16,6 +16,7 @@ use crate::process::monitor::backoff::least_total;
 
 impl Bench {
     async fn close_port(&mut self) -> Check {
+        self.clear();
         self.add_rule(json!({"fault": "refuse"}))?;
         let address = self.agent.node.url().trim_start_matches("https://");
         for _ in 0..100 {
@@ -82,8 +83,9 @@ async fn fail_handshakes(
         if let Some(exchange) = bench.wait_until(poll, |_, it| it.began > since).await? {
             return Err(failed("no request without a valid certificate", exchange));
         }
-        if let count @ 1.. = bench.injections() {
-            attempts += u32::try_from(count).map_err(untested)?;
+        let count = u32::try_from(bench.injections()).map_err(untested)?;
+        if count > attempts {
+            attempts = count;
             timeout = Instant::now() + bench.timeout();
             bench.add_rule(json!({"fault": samples[attempts as usize % samples.len()].written}))?;
         }

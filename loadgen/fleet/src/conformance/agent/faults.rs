@@ -75,6 +75,7 @@ impl Bench {
         endpoint: Endpoint,
         version: Option<&AgentVersion>,
     ) -> Check<Trial> {
+        self.clear();
         for (index, sample) in samples.iter().enumerate() {
             let when = json!({"endpoint": endpoint, "from": index + 1, "every": samples.len()});
             let name = (index > 0).then(|| format!("case-{index}"));
@@ -108,10 +109,11 @@ impl Bench {
     /// Waits for the first request that the fault affects. `None` if there is none.
     async fn met(&mut self, trial: &Trial) -> Check<Option<Exchange>> {
         let is_over = |bench: &Self| {
-            trial
-                .operation
-                .as_ref()
-                .is_some_and(|it| bench.has_ended(it))
+            trial.endpoint == RotateKey
+                && trial
+                    .operation
+                    .as_ref()
+                    .is_some_and(|it| bench.has_ended(it))
         };
         // An agent without key rotation ends the operation at once.
         let exchange = self

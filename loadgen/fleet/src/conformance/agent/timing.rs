@@ -215,7 +215,7 @@ async fn retry_after_jitter(bench: &mut Bench) -> Check {
     let fault = json!({"problem": {"code": "too_many_requests", "retry_after": "1"}});
     let waits = first_waits(bench, 1, fault).await?;
     ensure(
-        has_jitter(&waits[0], bench.scaled(0.6)),
+        has_jitter(&waits[0], bench.scaled(1.5)),
         "jitter after Retry-After",
         list(&waits[0]),
     )
