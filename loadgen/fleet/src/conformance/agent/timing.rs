@@ -215,7 +215,7 @@ async fn retry_after_jitter(bench: &mut Bench) -> Check {
     let fault = json!({"problem": {"code": "too_many_requests", "retry_after": "1"}});
     let waits = first_waits(bench, 1, fault).await?;
     ensure(
-        has_jitter(&waits[0], bench.scaled(0.6)),
+        has_jitter(&waits[0], bench.scaled(1.5)),
         "jitter after Retry-After",
         list(&waits[0]),
     )
@@ -279,7 +279,7 @@ mod tests {
                         Some(is_kept) => rejected += f64::from(!is_kept) * probability * chance,
                         None => {
                             open.entry(count + added).or_insert((test.log_ratio, 0.0)).1 +=
-                                probability * chance
+                                probability * chance;
                         }
                     }
                 }
