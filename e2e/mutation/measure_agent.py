@@ -12,7 +12,7 @@ import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from itertools import zip_longest
 from pathlib import Path
 
@@ -134,8 +134,11 @@ def run_mutants(options: argparse.Namespace) -> int:
 
     rows = [["Mutant", "Location", "Outcome", "Failed cases, or the first difference"]]
     for (mutant, program, difference), result in zip(sample, results, strict=True):
-        failures = abbreviate(result.new_failures(baselines[program]))
-        rows.append([mutant.id, mutant.location, result.outcome(baselines[program]), failures or difference])
+        # A failure counts only in a case that the unmutated agent passed.
+        baseline = replace(baselines[program], failed=baselines[program].failed + baselines[program].untested)
+        rows.append(
+            [mutant.id, mutant.location, result.outcome(baseline), abbreviate(result.new_failures(baseline)) or difference]
+        )
     print_table(rows)
     for program, baseline in baselines.items():
         print(f"Unmutated {program}: {baseline.verdict} {abbreviate(baseline.failed or baseline.untested)}".rstrip())

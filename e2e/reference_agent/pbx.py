@@ -249,13 +249,17 @@ class Agent:
             if planted("stalls-after-restart"):
                 idle()
             time.sleep(random.uniform(0, 30) * TEMPO)
+        unusable = 0
         while True:
             try:
                 if "id" not in self.state:
                     self.enroll()
                 self.sync()
+                unusable = 0
             except (LookupError, TypeError, ValueError, AttributeError, OSError) as error:
                 print(f"unusable response: {error!r}", file=sys.stderr)
+                # The status 200 has reset the backoff.
+                self.failures, unusable = max(self.failures, unusable), unusable + 1
                 self.back_off()
 
 
