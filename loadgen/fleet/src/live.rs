@@ -3,6 +3,7 @@
 //! [`run`] checks and prepares a run. The coordinator then drives the timeline over one or more [`shard`]s, in which each
 //! agent runs on a simulated [`node`].
 
+#[cfg(feature = "portal")]
 mod adaptation;
 mod agent;
 mod assembly;
