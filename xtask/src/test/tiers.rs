@@ -157,7 +157,7 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: SHIPPED_SCENARIOS,
-        description: "the published agents pass the shipped scenarios as processes (runs only when named)",
+        description: "no shipped scenario fails the published agents as processes (runs only when named)",
         min_count: 25,
         run: pytest::shipped_scenarios,
     },
