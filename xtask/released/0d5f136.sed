@@ -52,3 +52,4 @@ s/\bwrite_internal\b/save/g
   s/^ *})),$/}) },/
 }
 s/^ *Task::DeleteNode { \.\. } => "DeleteNode",$/& _ => "a later task",/
+s/\(SuiteEvent::Ended(index, outcome)) => table.record(index, outcome\))/\1.check)/

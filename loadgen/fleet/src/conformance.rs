@@ -9,6 +9,7 @@ mod concurrency;
 mod enrollment;
 mod exchanges;
 mod http_rules;
+mod locked;
 mod message;
 pub(crate) mod model;
 mod operations;

@@ -1,19 +1,19 @@
 //! The latest exchanges of a case, which become its evidence if it fails.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use record::internal::{HAR_ENTRIES_MAX, RecordedExchange};
 
+use super::locked::Locked;
 use crate::evidence::{Capture, Redactor};
 
 /// Exchanges with their senders. They contain secrets.
 #[derive(Clone, Default)]
-pub(super) struct ExchangeLog(RefCell<VecDeque<(String, Capture)>>);
+pub(super) struct ExchangeLog(Locked<VecDeque<(String, Capture)>>);
 
 impl ExchangeLog {
     pub(super) fn push(&self, sender: String, capture: Capture) {
-        let mut entries = self.0.borrow_mut();
+        let mut entries = self.0.lock();
         if entries.len() == HAR_ENTRIES_MAX {
             entries.pop_front();
         }
@@ -28,6 +28,6 @@ impl ExchangeLog {
         let record = |(sender, capture): &(String, Capture)| {
             redactor.record(capture, sender, secrets.iter().map(String::as_str))
         };
-        self.0.borrow().iter().map(record).collect()
+        self.0.lock().iter().map(record).collect()
     }
 }

@@ -3,7 +3,6 @@
 pub(super) mod delivery;
 pub(super) mod wire;
 
-use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -26,6 +25,7 @@ use tokio::time::Instant;
 
 use self::delivery::{Availability, pause};
 use super::exchanges::ExchangeLog;
+use super::locked::Locked;
 use super::message::{Keys, Request, Response};
 use super::model::{ModelOptions, ModelState};
 use super::{Case, CaseOutcome, Check, Finding, Reproduction, failed, precondition, untested};
@@ -61,20 +61,20 @@ pub struct Session {
     pub(super) run_id: String,
     clusters: u64,
     reports: u64,
-    signatures: RefCell<BTreeSet<String>>,
+    signatures: Locked<BTreeSet<String>>,
     /// The signatures that [`Self::send`] has sent.
-    sent: RefCell<BTreeSet<String>>,
+    sent: Locked<BTreeSet<String>>,
     pub(super) secrets: Vec<String>,
     shared: Option<Check<Agent>>,
     clock: SystemClock,
     /// The portal's clock minus ours.
-    pub(super) offset_ms: Cell<i64>,
+    pub(super) offset_ms: Locked<i64>,
     /// Whether the offset comes from a `clock_skew`, which enrollments do not override.
-    is_clock_corrected: Cell<bool>,
-    availability: Cell<Availability>,
+    is_clock_corrected: Locked<bool>,
+    availability: Locked<Availability>,
     /// Whether the current case met a transient failure that it could not retry.
-    pub(super) is_disturbed: Cell<bool>,
-    last_enrollment: RefCell<Option<Request>>,
+    pub(super) is_disturbed: Locked<bool>,
+    last_enrollment: Locked<Option<Request>>,
     in_flight: Semaphore,
     /// The exchanges of the current case.
     pub(super) log: ExchangeLog,
@@ -82,7 +82,7 @@ pub struct Session {
     pub(super) reproduction: Option<Reproduction>,
     request_ids: Option<RequestIds>,
     /// The node and cluster of each agent ID.
-    names: RefCell<BTreeMap<String, String>>,
+    names: Locked<BTreeMap<String, String>>,
     pub(super) model: ModelState,
     pub(super) max_lag: Duration,
     /// The number of sequences so far.
@@ -203,15 +203,15 @@ impl Session {
             unavailable,
             clusters: 0,
             reports: 0,
-            signatures: RefCell::default(),
-            sent: RefCell::default(),
+            signatures: Locked::default(),
+            sent: Locked::default(),
             shared: None,
             clock: SystemClock::start(),
-            offset_ms: Cell::new(0),
-            is_clock_corrected: Cell::new(false),
-            availability: Cell::default(),
-            is_disturbed: Cell::new(false),
-            last_enrollment: RefCell::default(),
+            offset_ms: Locked::default(),
+            is_clock_corrected: Locked::default(),
+            availability: Locked::default(),
+            is_disturbed: Locked::default(),
+            last_enrollment: Locked::default(),
             in_flight: Semaphore::new(IN_FLIGHT_MAX),
             log: ExchangeLog::default(),
             reproduction: None,
@@ -219,7 +219,7 @@ impl Session {
                 target.client.id_headers().map_err(preflight_failed)?,
                 run_id.clone(),
             ),
-            names: RefCell::default(),
+            names: Locked::default(),
             model: ModelState::default(),
             max_lag: MAX_LAG,
             trials: 0,
@@ -291,7 +291,7 @@ impl Session {
 
     pub(super) fn name_agent(&self, id: &AgentId, token: &TokenLine) {
         let name = format!("{} of cluster {}", token.node_name, token.cluster_id);
-        self.names.borrow_mut().insert(id.to_string(), name);
+        self.names.lock().insert(id.to_string(), name);
     }
 
     pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
@@ -498,7 +498,7 @@ impl Session {
     pub(super) fn sign_as(&self, id: &str, keys: Keys, request: Request, skew: i64) -> Request {
         let at = UnixSeconds((self.now().unix_seconds() + skew).unsigned_abs());
         let signed = wire::sign(&self.dialect, request, id, keys, at);
-        if (self.signatures.borrow_mut()).insert(signed.signatures.concat()) {
+        if (self.signatures.lock()).insert(signed.signatures.concat()) {
             return signed;
         }
         self.sign_as(id, keys, signed, skew + 1)

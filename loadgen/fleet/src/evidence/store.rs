@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use protocol::endpoint::Endpoint;
@@ -105,6 +106,10 @@ pub(crate) struct Store {
     pub(crate) offences: Offences,
     pub(crate) checks: BTreeMap<String, CheckCounts>,
 }
+
+// The released `MetricsCollector` has these traits. `recording` lacks them, but a panic cannot leave it half changed.
+impl UnwindSafe for Store {}
+impl RefUnwindSafe for Store {}
 
 impl Store {
     pub(crate) fn push(

@@ -92,7 +92,7 @@ impl Session {
 
     /// Sends a request without changing it, and returns the canonical form of the response.
     pub(in crate::conformance) fn send(&self, request: &Request) -> Check<Response> {
-        let was_sent = !(self.sent.borrow_mut()).insert(request.signatures.concat());
+        let was_sent = !(self.sent.lock()).insert(request.signatures.concat());
         let mut channel = self.channel(&self.log);
         let delivered = self.block_on(self.deliver(&mut channel, || request.clone()))?;
         if delivered.was_retried && delivered.response.code == "replayed" && !was_sent {
@@ -120,7 +120,7 @@ impl Session {
         let may_pass = |status| is_transient(status) || status == 409;
         let is_disturbed =
             (raw.iter()).any(|it| it.as_ref().map_or(true, |it| may_pass(it.status)));
-        self.is_disturbed.update(|it| it || is_disturbed);
+        *self.is_disturbed.lock() |= is_disturbed;
         let pairs = requests.iter().zip(raw);
         pairs
             .map(|(request, raw)| self.response(request, raw?))
@@ -213,7 +213,7 @@ impl Session {
     async fn serves_other_requests(&self) -> bool {
         let request = Request::get("/releases/1999.1.1/manifest");
         let stranger = self.sign_as("agt_conformance_unknown", Keys([7; 32]), request, 0);
-        let enrollment = self.last_enrollment.borrow().clone();
+        let enrollment = self.last_enrollment.get();
         let log = ExchangeLog::default();
         let mut channel = self.channel(&log);
         for request in [Some(stranger), enrollment].iter().flatten() {
@@ -254,7 +254,7 @@ impl Session {
             .send_logged(channel, self.sender(request), exchange)
             .await;
         if request.path == "/enroll" && result.as_ref().is_ok_and(|it| it.status < 300) {
-            self.last_enrollment.replace(Some(request.clone()));
+            self.last_enrollment.set(Some(request.clone()));
         }
         result.map_err(|failure| match failure {
             Failure::ConnectRefused
@@ -318,7 +318,7 @@ impl Session {
         let named = request
             .agent_id
             .as_ref()
-            .and_then(|id| self.names.borrow().get(id).cloned());
+            .and_then(|id| self.names.lock().get(id).cloned());
         let enrolling = || {
             let body: Value = serde_json::from_str(&request.body).ok()?;
             Some(format!(
