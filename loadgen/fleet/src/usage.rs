@@ -186,7 +186,19 @@ pub fn raise_files_limit() -> u64 {
         )
         .is_ok()
     });
-    files_limit()
+    let limit = files_limit();
+    reserve_descriptors(limit);
+    limit
+}
+
+/// Grows the kernel's table of file descriptors in one step. Otherwise it doubles as connections open, and each time the thread
+/// that opens one waits tens of milliseconds for an RCU grace period.
+fn reserve_descriptors(count: u64) {
+    /// The table takes 8 bytes for each.
+    const RESERVED_MAX: u64 = 1 << 17;
+    let highest = count.min(RESERVED_MAX).saturating_sub(1) as i32;
+    // After an error, the table still grows on demand.
+    drop(rustix::io::fcntl_dupfd_cloexec(io::stderr(), highest));
 }
 
 /// Whether all of 127.0.0.0/8 can be a source address. macOS has only 127.0.0.1.
@@ -248,6 +260,14 @@ mod tests {
         let host = host_info();
         assert!(host.cpus >= 1 && host.memory_bytes > 1 << 20 && host.kernel.starts_with("Linux "));
         assert_eq!(raise_files_limit(), host_info().files_limit);
+    }
+
+    #[test]
+    fn descriptor_table_has_its_size_before_connections_open() {
+        let limit = raise_files_limit();
+        let status = fs::read_to_string("/proc/self/status").unwrap();
+        let size = kilobytes(&status, "FDSize:");
+        assert!(size >= limit.min(100_000), "{size} of {limit}");
     }
 
     #[test]
