@@ -50,7 +50,7 @@ pub use self::steps::{
 use crate::evidence::StoredCapture;
 use crate::live::agent::{Arrivals, Draining, Outage, PopulationContext, Size, Stage};
 use crate::live::manifest_cache::ManifestCache;
-use crate::metrics::collector::{AgentRecorder, MetricsCollector, lock};
+use crate::metrics::collector::{AgentRecorder, CopyBuffer, MetricsCollector, lock};
 pub use crate::metrics::sum::{Report, ShardReport};
 use crate::plan::identities::Identities;
 use crate::plan::population::{AgentSpec, PopulationConfig, expects_rejection, site_of};
@@ -96,6 +96,7 @@ pub struct Shard {
     pub(super) faults: NodeFaults,
     clock: SystemClock,
     files_peak: u64,
+    copy_buffer: CopyBuffer,
     /// The captures that the content checks cite, once those have ended.
     offending_captures: Vec<Arc<StoredCapture>>,
 }
@@ -181,6 +182,7 @@ impl Shard {
             faults: NodeFaults::new(setup.scenario.seed),
             clock: SystemClock::start(),
             files_peak: 0,
+            copy_buffer: CopyBuffer::default(),
             offending_captures: Vec::new(),
             scenario: setup.scenario,
         };

@@ -92,6 +92,10 @@ pub struct MetricsCollector {
     secrets: Arc<[String]>,
 }
 
+/// Empty memory for a copy of the agents' records. Agents wait for the copy, and new pages would be most of its time.
+#[derive(Debug, Default)]
+pub(crate) struct CopyBuffer(Vec<AgentState>);
+
 /// An operation that an agent has accepted.
 #[derive(Debug, Clone)]
 pub struct AcceptedOperation {
@@ -205,6 +209,12 @@ impl MetricsCollector {
 
     /// A copy without the invariant checkers, which are larger than all other state together, and without histories.
     pub fn without_checkers(&self) -> Self {
+        self.copy_in(CopyBuffer::default())
+    }
+
+    /// Like [`Self::without_checkers`], in the memory of an earlier copy.
+    pub(crate) fn copy_in(&self, CopyBuffer(mut agents): CopyBuffer) -> Self {
+        agents.extend_from_slice(&self.agents);
         Self {
             recorder: self.recorder.clone(),
             fleet: self.fleet.clone(),
@@ -215,7 +225,7 @@ impl MetricsCollector {
             content: Checker::default(),
             evidence: Store::default(),
             has_release_keys: self.has_release_keys,
-            agents: self.agents.clone(),
+            agents,
             checker_handles: Vec::new(),
             window: self.window,
             convergence_from: self.convergence_from,
@@ -230,6 +240,12 @@ impl MetricsCollector {
             is_external: self.is_external,
             secrets: Arc::clone(&self.secrets),
         }
+    }
+
+    /// Takes the memory of the agents' records, for the next copy.
+    pub(crate) fn take_buffer(&mut self) -> CopyBuffer {
+        self.agents.clear();
+        CopyBuffer(std::mem::take(&mut self.agents))
     }
 
     /// A copy for the final report. It omits the per-agent state of the checkers, to save memory.

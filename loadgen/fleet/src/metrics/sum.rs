@@ -1,6 +1,6 @@
 //! Adds up the collectors of one shard, or of one part of a virtual fleet.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use agent_core::time::Now;
 use fleet_sim::invariants::{Context, InvariantCheckers};
@@ -12,7 +12,7 @@ use record::{Fleet, Micros, RequestMetrics};
 use serde::{Deserialize, Serialize};
 
 use crate::metrics::agent_problems::AgentProblems;
-use crate::metrics::collector::MetricsCollector;
+use crate::metrics::collector::{CopyBuffer, MetricsCollector};
 
 /// Requests a shard's final metrics, after all of its agents have stopped.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -69,7 +69,10 @@ impl Report {
             not_once.record(Micros::ZERO, || agent);
         }
         not_once.attach_histories(&mut |name| collectors.iter().find_map(|it| it.history_of(name)));
-        let mut sum = CollectorTotals::new(collectors, self.at);
+        let mut sum = CollectorTotals::new();
+        for collector in collectors {
+            sum.add(collector, self.at);
+        }
         sum.fleet.not_once = not_once;
         for (operation, results) in &self.finals {
             sum.invariants.stored_at_portal(now, operation, *results);
@@ -93,41 +96,45 @@ pub(crate) struct CollectorTotals {
     pub(crate) fleet: Fleet,
     problems: AgentProblems,
     invariants: InvariantCheckers,
+    identities: HashSet<AgentId>,
 }
 
 impl CollectorTotals {
-    pub(crate) fn new(collectors: impl IntoIterator<Item = MetricsCollector>, at: Micros) -> Self {
-        let mut sum = Self {
+    pub(crate) fn new() -> Self {
+        Self {
             recorded: RequestMetrics::default(),
             fleet: Fleet::default(),
-
             problems: AgentProblems::default(),
             invariants: InvariantCheckers::new(Context::empty()),
-        };
-        let mut unique_ids = BTreeSet::new();
-        for mut collector in collectors {
-            collector.close(at);
-            for (identity, index) in collector.indexed_identities() {
-                if !unique_ids.insert(identity.clone()) {
-                    sum.fleet.count_for(collector.scope.as_deref(), |fleet| {
-                        fleet.duplicate_identities += 1;
-                    });
-                    let name = || collector.name(index);
-                    sum.fleet.doubled.record(Micros::ZERO, name);
-                }
-            }
-            collector.attach_histories();
-            (sum.fleet.doubled).attach_histories(&mut |name| collector.history_of(name));
-            sum.recorded.add(collector.recorder.metrics());
-            sum.fleet.add(&collector.fleet);
-            if let Some(name) = &collector.scope {
-                let population = sum.fleet.populations.entry(name.clone()).or_default();
-                population.requests.add(collector.recorder.metrics());
-                population.fleet.add(&collector.fleet);
-            }
-            sum.problems.add(collector.complaints);
-            sum.invariants.append(collector.referees);
+            identities: HashSet::new(),
         }
-        sum
+    }
+
+    /// Closes a collector at `at` and adds it.
+    pub(crate) fn add(&mut self, mut collector: MetricsCollector, at: Micros) -> CopyBuffer {
+        collector.close(at);
+        self.identities.reserve(collector.fleet.enrolled as usize);
+        for (identity, index) in collector.indexed_identities() {
+            if !self.identities.insert(identity.clone()) {
+                self.fleet.count_for(collector.scope.as_deref(), |fleet| {
+                    fleet.duplicate_identities += 1;
+                });
+                let name = || collector.name(index);
+                self.fleet.doubled.record(Micros::ZERO, name);
+            }
+        }
+        collector.attach_histories();
+        (self.fleet.doubled).attach_histories(&mut |name| collector.history_of(name));
+        self.recorded.add(collector.recorder.metrics());
+        self.fleet.add(&collector.fleet);
+        if let Some(name) = &collector.scope {
+            let population = self.fleet.populations.entry(name.clone()).or_default();
+            population.requests.add(collector.recorder.metrics());
+            population.fleet.add(&collector.fleet);
+        }
+        let buffer = collector.take_buffer();
+        self.problems.add(collector.complaints);
+        self.invariants.append(collector.referees);
+        buffer
     }
 }

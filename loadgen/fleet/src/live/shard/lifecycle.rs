@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::tick::timer_tick;
 use super::{PendingAgent, Shard};
 use crate::live::agent::{Clusters, Role, Stage, run_agent};
-use crate::metrics::collector::{AgentRecorder, lock};
+use crate::metrics::collector::{AgentRecorder, CopyBuffer, lock};
 use crate::worker::Command;
 
 /// Spawns the agents. Each starts at its arrival time, relative to `at`.
@@ -112,6 +112,8 @@ impl Command<Shard> for End {
 
     async fn run(self, shard: &mut Shard) {
         shard.stage.send_replace(Stage::Ending);
+        // The final report makes its own copies.
+        shard.copy_buffer = CopyBuffer::default();
     }
 }
 

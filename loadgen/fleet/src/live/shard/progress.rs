@@ -123,27 +123,31 @@ impl Command<Shard> for Weigh {
         shard.files_peak = shard.files_peak.max(usage::open_files());
         let at = self.at;
         let collectors = shard.collectors.clone();
+        let mut buffer = std::mem::take(&mut shard.copy_buffer);
         let task = tokio::task::spawn_blocking(move || {
             let mut last_syncs = LastSyncs::default();
             let mut operations = Fleet::default();
-            let copies = collectors.iter().map(|collector| {
-                let copy = lock(collector).without_checkers();
+            let mut sum = CollectorTotals::new();
+            for collector in &collectors {
+                let copy = lock(collector).copy_in(buffer);
                 copy.count_operations(at, &mut operations);
                 for (ago, interval) in copy.last_syncs(at) {
                     last_syncs.record(ago, interval);
                 }
-                copy
-            });
-            let sum = CollectorTotals::new(copies, at);
+                buffer = sum.add(copy, at);
+            }
             let mut fleet = sum.fleet;
             fleet.add(&operations);
-            ShardTotals {
+            let totals = ShardTotals {
                 recorded: sum.recorded,
                 fleet,
                 last_syncs,
-            }
+            };
+            (totals, buffer)
         });
-        task.await.ok()
+        let (totals, buffer) = task.await.ok()?;
+        shard.copy_buffer = buffer;
+        Some(totals)
     }
 }
 
