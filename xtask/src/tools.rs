@@ -93,6 +93,15 @@ pub(crate) fn peers(project: &Project) -> Result<[PathBuf; 3]> {
     Ok([wrk, cargo(project, &OHA)?, k6])
 }
 
+/// Installs Valgrind if necessary and returns its path.
+pub(crate) fn valgrind(project: &Project) -> Result<PathBuf> {
+    let home = project.tools.join("valgrind-3.27.1");
+    let binary = home.join("bin/valgrind");
+    let quoted = format!("'{}'", binary.display());
+    conda(project, &home, &["valgrind=3.27.1"], &quoted, "")?;
+    Ok(binary)
+}
+
 /// Installs `cargo-deny` if necessary and returns its path.
 pub(crate) fn cargo_deny(project: &Project) -> Result<PathBuf> {
     cargo(project, &CARGO_DENY)

@@ -1,6 +1,7 @@
 //! The worker mode, in which the binary runs one part of a multi-process run.
 
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 use fleet::embedded::EmbeddedPortal;
 use fleet::shard::Shard;
@@ -25,10 +26,15 @@ pub fn program(name: &str, arguments: &[&str]) -> Program {
 fn own_binary() -> PathBuf {
     // This is the running binary even if its file has since been replaced.
     let link = PathBuf::from("/proc/self/exe");
-    match link.exists() {
-        true => link,
-        false => std::env::current_exe()
-            .unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into()),
+    let path = std::env::current_exe();
+    let inode = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).ok();
+    match (inode(&link), path) {
+        // Under Valgrind, the link leads to Valgrind.
+        (linked, Ok(path)) if inode(&path).is_some_and(|it| Some(it) != linked) => path,
+        (Some(_), _) => link,
+        (None, path) => {
+            path.unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into())
+        }
     }
 }
 

@@ -19,6 +19,7 @@ pub(super) enum Subject {
     Loadgen,
     /// `loadgen`, wrk, oha and k6.
     LoadgenAndPeers,
+    LoadgenAndValgrind,
     /// The published `pbx-agent`.
     Node,
     /// The published `opensource-agent`.
@@ -60,7 +61,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
     Measurement {
         name: "live",
         title: "Signed syncs and other load generators",
-        runs: 3,
+        runs: 5,
         subject: Subject::LoadgenAndPeers,
         method: "`loadgen run --shards 1` with the 1,000 agents and the document of `steady`. Each agent syncs over its own TLS \
                  connection as fast as the mock portal responds, with content checks and invariants. The cost is the difference \
@@ -97,7 +98,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         subject: Subject::Loadgen,
         method: "`loadgen run large-fleet`: 100,000 agents at the real pace, each with its own TLS connection, and their mock \
                  portals on the same cores. Generator memory is the sum of its processes' peak resident memory, fixed costs \
-                 included and kernel socket memory excluded. Cores and percentiles are for the last two minutes.",
+                 included and kernel socket memory excluded. Cores and percentiles are for the last two minutes, unless \
+                 they say otherwise.",
         metrics: &[
             metric("agent_kib", "Generator memory per agent", "KiB").at_most(35.0),
             metric("portal_kib", "Portal memory per agent", "KiB"),
@@ -112,6 +114,17 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             )
             .at_most(0.0),
             metric("response_p99_ms", "Sync response, p99 (wall time)", "ms").at_most(25.0),
+            metric(
+                "whole_run_p99_ms",
+                "Sync response, p99 of the whole run (wall time)",
+                "ms",
+            )
+            .at_most(25.0),
+            metric(
+                "worst_second_p99_ms",
+                "Sync response, p99 of the run's worst second (wall time)",
+                "ms",
+            ),
             metric("lateness_p99_ms", "Lateness, p99 (wall time)", "ms").at_most(15.0),
         ],
     },
@@ -127,6 +140,21 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             metric("signed_s", "Two minutes with `--wire signed`", "s"),
             metric("day_s", "24 hours", "s"),
             metric("day_sync_us", "24 hours, per sync", "µs"),
+        ],
+    },
+    Measurement {
+        name: "instructions",
+        title: "Instructions per sync",
+        runs: 1,
+        subject: Subject::LoadgenAndValgrind,
+        method: "Valgrind 3.27.1 counts the instructions outside the kernel for 100 agents with the document of `steady`. Each figure \
+                 is the difference between two runs: 130 and 10 minutes of virtual time, and 45 and 15 s live at a tempo of 0.02. \
+                 CPU times on a shared machine vary by half, so look here for a regression. Valgrind's CPU has no SHA or AVX-512 \
+                 instructions, which makes the live counts higher than a real CPU's.",
+        metrics: &[
+            metric("virtual_instructions", "Virtual time, with the portal", ""),
+            metric("live_instructions", "`loadgen`, live", ""),
+            metric("portal_instructions", "Mock portal, live", ""),
         ],
     },
     Measurement {

@@ -83,13 +83,15 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
 fn command(project: &Project, measurement: &Measurement) -> Result<Command> {
     let mut command;
     match measurement.subject {
-        Subject::Loadgen | Subject::LoadgenAndPeers => {
+        Subject::Loadgen | Subject::LoadgenAndPeers | Subject::LoadgenAndValgrind => {
             command = Command::new(harness(project, "figures")?);
             command
                 .arg(measurement.name)
                 .arg(LOADGEN_RELEASE.build(project)?);
             if measurement.subject == Subject::LoadgenAndPeers {
                 command.args(tools::peers(project)?);
+            } else if measurement.subject == Subject::LoadgenAndValgrind {
+                command.arg(tools::valgrind(project)?);
             }
         }
         Subject::Node => {

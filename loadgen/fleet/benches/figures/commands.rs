@@ -1,60 +1,18 @@
 //! Measures a `loadgen` binary through its command line, with shipped scenarios.
 
-use std::fs;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use fleet::usage::ThreadGroup;
 use protocol::endpoint::Endpoint;
-use record::{Outcome, RunResult};
-use toml::Table;
+use record::latencies::LatencyKind;
+use record::micros::Window;
+use record::{Micros, Outcome};
 
+use crate::loadgen::{finish, only_syncs, run, start, syncs};
 use crate::machine::{ProcessTree, resident_kib, threads_of, uptime_seconds, wait};
 use crate::peers::{self, Peer};
-use crate::{Measurements, example};
-
-fn start(loadgen: &str, arguments: &[&str], out: &Path) -> Result<Child> {
-    let log = fs::File::create(out.join("log"))?;
-    let mut command = Command::new(loadgen);
-    command.args(arguments).arg("--out").arg(out);
-    let started = command
-        .stdin(Stdio::null())
-        .stdout(log.try_clone()?)
-        .stderr(log)
-        .spawn();
-    started.with_context(|| format!("start {loadgen}"))
-}
-
-/// The result of a command, which must end with one of the `accepted` exit codes.
-fn finish(mut process: Child, out: &Path, accepted: &[i32]) -> Result<RunResult> {
-    let status = process.wait()?;
-    ensure!(
-        status.code().is_some_and(|code| accepted.contains(&code)),
-        "{status}:\n{}",
-        fs::read_to_string(out.join("log"))?
-    );
-    Ok(RunResult::read(&fs::read(out.join("result.json"))?)?)
-}
-
-/// Runs a command, and returns its CPU seconds and its result.
-fn run(loadgen: &str, arguments: &[&str]) -> Result<(f64, RunResult)> {
-    let out = tempfile::tempdir()?;
-    let cpu_seconds = || ProcessTree::of(std::process::id()).map(|tree| tree.cpu_seconds);
-    let before = cpu_seconds()?;
-    let mut process = start(loadgen, arguments, out.path())?;
-    process.wait()?;
-    Ok((cpu_seconds()? - before, finish(process, out.path(), &[0])?))
-}
-
-fn syncs(result: &RunResult) -> f64 {
-    result.account.endpoint(Endpoint::Sync).ended[Outcome::Ok] as f64
-}
-
-fn named<const N: usize>(values: [(&str, f64); N]) -> Measurements {
-    values.map(|(name, value)| (name.to_owned(), value)).into()
-}
+use crate::{Measurements, named};
 
 /// Shipped scenarios in virtual time.
 pub(crate) fn virtual_time(loadgen: &str) -> Result<Measurements> {
@@ -71,11 +29,8 @@ pub(crate) fn virtual_time(loadgen: &str) -> Result<Measurements> {
 
 /// A live signed sync against the unsigned requests of other load generators.
 pub(crate) fn live(loadgen: &str, peers: [Peer<'_>; 3]) -> Result<Measurements> {
-    let mut scenario: Table = example::steady()?.text.parse()?;
-    scenario.extend(CLOSED_LOOP.parse::<Table>()?);
-    scenario.remove("timeline");
-    let file = tempfile::NamedTempFile::new()?;
-    fs::write(&file, toml::to_string(&scenario)?)?;
+    // A sync is due 60 ms after the previous one, which two cores cannot keep up with.
+    let file = only_syncs(1_000, 0.002)?;
     let path = file.path().to_string_lossy();
     let [short, long] = ["--duration=8s", "--duration=20s"]
         .map(|duration| run(loadgen, &["run", &path, "--shards=1", duration]));
@@ -94,15 +49,6 @@ pub(crate) fn live(loadgen: &str, peers: [Peer<'_>; 3]) -> Result<Measurements> 
     }
     Ok(measurements)
 }
-
-/// Replaces keys of `steady`. A sync is due 60 ms after the previous one, which two cores cannot keep up with.
-const CLOSED_LOOP: &str = r#"
-warm_up = "0s"
-invariants = []
-generator = { lateness_p99_at_most = "10s" }
-population = [{ name = "nodes", count = 1000, tempo = 0.002, arrival = { ramp = { over = "4s" } } }]
-expect = [{ enrolled = { exactly = "all" } }, { share = { endpoint = "sync", outcome = "ok", at_least = 0.999 } }]
-"#;
 
 /// `large-fleet`, live.
 pub(crate) fn large_fleet(loadgen: &str) -> Result<Measurements> {
@@ -139,6 +85,16 @@ pub(crate) fn large_fleet(loadgen: &str) -> Result<Measurements> {
         .response
         .context("no sync was measured")?;
     let lateness = result.figures.lateness.context("no request was measured")?;
+    let latencies = result.series.latencies();
+    let p99_ms = |window: Window| {
+        let p99 = latencies.quantile(LatencyKind::Response(Some(Endpoint::Sync)), window, 0.99);
+        p99.map_or(0.0, |it| it.0 as f64 / 1e3)
+    };
+    let whole_run = Window {
+        from: Micros::ZERO,
+        until: Micros::from_seconds(result.series.len() as u64 * result.series.width_seconds()),
+    };
+    let worst_second_ms = latencies.steps(whole_run).map(p99_ms).fold(0.0, f64::max);
     let total = result.account.total();
     let failures = total
         .ended
@@ -156,6 +112,8 @@ pub(crate) fn large_fleet(loadgen: &str) -> Result<Measurements> {
         ("errors", failures.map(|(_, count)| *count as f64).sum()),
         ("account_errors", result.counter_errors().len() as f64),
         ("response_p99_ms", response.p99.0 as f64 / 1e3),
+        ("whole_run_p99_ms", p99_ms(whole_run)),
+        ("worst_second_p99_ms", worst_second_ms),
         ("lateness_p99_ms", lateness.p99.0 as f64 / 1e3),
     ]))
 }

@@ -6,6 +6,8 @@
 
 mod commands;
 mod example;
+mod instructions;
+mod loadgen;
 mod machine;
 mod noop_server;
 mod peers;
@@ -22,6 +24,10 @@ use peers::Peer;
 
 /// Values by name. Each name ends with its unit.
 type Measurements = BTreeMap<String, f64>;
+
+fn named<const N: usize>(values: [(&str, f64); N]) -> Measurements {
+    values.map(|(name, value)| (name.to_owned(), value)).into()
+}
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -47,6 +53,7 @@ fn run() -> Result<()> {
             commands::live(loadgen, [Peer::Wrk(wrk), Peer::Oha(oha), Peer::K6(k6)])?
         }
         ["large-fleet", loadgen] => commands::large_fleet(loadgen)?,
+        ["instructions", loadgen, valgrind] => instructions::measure(loadgen, valgrind)?,
         ["sim", loadgen] => commands::virtual_time(loadgen)?,
         _ => bail!("name one measurement; `cargo xtask bench` makes all of them"),
     };

@@ -1,0 +1,81 @@
+//! Runs a `loadgen` binary through its command line.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use protocol::endpoint::Endpoint;
+use record::{Outcome, RunResult};
+use tempfile::NamedTempFile;
+use toml::Table;
+
+use crate::example;
+use crate::machine::ProcessTree;
+
+pub(crate) fn start(loadgen: &str, arguments: &[&str], out: &Path) -> Result<Child> {
+    let log = fs::File::create(out.join("log"))?;
+    let mut command = Command::new(loadgen);
+    command.args(arguments).arg("--out").arg(out);
+    let started = command
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log)
+        .spawn();
+    started.with_context(|| format!("start {loadgen}"))
+}
+
+/// The result of a command, which must end with one of the `accepted` exit codes.
+pub(crate) fn finish(mut process: Child, out: &Path, accepted: &[i32]) -> Result<RunResult> {
+    let status = process.wait()?;
+    ensure!(
+        status.code().is_some_and(|code| accepted.contains(&code)),
+        "{status}:\n{}",
+        fs::read_to_string(out.join("log"))?
+    );
+    Ok(RunResult::read(&fs::read(out.join("result.json"))?)?)
+}
+
+/// Runs a command, and returns its CPU seconds and its result.
+pub(crate) fn run(loadgen: &str, arguments: &[&str]) -> Result<(f64, RunResult)> {
+    let out = tempfile::tempdir()?;
+    let cpu_seconds = || ProcessTree::of(std::process::id()).map(|tree| tree.cpu_seconds);
+    let before = cpu_seconds()?;
+    let mut process = start(loadgen, arguments, out.path())?;
+    process.wait()?;
+    Ok((cpu_seconds()? - before, finish(process, out.path(), &[0])?))
+}
+
+pub(crate) fn syncs(result: &RunResult) -> f64 {
+    result.account.endpoint(Endpoint::Sync).ended[Outcome::Ok] as f64
+}
+
+/// A file with `steady` for this number of agents.
+pub(crate) fn steady(agents: i64) -> Result<NamedTempFile> {
+    scenario_file(example::steady()?.text.parse()?, agents)
+}
+
+/// Like [`steady`], but the agents do nothing but sync, every 30 s times `tempo`.
+pub(crate) fn only_syncs(agents: i64, tempo: f64) -> Result<NamedTempFile> {
+    let mut scenario: Table = example::steady()?.text.parse()?;
+    scenario.extend(ONLY_SYNCS.parse::<Table>()?);
+    scenario.remove("timeline");
+    scenario["population"][0]["tempo"] = tempo.into();
+    scenario_file(scenario, agents)
+}
+
+fn scenario_file(mut scenario: Table, agents: i64) -> Result<NamedTempFile> {
+    scenario["population"][0]["count"] = agents.into();
+    let file = NamedTempFile::new()?;
+    fs::write(&file, toml::to_string(&scenario)?)?;
+    Ok(file)
+}
+
+/// Replaces keys of `steady`.
+const ONLY_SYNCS: &str = r#"
+warm_up = "0s"
+invariants = []
+generator = { lateness_p99_at_most = "10s" }
+population = [{ name = "nodes", count = 1, tempo = 1.0, arrival = { ramp = { over = "4s" } } }]
+expect = [{ enrolled = { exactly = "all" } }, { share = { endpoint = "sync", outcome = "ok", at_least = 0.999 } }]
+"#;
