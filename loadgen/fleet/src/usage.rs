@@ -192,7 +192,7 @@ pub fn raise_files_limit() -> u64 {
 }
 
 /// Grows the kernel's table of file descriptors in one step. Otherwise it doubles as connections open, and each time the thread
-/// that opens one waits tens of milliseconds for an RCU grace period.
+/// that opens one waits 10 ms or more for an RCU grace period.
 fn reserve_descriptors(count: u64) {
     /// The table takes 8 bytes for each.
     const RESERVED_MAX: u64 = 1 << 17;

@@ -129,6 +129,32 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         ],
     },
     Measurement {
+        name: "largest-fleet",
+        title: "150,000 live agents",
+        runs: 1,
+        subject: Subject::Loadgen,
+        method: "As for 100,000 agents, but they start over eight minutes.",
+        metrics: &[
+            metric("generator_cores", "Cores used by the generator", ""),
+            metric("portal_cores", "Cores used by the portals", ""),
+            metric("requests", "Requests", ""),
+            metric("errors", "Failed requests", "").at_most(0.0),
+            metric(
+                "account_errors",
+                "Counters that differ from the portals'",
+                "",
+            )
+            .at_most(0.0),
+            metric("response_p99_ms", "Sync response, p99 (wall time)", "ms").at_most(250.0),
+            metric(
+                "whole_run_p99_ms",
+                "Sync response, p99 of the whole run (wall time)",
+                "ms",
+            ),
+            metric("lateness_p99_ms", "Lateness, p99 (wall time)", "ms").at_most(100.0),
+        ],
+    },
+    Measurement {
         name: "sim",
         title: "Virtual time",
         runs: 1,

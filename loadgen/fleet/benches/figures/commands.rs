@@ -9,7 +9,7 @@ use record::latencies::LatencyKind;
 use record::micros::Window;
 use record::{Micros, Outcome};
 
-use crate::loadgen::{finish, only_syncs, run, start, syncs};
+use crate::loadgen::{finish, modified, only_syncs, run, start, syncs};
 use crate::machine::{ProcessTree, resident_kib, threads_of, uptime_seconds, wait};
 use crate::peers::{self, Peer};
 use crate::{Measurements, named};
@@ -50,10 +50,25 @@ pub(crate) fn live(loadgen: &str, peers: [Peer<'_>; 3]) -> Result<Measurements> 
     Ok(measurements)
 }
 
-/// `large-fleet`, live.
-pub(crate) fn large_fleet(loadgen: &str) -> Result<Measurements> {
+/// `large-fleet` with half as many agents again, and more time for them to start.
+pub(crate) fn largest_fleet(loadgen: &str) -> Result<Measurements> {
+    let file = modified("large-fleet", LARGEST_FLEET, |_| {})?;
+    fleet(loadgen, &file.path().to_string_lossy())
+}
+
+const LARGEST_FLEET: &str = r#"
+duration = "11m"
+warm_up = "9m"
+population = [{ name = "nodes", count = 150000, arrival = { stages = [
+  { share = 0.21, over = "1m" }, { share = 0.18, over = "1m" }, { share = 0.15, over = "1m" }, { share = 0.13, over = "1m" },
+  { share = 0.11, over = "1m" }, { share = 0.09, over = "1m" }, { share = 0.07, over = "1m" }, { share = 0.06, over = "1m" },
+] } }]
+"#;
+
+/// A live run of a scenario whose last two minutes are measured.
+pub(crate) fn fleet(loadgen: &str, scenario: &str) -> Result<Measurements> {
     let out = tempfile::tempdir()?;
-    let mut process = start(loadgen, &["run", "large-fleet"], out.path())?;
+    let mut process = start(loadgen, &["run", scenario], out.path())?;
     // The CPU seconds of the generator and of the portals, and the portals' memory, every second.
     let mut samples = Vec::new();
     while process.try_wait()?.is_none() {

@@ -10,7 +10,6 @@ use record::{Outcome, RunResult};
 use tempfile::NamedTempFile;
 use toml::Table;
 
-use crate::example;
 use crate::machine::ProcessTree;
 
 pub(crate) fn start(loadgen: &str, arguments: &[&str], out: &Path) -> Result<Child> {
@@ -52,20 +51,30 @@ pub(crate) fn syncs(result: &RunResult) -> f64 {
 
 /// A file with `steady` for this number of agents.
 pub(crate) fn steady(agents: i64) -> Result<NamedTempFile> {
-    scenario_file(example::steady()?.text.parse()?, agents)
+    modified("steady", "", |it| {
+        it["population"][0]["count"] = agents.into()
+    })
 }
 
 /// Like [`steady`], but the agents do nothing but sync, every 30 s times `tempo`.
 pub(crate) fn only_syncs(agents: i64, tempo: f64) -> Result<NamedTempFile> {
-    let mut scenario: Table = example::steady()?.text.parse()?;
-    scenario.extend(ONLY_SYNCS.parse::<Table>()?);
-    scenario.remove("timeline");
-    scenario["population"][0]["tempo"] = tempo.into();
-    scenario_file(scenario, agents)
+    modified("steady", ONLY_SYNCS, |it| {
+        it.remove("timeline");
+        it["population"][0]["count"] = agents.into();
+        it["population"][0]["tempo"] = tempo.into();
+    })
 }
 
-fn scenario_file(mut scenario: Table, agents: i64) -> Result<NamedTempFile> {
-    scenario["population"][0]["count"] = agents.into();
+/// A file with a shipped scenario, after `keys` have replaced its own and `edit` has changed it.
+pub(crate) fn modified(
+    name: &str,
+    keys: &str,
+    edit: impl FnOnce(&mut Table),
+) -> Result<NamedTempFile> {
+    let shipped = scenario::shipped::find(name).map_err(anyhow::Error::msg)?;
+    let mut scenario: Table = shipped.text.parse()?;
+    scenario.extend(keys.parse::<Table>()?);
+    edit(&mut scenario);
     let file = NamedTempFile::new()?;
     fs::write(&file, toml::to_string(&scenario)?)?;
     Ok(file)

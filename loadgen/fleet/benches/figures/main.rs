@@ -52,7 +52,8 @@ fn run() -> Result<()> {
         ["live", loadgen, wrk, oha, k6] => {
             commands::live(loadgen, [Peer::Wrk(wrk), Peer::Oha(oha), Peer::K6(k6)])?
         }
-        ["large-fleet", loadgen] => commands::large_fleet(loadgen)?,
+        ["large-fleet", loadgen] => commands::fleet(loadgen, "large-fleet")?,
+        ["largest-fleet", loadgen] => commands::largest_fleet(loadgen)?,
         ["instructions", loadgen, valgrind] => instructions::measure(loadgen, valgrind)?,
         ["sim", loadgen] => commands::virtual_time(loadgen)?,
         _ => bail!("name one measurement; `cargo xtask bench` makes all of them"),
