@@ -52,7 +52,7 @@ pub(crate) fn syncs(result: &RunResult) -> f64 {
 /// A file with `steady` for this number of agents.
 pub(crate) fn steady(agents: i64) -> Result<NamedTempFile> {
     modified("steady", "", |it| {
-        it["population"][0]["count"] = agents.into()
+        it["population"][0]["count"] = agents.into();
     })
 }
 
