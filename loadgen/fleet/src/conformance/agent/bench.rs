@@ -62,6 +62,8 @@ pub(super) struct Bench {
     pub(super) starting: Option<OwnedSemaphorePermit>,
     /// Whether an expected request did not arrive in time.
     pub(super) was_silent: bool,
+    /// Whether the delays of this machine left the case undecided.
+    pub(super) was_disturbed: bool,
     /// Added to each timeout, for a request timeout of the agent.
     pub(super) extra_timeout: Duration,
     /// The agent's version, once it has synced at the stated tempo.
@@ -126,6 +128,7 @@ impl Bench {
             latest: None,
             has_timed_out: false,
             was_silent: false,
+            was_disturbed: false,
             stalls: Stalls::default(),
             starting: None,
             extra_timeout: Duration::ZERO,

@@ -109,7 +109,9 @@ impl Runner {
                 );
                 (Err(untested(reason)), true)
             }
-            _ => (check, false),
+            // At a small tempo, a shorter stall can take an agent's Lease or use up its time for a step.
+            Err(Finding::Failed { .. }) => (check, stall > bench.scaled(10.0)),
+            _ => (check, std::mem::take(&mut bench.was_disturbed)),
         }
     }
 

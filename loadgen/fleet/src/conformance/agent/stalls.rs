@@ -29,6 +29,11 @@ impl Stalls {
         stalls.push((end, length));
     }
 
+    /// How much the machine may have added to an agent's wait. Both the response and the agent's timer can be late.
+    pub(super) fn delay_since(&self, since: Instant) -> Duration {
+        2 * self.longest_since(since)
+    }
+
     pub(super) fn longest_since(&self, since: Instant) -> Duration {
         let stalls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         stalls

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::bench::{Bench, problem};
 use super::stalls::{NOISE, STALL};
-use crate::conformance::{Check, ensure, failed, untested};
+use crate::conformance::{Check, Finding, ensure, failed, untested};
 use crate::process::monitor::backoff::lower_quantile;
 
 super::cases! {
@@ -23,6 +23,8 @@ super::cases! {
     "retry-after-jitter", Project, "ANS-7", "adds jitter to Retry-After; false alarms below 0.05 %" => retry_after_jitter();
     "start-jitter", Project, "SYNC-10", "delays its first sync at random; false alarms below 0.05 %" => start_jitter();
 }
+
+const BUSY: &str = "use a larger --tempo, fewer --jobs or an idle machine";
 
 /// The number of waits from which jitter is evaluated.
 const SAMPLES: usize = 18;
@@ -55,14 +57,14 @@ impl RangeTest {
 async fn interval(bench: &mut Bench) -> Check {
     bench.running().await?;
     let (low, high) = (bench.scaled(25.0), bench.scaled(35.0));
-    let (mut test, mut intervals) = (RangeTest::default(), Vec::new());
+    let (mut test, mut intervals) = (RangeTest::default(), Waits::default());
     let deadline = Instant::now() + bench.scaled(6000.0).min(Duration::from_mins(22));
     let (mut previous, mut previous_stall) = (bench.synced().await?.began, Duration::ZERO);
     let is_in_range = loop {
         if Instant::now() > deadline {
+            let waits = list(&intervals.measured);
             return Err(untested(format!(
-                "the {} are neither clearly in range nor out of it; use a larger --tempo or an idle machine",
-                list(&intervals)
+                "the {waits} are neither clearly in range nor out of it; {BUSY}"
             )));
         }
         let since = Instant::now();
@@ -75,7 +77,7 @@ async fn interval(bench: &mut Bench) -> Check {
         if error > bench.scaled(3.0) {
             continue;
         }
-        intervals.push(interval);
+        intervals.push(interval, 2 * stall);
         if let Some(is_kept) = test.add(interval + error >= low && interval <= high + error) {
             break is_kept;
         }
@@ -87,13 +89,9 @@ async fn interval(bench: &mut Bench) -> Check {
             Micros::from(low),
             Micros::from(high)
         ),
-        list(&intervals),
+        list(&intervals.measured),
     )?;
-    ensure(
-        has_jitter(&intervals, bench.scaled(1.0)),
-        "jitter in the interval",
-        list(&intervals),
-    )
+    ensure_jitter(bench, &intervals, 1.0, "jitter in the interval")
 }
 
 /// Holds the fault until a wait has grown beyond any sync interval, and for at least `count` waits.
@@ -111,8 +109,10 @@ async fn grows(bench: &mut Bench, fault: Value, count: usize) -> Check {
             list(&waits),
         )?;
         let expected = format!("another attempt, with no wait above {}", Micros::from(most));
+        let since = Instant::now();
         let attempt = bench.expect(&expected, |_, it| it.is_injected()).await?;
-        waits.push(attempt.began.saturating_sub(previous.ended));
+        let wait = attempt.began.saturating_sub(previous.ended);
+        waits.push(wait.saturating_sub(bench.stalls.delay_since(since)));
         previous = attempt;
         ensure(
             waits.iter().all(|it| *it <= most + STALL),
@@ -143,10 +143,13 @@ async fn closed_port(bench: &mut Bench) -> Check {
         bench.clear();
         let opened = Instant::now();
         bench.synced().await?;
-        if opened.elapsed() > soon {
+        if opened.elapsed() > soon + bench.stalls.delay_since(opened) {
             return Ok(());
         }
         delays.push(opened.elapsed());
+    }
+    if delays.iter().any(|it| *it > soon) {
+        return Err(disturbed(bench, &delays));
     }
     Err(failed(
         format!(
@@ -158,22 +161,25 @@ async fn closed_port(bench: &mut Bench) -> Check {
 }
 
 /// The waits after each of `times` failures in a row, in [`SAMPLES`] separate outages.
-async fn first_waits(bench: &mut Bench, times: usize, fault: Value) -> Check<Vec<Vec<Duration>>> {
+async fn first_waits(bench: &mut Bench, times: usize, fault: Value) -> Check<Vec<Waits>> {
     bench.running().await?;
-    let (mut waits, most) = (vec![Vec::new(); times], bench.scaled(60.0));
+    let (mut waits, most) = (vec![Waits::default(); times], bench.scaled(60.0));
     for _ in 0..SAMPLES {
         bench.inject_times(times as u32, Sync, fault.clone())?;
+        let since = Instant::now();
         let mut attempts = bench.faulted(times).await?;
         attempts.push(bench.synced().await?);
+        let delay = bench.stalls.delay_since(since);
         for (waits, pair) in waits.iter_mut().zip(attempts.windows(2)) {
-            waits.push(pair[1].began.saturating_sub(pair[0].ended));
+            let wait = pair[1].began.saturating_sub(pair[0].ended);
+            waits.push(wait, delay);
             ensure(
-                waits.iter().all(|it| *it <= most + STALL),
+                wait <= most + STALL + delay,
                 format!(
                     "a wait of at most {} early in each outage",
                     Micros::from(most)
                 ),
-                list(waits),
+                list(&waits.measured),
             )?;
         }
     }
@@ -192,52 +198,83 @@ fn ensure_not_too_short(bench: &Bench, waits: &[Duration]) -> Check {
 
 async fn jitter(bench: &mut Bench) -> Check {
     let waits = first_waits(bench, 2, problem("internal")).await?;
-    ensure_not_too_short(bench, &waits[0])?;
+    ensure_not_too_short(bench, &waits[0].measured)?;
+    let mut first = waits[0].measured.iter().zip(&waits[0].delays);
     ensure(
-        waits[0].iter().any(|it| *it <= bench.scaled(20.0) + NOISE),
+        first.any(|(wait, delay)| *wait <= bench.scaled(20.0) + NOISE + *delay),
         format!("first waits of about {}", Micros::from(bench.scaled(5.0))),
-        list(&waits[0]),
+        list(&waits[0].measured),
     )?;
     // The first wait may be fixed at the minimum.
-    ensure(
-        has_jitter(&waits[1], bench.scaled(0.3)),
-        "jitter in the backoff",
-        list(&waits[1]),
-    )
+    ensure_jitter(bench, &waits[1], 0.3, "jitter in the backoff")
 }
 
 async fn bad_request(bench: &mut Bench) -> Check {
     let waits = first_waits(bench, 1, problem("invalid_request")).await?;
-    ensure_not_too_short(bench, &waits[0])
+    ensure_not_too_short(bench, &waits[0].measured)
 }
 
 async fn retry_after_jitter(bench: &mut Bench) -> Check {
     let fault = json!({"problem": {"code": "too_many_requests", "retry_after": "1"}});
     let waits = first_waits(bench, 1, fault).await?;
-    ensure(
-        has_jitter(&waits[0], bench.scaled(1.5)),
-        "jitter after Retry-After",
-        list(&waits[0]),
-    )
+    ensure_jitter(bench, &waits[0], 1.5, "jitter after Retry-After")
 }
 
 async fn start_jitter(bench: &mut Bench) -> Check {
     bench.needs_command()?;
     bench.running().await?;
-    let mut waits = Vec::new();
+    let mut waits = Waits::default();
     for _ in 0..SAMPLES {
         bench.restart().await?;
         let started = Instant::now();
         bench
             .expect("a sync after a restart", |_, it| it.is(Sync))
             .await?;
-        waits.push(started.elapsed());
+        waits.push(started.elapsed(), bench.stalls.delay_since(started));
     }
-    ensure(
-        has_jitter(&waits, bench.scaled(2.0)),
-        "jitter before the first sync",
-        list(&waits),
-    )
+    ensure_jitter(bench, &waits, 2.0, "jitter before the first sync")
+}
+
+/// Measured waits, and how much the machine may have added to each.
+#[derive(Clone, Default)]
+struct Waits {
+    measured: Vec<Duration>,
+    delays: Vec<Duration>,
+}
+
+impl Waits {
+    fn push(&mut self, wait: Duration, delay: Duration) {
+        self.measured.push(wait);
+        self.delays.push(delay);
+    }
+
+    /// Whether the agent varies them by more than `width`, or `None` if the machine's delays can explain their spread.
+    fn vary_by(&self, width: Duration) -> Option<bool> {
+        let mut delays = self.delays.clone();
+        delays.sort_unstable();
+        match has_jitter(&self.measured, width) {
+            true => {
+                has_jitter(&self.measured, width + delays[delays.len() * 2 / 3 - 1]).then_some(true)
+            }
+            false => Some(false),
+        }
+    }
+}
+
+/// `width` is in the agent's seconds.
+fn ensure_jitter(bench: &mut Bench, waits: &Waits, width: f64, expected: &str) -> Check {
+    match waits.vary_by(bench.scaled(width)) {
+        Some(varies) => ensure(varies, expected, list(&waits.measured)),
+        None => Err(disturbed(bench, &waits.measured)),
+    }
+}
+
+fn disturbed(bench: &mut Bench, waits: &[Duration]) -> Finding {
+    bench.was_disturbed = true;
+    untested(format!(
+        "this machine's delays can explain the {}; {BUSY}",
+        list(waits)
+    ))
 }
 
 /// False if two thirds of the waits are within `width` of each other.
@@ -265,6 +302,20 @@ mod tests {
             |ms: [u64; 6]| has_jitter(&ms.map(Duration::from_millis), Duration::from_millis(15));
         assert!(!varies([500, 900, 502, 501, 640, 510]));
         assert!(varies([500, 900, 502, 501, 640, 530]));
+    }
+
+    #[test]
+    fn spread_within_the_delays_of_the_machine_is_no_evidence() {
+        let varies = |ms: [u64; 6], delay_ms| {
+            let mut waits = Waits::default();
+            for wait in ms {
+                waits.push(Duration::from_millis(wait), Duration::from_millis(delay_ms));
+            }
+            waits.vary_by(Duration::from_millis(15))
+        };
+        assert_eq!(varies([500, 520, 540, 560, 580, 600], 4), Some(true));
+        assert_eq!(varies([500, 520, 540, 560, 580, 600], 100), None);
+        assert_eq!(varies([500, 501, 502, 503, 580, 600], 100), Some(false));
     }
 
     /// The exact probability of a rejection within 200 intervals, if this share is out of range.
