@@ -24,6 +24,15 @@ duration = "10s"
 population = [{ name = "real", count = 1, tempo = 0.2, node.boot_time = "0s" }]
 expect = [{ count = { endpoint = "sync", outcome = "ok", at_least = 2 } }]
 """
+# At a smaller tempo, a busy machine would lengthen constant waits enough to make them legal.
+OUTAGE = """
+name = "outage"
+duration = "45s"
+generator.lateness_p99_at_most = "10s"
+population = [{ name = "real", count = 1, tempo = 0.2, node.boot_time = "0s" }]
+timeline = [{ at = "10s", do.inject = { name = "down", fault = { problem = { code = "internal" } }, lasts = "35s" } }]
+expect = [{ enrolled = { exactly = "all" } }]
+"""
 LATE = """
 name = "late"
 duration = "14s"
@@ -68,8 +77,7 @@ def test_processes_beside_engines(lab):
 
 
 def test_defect_violates_an_invariant(lab):
-    long_outage = MIXED.replace('"10s", do.inject', '"8s", do.inject').replace('lasts = "3s"', 'lasts = "6s"')
-    assert "as a backoff after" in run(lab, long_outage, *lab.python("pbx.py", "constant-backoff"), exits=6)
+    assert "as a backoff after" in run(lab, OUTAGE, *lab.python("pbx.py", "constant-backoff"), exits=6)
 
 
 def test_preflight_names_what_needs_a_simulated_node(lab):

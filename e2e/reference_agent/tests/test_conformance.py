@@ -140,7 +140,8 @@ def test_dialect(lab):
 
 @pytest.mark.parametrize(("defect", "case", "cause"), PBX_DEFECTS)
 def test_pbx_defect(lab, defect, case, cause):
-    assert cause in lab.finding(case, *lab.python("pbx.py", defect), tempo=0.15 if "jitter" in defect else 0.03)
+    tempo = 0.15 if "jitter" in defect or defect == "constant-backoff" else 0.03
+    assert cause in lab.finding(case, *lab.python("pbx.py", defect), tempo=tempo)
 
 
 @pytest.mark.parametrize(("defect", "case", "cause"), CHECK_IN_DEFECTS)
