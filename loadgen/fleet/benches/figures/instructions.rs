@@ -24,8 +24,9 @@ pub(crate) fn measure(loadgen: &str, valgrind: &str) -> Result<Measurements> {
         Ok([0, 1].map(|part| (long[part] - short[part]) / (long_syncs - short_syncs)))
     };
     let [simulated, _] = per_sync(&["sim"], steady(AGENTS)?.path(), ["10m", "130m"])?;
+    // At a smaller tempo, agents under Valgrind would overrun their Leases.
     let live = ["run", "--shards=1"];
-    let [generator, portal] = per_sync(&live, only_syncs(AGENTS, 0.02)?.path(), ["15s", "45s"])?;
+    let [generator, portal] = per_sync(&live, only_syncs(AGENTS, 0.2)?.path(), ["40s", "160s"])?;
     Ok(named([
         ("virtual_instructions", simulated),
         ("live_instructions", generator),
