@@ -74,7 +74,7 @@ pub(crate) enum Command {
     Agent(AgentCommand),
     /// Load-test a portal with simulated agents, without changing this machine.
     #[command(
-        after_help = format!("{SIMULATE}\n\nShipped scenarios:\n  {}\n\n{EXIT_CODES}", shipped_names()),
+        defer(with_simulate_help),
         mut_arg("portal", |portal| portal.required(true).help("Base URL of the portal")),
         mut_arg("manager", |manager| manager.hide(true)),
         mut_arg("api_key_file", |file| file.hide(true)),
@@ -85,6 +85,14 @@ pub(crate) enum Command {
     /// Internal: run one shard of a simulation.
     #[command(hide = true)]
     Worker(WorkerOptions),
+}
+
+/// Parses every shipped scenario, so it must not run when the agent starts on a node.
+fn with_simulate_help(command: clap::Command) -> clap::Command {
+    let names = shipped_names();
+    command.after_help(format!(
+        "{SIMULATE}\n\nShipped scenarios:\n  {names}\n\n{EXIT_CODES}"
+    ))
 }
 
 /// Subcommands that act on this node.
@@ -139,4 +147,26 @@ pub(crate) enum AgentCommand {
     },
     /// Print the manual page.
     Man,
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn only_simulate_reads_the_shipped_scenarios() {
+        let lists_scenarios = |arguments: &[&str]| {
+            let mut program = Cli::command();
+            drop(program.try_get_matches_from_mut(arguments));
+            let help = program
+                .find_subcommand("simulate")
+                .unwrap()
+                .get_after_help();
+            help.is_some_and(|it| it.to_string().contains("steady"))
+        };
+        assert!(!lists_scenarios(&["pbx-agent", "run"]));
+        assert!(lists_scenarios(&["pbx-agent", "simulate", "--help"]));
+    }
 }
