@@ -14,7 +14,7 @@ use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
 use protocol::internal::HeaderValues;
 use protocol::json::JsonError;
-use protocol::pbx::cache::ReplyReader;
+use protocol::pbx::cache::{ReplyReader, RequestWriter};
 use protocol::pbx::call::{BrokenBody, Reply, Request, read_reply};
 use protocol::sign::Signature;
 use record::Outcome;
@@ -115,7 +115,7 @@ pub struct HttpPortal<S, M = ()> {
     dialect_headers: DialectHeaders,
     signer: S,
     meter: M,
-    replies: Option<ReplyReader>,
+    caches: Option<(RequestWriter, ReplyReader)>,
 }
 
 impl<S: Signer, M: Meter> HttpPortal<S, M> {
@@ -137,14 +137,15 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
             dialect_headers,
             signer,
             meter,
-            replies: None,
+            caches: None,
         }
     }
 
-    /// Skips parsing a document that is identical to the previous one. For load generators; a node's agent parses every response.
+    /// Skips parsing a document, and serializing a report, that repeats the previous one. For load generators; a node's agent
+    /// does both every time.
     #[must_use]
     pub fn with_reply_cache(mut self) -> Self {
-        self.replies = Some(ReplyReader::default());
+        self.caches = Some(Default::default());
         self
     }
 
@@ -188,7 +189,11 @@ where
         self.meter.planned(endpoint, intended);
         let dialect = &self.dialect_headers.0.dialect;
         let path = request.path(dialect);
-        let body = dialect.request_to_wire(endpoint, request.body());
+        let body = match &mut self.caches {
+            Some((requests, _)) => requests.body(&request),
+            None => request.body(),
+        };
+        let body = dialect.request_to_wire(endpoint, body);
         let mut exchange = Exchange {
             method: method(&request),
             path: &path,
@@ -221,8 +226,10 @@ where
                     .take_while(|_| raw.status != 200)
                     .map(|(name, value)| (name.as_str(), value.as_bytes()))
                     .collect();
-                let mut reply = match &mut self.replies {
-                    Some(cache) => cache.read(dialect, endpoint, raw.status, &headers, &raw.body),
+                let mut reply = match &mut self.caches {
+                    Some((_, replies)) => {
+                        replies.read(dialect, endpoint, raw.status, &headers, &raw.body)
+                    }
                     None => read_reply(dialect, endpoint, raw.status, &headers, &raw.body),
                 };
                 explain_unreadable_response(&mut reply, &raw);

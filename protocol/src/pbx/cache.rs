@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use super::call::{Reply, ResponseBody, canonical_body, parse_success, read_reply};
+use super::call::{Reply, Request, ResponseBody, canonical_body, parse_success, read_reply};
 use super::operation::OperationOffer;
 use super::sync::{SyncReport, SyncResponse};
 use crate::dialect::Dialect;
@@ -95,6 +95,62 @@ fn parse_with_cached_document(document: &RawJson, body: &[u8]) -> Option<SyncRes
     })
 }
 
+/// Serializes one agent's requests. Most reports repeat the previous one, whose JSON is then reused.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default)]
+pub struct RequestWriter {
+    /// The last report, and its JSON after the sequence number.
+    last: Option<(Arc<SyncReport>, Box<[u8]>)>,
+}
+
+impl RequestWriter {
+    /// Serializes a request's body, with the same result as [`Request::body`].
+    pub fn body(&mut self, request: &Request) -> Vec<u8> {
+        let Request::Sync(report) = request else {
+            return request.body();
+        };
+        if let Some((last, rest)) = &mut self.last
+            && is_repeat(report, last)
+        {
+            // Others hold the new report too, so keeping it takes no memory.
+            *last = Arc::clone(report);
+            return join_sequence(report.sequence, rest);
+        }
+        let body = request.body();
+        self.last = split_sequence(&body).map(|(_, rest)| (Arc::clone(report), rest.into()));
+        body
+    }
+}
+
+/// Whether two reports differ at most in their sequence numbers.
+fn is_repeat(report: &SyncReport, last: &SyncReport) -> bool {
+    macro_rules! are_equal {
+        ($($field:ident),*) => {{
+            // The pattern is exhaustive, so a new field cannot be missed.
+            let SyncReport { sequence: _, $($field),* } = report;
+            $(*$field == last.$field)&&*
+        }};
+    }
+    are_equal!(
+        protocol,
+        agent_version,
+        arch,
+        node_name,
+        boot,
+        k3s,
+        leader,
+        document,
+        addons,
+        operation,
+        update,
+        restart_pending,
+        clock_offset_ms,
+        keys_created_at,
+        last_error,
+        problems
+    )
+}
+
 /// The last report of an agent, with its JSON.
 #[derive(Debug, Clone)]
 pub struct LastReport {
@@ -115,9 +171,7 @@ impl LastReport {
 
     /// Serializes `report` if it differs from the cached report only in its sequence number.
     pub fn write(&mut self, report: &SyncReport) -> Option<Vec<u8>> {
-        self.report.sequence = report.sequence;
-        let number = report.sequence.to_string();
-        (self.report == *report).then(|| [REPORT_PREFIX, number.as_bytes(), &self.rest].concat())
+        is_repeat(report, &self.report).then(|| join_sequence(report.sequence, &self.rest))
     }
 
     /// Parses `json` if it differs from the cached JSON only in its sequence number.
@@ -132,6 +186,11 @@ impl LastReport {
 
 /// The start of a serialized report, up to the sequence number.
 const REPORT_PREFIX: &[u8] = br#"{"protocol":1,"sequence":"#;
+
+/// The inverse of [`split_sequence`].
+fn join_sequence(sequence: u64, rest: &[u8]) -> Vec<u8> {
+    [REPORT_PREFIX, sequence.to_string().as_bytes(), rest].concat()
+}
 
 /// Splits a serialized report into its sequence number and the remaining bytes.
 fn split_sequence(json: &[u8]) -> Option<(u64, &[u8])> {

@@ -25,7 +25,7 @@ use protocol::id::{Arch, EnrollmentToken, Generation, KeyId, ServerId};
 use protocol::json;
 use protocol::json::RawJson;
 use protocol::pbx::ProtocolVersion;
-use protocol::pbx::cache::LastReport;
+use protocol::pbx::cache::{LastReport, RequestWriter};
 use protocol::pbx::call::Request;
 use protocol::pbx::enroll::{
     BootstrapSecrets, EnrollRequest, EnrollResponse, FirstManifest, K3sBootstrap, S3Access,
@@ -147,6 +147,17 @@ proptest! {
         json[index] = byte;
         if let Some(parsed) = cache.read(&json) {
             prop_assert_eq!(json::parse::<SyncReport>(&json), Ok(parsed));
+        }
+    }
+
+    #[test]
+    fn request_writer_matches_uncached(first in sync_report(), other in sync_report(), sequence in any::<u64>()) {
+        let repeated = SyncReport { sequence, ..first.clone() };
+        let changed = SyncReport { leader: !first.leader, ..first.clone() };
+        let mut writer = RequestWriter::default();
+        for report in [&first, &repeated, &repeated, &changed, &other, &first] {
+            let request = Request::Sync(Arc::new(report.clone()));
+            prop_assert_eq!(writer.body(&request), request.body());
         }
     }
 

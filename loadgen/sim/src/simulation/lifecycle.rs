@@ -11,7 +11,7 @@ use agent_core::pbx::facts::BootFacts;
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
 use protocol::id::ClusterId;
-use protocol::pbx::cache::{LastReport, ReplyReader};
+use protocol::pbx::cache::{ReplyReader, RequestWriter};
 
 use super::BootRandomness;
 use super::crash_plan::CrashPlan;
@@ -54,8 +54,7 @@ pub(super) struct SimNode {
     pub(super) last_fault: Option<Monotonic>,
     pub(super) link: Link,
     pub(super) replies: ReplyReader,
-    /// The last serialized sync report.
-    pub(super) last_report: Option<Box<LastReport>>,
+    pub(super) requests: RequestWriter,
     /// The end of the current power cut.
     pub(super) without_power_until: Monotonic,
     pub(super) loop_detector: LoopDetector,
@@ -148,7 +147,7 @@ impl SimNode {
             last_fault: None,
             link: Link::new(seed, agent, Ipv4Addr::UNSPECIFIED),
             replies: ReplyReader::default(),
-            last_report: None,
+            requests: RequestWriter::default(),
             without_power_until: Monotonic::default(),
             loop_detector: LoopDetector::default(),
             crash_plan: None,

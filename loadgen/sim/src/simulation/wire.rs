@@ -15,7 +15,7 @@ use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
 use protocol::internal::HeaderValues;
 use protocol::json;
-use protocol::pbx::cache::{LastReport, ReplyReader};
+use protocol::pbx::cache::ReplyReader;
 use protocol::pbx::call::{Reply, Request};
 use protocol::sign::SigningPublicKey;
 use protocol::time::UnixSeconds;
@@ -80,16 +80,13 @@ impl Wire {
         request_hash: RequestHash,
     ) -> Result<WireRequest, Unreachable> {
         let Call { request, stamp, .. } = call;
-        let SimNode {
-            host, last_report, ..
-        } = node;
+        let SimNode { host, requests, .. } = node;
         let missing_key = || Unreachable {
             why: "the signing key is missing on this node".into(),
         };
         if self == Self::Signed {
             let (method, path) = (request.method(), request.path(dialect));
-            let body =
-                dialect.request_to_wire(request.endpoint(), write_body(&request, last_report));
+            let body = dialect.request_to_wire(request.endpoint(), requests.body(&request));
             let mut headers = vec![("Accept".to_owned(), "application/json".to_owned())];
             if method == "POST" {
                 headers.push(("Content-Type".to_owned(), "application/json".to_owned()));
@@ -145,7 +142,7 @@ impl Wire {
         };
         Ok(match self {
             Self::Json => WireRequest::Json {
-                body: write_body(&claim.request, last_report),
+                body: requests.body(&claim.request),
                 claim,
             },
             Self::Typed | Self::Signed => WireRequest::Typed(typed(claim)),
@@ -305,19 +302,6 @@ impl RequestHash {
 }
 
 const ROUND_TRIP: &str = "a serialized request parses again";
-
-/// Serializes a request's body. `last` caches the agent's previous report.
-fn write_body(request: &Request, last: &mut Option<Box<LastReport>>) -> Vec<u8> {
-    let Request::Sync(report) = request else {
-        return request.body();
-    };
-    let cached = last.as_mut().and_then(|last| last.write(report));
-    cached.unwrap_or_else(|| {
-        let body = request.body();
-        *last = LastReport::new(report, &body).map(Box::new);
-        body
-    })
-}
 
 /// Parses a request's body as the portal does. Path parameters come from the original request.
 fn read_body(
