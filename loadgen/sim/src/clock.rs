@@ -9,11 +9,16 @@ use std::collections::BinaryHeap;
 use agent_core::time::{Monotonic, Now, Wall};
 use protocol::time::Timestamp;
 
+/// An event that is scheduled for less than this ahead is a near one.
+const NEAR_MS: u64 = 250;
+
 /// The current virtual time and the queue of future events.
 #[derive(Debug, Clone)]
 pub struct VirtualClock<T> {
     now: Monotonic,
-    queue: BinaryHeap<QueuedEvent<T>>,
+    /// Most events are requests in flight, of which there are few at a time. They bypass the large heap of all agents' timers.
+    near: BinaryHeap<QueuedEvent<T>>,
+    far: BinaryHeap<QueuedEvent<T>>,
     /// The number of events scheduled so far.
     scheduled: u64,
 }
@@ -62,7 +67,8 @@ impl<T> Default for VirtualClock<T> {
     fn default() -> Self {
         Self {
             now: Monotonic::default(),
-            queue: BinaryHeap::new(),
+            near: BinaryHeap::new(),
+            far: BinaryHeap::new(),
             scheduled: 0,
         }
     }
@@ -75,7 +81,7 @@ impl<T> VirtualClock<T> {
 
     /// The time of the next event, if there is one.
     pub fn next_at(&self) -> Option<Monotonic> {
-        self.queue.peek().map(QueuedEvent::at)
+        self.near.peek().max(self.far.peek()).map(QueuedEvent::at)
     }
 
     /// Schedules an event. A time in the past means now, after all events that are already
@@ -84,18 +90,26 @@ impl<T> VirtualClock<T> {
         let at_ms = at.max(self.now).as_ms();
         let order = u128::from(at_ms) << 64 | u128::from(self.scheduled);
         self.scheduled += 1;
-        self.queue.push(QueuedEvent { order, event });
+        let queue = match at_ms - self.now.as_ms() < NEAR_MS {
+            true => &mut self.near,
+            false => &mut self.far,
+        };
+        queue.push(QueuedEvent { order, event });
     }
 
     /// Pops the next event that is due by `until` and advances to its time. If there is none,
     /// advances to `until`.
     pub fn next_by(&mut self, until: Monotonic) -> Option<T> {
-        let Some(at) = self.next_at().filter(|at| *at <= until) else {
+        let queue = match self.near.peek() > self.far.peek() {
+            true => &mut self.near,
+            false => &mut self.far,
+        };
+        let Some(at) = queue.peek().map(QueuedEvent::at).filter(|at| *at <= until) else {
             self.now = self.now.max(until);
             return None;
         };
         self.now = at;
-        self.queue.pop().map(|queued| queued.event)
+        queue.pop().map(|queued| queued.event)
     }
 }
 
@@ -169,6 +183,24 @@ mod tests {
         assert_eq!((clock.next_by(at(25)), clock.now()), (Some("late"), at(25)));
         assert_eq!((clock.next_by(at(24)), clock.now()), (None, at(25)));
         assert_eq!((clock.next_by(at(30)), clock.now()), (Some("d"), at(30)));
+    }
+
+    #[test]
+    fn order_does_not_depend_on_how_far_ahead_events_were_scheduled() {
+        let mut clock = VirtualClock::default();
+        clock.schedule(at(10_000), "b");
+        clock.schedule(at(10_001), "d");
+        assert_eq!(clock.next_by(at(9_990)), None);
+        for (ms, event) in [(10_002, "e"), (10_000, "c"), (9_999, "a")] {
+            clock.schedule(at(ms), event);
+        }
+        let fired = std::iter::from_fn(|| {
+            let due = clock.next_at()?;
+            Some((due.as_ms(), clock.next_by(due)?))
+        });
+        let (times, events): (Vec<u64>, String) = fired.unzip();
+        assert_eq!(times, [9_999, 10_000, 10_000, 10_001, 10_002]);
+        assert_eq!(events, "abcde");
     }
 
     #[test]
