@@ -49,6 +49,17 @@ struct History {
     /// The index of the version that the agent last reported, plus one.
     version: u16,
     omitted: u32,
+    repeats: Repeats,
+}
+
+/// The repeats of a routine request in the last entry that are not encoded yet. Counting one does not touch the entries.
+#[derive(Debug, Clone, Copy, Default)]
+struct Repeats {
+    /// See [`Text::Request`]. `None` if the last entry is not a routine request.
+    request: Option<u16>,
+    count: u16,
+    longest: u16,
+    last: u64,
 }
 
 /// An event with a description that is free of secrets.
@@ -151,7 +162,8 @@ impl Histories {
 
     /// The agent's events, and the number of omitted ones.
     pub(super) fn events(&self, index: usize) -> Option<(Vec<HistoryEvent>, u64)> {
-        let history = self.agents.get(index)?;
+        let mut history = self.agents.get(index)?.clone();
+        history.encode_repeats(&mut Vec::new());
         let events = decode(&history.bytes).map(|entry| {
             let text = match entry.text {
                 Text::Request(number) => {
@@ -173,6 +185,41 @@ impl Histories {
 
 impl History {
     fn push(&mut self, new: Entry<'_>, scratch: &mut Vec<u8>) {
+        let request = match (new.kind, new.text) {
+            (HistoryEventKind::Routine, Text::Request(number)) => u16::try_from(number).ok(),
+            _ => None,
+        };
+        let repeats = &mut self.repeats;
+        if request.is_some()
+            && repeats.request == request
+            && let Some(count) = repeats.count.checked_add(1)
+            && let Ok(longest) = u16::try_from(new.longest)
+        {
+            (repeats.count, repeats.last) = (count, repeats.last.max(new.last));
+            repeats.longest = repeats.longest.max(longest);
+            return;
+        }
+        self.encode_repeats(scratch);
+        self.append(new, scratch);
+        self.repeats.request = request;
+    }
+
+    fn encode_repeats(&mut self, scratch: &mut Vec<u8>) {
+        let repeats = std::mem::take(&mut self.repeats);
+        if let Some(request) = repeats.request.filter(|_| repeats.count > 0) {
+            let entry = Entry {
+                kind: HistoryEventKind::Routine,
+                text: Text::Request(request.into()),
+                first: repeats.last,
+                last: repeats.last,
+                count: repeats.count.into(),
+                longest: repeats.longest.into(),
+            };
+            self.append(entry, scratch);
+        }
+    }
+
+    fn append(&mut self, new: Entry<'_>, scratch: &mut Vec<u8>) {
         let tail = usize::from(self.tail);
         let last = decode(&self.bytes[tail..]).next();
         if let Some(last) = last.filter(|last| last.is_like(&new)) {
