@@ -44,7 +44,7 @@ use protocol::id::{
 use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse, FirstManifest};
 use protocol::pbx::operation::Step;
 use protocol::pbx::sync::{BootReport, K3sReport, UnitState};
-use protocol::seal::{Sealed, SealingSecretKey, Secret};
+use protocol::seal::{Sealed, SealingSecretKey};
 use protocol::sign::Signature;
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
@@ -112,7 +112,7 @@ pub struct SimHost {
     keys_generated: u64,
     /// A cache of the last decrypted secrets. They are rewritten periodically (SYNC-3), and
     /// decryption is a node's most expensive work.
-    decrypted: Vec<(Sealed, Arc<Secret>)>,
+    decrypted: Vec<identity::Decrypted>,
     bootstrap: Option<Bootstrap>,
     token_dropped: bool,
     k3s_configured: bool,
@@ -296,12 +296,12 @@ impl SimHost {
     pub fn open(&mut self, values: &[(FieldPath, Sealed)]) -> Result<(), Unopenable> {
         let mut decrypted = Vec::with_capacity(values.len());
         for (field, sealed) in values {
-            let Some(secret) = self.open_by(sealed, |keys| !keys.is_retired) else {
+            let Some(value) = self.decrypt(sealed).filter(|it| !it.is_key_retired) else {
                 return Err(Unopenable {
                     field: field.clone(),
                 });
             };
-            decrypted.push((sealed.clone(), secret));
+            decrypted.push(value);
         }
         self.decrypted = decrypted;
         Ok(())

@@ -28,6 +28,8 @@ pub(crate) fn open(key: &SealingSecretKey, sealed: &Sealed) -> Result<Secret, Un
 
 #[cfg(feature = "fast-signing")]
 mod fast {
+    use std::cell::RefCell;
+
     use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};
     use blake2::{Blake2b, Digest as _};
     use crypto_secretbox::aead::Aead as _;
@@ -44,29 +46,63 @@ mod fast {
     ) -> Option<Sealed> {
         let mut seed = [0; 32];
         rng.fill_bytes(&mut seed);
-        let (ephemeral, cipher) = exchange(&seed, &recipient.0)?;
+        let ephemeral = KeyPair::new(&seed)?;
+        let cipher = ephemeral.cipher(&recipient.0)?;
         let ciphertext = cipher
-            .encrypt(&nonce(&ephemeral, &recipient.0), secret)
+            .encrypt(&nonce(&ephemeral.public, &recipient.0), secret)
             .ok()?;
-        Some(Sealed::from_bytes([&ephemeral[..], &ciphertext].concat()))
+        Some(Sealed::from_bytes(
+            [&ephemeral.public[..], &ciphertext].concat(),
+        ))
     }
 
     pub(super) fn open(key: &SealingSecretKey, sealed: &Sealed) -> Option<Secret> {
+        thread_local! {
+            /// A node opens several boxes in a row, and importing its key costs a fifth of each.
+            static LAST_KEY: RefCell<Option<KeyPair>> = const { RefCell::new(None) };
+        }
         let (ephemeral, ciphertext) = sealed.as_bytes().split_first_chunk()?;
-        let (recipient, cipher) = exchange(key.seed(), ephemeral)?;
-        let secret = cipher.decrypt(&nonce(ephemeral, &recipient), ciphertext);
-        secret.ok().map(Secret::from)
+        LAST_KEY.with_borrow_mut(|last| {
+            if last.as_ref().is_none_or(|it| it.seed != *key.seed()) {
+                *last = KeyPair::new(key.seed());
+            }
+            let recipient = last.as_ref()?;
+            let cipher = recipient.cipher(ephemeral)?;
+            let secret = cipher.decrypt(&nonce(ephemeral, &recipient.public), ciphertext);
+            secret.ok().map(Secret::from)
+        })
     }
 
-    /// Returns the public key of `seed`, and the cipher that it shares with `peer`.
-    fn exchange(seed: &[u8; 32], peer: &[u8; 32]) -> Option<([u8; 32], XSalsa20Poly1305)> {
-        let key = PrivateKey::from_private_key(&X25519, seed).ok()?;
-        let public = key.compute_public_key().ok()?.as_ref().try_into().ok()?;
-        let cipher = agree(&key, UnparsedPublicKey::new(&X25519, peer), (), |shared| {
-            let key = XSalsa20Poly1305::kdf(Key::from_slice(shared), &[0; 16].into());
-            Ok(XSalsa20Poly1305::new(&key))
-        });
-        Some((public, cipher.ok()?))
+    struct KeyPair {
+        seed: [u8; 32],
+        private: PrivateKey,
+        public: [u8; 32],
+    }
+
+    impl KeyPair {
+        fn new(seed: &[u8; 32]) -> Option<Self> {
+            let private = PrivateKey::from_private_key(&X25519, seed).ok()?;
+            Some(Self {
+                seed: *seed,
+                public: private
+                    .compute_public_key()
+                    .ok()?
+                    .as_ref()
+                    .try_into()
+                    .ok()?,
+                private,
+            })
+        }
+
+        /// The cipher that this key shares with `peer`.
+        fn cipher(&self, peer: &[u8; 32]) -> Option<XSalsa20Poly1305> {
+            let peer = UnparsedPublicKey::new(&X25519, peer);
+            let cipher = agree(&self.private, peer, (), |shared| {
+                let key = XSalsa20Poly1305::kdf(Key::from_slice(shared), &[0; 16].into());
+                Ok(XSalsa20Poly1305::new(&key))
+            });
+            cipher.ok()
+        }
     }
 
     fn nonce(ephemeral: &[u8; 32], recipient: &[u8; 32]) -> Nonce {

@@ -128,38 +128,56 @@ impl SimHost {
     ///
     /// The results are cached, so that the agent does not pay for opening the same values again.
     pub fn reveal(&mut self, sealed: &[Sealed]) -> Vec<Option<Arc<Secret>>> {
-        let secrets: Vec<_> = (sealed.iter())
-            .map(|sealed| self.open_by(sealed, |keys| !keys.is_retired))
-            .collect();
+        let secrets: Vec<_> = sealed.iter().map(|it| self.decrypt(it)).collect();
         if self.decrypted.len() > REVEALED_MAX {
             self.decrypted.clear();
         }
-        for (sealed, secret) in sealed.iter().zip(&secrets) {
-            if let Some(secret) = secret
-                && !self.decrypted.iter().any(|(cached, _)| cached == sealed)
-            {
-                self.decrypted.push((sealed.clone(), Arc::clone(secret)));
-            }
+        for decrypted in secrets.iter().flatten() {
+            self.cache(decrypted.clone());
         }
-        secrets
+        let secrets = secrets
+            .into_iter()
+            .map(|it| it.filter(|it| !it.is_key_retired));
+        secrets.map(|it| Some(it?.secret)).collect()
     }
 
     /// Decrypts with any of the node's keys, including retired ones.
     pub(super) fn open_one(&self, sealed: &Sealed) -> Option<Arc<Secret>> {
-        self.open_by(sealed, |_| true)
+        self.decrypt(sealed).map(|it| it.secret)
     }
 
-    pub(super) fn open_by(
-        &self,
-        sealed: &Sealed,
-        key_filter: impl Fn(&&Keys) -> bool + Clone,
-    ) -> Option<Arc<Secret>> {
-        if let Some((_, secret)) = self.decrypted.iter().find(|(cached, _)| cached == sealed) {
-            return Some(Arc::clone(secret));
+    /// Decrypts a value that will be needed again.
+    pub(super) fn cache_decrypted(&mut self, sealed: &Sealed) {
+        if let Some(decrypted) = self.decrypt(sealed) {
+            self.cache(decrypted);
         }
-        let newest_first = self.keys.iter().rev().filter(key_filter);
-        unseal(newest_first, sealed).map(|(_, secret)| Arc::new(secret))
     }
+
+    fn cache(&mut self, decrypted: Decrypted) {
+        if !(self.decrypted.iter()).any(|it| it.sealed == decrypted.sealed) {
+            self.decrypted.push(decrypted);
+        }
+    }
+
+    pub(super) fn decrypt(&self, sealed: &Sealed) -> Option<Decrypted> {
+        if let Some(cached) = self.decrypted.iter().find(|it| it.sealed == *sealed) {
+            return Some(cached.clone());
+        }
+        let (handle, secret) = unseal(self.keys.iter().rev(), sealed)?;
+        Some(Decrypted {
+            sealed: sealed.clone(),
+            secret: Arc::new(secret),
+            is_key_retired: (self.keys.iter()).any(|it| it.handle == handle && it.is_retired),
+        })
+    }
+}
+
+/// A sealed value with its content. It is valid until the node's keys change.
+#[derive(Debug, Clone)]
+pub(super) struct Decrypted {
+    sealed: Sealed,
+    secret: Arc<Secret>,
+    pub(super) is_key_retired: bool,
 }
 
 /// Opens a box and returns the key that opened it. Every key is tried on a [fake box](boxes) first,

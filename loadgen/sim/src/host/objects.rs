@@ -100,8 +100,13 @@ impl SimHost {
         secrets: &BootstrapSecrets,
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
-        let hcloud = self.secret_hash(&[&secrets.hcloud_token])?;
-        let s3 = self.secret_hash(&[&secrets.s3.access_key, &secrets.s3.secret_key])?;
+        let hcloud = [&secrets.hcloud_token];
+        let s3 = [&secrets.s3.access_key, &secrets.s3.secret_key];
+        // The agent writes the same values again at each reapply.
+        for sealed in hcloud.into_iter().chain(s3) {
+            self.cache_decrypted(sealed);
+        }
+        let (hcloud, s3) = (self.secret_hash(&hcloud)?, self.secret_hash(&s3)?);
         let mut cluster = self.cluster();
         for (name, content) in [
             ("kube-system/hcloud", hcloud),
