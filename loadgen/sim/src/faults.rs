@@ -91,6 +91,10 @@ impl NodeFaults {
     /// The sum of the `node_clock` rules that apply to a node.
     #[doc(hidden)]
     pub fn clock_offset_ms(&self, node: &NodeName, cluster: &ClusterId, now: Monotonic) -> i64 {
+        // Every input of every agent reads its clock.
+        if !self.0.has_rules.load(Relaxed) {
+            return 0;
+        }
         let triggered = self.trigger_all(FaultSite::NodeClock, TargetNode { node, cluster }, now);
         let offsets = triggered.iter().map(|it| match &it.rule.fault {
             Fault::NodeClock(clock) => {
