@@ -44,6 +44,13 @@ pub const SAME_REQUEST_SENT_MAX: u32 = 3;
 /// How long the old key remains valid during a key rotation.
 pub const KEY_OVERLAP_SECONDS_MAX: u64 = 24 * 60 * 60;
 
+/// The time between the renewal deadline of a Lease and its end, in which the leader finishes a change (SYNC-6).
+#[doc(hidden)]
+pub const LEASE_MARGIN_MS: u64 = 30_000;
+/// The smallest time scale that is applied to the Lease timeouts.
+#[doc(hidden)]
+pub const LEASE_TIME_SCALE_MIN: f64 = 0.01;
+
 /// Maximum number of release keys compiled into an agent (UPD-4).
 pub const RELEASE_KEYS_MAX: usize = 2;
 /// Maximum number of signatures in a manifest's envelope. Larger envelopes are rejected, to bound

@@ -2,13 +2,16 @@
 //! them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use protocol::limits::{LEASE_MARGIN_MS, LEASE_TIME_SCALE_MIN};
 use record::counters::EndpointCounters;
 use record::evaluation::{Evaluation, ViolationDetails, grouped};
 use record::internal::Details;
 use record::invariant::{FLOOD, is_about_portal};
 use record::label::Label;
-use record::micros::Micros;
+use record::latencies::LatencyKind;
+use record::micros::{Micros, Window};
 use record::outcome::{Class, Outcome};
 use record::result::{InvariantReport, RunResult};
 use record::timeline::{StepStatus, Unavailable};
@@ -122,6 +125,7 @@ impl Scenario {
             }
         }
         result.notes.extend(slowdown);
+        result.notes.extend(self.late_warm_up(result));
         result.notes.extend(audit.warnings);
         // Without this note, a reader would assume that the whole timeline took effect.
         if let (Exit::NotHeld, Some(first)) = (decision.exit, step_problems.first()) {
@@ -281,6 +285,22 @@ impl Scenario {
         messages.collect()
     }
 
+    /// Warns that the whole run's latencies are not the portal's. Lateness in the warm-up does not affect the verdict.
+    fn late_warm_up(&self, result: &RunResult) -> Option<String> {
+        let warm_up = Window {
+            from: Micros::ZERO,
+            until: result.run.window.from,
+        };
+        let latencies = result.series.latencies();
+        let lateness = latencies.quantile(LatencyKind::Lateness, warm_up, 0.99)?;
+        (lateness > Micros::from(self.generator.lateness_p99_at_most)).then(|| {
+            format!(
+                "the generator could not keep up during the warm-up: 99 % of its requests started at most {lateness} late, and the \
+                 whole run's latencies include that; use those after the warm-up, or start the agents more slowly"
+            )
+        })
+    }
+
     /// Describes the signs that the generator, not the portal, was the bottleneck.
     fn overloaded(&self, result: &RunResult) -> Vec<String> {
         let mut messages = Vec::new();
@@ -373,7 +393,15 @@ impl Scenario {
         let checks_durations =
             InvariantId::new(report.number).is_some_and(InvariantId::checks_durations);
         let max_lateness = result.samples.lateness.max()?;
-        let limit = Micros::from(self.generator.lateness_p99_at_most);
+        // A scenario may allow more lateness than a Lease does. The change itself needs a part of the margin.
+        let tempo = self
+            .populations
+            .iter()
+            .map(|it| it.tempo)
+            .fold(1.0, f64::min);
+        let tolerated = Duration::from_millis(LEASE_MARGIN_MS / 2);
+        let tolerated = tolerated.mul_f64(tempo.max(LEASE_TIME_SCALE_MIN));
+        let limit = Micros::from(self.generator.lateness_p99_at_most.min(tolerated));
         (checks_durations && max_lateness > limit).then_some(max_lateness)
     }
 

@@ -3,6 +3,8 @@
 //! Limits that are visible on the wire (60 s of clock skew, events per call, the bounds of
 //! `Retry-After`) are in [`protocol::limits`] and do not change with the time scale.
 
+use protocol::limits::{LEASE_MARGIN_MS, LEASE_TIME_SCALE_MIN};
+
 /// The agent's timing parameters. Real nodes use [`Limits::REAL`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
@@ -98,8 +100,6 @@ pub const OPERATION_LOG_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum total size of the operation logs on the node. The oldest logs are dropped first
 /// (R9).
 pub const OPERATION_LOGS_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The smallest time scale that is applied to the Lease timeouts.
-const LEASE_TIME_SCALE_MIN: f64 = 0.01;
 
 impl Limits {
     /// The limits of a real node.
@@ -117,7 +117,7 @@ impl Limits {
         return_after_ms: 1_200_000,
         task_ms_max: 120_000,
         long_task_ms_max: 1_800_000,
-        lease_ms: 137_000,
+        lease_ms: 107_000 + LEASE_MARGIN_MS,
         lease_renew_ms_max: 107_000,
         lease_retry_ms: 26_000,
         lease_alone_ms: 53_000,

@@ -711,6 +711,24 @@ fn late_generator_explains_timing_violation() {
         lines[0].starts_with("invariant single-leader (leaders): not evaluated, because"),
         "{lines:?}"
     );
+    // Allowing the lateness does not make a Lease longer.
+    let mut lenient = scenario();
+    lenient.generator.lateness_p99_at_most = std::time::Duration::from_secs(60);
+    for (tempo, code) in [(1.0, 6), (0.2, 3), (0.001, 3)] {
+        lenient.populations[0].tempo = tempo;
+        assert_eq!(lenient.evaluate(&mut late).exit.code(), code, "{tempo}");
+    }
+}
+
+#[test]
+fn late_warm_up_is_a_note() {
+    for (late_ms, has_note) in [(1, false), (900, true)] {
+        let mut result = run(|second| (if second < 10 { late_ms } else { 1 }, Outcome::Ok));
+        check(&mut result, 0, "PASS 3 expectations passed");
+        let notes = &result.notes;
+        let is_about_warm_up = |it: &String| it.contains("could not keep up during the warm-up");
+        assert_eq!(notes.iter().any(is_about_warm_up), has_note, "{notes:?}");
+    }
 }
 
 // case L46: an interrupted run has a report that is marked as interrupted.
