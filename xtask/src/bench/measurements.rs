@@ -173,8 +173,9 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         title: "Instructions per sync",
         runs: 1,
         subject: Subject::LoadgenAndValgrind,
-        method: "Valgrind 3.27.1 counts the instructions outside the kernel for 100 agents with the document of `steady`. Each figure \
-                 is the difference between two runs: 130 and 10 minutes of virtual time, and 160 and 40 s live at a tempo of 0.2. \
+        method: "Valgrind 3.27.1 counts the instructions outside the kernel for agents with the document of `steady`. Each figure is \
+                 the difference between two runs: 100 agents for 130 and 10 minutes of virtual time, and 30 agents for one live minute \
+                 at tempos of 0.02 and 0.1. \
                  CPU times on a shared machine vary by half, so look here for a regression. Valgrind's CPU has no SHA or AVX-512 \
                  instructions, which makes the live counts higher than a real CPU's.",
         metrics: &[

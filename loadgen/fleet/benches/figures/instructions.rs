@@ -6,27 +6,34 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use fleet::usage::ThreadGroup;
 
-use crate::loadgen::{only_syncs, run, steady, syncs};
+use crate::loadgen::{finish, only_syncs, start, steady, syncs};
 use crate::{Measurements, named};
 
 /// As many as share a portal in virtual time.
-const AGENTS: i64 = 100;
+const VIRTUAL_AGENTS: i64 = 100;
+/// Few enough that Valgrind keeps their pace.
+const LIVE_AGENTS: i64 = 30;
 
 /// The instructions of a sync, live and in virtual time.
 pub(crate) fn measure(loadgen: &str, valgrind: &str) -> Result<Measurements> {
-    let per_sync = |command: &[&str], scenario: &Path, durations: [&str; 2]| -> Result<[f64; 2]> {
-        let scenario = scenario.to_string_lossy();
-        let [short, long] = durations.map(|duration| {
+    let per_sync = |command: &[&str], runs: [(&Path, &str); 2]| -> Result<[f64; 2]> {
+        let [few, many] = runs.map(|(scenario, duration)| {
+            let scenario = scenario.to_string_lossy();
             let arguments = [&[loadgen], command, &[&scenario, "--duration", duration]];
             count(valgrind, &arguments.concat())
         });
-        let ((short_syncs, short), (long_syncs, long)) = (short?, long?);
-        Ok([0, 1].map(|part| (long[part] - short[part]) / (long_syncs - short_syncs)))
+        let ((few_syncs, few), (many_syncs, many)) = (few?, many?);
+        Ok([0, 1].map(|part| (many[part] - few[part]) / (many_syncs - few_syncs)))
     };
-    let [simulated, _] = per_sync(&["sim"], steady(AGENTS)?.path(), ["10m", "130m"])?;
-    // At a smaller tempo, agents under Valgrind would overrun their Leases.
-    let live = ["run", "--shards=1"];
-    let [generator, portal] = per_sync(&live, only_syncs(AGENTS, 0.2)?.path(), ["40s", "160s"])?;
+    let steady = steady(VIRTUAL_AGENTS)?;
+    let [simulated, _] = per_sync(&["sim"], [(steady.path(), "10m"), (steady.path(), "130m")])?;
+    // The live runs are equally long, so that the progress reports of each second cancel out.
+    let (slow, fast) = (
+        only_syncs(LIVE_AGENTS, 0.1)?,
+        only_syncs(LIVE_AGENTS, 0.02)?,
+    );
+    let runs = [(slow.path(), "60s"), (fast.path(), "60s")];
+    let [generator, portal] = per_sync(&["run", "--shards=1"], runs)?;
     Ok(named([
         ("virtual_instructions", simulated),
         ("live_instructions", generator),
@@ -44,7 +51,10 @@ fn count(valgrind: &str, command: &[&str]) -> Result<(f64, [f64; 2])> {
         "--trace-children=yes",
         &report_option,
     ];
-    let (_, result) = run(valgrind, &[&options, command].concat())?;
+    let out = tempfile::tempdir()?;
+    let process = start(valgrind, &[&options, command].concat(), out.path())?;
+    // Enrollments under Valgrind can make a run OVERLOADED, which does not change the cost of a sync.
+    let result = finish(process, out.path(), &[0, 3])?;
     let mut instructions = [0.0; 2];
     for report in fs::read_dir(&reports)? {
         let report = fs::read_to_string(report?.path())?;
