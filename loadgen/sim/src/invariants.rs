@@ -202,12 +202,6 @@ impl InvariantCheckers {
 
     /// Checks one event of an agent.
     pub fn observe(&mut self, agent: usize, now: Now, event: &Event) {
-        self.observe_inline(agent, now, event);
-    }
-
-    /// Where the kind of event is a constant, only the checkers that use it remain.
-    #[inline(always)]
-    fn observe_inline(&mut self, agent: usize, now: Now, event: &Event) {
         let AgentState {
             node,
             cluster,
@@ -379,7 +373,7 @@ impl AgentMonitor {
 
     /// Reports the machine's next wake-up.
     pub fn wake(&mut self, now: Now, wake: Option<Wake>, checkers: &mut InvariantCheckers) {
-        checkers.observe_inline(self.agent, now, &Event::Waits(wake));
+        checkers.observe(self.agent, now, &Event::Waits(wake));
     }
 }
 
