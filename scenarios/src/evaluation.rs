@@ -125,7 +125,9 @@ impl Scenario {
             }
         }
         result.notes.extend(slowdown);
-        result.notes.extend(self.late_warm_up(result));
+        if findings.overloaded.is_empty() {
+            result.notes.extend(self.late_warm_up(result));
+        }
         result.notes.extend(audit.warnings);
         // Without this note, a reader would assume that the whole timeline took effect.
         if let (Exit::NotHeld, Some(first)) = (decision.exit, step_problems.first()) {

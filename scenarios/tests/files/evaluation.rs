@@ -722,9 +722,10 @@ fn late_generator_explains_timing_violation() {
 
 #[test]
 fn late_warm_up_is_a_note() {
-    for (late_ms, has_note) in [(1, false), (900, true)] {
-        let mut result = run(|second| (if second < 10 { late_ms } else { 1 }, Outcome::Ok));
-        check(&mut result, 0, "PASS 3 expectations passed");
+    // An overloaded run has no better latencies to refer to.
+    for (late_seconds, code, has_note) in [(0, 0, false), (10, 0, true), (100, 3, false)] {
+        let mut result = run(|second| (if second < late_seconds { 900 } else { 1 }, Outcome::Ok));
+        assert_eq!(scenario().evaluate(&mut result).exit.code(), code);
         let notes = &result.notes;
         let is_about_warm_up = |it: &String| it.contains("could not keep up during the warm-up");
         assert_eq!(notes.iter().any(is_about_warm_up), has_note, "{notes:?}");
