@@ -294,17 +294,13 @@ impl SimHost {
     /// # Errors
     /// Names the first field that does not decrypt.
     pub fn open(&mut self, values: &[(FieldPath, Sealed)]) -> Result<(), Unopenable> {
-        let mut decrypted = Vec::with_capacity(values.len());
-        for (field, sealed) in values {
-            let Some(value) = self.decrypt(sealed).filter(|it| !it.is_key_retired) else {
-                return Err(Unopenable {
-                    field: field.clone(),
-                });
-            };
-            decrypted.push(value);
+        let secrets = self.open_new(values.iter().map(|(_, sealed)| sealed));
+        match values.iter().zip(secrets).find(|(_, it)| it.is_none()) {
+            Some(((field, _), _)) => Err(Unopenable {
+                field: field.clone(),
+            }),
+            None => Ok(()),
         }
-        self.decrypted = decrypted;
-        Ok(())
     }
 
     /// Signs `bytes`. Returns `None` if the node does not have the key.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::KeyHandle;
 use protocol::pbx::enroll::EnrollResponse;
-use protocol::seal::{Sealed, SealingSecretKey, Secret};
+use protocol::seal::{Sealed, SealingPublicKey, SealingSecretKey, Secret};
 use protocol::sign::SigningPublicKey;
 use protocol::sign::rotation_proof_bytes;
 use sha2::{Digest as _, Sha256};
@@ -15,8 +15,8 @@ use super::{Bootstrap, Keys, SimHost};
 use crate::signing::NodeKey;
 use crate::{boxes, sealing};
 
-/// Bounds the cache of opened secrets if the agent never opens any, which would replace it.
-const REVEALED_MAX: usize = 16;
+/// How many secrets stay cached besides those of the enrollment and of the latest message.
+const OLDER_SECRETS_MAX: usize = 8;
 
 impl SimHost {
     pub(super) fn make_first_keys(
@@ -44,7 +44,6 @@ impl SimHost {
         };
         effects.next()?;
         self.keys.truncate(old_index + 1);
-        self.decrypted.clear();
         let new = self.make_keys();
         let proof = new
             .signing
@@ -69,14 +68,13 @@ impl SimHost {
         let bootstrap_values = self.bootstrap.iter().flat_map(Bootstrap::sealed);
         let needed = bootstrap_values
             .chain(stored_values)
-            .filter_map(|sealed| unseal(self.keys.iter(), sealed));
-        let needed: Vec<KeyHandle> = needed.map(|(handle, _)| handle).collect();
+            .filter_map(|sealed| self.decrypt(sealed));
+        let needed: Vec<KeyHandle> = needed.map(|(keys, _)| keys.handle).collect();
         self.keys
             .retain(|keys| keys.handle == *new || needed.contains(&keys.handle));
         for keys in &mut self.keys {
             keys.is_retired = keys.handle != *new;
         }
-        self.decrypted.clear();
         Ok(TaskOutput::Plain)
     }
 
@@ -128,56 +126,66 @@ impl SimHost {
     ///
     /// The results are cached, so that the agent does not pay for opening the same values again.
     pub fn reveal(&mut self, sealed: &[Sealed]) -> Vec<Option<Arc<Secret>>> {
-        let secrets: Vec<_> = sealed.iter().map(|it| self.decrypt(it)).collect();
-        if self.decrypted.len() > REVEALED_MAX {
-            self.decrypted.clear();
+        self.open_new(sealed)
+    }
+
+    /// Decrypts and caches the secrets of one message. A retired key opens none of them (SEAL-3).
+    pub(super) fn open_new<'a>(
+        &mut self,
+        values: impl IntoIterator<Item = &'a Sealed>,
+    ) -> Vec<Option<Arc<Secret>>> {
+        let cached = self.decrypted.len();
+        let secrets = Vec::from_iter(values.into_iter().map(|sealed| {
+            let (keys, secret) = self.decrypt(sealed)?;
+            let (key, is_retired) = (keys.handle.sealing, keys.is_retired);
+            self.decrypted.retain(|it| it.sealed != *sealed);
+            self.decrypted.reserve_exact(1);
+            self.decrypted.push(Decrypted {
+                sealed: sealed.clone(),
+                secret: Arc::clone(&secret),
+                key,
+            });
+            (!is_retired).then_some(secret)
+        }));
+        if self.decrypted.len() > cached {
+            let older = self
+                .decrypted
+                .len()
+                .saturating_sub(secrets.len() + OLDER_SECRETS_MAX);
+            let enrolled = self.bootstrap.as_ref().map(Bootstrap::sealed);
+            self.decrypted
+                .extract_if(..older, |it| {
+                    !enrolled.is_some_and(|all| all.contains(&&it.sealed))
+                })
+                .for_each(drop);
         }
-        for decrypted in secrets.iter().flatten() {
-            self.cache(decrypted.clone());
-        }
-        let secrets = secrets
-            .into_iter()
-            .map(|it| it.filter(|it| !it.is_key_retired));
-        secrets.map(|it| Some(it?.secret)).collect()
+        secrets
     }
 
     /// Decrypts with any of the node's keys, including retired ones.
     pub(super) fn open_one(&self, sealed: &Sealed) -> Option<Arc<Secret>> {
-        self.decrypt(sealed).map(|it| it.secret)
+        self.decrypt(sealed).map(|(_, secret)| secret)
     }
 
-    /// Decrypts a value that will be needed again.
-    pub(super) fn cache_decrypted(&mut self, sealed: &Sealed) {
-        if let Some(decrypted) = self.decrypt(sealed) {
-            self.cache(decrypted);
+    /// Returns the secret with the keys that open it. A cached one counts only while the node has those.
+    fn decrypt(&self, sealed: &Sealed) -> Option<(&Keys, Arc<Secret>)> {
+        let mut keys = self.keys.iter().rev();
+        match self.decrypted.iter().find(|it| it.sealed == *sealed) {
+            Some(cached) => Some((
+                keys.find(|it| it.handle.sealing == cached.key)?,
+                Arc::clone(&cached.secret),
+            )),
+            None => unseal(keys, sealed).map(|(keys, secret)| (keys, Arc::new(secret))),
         }
-    }
-
-    fn cache(&mut self, decrypted: Decrypted) {
-        if !(self.decrypted.iter()).any(|it| it.sealed == decrypted.sealed) {
-            self.decrypted.push(decrypted);
-        }
-    }
-
-    pub(super) fn decrypt(&self, sealed: &Sealed) -> Option<Decrypted> {
-        if let Some(cached) = self.decrypted.iter().find(|it| it.sealed == *sealed) {
-            return Some(cached.clone());
-        }
-        let (handle, secret) = unseal(self.keys.iter().rev(), sealed)?;
-        Some(Decrypted {
-            sealed: sealed.clone(),
-            secret: Arc::new(secret),
-            is_key_retired: (self.keys.iter()).any(|it| it.handle == handle && it.is_retired),
-        })
     }
 }
 
-/// A sealed value with its content. It is valid until the node's keys change.
-#[derive(Debug, Clone)]
+/// A sealed value with its content and its recipient.
+#[derive(Debug)]
 pub(super) struct Decrypted {
     sealed: Sealed,
     secret: Arc<Secret>,
-    pub(super) is_key_retired: bool,
+    key: SealingPublicKey,
 }
 
 /// Opens a box and returns the key that opened it. Every key is tried on a [fake box](boxes) first,
@@ -185,9 +193,9 @@ pub(super) struct Decrypted {
 fn unseal<'a>(
     mut keys: impl Iterator<Item = &'a Keys> + Clone,
     sealed: &Sealed,
-) -> Option<(KeyHandle, Secret)> {
+) -> Option<(&'a Keys, Secret)> {
     let fake = keys
         .clone()
-        .find_map(|it| Some((it.handle, boxes::open(&it.handle.sealing, sealed)?)));
-    fake.or_else(|| keys.find_map(|it| Some((it.handle, sealing::open(&it.sealing, sealed).ok()?))))
+        .find_map(|it| Some((it, boxes::open(&it.handle.sealing, sealed)?)));
+    fake.or_else(|| keys.find_map(|it| Some((it, sealing::open(&it.sealing, sealed).ok()?))))
 }

@@ -103,9 +103,7 @@ impl SimHost {
         let hcloud = [&secrets.hcloud_token];
         let s3 = [&secrets.s3.access_key, &secrets.s3.secret_key];
         // The agent writes the same values again at each reapply.
-        for sealed in hcloud.into_iter().chain(s3) {
-            self.cache_decrypted(sealed);
-        }
+        self.open_new(hcloud.into_iter().chain(s3));
         let (hcloud, s3) = (self.secret_hash(&hcloud)?, self.secret_hash(&s3)?);
         let mut cluster = self.cluster();
         for (name, content) in [

@@ -231,6 +231,43 @@ fn secrets_open_with_either_key_until_promotion() {
     assert_eq!(fixture.host.sign(&first, b"x"), None);
 }
 
+#[test]
+fn cache_of_secrets_is_bounded_and_ends_with_their_key() {
+    let mut fixture = Fixture::enrolled();
+    let first = fixture.keys(KeySlot::First);
+    let enrolled = fixture.secrets(&first).hcloud_token;
+    let opened = fixture.host.open_new([&enrolled]).remove(0).unwrap();
+    let second = fixture.keys(KeySlot::Next { old: first.signing });
+    let mut rng = ChaCha8Rng::seed_from_u64(2);
+    let values = [(); 30].map(|()| seal(&second.sealing, b"x", &mut rng));
+    for message in values.chunks(3) {
+        assert!(fixture.host.reveal(message).iter().all(Option::is_some));
+    }
+    assert_eq!(fixture.host.decrypted.len(), 1 + 8 + 3);
+
+    let new = fixture.keys(KeySlot::Next {
+        old: second.signing,
+    });
+    fixture
+        .run(Task::PromoteKeys {
+            new,
+            taken: Default::default(),
+        })
+        .unwrap();
+    assert!(Arc::ptr_eq(
+        &opened,
+        &fixture.host.open_one(&enrolled).unwrap()
+    ));
+    assert!(
+        fixture.host.open_new([&enrolled])[0].is_none(),
+        "its key is retired"
+    );
+    assert!(
+        fixture.host.open_one(&values[29]).is_none(),
+        "its key is deleted"
+    );
+}
+
 // rules OP-9, FAIL-4: the enrollment response and the latest document must stay decryptable.
 #[test]
 fn keys_remain_while_values_are_sealed_to_them() {
