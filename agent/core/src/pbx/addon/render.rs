@@ -15,6 +15,8 @@
 //! namespace. Its defaults are overridden because they uninstall a release after a failed upgrade
 //! and retry 1,000 times.
 
+mod cache;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
 use std::io;
@@ -93,7 +95,7 @@ pub enum RenderError {
 /// Renders an add-on's objects with their labels, in the template's order. Fails if any of them is
 /// invalid.
 pub fn render(inputs: Inputs<'_>) -> Result<Vec<Object>, RenderError> {
-    let documents = read_yaml(&run_template(inputs)?)?;
+    let documents = cache::documents(inputs)?;
     if documents.len() > OBJECTS_MAX {
         let count = documents.len();
         return Err(RenderError::Yaml(format!(
