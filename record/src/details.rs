@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agents::AgentName;
+use crate::cpu_pressure::CpuPressure;
 use crate::declarations::Declarations;
 use crate::failed_checks::{CheckCounts, ExchangePool, FailedCheck, StalledOperations};
 use crate::histogram::Histogram;
@@ -41,6 +42,9 @@ pub struct Details {
     /// Every failed check with its exchanges; the expected failures come last.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub failures: Vec<FailedCheck>,
+    /// One entry for each machine of a live run.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub cpu_pressure: Vec<CpuPressure>,
 }
 
 /// The body bytes of the requests that got a response, in a live run.
@@ -63,6 +67,8 @@ impl Details {
             stalled.add_to(&mut self.stalled_operations);
         }
         self.shared_secrets.extend(other.shared_secrets);
+        self.cpu_pressure.extend(other.cpu_pressure);
+        self.cpu_pressure.sort_by_key(|it| it.shard);
         self.exchanges.add(other.exchanges);
         for (name, theirs) in other
             .counts_at_repeats

@@ -2,6 +2,7 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
+pub use crate::cpu_pressure::{CpuPressure, CpuUsage, LatenessCause};
 pub use crate::declarations::{Declaration, Declarations, ExpectedFailures, shared_secrets_clause};
 pub use crate::details::{Dashboard, Details, Traffic};
 pub use crate::failed_checks::{
@@ -9,5 +10,6 @@ pub use crate::failed_checks::{
     StalledOperations, Topic,
 };
 pub use crate::har::{HAR_ENTRIES_MAX, RecordedExchange, RecordedMessage, har};
+pub use crate::history_store::{Event, Histories};
 pub use crate::request_log::{LoggedRequest, RequestLog, RequestTrace};
 pub use crate::result::complete::RunResult;

@@ -9,6 +9,7 @@ pub mod capacity;
 pub mod catalogue;
 pub mod consistency;
 pub mod counters;
+mod cpu_pressure;
 mod declarations;
 mod deprecated;
 mod details;
@@ -19,6 +20,7 @@ pub mod fleet;
 mod har;
 pub mod histogram;
 pub mod history;
+mod history_store;
 #[doc(hidden)]
 pub mod internal;
 pub mod invariant;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
 use record::evaluation::{Evaluation, grouped};
-use record::internal::Details;
+use record::internal::{CpuPressure, Details};
 use record::outcome::Outcome;
 use record::statistics::Distribution;
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
@@ -220,6 +220,14 @@ impl Scenario {
         evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));
         let has_failed_check = !findings.not_held.is_empty();
         let mut summary = summary(&capacity);
+        let allowed = Micros::from(self.generator.lateness_p99_at_most);
+        let bound = (capacity.steps.iter()).rfind(|it| Some(it.agents) == capacity.upper_bound);
+        if capacity.limited_by == Some(LimitedBy::Generator)
+            && bound.is_some_and(|it| it.lateness_p99 > Some(allowed))
+            && let Some(pressure) = CpuPressure::worst(&details.cpu_pressure)
+        {
+            summary.push_str(&format!("; {pressure}"));
+        }
         if let Some(slowdown) = slowdown::in_search(&capacity.steps) {
             summary.push_str(&format!("; {slowdown}"));
             result.notes.insert(format!(

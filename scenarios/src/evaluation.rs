@@ -7,7 +7,7 @@ use std::time::Duration;
 use protocol::limits::{LEASE_MARGIN_MS, LEASE_TIME_SCALE_MIN};
 use record::counters::EndpointCounters;
 use record::evaluation::{Evaluation, ViolationDetails, grouped};
-use record::internal::Details;
+use record::internal::{CpuPressure, Details};
 use record::invariant::{FLOOD, is_about_portal};
 use record::label::Label;
 use record::latencies::LatencyKind;
@@ -78,7 +78,7 @@ impl Scenario {
             interrupted: interrupted(result),
             preflight: never_responded(&result.account.total()),
             broken: self.invariant_violations(result),
-            overloaded: self.overloaded(result),
+            overloaded: self.overloaded(result, details),
             no_data: step_problems.clone(),
             ..Findings::default()
         };
@@ -304,7 +304,9 @@ impl Scenario {
     }
 
     /// Describes the signs that the generator, not the portal, was the bottleneck.
-    fn overloaded(&self, result: &RunResult) -> Vec<String> {
+    fn overloaded(&self, result: &RunResult, details: &Details) -> Vec<String> {
+        let advice = CpuPressure::worst(&details.cpu_pressure)
+            .map_or_else(|| OVERLOAD_ADVICE.to_owned(), ToString::to_string);
         let mut messages = Vec::new();
         let limit = Micros::from(self.generator.lateness_p99_at_most);
         if let Some(lateness) = result.samples.lateness.quantile(0.99)
@@ -312,14 +314,14 @@ impl Scenario {
         {
             messages.push(format!(
                 "the generator could not keep up: 99 % of requests started at most {lateness} late, {limit} is allowed; \
-                 {OVERLOAD_ADVICE}"
+                 {advice}"
             ));
         }
         let total = result.account.total();
         let allowed = self.generator.dropped_share_at_most;
         if total.dropped as f64 > allowed.get() * total.planned as f64 {
             messages.push(format!(
-                "the generator could not keep up: it dropped {} of {} requests, {allowed} is allowed; {OVERLOAD_ADVICE}",
+                "the generator could not keep up: it dropped {} of {} requests, {allowed} is allowed; {advice}",
                 grouped(total.dropped),
                 grouped(total.planned)
             ));
@@ -327,7 +329,7 @@ impl Scenario {
         for report in result.referees.iter().filter(|it| it.breaches > 0) {
             if let Some(max_lateness) = self.explaining_lateness(report, result) {
                 messages.push(format!(
-                    "the generator was up to {max_lateness} late, so invariant {} could not be evaluated; {OVERLOAD_ADVICE}",
+                    "the generator was up to {max_lateness} late, so invariant {} could not be evaluated; {advice}",
                     record::invariant::name(report.number)
                 ));
             }
@@ -460,7 +462,7 @@ fn count(evaluation: &Evaluation, allow_empty: bool, findings: &mut Findings) {
     }
 }
 
-/// Advice for an overloaded generator.
+/// Advice for an overloaded generator whose result has no measurement of the cause.
 const OVERLOAD_ADVICE: &str = "try fewer `--agents` or an idle machine";
 
 /// Whether the run used the embedded or an external portal.

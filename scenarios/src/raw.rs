@@ -284,6 +284,8 @@ form! {
         times: Count<1, 10_000>, optional;
         /// The time before which the last repetition starts. Default: the end of the run.
         until: EndTime, optional;
+        /// Whether the repetitions of an `operation` divide its clusters among them, so that each cluster gets it once. Default false.
+        split: bool, optional;
     }
 }
 

@@ -2,17 +2,27 @@
 
 use std::fmt;
 
-/// A fraction from 0 to 1. The share of a `crash` or `revoke` step may be limited to one [population](Self::population).
+/// A fraction from 0 to 1. The share of a `crash` or `revoke` step may be limited to one [population](Self::population), and that
+/// of an operation to one part of its selection.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
-pub struct Share(f64, Option<u32>);
+pub struct Share(f64, Option<u32>, Option<Part>);
+
+/// Every `count`th of the selected items, starting with number `index`.
+#[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
+pub(crate) struct Part {
+    pub(crate) index: u32,
+    pub(crate) count: u32,
+}
 
 impl Share {
-    pub const NONE: Share = Share(0.0, None);
-    pub const ALL: Share = Share(1.0, None);
+    pub const NONE: Share = Share(0.0, None, None);
+    pub const ALL: Share = Share(1.0, None, None);
 
     /// Returns `None` for a number outside 0 to 1.
     pub fn new(share: f64) -> Option<Self> {
-        (0.0..=1.0).contains(&share).then_some(Share(share, None))
+        (0.0..=1.0)
+            .contains(&share)
+            .then_some(Share(share, None, None))
     }
 
     pub const fn get(self) -> f64 {
@@ -26,7 +36,15 @@ impl Share {
 
     /// The same fraction of the population with this index.
     pub(crate) fn of_population(self, index: usize) -> Option<Self> {
-        Some(Share(self.0, Some(u32::try_from(index).ok()?)))
+        Some(Share(self.0, Some(u32::try_from(index).ok()?), self.2))
+    }
+
+    pub(crate) fn part(self) -> Option<Part> {
+        self.2
+    }
+
+    pub(crate) fn with_part(self, part: Part) -> Self {
+        Share(self.0, self.1, Some(part))
     }
 
     /// Whether the share includes item `index` of a sequence. The selection is evenly spaced and
@@ -39,7 +57,11 @@ impl Share {
     /// This share of `count`, rounded down.
     pub fn of(self, count: u64) -> u64 {
         // The epsilon compensates for shares such as 0.1 that are inexact in binary.
-        (self.0 * count as f64 + 1e-9).floor() as u64
+        let all = (self.0 * count as f64 + 1e-9).floor() as u64;
+        self.2.map_or(all, |part| {
+            all.saturating_sub(part.index.into())
+                .div_ceil(part.count.into())
+        })
     }
 }
 
@@ -49,6 +71,9 @@ impl fmt::Debug for Share {
         tuple.field(&self.0);
         if let Some(population) = &self.1 {
             tuple.field(population);
+        }
+        if let Some(part) = &self.2 {
+            tuple.field(part);
         }
         tuple.finish()
     }
@@ -88,7 +113,7 @@ mod tests {
         }
         assert_eq!(
             (0..40)
-                .filter(|i| Share(0.1, None).selects(*i))
+                .filter(|i| Share(0.1, None, None).selects(*i))
                 .collect::<Vec<_>>(),
             [9, 19, 29, 39]
         );

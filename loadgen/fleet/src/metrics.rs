@@ -4,8 +4,8 @@ pub mod agent_problems;
 mod attribution;
 pub mod collector;
 pub(crate) mod headroom;
-mod history;
 mod intent;
+pub(crate) mod pressure;
 pub(crate) mod report;
 pub(crate) mod sum;
 

@@ -4,6 +4,7 @@
 //! Values are read from procfs on demand, so they cost nothing between samples. An unreadable value
 //! counts as zero, because a missing measurement must not end a run.
 
+pub(crate) mod contention;
 mod portable;
 
 use std::fs;

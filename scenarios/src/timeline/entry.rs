@@ -23,7 +23,7 @@ use crate::form::{Located, Reader, Slot, choice, table};
 use crate::population::{Population, PopulationIndex};
 use crate::portal::{DocumentSpec, SiteSpec};
 use crate::raw;
-use crate::share::Share;
+use crate::share::{Part, Share};
 use crate::validation::{Origin, PendingError, Suggestion, describe_invisible, sanitize};
 
 /// One step of the timeline.
@@ -288,12 +288,19 @@ impl TimelineEntry {
             }
         };
         let action = action.filter(|_| !times.is_empty())?;
-        let step = |at: &Duration| TimelineEntry {
-            at: *at,
-            once,
-            action: action.clone(),
+        let is_split = raw
+            .repeat
+            .value()
+            .is_some_and(|it| it.split.value() == Some(true));
+        let count = u32::try_from(times.len()).ok()?;
+        let step = |(index, &at)| {
+            let mut action = action.clone();
+            if is_split && let Action::Operation(operation) = &mut action {
+                operation.share = operation.share.with_part(Part { index, count });
+            }
+            TimelineEntry { at, once, action }
         };
-        Some(times.iter().map(step).collect())
+        Some((0..).zip(times).map(step).collect())
     }
 
     /// A human-readable description.
@@ -482,6 +489,9 @@ impl OperationSpec {
         );
         if let Some(population) = &self.population {
             text.push_str(&format!(" of `{population}`"));
+        }
+        if let Some(Part { index, count }) = self.share.part() {
+            text.push_str(&format!(", part {} of {count}", index + 1));
         }
         if let Some(target) = self.target {
             text.push_str(&format!(", run by {}", target.text()));

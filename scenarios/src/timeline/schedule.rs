@@ -600,6 +600,11 @@ fn repeat_conflict(entry: &raw::Entry, repeat: &raw::Repeat, every: Duration) ->
     if repeat.times.valid().is_some() && repeat.until.valid().is_some() {
         return Some("has both `times` and `until`; only one is allowed".to_owned());
     }
+    if repeat.split.valid().is_some_and(|it| it.value)
+        && !matches!(action_of(entry)?, raw::Action::Operation(_))
+    {
+        return Some("has `split`, which applies only to `operation`; remove it".to_owned());
+    }
     let (key, length) = match action_of(entry)? {
         raw::Action::Release(_) => {
             return Some("does not apply to `release`: a version is published once".to_owned());

@@ -202,17 +202,51 @@ fn timeline_is_sorted_and_applies_shares() {
     text.push_str("\n[[timeline]]\nat = \"5s\"\ndo.restart_portal = { with_data = true }\n");
     let scenario = parse(&text);
     let times: Vec<u64> = scenario.timeline.iter().map(|e| e.at.as_secs()).collect();
-    assert_eq!(times, [5, 25, 45, 60]);
+    assert_eq!(times, [5, 33, 42, 48, 54, 60]);
     assert_eq!(
         scenario.timeline[0].action,
         Action::RestartPortal { with_data: true }
     );
-    let Action::Operation(restore) = &scenario.timeline[3].action else {
+    let Action::Operation(restore) = &scenario.timeline[5].action else {
         panic!("expected an operation");
     };
     let nodes = &scenario.populations[0];
     assert!(restore.is_for(nodes));
     assert_eq!(restore.share.of(nodes.clusters()), 100);
+}
+
+#[test]
+fn split_operation_selects_each_of_its_clusters_once() {
+    let scenario = |action: &str| {
+        let text = format!(
+            r#"name = "s"
+            duration = "1m"
+            population = [{{ name = "nodes", count = 20 }}]
+            expect = [{{ enrolled = {{ at_least = 1 }} }}]
+            timeline = [{{ at = "1s", repeat = {{ every = "20s", split = true }}, do.{action} }}]"#
+        );
+        Scenario::parse("s.toml", &text)
+    };
+    let steps = scenario(r#"operation = { kind = "s3.verify", share = 0.5 }"#)
+        .unwrap()
+        .timeline;
+    let selected = steps.iter().map(|step| match &step.action {
+        Action::Operation(it) => {
+            Vec::from_iter((0..20).filter(|cluster| it.share.selects(*cluster)))
+        }
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(
+        Vec::from_iter(selected),
+        [&[1, 7, 13, 19][..], &[3, 9, 15], &[5, 11, 17]]
+    );
+    assert!(
+        steps[1]
+            .text()
+            .ends_with("50 % of the clusters, part 2 of 3")
+    );
+    let error = scenario("crash = { share = 0.5 }").unwrap_err().to_string();
+    assert!(error.contains("applies only to `operation`"), "{error}");
 }
 
 #[test]

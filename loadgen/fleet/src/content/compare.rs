@@ -17,11 +17,17 @@ pub(crate) fn difference(expected: &Value, actual: &Value) -> Option<String> {
 
 /// Appends a field name, which may come from the portal, to a path.
 pub(super) fn field_path(path: &str, name: &str) -> String {
-    let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
-    match path {
-        "" => name,
-        _ => format!("{path}.{name}"),
+    let separator = if path.is_empty() { "" } else { "." };
+    // Every field of every document gets a path, and escaping is slow.
+    if name.len() <= NAME_CHARS_MAX
+        && name
+            .bytes()
+            .all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'_'))
+    {
+        return [path, separator, name].concat();
     }
+    let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
+    [path, separator, &name].concat()
 }
 
 /// A hash for comparisons within one run.

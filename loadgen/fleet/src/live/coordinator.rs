@@ -30,6 +30,7 @@ use super::options::{DashboardRequest, Interrupt, Options};
 use super::shard::{Begin, SharedInstant};
 use super::shard_handle::ShardHandle;
 use crate::metrics::headroom::Headroom;
+use crate::metrics::pressure::PressureMeter;
 use crate::metrics::report::timeline;
 use crate::plan::forecast::arrival_duration;
 use crate::timeline::agenda::{Agenda, DueStep};
@@ -59,6 +60,7 @@ pub(super) struct Coordinator {
     /// The highest number of open files among the processes, at the last count.
     files: u64,
     headroom: Headroom,
+    pressure: PressureMeter,
     dashboard_request: DashboardRequest,
     interrupted: watch::Receiver<Interrupt>,
     /// The start of the current pause in arrivals.
@@ -110,13 +112,14 @@ impl Coordinator {
             notes: Vec::new(),
             files: 0,
             headroom: headroom(&scenario),
+            pressure: PressureMeter::default(),
             dashboard_request: DashboardRequest::default(),
             interrupted,
             paused_since: None,
             last_arrival_at: arrival_duration(&scenario).into(),
             timeline: timeline(&scenario, &unavailable).into(),
             unavailable,
-            last_cpu_sample: (Micros::ZERO, usage::process_cpu_us()),
+            last_cpu_sample: (Micros::ZERO, 0),
             scenario,
             options,
         }
@@ -241,7 +244,9 @@ impl Coordinator {
         self.clock = SystemClock::starting_at(at.instant());
         self.broadcast(async |shard| shard.agents.send(Begin { at }).await)
             .await;
-        wall_time(self.clock)
+        let started_at = wall_time(self.clock);
+        self.start_cpu_samples().await;
+        started_at
     }
 
     /// Sends a request to all shards concurrently, and removes the shards that are lost.

@@ -8,7 +8,6 @@
 mod exchange;
 pub(crate) mod merge;
 mod peers;
-mod throttling;
 
 use std::time::Duration;
 
@@ -29,7 +28,6 @@ pub(super) use self::exchange::{ReportSum, Summable};
 #[doc(hidden)]
 pub use self::merge::merge_shards;
 pub use self::peers::{Peers, Progress};
-use self::throttling::Throttling;
 use super::assembly::keep_clusters_whole;
 use super::capacity::{Plan, Settings};
 pub use super::external::run_id;
@@ -295,7 +293,6 @@ impl PreparedShard {
             agents: self.agents,
             start,
             exchange: self.exchange,
-            throttling: Throttling::read(),
         })
     }
 }
@@ -306,15 +303,9 @@ pub(super) struct Membership {
     pub(super) agents: u64,
     pub(super) start: Start,
     pub(super) exchange: Exchange,
-    /// As it was before the start.
-    throttling: Option<Throttling>,
 }
 
 impl Membership {
-    pub(super) fn throttling_note(&self) -> Option<String> {
-        Throttling::read()?.note(self.throttling?)
-    }
-
     pub(super) fn time_to_start(&self) -> Result<Duration, String> {
         let ms = self.start.at.unix_ms() - SystemClock::start().now().wall.unix_ms();
         u64::try_from(ms).map(Duration::from_millis).map_err(|_| {

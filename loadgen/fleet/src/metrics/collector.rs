@@ -34,7 +34,7 @@ use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId};
 use protocol::pbx::operation::OperationKind;
 use record::agents::{AgentLog, AgentName};
 use record::fleet::{Fleet, OperationEnd, Recovery};
-use record::internal::{RequestLog, RequestTrace, Traffic};
+use record::internal::{Histories, RequestLog, RequestTrace, Traffic};
 use record::label::ByLabel;
 use record::micros::Window;
 use record::offenders::{Offenders, ViolationRule};
@@ -48,7 +48,6 @@ pub use self::agent_recorder::AgentRecorder;
 use crate::content::Checker;
 use crate::evidence::Store;
 use crate::metrics::agent_problems::AgentProblems;
-use crate::metrics::history::Histories;
 use crate::metrics::intent::Intent;
 
 /// Collects the metrics of one part of a fleet.

@@ -17,6 +17,7 @@ use crate::live::options::DashboardRequest;
 use crate::live::shard::{
     CollectDetails, Hold, Look, Scrape, ShardSample, ShardTotals, Show, ShowWithVersions, Weigh,
 };
+use crate::usage::contention::Contention;
 use crate::usage::{self, ProcessUsage};
 
 /// How often expectations are evaluated during a run. Each time copies every histogram and every agent's record.
@@ -61,6 +62,10 @@ impl Coordinator {
         let should_evaluate =
             second.is_multiple_of(evaluation_interval_seconds(self.scenario.agents()));
         let generator = self.sample_generator(should_evaluate).await;
+        // Lateness in the warm-up does not affect the verdict.
+        let was_late = (self.is_searching || at > self.window.from)
+            && sample.recent.lateness().map(|it| it.p99) > self.headroom.lateness.limit;
+        self.sample_pressure(was_late);
         // Expectations are about the whole fleet, which neither one shard nor a capacity search runs.
         let runs_whole_fleet = self.membership.is_none() && !self.is_searching;
         let (evaluated_at, (evaluations, last_sync)) = match should_evaluate && runs_whole_fleet {
@@ -157,13 +162,36 @@ impl Coordinator {
         Some(page)
     }
 
-    /// The resource use of all processes, with the CPU time since the previous sample.
-    async fn sample_generator(&mut self, count_files: bool) -> GeneratorUsage {
+    async fn process_usage(&mut self, count_files: bool) -> Vec<ProcessUsage> {
         let workers = self
             .broadcast(async |shard| shard.processes(count_files).await)
             .await;
         let mut all: Vec<ProcessUsage> = workers.into_iter().flatten().collect();
         all.push(usage::process(count_files));
+        all
+    }
+
+    /// Takes the first sample, so that the setup's CPU time does not count as that of the run's first second.
+    pub(super) async fn start_cpu_samples(&mut self) {
+        let cpu_us = self
+            .process_usage(false)
+            .await
+            .iter()
+            .map(|it| it.cpu_us)
+            .sum();
+        self.last_cpu_sample = (self.now(), cpu_us);
+        self.sample_pressure(false);
+    }
+
+    fn sample_pressure(&mut self, was_late: bool) {
+        let (at, cpu_us) = self.last_cpu_sample;
+        self.pressure
+            .observe(at, cpu_us, Contention::read(), was_late);
+    }
+
+    /// The resource use of all processes, with the CPU time since the previous sample.
+    async fn sample_generator(&mut self, count_files: bool) -> GeneratorUsage {
+        let all = self.process_usage(count_files).await;
         if count_files {
             self.files = all
                 .iter()

@@ -124,9 +124,10 @@ impl Coordinator {
         }
         self.notes.push(self.headroom.to_string());
         result.notes.extend(self.notes);
-        result
-            .notes
-            .extend(self.membership.and_then(|it| it.throttling_note()));
+        if let Some(pressure) = self.pressure.finish(shard.as_ref().map(|it| it.id.index)) {
+            result.notes.extend(pressure.usage.throttling());
+            result.details.cpu_pressure.push(pressure);
+        }
         result.shard = shard;
         result.details.declarations = scenario.declarations.clone();
         result

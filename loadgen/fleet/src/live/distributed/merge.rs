@@ -9,8 +9,6 @@ use record::{Decision, Evaluation, Micros};
 use scenario::ValidationErrors;
 use scenario::internal::Scenario;
 
-use super::throttling;
-
 /// Results cannot be merged.
 #[derive(Debug, thiserror::Error)]
 pub enum MergeError {
@@ -101,7 +99,7 @@ pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision),
             .insert(format!("missing shards: {}", list(missing)));
     }
     let scenario = Scenario::of_run(&merged.run).map_err(MergeError::Scenario)?;
-    let mut decision = match search {
+    let decision = match search {
         None => scenario.evaluate(&mut merged),
         Some((capacity, evaluations)) => scenario.evaluate_search(
             &mut merged.released,
@@ -110,7 +108,6 @@ pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision),
             evaluations,
         ),
     };
-    throttling::explain(&scenario, &mut merged, &mut decision);
     Ok((merged, decision))
 }
 

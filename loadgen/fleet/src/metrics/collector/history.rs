@@ -9,11 +9,11 @@ use protocol::id::AgentVersion;
 use record::agents::AgentName;
 use record::history::HistoryEventKind::{Problem, Routine, State};
 use record::history::{AgentHistory, HistoryEventKind, visit_rankings};
+use record::internal::Event;
 use record::series::Gauge;
 use record::{Fleet, Micros};
 
 use super::MetricsCollector;
-use crate::metrics::history::Event;
 
 /// A single event that other agents are likely to have too.
 fn event(at: Micros, kind: HistoryEventKind, text: &str) -> Event<'_> {

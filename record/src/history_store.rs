@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
-use record::history::{HistoryEvent, HistoryEventKind};
-use record::{Label as _, Micros, Outcome};
+
+use crate::history::{HistoryEvent, HistoryEventKind};
+use crate::{Label as _, Micros, Outcome};
 
 /// The size of one agent's entries. The rest of its 1 KiB is left for fixed fields.
 const BYTES_MAX: usize = 960;
@@ -32,7 +33,7 @@ const KINDS: [HistoryEventKind; 3] = [
 
 /// The histories of a collector's agents, by index.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Histories {
+pub struct Histories {
     agents: Vec<History>,
     texts: Vec<Arc<str>>,
     text_numbers: HashMap<Arc<str>, usize>,
@@ -64,14 +65,14 @@ struct Repeats {
 
 /// An event with a description that is free of secrets.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Event<'a> {
-    pub(super) at: Micros,
-    pub(super) kind: HistoryEventKind,
-    pub(super) text: &'a str,
+pub struct Event<'a> {
+    pub at: Micros,
+    pub kind: HistoryEventKind,
+    pub text: &'a str,
     /// Zero if no duration applies.
-    pub(super) duration: Micros,
+    pub duration: Micros,
     /// Whether other agents are likely to have the same text.
-    pub(super) is_common: bool,
+    pub is_common: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,12 +96,12 @@ struct Entry<'a> {
 }
 
 impl Histories {
-    pub(super) fn register(&mut self) {
+    pub fn register(&mut self) {
         self.agents.push(History::default());
     }
 
     /// Records a request that has no error details. A repeat of the last entry neither formats nor allocates.
-    pub(super) fn request(
+    pub fn request(
         &mut self,
         index: usize,
         at: Micros,
@@ -116,11 +117,11 @@ impl Histories {
     }
 
     /// Whether a text is in the table, and so has been redacted before.
-    pub(super) fn is_shared(&self, text: &str) -> bool {
+    pub fn is_shared(&self, text: &str) -> bool {
         self.text_numbers.contains_key(text)
     }
 
-    pub(super) fn event(&mut self, index: usize, event: Event<'_>) {
+    pub fn event(&mut self, index: usize, event: Event<'_>) {
         let shortened;
         let mut text = event.text;
         if text.len() > TEXT_BYTES_MAX {
@@ -142,12 +143,12 @@ impl Histories {
     }
 
     /// The version that the agent last reported.
-    pub(super) fn version(&self, index: usize) -> Option<&AgentVersion> {
+    pub fn version(&self, index: usize) -> Option<&AgentVersion> {
         let number = self.agents.get(index)?.version.checked_sub(1)?;
         self.versions.get(usize::from(number))
     }
 
-    pub(super) fn set_version(&mut self, index: usize, version: &AgentVersion) {
+    pub fn set_version(&mut self, index: usize, version: &AgentVersion) {
         let known = self.versions.iter().position(|it| it == version);
         let number = known.unwrap_or_else(|| {
             self.versions.push(version.clone());
@@ -156,12 +157,12 @@ impl Histories {
         self.agents[index].version = u16::try_from(number + 1).unwrap_or(0);
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.agents.is_empty()
     }
 
     /// The agent's events, and the number of omitted ones.
-    pub(super) fn events(&self, index: usize) -> Option<(Vec<HistoryEvent>, u64)> {
+    pub fn events(&self, index: usize) -> Option<(Vec<HistoryEvent>, u64)> {
         let mut history = self.agents.get(index)?.clone();
         history.encode_repeats(&mut Vec::new());
         let events = decode(&history.bytes).map(|entry| {
