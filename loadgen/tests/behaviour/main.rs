@@ -15,6 +15,7 @@
 //! | [`interrupts`] | Ctrl-C, once and twice, before and during a run |
 //! | [`output`] | stdout, stderr, colours and `result.json` |
 //! | [`commands`] | the commands other than `run` and `check` |
+//! | [`conformance`] | conformance checks, and agents as processes |
 //! | [`screen`] | the live screen: terminal restoration, the report and hang-ups |
 //! | [`sim`] | virtual time, with one seed and with many |
 //! | [`dropped_events`] | operations that end although the portal rejected some events |
@@ -40,6 +41,7 @@ mod bad_input;
 mod capacity;
 mod check_in;
 mod commands;
+mod conformance;
 mod dropped_events;
 mod exit_codes;
 mod explore;

@@ -134,6 +134,14 @@ impl Message {
         self
     }
 
+    pub(crate) fn with_replaced(mut self, from: &str, to: &str) -> Self {
+        let body = String::from_utf8_lossy(&self.body).replace(from, to);
+        let [old, new] = [self.body.len(), body.len()].map(|it| format!("content-length: {it}\r"));
+        self.headers = self.headers.replace(&old, &new);
+        self.body = body.into();
+        self
+    }
+
     fn read(stream: &mut BufReader<TcpStream>) -> Option<Self> {
         let mut line = String::new();
         let mut next = move |stream: &mut BufReader<TcpStream>| {

@@ -25,6 +25,7 @@ use std::thread;
 
 use fleet_sim::host::{CrashScope, Interruption};
 use fleet_sim::simulation::{CrashOpportunity, PlannedCrash, Site};
+use protocol::internal::Kind;
 use protocol::pbx::operation::{OperationKind, Step};
 use serde_json::json;
 
@@ -203,9 +204,9 @@ fn every_operation_survives_every_crash_and_second_crash_in_recovery() {
             _ => "inside",
         });
     }
-    for kind in OperationKind::KNOWN {
+    for kind in Kind::ALL {
         for step in kind.steps() {
-            let timings = coverage.get(&(kind.clone(), *step));
+            let timings = coverage.get(&(kind.as_str().into(), *step));
             let timings = timings.unwrap_or_else(|| panic!("{kind} {step} has no cell"));
             let mut required = vec!["before", "after"];
             required.extend(step.is_destructive().then_some("inside"));
