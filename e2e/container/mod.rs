@@ -57,6 +57,8 @@ impl Container {
             "--pull=never",
             "--add-host=lab.test:host-gateway",
             "--cap-add=SYS_ADMIN",
+            // Docker's AppArmor profile forbids the mounts that systemd needs.
+            "--security-opt=apparmor=unconfined",
             "--cgroupns=private",
             "--mount=type=tmpfs,target=/run",
             "--mount=type=tmpfs,target=/run/lock",

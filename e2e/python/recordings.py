@@ -486,7 +486,8 @@ def served(check, folder, binary):
     data = read_snapshot(folder, "head-full-2-nodes")
     box = json.loads((folder / "blackbox" / "nginx-head-full-2-nodes.json").read_text())
     image = subprocess.run(["sh", PROJECT / "e2e/container/image.sh", *HOST_IMAGE], capture_output=True, text=True, check=True)
-    container = docker("run", "--detach", "--cap-add", "SYS_ADMIN", "--cap-add", "NET_ADMIN", "--cgroupns=private", "--tmpfs", "/run",
+    container = docker("run", "--detach", "--cap-add", "SYS_ADMIN", "--cap-add", "NET_ADMIN", "--cgroupns=private",
+                       "--security-opt", "apparmor=unconfined", "--tmpfs", "/run",
                        "--tmpfs", "/run/lock", "--tmpfs", "/tmp", image.stdout.strip())
     stubs = []
     try:

@@ -99,6 +99,8 @@ fn start_node(image: GenericImage, config: &Value, ca: String) -> Result<Contain
     let metadata = format!(r"sed -n '/^\r$/q'; printf 'HTTP/1.0 200 OK\r\n\r\n{SERVER_ID}'");
     let mut request = image
         .with_cap_add("SYS_ADMIN")
+        // Docker's AppArmor profile forbids the mounts that systemd needs.
+        .with_security_opt("apparmor=unconfined")
         .with_cgroupns_mode(CgroupnsMode::Private)
         .with_copy_to("/opt/pbx-agent.deb", input("PBX_AGENT_PACKAGE")?)
         .with_copy_to("/opt/metadata.sh", metadata.into_bytes())
