@@ -37,17 +37,25 @@ jobs:
       - run: target/debug/loadgen sim steady
       - run: target/debug/loadgen run steady --agents 100 --shards 2
 
-  # The tiers that need no privileges. Their system packages are Debian's.
+  # The tiers that need no privileges. Their system packages are Debian's. One job for all of them would exceed its limit.
   tiers:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        tiers:
+          - format tidy lint python-lint deny doc api released
+          - vectors python-client hostile-requests dashboards fuzz mutants main-job
+          - own-portal own-agent
+          - cluster
     container:
       image: rust:1.95-bookworm
       options: --init --shm-size=2g
     steps:
       - uses: actions/checkout@v5
         with:
-          # The api tier needs the latest release's commit.
+          # The api and released tiers need the releases' commits.
           fetch-depth: 0
       - name: Install system packages
         run: |
@@ -61,5 +69,6 @@ jobs:
           init-shell: none
       - uses: Swatinem/rust-cache@v2
         with:
+          key: ${{ strategy.job-index }}
           cache-directories: /opt/xtask-tools
-      - run: cargo xtask test --ci --with api --tools /opt/xtask-tools
+      - run: cargo xtask test --ci --tools /opt/xtask-tools ${{ matrix.tiers }}

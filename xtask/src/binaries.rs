@@ -11,6 +11,8 @@ use anyhow::{Context as _, Result, bail};
 use crate::project::{CommandOutput, Project};
 use crate::test::count;
 
+pub(crate) const LAB_FEATURES: [&str; 2] = ["--features", "pbx-agent/lab,opensource-agent/lab"];
+
 /// A build configuration for the workspace's own crates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Build {
@@ -31,7 +33,7 @@ impl Build {
         let name = match self {
             Self::Plain => return cargo,
             Self::Lab => {
-                cargo.args(["--features", "pbx-agent/lab,opensource-agent/lab"]);
+                cargo.args(LAB_FEATURES);
                 "lab"
             }
             Self::Fuzz => {

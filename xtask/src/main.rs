@@ -14,6 +14,7 @@ mod test;
 mod test_hooks;
 mod tidy;
 mod tools;
+mod watchdog;
 
 use std::io;
 use std::process::ExitCode;

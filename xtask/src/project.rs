@@ -5,24 +5,22 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::num::NonZero;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use cargo_metadata::MetadataCommand;
 use clap::Args;
-use rustix::process::{Pid, Signal, kill_process};
+
+use crate::watchdog;
 
 /// The number of log lines shown when a command fails.
 const TAIL_LINES: usize = 60;
 /// A command with no output for this long is considered hung. No build or test is silent for
 /// longer, even on a slow machine.
 const SILENT_MAX: Duration = Duration::from_mins(12);
-/// The prefix of the log line that records a kill.
-pub(crate) const KILLED: &str = "xtask: killed:";
 
 /// Options common to all commands.
 #[derive(Debug, Args)]
@@ -41,10 +39,12 @@ pub(crate) struct Project {
     /// The directory for tools that xtask installs.
     pub(crate) tools: PathBuf,
     pub(crate) logs: PathBuf,
+    /// Commands are stopped when the stopwatch reaches the duration.
+    pub(crate) time_limit: Option<(Stopwatch, Duration)>,
 }
 
 /// Measures wall time for progress messages and time budgets.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Stopwatch(Instant);
 
 impl Stopwatch {
@@ -100,6 +100,13 @@ impl Project {
             target,
             tools,
             logs,
+            time_limit: None,
+        })
+    }
+
+    pub(crate) fn time_left(&self) -> Duration {
+        self.time_limit.map_or(Duration::MAX, |(clock, limit)| {
+            limit.saturating_sub(clock.elapsed())
         })
     }
 
@@ -118,7 +125,7 @@ impl Project {
     /// Runs a command in the workspace root, with stdout and stderr in `<name>.log`.
     ///
     /// # Errors
-    /// Fails if the command cannot be started. A nonzero exit status is reported in
+    /// Fails if the command cannot be started, or reaches the time limit. A nonzero exit status is reported in
     /// [`CommandOutput`].
     pub(crate) fn run(&self, name: &str, command: &mut Command) -> Result<CommandOutput> {
         let path = self
@@ -144,7 +151,7 @@ impl Project {
             .stderr(err)
             .spawn()
             .with_context(|| format!("start {program}"))?;
-        let status = wait_with_watchdog(child, log, SILENT_MAX)?;
+        let status = watchdog::wait(child, log, SILENT_MAX, self.time_left())?;
         let logged = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
         let text = logged
             .split_once('\n')
@@ -206,42 +213,6 @@ pub(crate) fn parallel_map<I: Sync, T: Send>(
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Waits for a command. If its log does not grow for `silent_max`, kills the command's children, so
-/// that it can continue with its remaining work.
-fn wait_with_watchdog(mut child: Child, mut log: File, silent_max: Duration) -> Result<ExitStatus> {
-    let parent = child.id();
-    let (sender, receiver) = channel();
-    std::thread::spawn(move || sender.send(child.wait()));
-    let mut previous_size = 0;
-    loop {
-        match receiver.recv_timeout(silent_max) {
-            Ok(status) => return status.context("wait for a command"),
-            Err(RecvTimeoutError::Disconnected) => {
-                bail!("the thread waiting for the command exited unexpectedly")
-            }
-            Err(RecvTimeoutError::Timeout) => {}
-        }
-        let size = log.metadata().map_or(0, |log| log.len());
-        if std::mem::replace(&mut previous_size, size) == size {
-            writeln!(log, "{KILLED} no output for {silent_max:?}")?;
-            children(parent).for_each(|child| {
-                let _ = kill_process(child, Signal::KILL);
-            });
-        }
-    }
-}
-
-/// The child processes that `parent` has not reaped yet.
-fn children(parent: u32) -> impl Iterator<Item = Pid> {
-    let listing = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"));
-    let ids: Vec<i32> = listing
-        .unwrap_or_default()
-        .split_whitespace()
-        .filter_map(|id| id.parse().ok())
-        .collect();
-    ids.into_iter().filter_map(Pid::from_raw)
-}
-
 /// Formats a command line for the log, without quoting.
 fn command_line(command: &Command) -> String {
     let words = [command.get_program()]
@@ -251,25 +222,4 @@ fn command_line(command: &Command) -> String {
         .map(|w| w.to_string_lossy())
         .collect::<Vec<_>>()
         .join(" ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn hung_child_is_killed_and_command_continues() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("log");
-        let log = File::create(&path).unwrap();
-        let mut command = Command::new("sh");
-        command.args(["-c", "echo begun; sleep 600; echo goes on; exit 3"]);
-        let out = log.try_clone().unwrap();
-        let child = command.stdout(out).spawn().unwrap();
-        let status = wait_with_watchdog(child, log, Duration::from_millis(50)).unwrap();
-        assert_eq!(status.code(), Some(3));
-        let output = fs::read_to_string(path).unwrap();
-        assert!(output.contains(KILLED), "{output}");
-        assert!(output.ends_with("goes on\n"), "{output}");
-    }
 }

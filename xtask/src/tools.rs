@@ -148,6 +148,10 @@ pub(crate) fn kubelet(project: &Project) -> Result<String> {
         .ensure_success(
             "install containerd, runc, containernetworking-plugins, busybox-static and iproute2",
         )?;
+    let find = "[ $(id -u) = 0 ] && [ -d /sys/fs/cgroup/memory ]";
+    project
+        .run("find cgroups", Command::new("sh").args(["-c", find]))?
+        .ensure_success("the kubelet needs root and cgroup v1")?;
     let home = project.tools.join("kubelet-1.34.3");
     let path = format!("{}:{}", kubernetes(project)?, home.join("bin").display());
     conda(

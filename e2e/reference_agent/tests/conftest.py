@@ -45,7 +45,7 @@ class Lab:
         finally:
             process.kill()
         print(log, output)
-        assert process.returncode == exits
+        assert process.returncode == exits, output
         return output, log
 
     def check(self, *arguments, exits, tempo=0.05):

@@ -13,6 +13,7 @@ DIRECTORY = Path(__file__).parents[3] / "scenarios"
 SCENARIOS = {path.stem: tomllib.loads(path.read_text()) for path in sorted(DIRECTORY.glob("*.toml")) if path.stem != "Cargo"}
 del SCENARIOS["soak"]  # It takes thirty days.
 AGENTS = 6
+OVERLOADED = 3
 # The others need a simulated node, a release key or a larger fleet for a part of their expectations.
 COMPLETE = {"bad-config", "check-in-fleet", "clock-skew", "config-rollout", "enrollment-storm", "flapping-etag", "large-fleet"}
 COMPLETE |= {"ramp-to-1000", "slow-portal", "wrong-key-lockout"}
@@ -23,13 +24,22 @@ def runs(request, tmp_path_factory):
     binaries = request.config.getoption("binaries").resolve()
     agents = (request.config.getoption("released") or binaries).resolve()
     directory, processes = tmp_path_factory.mktemp("shipped"), {}
-    for name in [item.callspec.params["name"] for item in request.session.items if item.module is request.module]:
+
+    def start(name):
         is_check_in = SCENARIOS[name]["population"][0].get("protocol") == "check-in"
         command = "./opensource-agent --root {dir}" if is_check_in else "./pbx-agent --root {dir} run"
         arguments = ["run", name, f"--agents={AGENTS}", f"--out={directory / name}", "--command", command]
         with (directory / f"{name}.log").open("w") as log:
             processes[name] = subprocess.Popen([binaries / "loadgen", *arguments], cwd=agents, stdout=log, stderr=log)
-    yield lambda name: (processes[name].wait(timeout=3000), (directory / f"{name}.log").read_text())
+
+    def finish(name):
+        if processes[name].wait(timeout=3000) == OVERLOADED:
+            start(name)
+        return processes[name].wait(timeout=3000), (directory / f"{name}.log").read_text()
+
+    for name in [item.callspec.params["name"] for item in request.session.items if item.module is request.module]:
+        start(name)
+    yield finish
     for process in processes.values():
         process.kill()
         process.wait()

@@ -59,7 +59,7 @@ class Lab:
             self.write("scenario.toml", scenario)
             scenario = "scenario.toml"
         done = self.call("loadgen", "run", scenario, "--out=out", *options)
-        assert done.returncode == exits
+        assert done.returncode == exits, done.stdout.splitlines()[-1:]
         done.verdict = done.stdout.splitlines()[-1] if done.stdout else ""
         if (self.directory / "out/result.json").exists():
             done.result = json.loads(self.read("out/result.json"))

@@ -16,7 +16,7 @@ use crate::project::{Project, parallel_map};
 use crate::tools;
 
 /// The commits of the releases whose Rust API is kept, oldest first.
-pub(super) const RELEASES: [&str; 3] = ["56cd946", "bf4ae28", "0d5f136"];
+pub(super) const RELEASES: [&str; 4] = ["56cd946", "bf4ae28", "0d5f136", "56b8330"];
 /// The commit of the latest release.
 const RELEASE: &str = RELEASES[RELEASES.len() - 1];
 

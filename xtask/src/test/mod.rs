@@ -4,14 +4,20 @@
 //! so does a tier that could not run. A failed tier does not stop the others.
 
 mod api;
+mod catalog;
 pub(crate) mod count;
 mod features;
+mod inputs;
+mod main_job;
+mod passes;
 mod pytest;
 mod released;
+mod schedule;
 mod tiers;
 
 use std::fmt;
 use std::io::Write;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -19,12 +25,12 @@ use clap::Args;
 use clap::builder::FalseyValueParser;
 
 use crate::project::{Project, Stopwatch};
+use catalog::{TIERS, Tier};
 use count::Count;
+use inputs::Inputs;
+use passes::Passes;
+use schedule::Group;
 pub(crate) use tiers::PRODUCT_PATHS;
-use tiers::{
-    API, BACKGROUND, CARGO_TEST, MACOS, OWN_AGENT, PRIVILEGED, RELEASED, SHIPPED_SCENARIOS, TIERS,
-    Tier, WAITING,
-};
 
 /// Options of `cargo xtask test`.
 #[derive(Debug, Args)]
@@ -35,10 +41,23 @@ pub(crate) struct Options {
     /// Also run these tiers, which otherwise run only when named.
     #[arg(long, value_name = "TIER,…", value_delimiter = ',', value_parser = tier_names(), conflicts_with = "tiers")]
     with: Vec<String>,
-    /// Fail if a tier cannot run.
+    /// Run the tiers that have not passed with their current inputs, starting with those whose inputs changed last. With
+    /// names, consider only those tiers.
+    #[arg(long, conflicts_with = "with")]
+    due: bool,
+    /// Leave these tiers out.
+    #[arg(long, value_name = "TIER,…", value_delimiter = ',', value_parser = tier_names())]
+    skip: Vec<String>,
+    /// Stop after this time. A tier that does not fit is named as not run, and stays due.
+    #[arg(long, value_name = "N")]
+    minutes: Option<u32>,
+    /// Directory for the cache of passes [default: ~/.cache/pbx-lab/passes].
+    #[arg(long, env = "XTASK_PASSES", value_name = "DIR")]
+    passes: Option<PathBuf>,
+    /// Fail if a tier lacks a tool or a privilege.
     #[arg(long, env = "CI", value_parser = FalseyValueParser::new())]
     ci: bool,
-    /// List the tiers without running them.
+    /// List all tiers, or with --due the due ones, without running them.
     #[arg(long)]
     list: bool,
 }
@@ -49,6 +68,8 @@ enum Outcome {
     Ran(Count),
     /// A prerequisite is missing.
     NotRun(String),
+    /// The time, the host or an external input allowed no result. This is no failure, even in CI.
+    Deferred(String),
     /// The tier failed without a usable count.
     Error(String),
 }
@@ -64,33 +85,51 @@ struct SummaryLine {
 /// Runs the tiers and prints the summary. Fails if a tier failed, or if a required tier could not
 /// run.
 pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> Result<()> {
+    let project = &Project {
+        time_limit: options
+            .minutes
+            .map(|it| (Stopwatch::start(), Duration::from_mins(it.into()))),
+        ..project.clone()
+    };
+    let passes = Passes::open(options.passes.clone())?;
+    let (mut selected, left_out): (Vec<_>, Vec<_>) =
+        TIERS.iter().partition(|it| options.selects(it));
+    selected.sort_by_key(|it| it.group);
+    let mut cached = Vec::new();
+    if options.due {
+        (selected, cached) = split_due(project, &passes, selected)?;
+    }
     if options.list {
-        for tier in TIERS {
-            writeln!(out, "{:<17} {}", tier.name, tier.description)?;
+        for tier in selected {
+            writeln!(
+                out,
+                "{:<17} {:>2} min  {}",
+                tier.name, tier.minutes, tier.description
+            )?;
         }
         return Ok(());
     }
-    let is_selected = |name: &str| match options.tiers.is_empty() {
-        true => {
-            !([
-                API,
-                CARGO_TEST,
-                MACOS,
-                OWN_AGENT,
-                RELEASED,
-                SHIPPED_SCENARIOS,
-            ]
-            .contains(&name)
-                || PRIVILEGED.contains(&name))
-                || options.with.iter().any(|t| t == name)
-        }
-        false => options.tiers.iter().any(|t| t == name),
-    };
-    let (selected, left_out): (Vec<_>, Vec<_>) = TIERS.iter().partition(|t| is_selected(t.name));
-    let lines = run_all(project, selected)?;
-    if options.tiers.is_empty() || options.ci {
-        let names = Vec::from_iter(left_out.iter().map(|t| t.name));
-        writeln!(out, "left out; name them to run them: {}", names.join(" "))?;
+    let lines = schedule::run_all(selected, |tier| {
+        let clock = Stopwatch::start();
+        let outcome = run_tier(project, &passes, tier, options.names(tier));
+        let line = SummaryLine {
+            tier: tier.name,
+            outcome: outcome.unwrap_or_else(|error| Outcome::Error(format!("{error:#}"))),
+            duration: clock.elapsed(),
+        };
+        eprintln!("xtask: {line}");
+        line
+    });
+    let names = |tiers: &[&Tier]| Vec::from_iter(tiers.iter().map(|it| it.name)).join(" ");
+    if !cached.is_empty() {
+        writeln!(
+            out,
+            "passed earlier with the same inputs: {}",
+            names(&cached)
+        )?;
+    }
+    if !left_out.is_empty() && options.tiers.is_empty() && !options.due {
+        writeln!(out, "left out; name them to run them: {}", names(&left_out))?;
     }
     // A tier that was named must run, as in CI.
     summary(
@@ -100,60 +139,85 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     )
 }
 
-/// Runs the tiers that can share the machine side by side, and then the others.
-fn run_all(project: &Project, mut tiers: Vec<&Tier>) -> Result<Vec<SummaryLine>> {
-    let mut take =
-        |names: &[&str]| Vec::from_iter(tiers.extract_if(.., |t| names.contains(&t.name)));
-    let (background, [clusters, nodes]) = (take(&BACKGROUND), WAITING.map(&mut take));
-    let run_group = |name: &str, tiers: &[&Tier], niceness: i32| -> Result<Vec<SummaryLine>> {
-        // On Linux this affects only the calling thread and the processes that it starts.
-        rustix::process::nice(niceness)?;
-        // Logs are named after their command, which several groups may run.
-        let project = Project {
-            logs: project.logs.join(name),
-            ..project.clone()
-        };
-        std::fs::create_dir_all(&project.logs)?;
-        Ok(run_in_sequence(&project, tiers))
-    };
-    let groups = std::thread::scope(|scope| {
-        [
-            scope.spawn(|| run_group("background", &background, 10)),
-            scope.spawn(|| run_group("clusters", &clusters, 0)),
-            scope.spawn(|| run_group("nodes", &nodes, 0)),
-        ]
-        .map(|group| {
-            group
-                .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
-    });
-    let mut lines = Vec::new();
-    for group in groups {
-        lines.extend(group?);
+impl Options {
+    fn names(&self, tier: &Tier) -> bool {
+        self.tiers
+            .iter()
+            .chain(&self.with)
+            .any(|it| it == tier.name)
     }
-    lines.extend(run_in_sequence(project, &tiers));
-    Ok(lines)
+
+    fn selects(&self, tier: &Tier) -> bool {
+        let is_implied = self.tiers.is_empty() && (tier.is_default || self.due || self.list);
+        (is_implied || self.names(tier)) && !self.skip.iter().any(|it| it == tier.name)
+    }
 }
 
-fn run_in_sequence(project: &Project, tiers: &[&Tier]) -> Vec<SummaryLine> {
-    let mut lines = Vec::new();
+/// Returns the due tiers in the order in which to start them, and the others.
+fn split_due<'a>(
+    project: &Project,
+    passes: &Passes,
+    tiers: Vec<&'a Tier>,
+) -> Result<(Vec<&'a Tier>, Vec<&'a Tier>)> {
+    let (mut due, mut cached) = (Vec::new(), Vec::new());
     for tier in tiers {
-        eprintln!("xtask: {} …", tier.name);
-        let clock = Stopwatch::start();
-        let outcome = match (tier.run)(project) {
-            Ok(outcome) => outcome.require_at_least(tier.min_count),
-            Err(error) => Outcome::Error(format!("{error:#}")),
-        };
-        let line = SummaryLine {
-            tier: tier.name,
-            outcome,
-            duration: clock.elapsed(),
-        };
-        eprintln!("xtask: {line}");
-        lines.push(line);
+        let inputs = Inputs::resolve(&project.root, tier.inputs)?;
+        match passes.contains(tier, inputs.hash()?) {
+            true => cached.push(tier),
+            false => due.push((inputs.age()?, tier)),
+        }
     }
-    lines
+    due.sort_by_key(|(age, tier)| (*age, tier.group, tier.minutes));
+    Ok((due.into_iter().map(|(_, tier)| tier).collect(), cached))
+}
+
+/// Runs a tier if it fits into the time left, and updates the cache.
+fn run_tier(project: &Project, passes: &Passes, tier: &Tier, is_named: bool) -> Result<Outcome> {
+    let inputs = Inputs::resolve(&project.root, tier.inputs)?;
+    if let Some(variable) = inputs.missing {
+        let outcome = if is_named {
+            Outcome::NotRun
+        } else {
+            Outcome::Deferred
+        };
+        return Ok(outcome(format!("{variable} is not set")));
+    }
+    if project.time_left() < Duration::from_mins(tier.minutes) {
+        return Ok(Outcome::Deferred(format!(
+            "it takes about {} min, which did not fit",
+            tier.minutes
+        )));
+    }
+    eprintln!("xtask: {} …", tier.name);
+    if tier.group == Group::Background {
+        // On Linux this affects only the calling thread and the processes that it starts.
+        rustix::process::nice(10)?;
+    }
+    // Logs are named after their command, which several tiers may run.
+    let project = Project {
+        logs: project.logs.join(tier.name),
+        ..project.clone()
+    };
+    std::fs::create_dir_all(&project.logs)?;
+    let hash = inputs.hash()?;
+    let outcome = match (tier.run)(&project) {
+        Err(_) | Ok(Outcome::NotRun(_)) if project.time_left().is_zero() => {
+            Outcome::Deferred("cut off at the time limit".to_owned())
+        }
+        Err(error) => Outcome::Error(format!("{error:#}")),
+        Ok(outcome) => outcome.require_at_least(tier.min_count),
+    };
+    if inputs.hash()? != hash {
+        eprintln!(
+            "xtask: the inputs of {} changed while it ran, so its result is not cached",
+            tier.name
+        );
+    } else if outcome.failed(false) > 0 {
+        passes.record(tier, hash, 0)?;
+    } else if let Outcome::Ran(count) = &outcome {
+        passes.record(tier, hash, count.passed)?;
+    }
+    Ok(outcome)
 }
 
 /// Prints a line for each tier and the totals. Fails if any tier failed.
@@ -179,7 +243,7 @@ impl Outcome {
     fn require_at_least(self, count: usize) -> Self {
         match self {
             Self::Ran(it) if it.passed + it.failed < count => Self::Error(format!(
-                "counted {} {}; expected at least {count} (xtask/src/test/tiers.rs)",
+                "counted {} {}; expected at least {count} (xtask/src/test/catalog.rs)",
                 it.passed + it.failed,
                 it.description
             )),
@@ -190,7 +254,7 @@ impl Outcome {
     fn passed(&self) -> usize {
         match self {
             Self::Ran(count) => count.passed,
-            Self::NotRun(_) | Self::Error(_) => 0,
+            Self::NotRun(_) | Self::Deferred(_) | Self::Error(_) => 0,
         }
     }
 
@@ -206,6 +270,7 @@ impl Outcome {
             | Self::Error(_) => 1,
             Self::Ran(count) => count.failed,
             Self::NotRun(_) => usize::from(required),
+            Self::Deferred(_) => 0,
         }
     }
 }
@@ -229,7 +294,7 @@ impl fmt::Display for SummaryLine {
                 write!(f, "FAILED: {} failed; {}", count.failed, count.description)
             }
             Outcome::Ran(count) => write!(f, "run: {}", count.description),
-            Outcome::NotRun(reason) => write!(f, "not run: {reason}"),
+            Outcome::NotRun(reason) | Outcome::Deferred(reason) => write!(f, "not run: {reason}"),
             Outcome::Error(reason) => write!(f, "FAILED: {reason}"),
         }
     }
@@ -241,6 +306,8 @@ fn tier_names() -> Vec<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use super::*;
 
     #[test]
@@ -279,6 +346,66 @@ mod tests {
             };
             assert!(line.to_string().contains(text), "{line}");
         }
+    }
+
+    #[test]
+    fn tier_is_due_unless_it_last_passed_with_its_current_inputs() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        let mut project = Project {
+            root: root.into(),
+            target: root.into(),
+            tools: root.into(),
+            logs: root.into(),
+            time_limit: None,
+        };
+        project
+            .run("init", Command::new("git").arg("init"))
+            .unwrap();
+        let passes = Passes::open(Some(root.join("passes"))).unwrap();
+        let mut tier = Tier {
+            inputs: &[inputs::Input::Files("input")],
+            group: Group::Nodes,
+            minutes: 0,
+            min_count: 1,
+            run: |project| {
+                project
+                    .run("test", Command::new("sh").arg("script"))?
+                    .ensure_success("failed")?;
+                Ok(Outcome::Ran(Count {
+                    passed: 1,
+                    failed: 0,
+                    description: String::new(),
+                }))
+            },
+            ..TIERS[0]
+        };
+        // Returns the number of failures, and whether the tier is due afterwards.
+        let run = |project: &Project, tier: &Tier, script: &str| {
+            std::fs::write(root.join("script"), script).unwrap();
+            let outcome = run_tier(project, &passes, tier, false).unwrap();
+            std::fs::write(root.join("input"), "original").unwrap();
+            let (due, _) = split_due(project, &passes, vec![tier]).unwrap();
+            (outcome.failed(true), !due.is_empty())
+        };
+        assert_eq!(run(&project, &tier, "true"), (0, true), "edited afterwards");
+        assert_eq!(
+            run(&project, &tier, "echo > input"),
+            (0, true),
+            "edited meanwhile"
+        );
+        assert_eq!(run(&project, &tier, "true"), (0, false));
+        assert_eq!(run(&project, &tier, "false"), (1, true));
+        project.time_limit = Some((Stopwatch::start(), Duration::from_secs(1)));
+        assert_eq!(
+            run(&project, &tier, "trap 'exit 0' INT; sleep 600"),
+            (0, true),
+            "cut off"
+        );
+        project.time_limit = Some((Stopwatch::start(), Duration::from_mins(10)));
+        assert_eq!(run(&project, &tier, "false"), (1, true), "failed in time");
+        tier.minutes = 11;
+        assert_eq!(run(&project, &tier, "true"), (0, true), "did not fit");
     }
 
     #[test]

@@ -180,6 +180,11 @@ fn with_loadgen(
         .context("the loadgen path has no parent directory")?;
     pytest
         .args(["-m", "pytest", "--quiet"])
+        // Repeat a test only if loadgen itself reported that the machine was too busy for a verdict.
+        .args([
+            "--reruns=2",
+            "--only-rerun=OVERLOADED the generator|or an idle machine",
+        ])
         .args(arguments)
         .arg(format!("--binaries={}", binaries.display()));
     run(project, tier, &mut pytest)

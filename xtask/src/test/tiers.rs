@@ -1,233 +1,17 @@
-//! The test tiers: the command that each runs, and how its tests are counted.
+//! The commands of the tiers that have no module of their own, and how their tests are counted.
 
-use std::fs;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
+use anyhow::{Result, bail, ensure};
 
 use super::count::{self, Count};
-use super::{Outcome, api, features, pytest, released};
-use crate::binaries::{Build, ensure_compiled};
+use super::{Outcome, features};
+use crate::binaries::{Build, LAB_FEATURES, ensure_compiled};
 use crate::fuzz::{self, Fuzzer};
 use crate::mutants::{MUTANTS, MutantRunner, ensure_compiled_out, mutants_in_binary};
-use crate::project::{CommandOutput, KILLED, Project, parallel_map};
+use crate::project::{CommandOutput, Project, parallel_map};
+use crate::watchdog::KILLED;
 use crate::{dist, test_hooks, tidy, tools};
-
-/// One tier of tests.
-pub(super) struct Tier {
-    pub(super) name: &'static str,
-    pub(super) description: &'static str,
-    /// The minimum test count, at or slightly below the count when this was last updated.
-    pub(super) min_count: usize,
-    pub(super) run: fn(&Project) -> Result<Outcome>,
-}
-
-/// The tier that wraps `cargo test --workspace`. It runs only when it is named.
-pub(super) const CARGO_TEST: &str = "unit+behaviour";
-
-/// The tier that compares the API with the latest release. It does not fit the time limit of CI, so it runs only when it is named.
-pub(super) const API: &str = "api";
-
-/// The tier that compiles the code of earlier releases. It runs only when it is named.
-pub(super) const RELEASED: &str = "released";
-
-/// The tier that tests agent processes. It does not fit the time limit of CI, so it runs only when it is named.
-pub(super) const OWN_AGENT: &str = "own-agent";
-
-/// The tier that runs the shipped scenarios in real time. It takes 45 minutes, so it runs only when it is named.
-pub(super) const SHIPPED_SCENARIOS: &str = "shipped-scenarios";
-
-/// The tier that checks the build for macOS. It needs a second toolchain, so it runs only when it is named.
-pub(super) const MACOS: &str = "macos";
-
-/// Tiers that only compute. They run at a low priority, beside those of [`WAITING`].
-pub(super) const BACKGROUND: [&str; 8] = [
-    "format", "tidy", "lint", "deny", "doc", API, RELEASED, "mutants",
-];
-
-/// Two sequences of tiers that need less than one CPU each, and run side by side. Tiers in neither list run alone, because they
-/// measure latencies or need both CPUs.
-pub(super) const WAITING: [&[&str]; 2] = [
-    &["cluster", "kubelet", "kubelet-smoke"],
-    &["firmware-smoke", "firmware", "real-node", "recordings"],
-];
-
-/// Tiers that need root or Docker. They run only when they are named.
-pub(super) const PRIVILEGED: [&str; 6] = [
-    "kubelet",
-    "kubelet-smoke",
-    "firmware-smoke",
-    "firmware",
-    "real-node",
-    "recordings",
-];
-
-/// All tiers, quick ones first.
-pub(super) const TIERS: &[Tier] = &[
-    Tier {
-        name: "format",
-        description: "every file is formatted",
-        min_count: 450,
-        run: format,
-    },
-    Tier {
-        name: "tidy",
-        description: "the constraints of ARCHITECTURE.md are met, and documentation links resolve",
-        min_count: 5,
-        run: tidy,
-    },
-    Tier {
-        name: "lint",
-        description: "clippy reports no warnings",
-        min_count: 55,
-        run: lint,
-    },
-    Tier {
-        name: "python-lint",
-        description: "ruff and mypy accept the Python under e2e, except the older client",
-        min_count: 6,
-        run: pytest::lint,
-    },
-    Tier {
-        name: "deny",
-        description: "licences, bans, sources; one TLS provider; one set of features for `cargo run` and `cargo test`",
-        min_count: 4,
-        run: deny,
-    },
-    Tier {
-        name: "doc",
-        description: "the documentation builds, and its links resolve",
-        min_count: 15,
-        run: doc,
-    },
-    Tier {
-        name: API,
-        description: "no library crate breaks the API of the latest release (runs only when named)",
-        min_count: 16,
-        run: api::check,
-    },
-    Tier {
-        name: RELEASED,
-        description: "the programs, tests and examples of earlier releases compile with today's libraries (runs only when named)",
-        min_count: 2,
-        run: released::check,
-    },
-    Tier {
-        name: MACOS,
-        description: "loadgen and mock-portal pass `cargo check` for macOS (runs only when named)",
-        min_count: 15,
-        run: macos,
-    },
-    Tier {
-        name: CARGO_TEST,
-        description: "`cargo test --workspace` passes (runs only when named)",
-        min_count: 1400,
-        run: unit_and_behaviour,
-    },
-    Tier {
-        name: "vectors",
-        description: "another language computes the published vectors",
-        min_count: 550,
-        run: vectors,
-    },
-    Tier {
-        name: "python-client",
-        description: "a client in another language enrolls and syncs",
-        min_count: 170,
-        run: python_client,
-    },
-    Tier {
-        name: "hostile-requests",
-        description: "the portal follows its OpenAPI documents under generated requests",
-        min_count: 5,
-        run: hostile_requests,
-    },
-    Tier {
-        name: "own-portal",
-        description: "loadgen passes an independent portal behind nginx and fails its wrong variants",
-        min_count: 220,
-        run: pytest::own_portal,
-    },
-    Tier {
-        name: OWN_AGENT,
-        description: "loadgen passes both real agents and independent ones as processes, and fails their defects (runs only when named)",
-        min_count: 80,
-        run: pytest::own_agent,
-    },
-    Tier {
-        name: SHIPPED_SCENARIOS,
-        description: "no shipped scenario fails the published agents as processes (runs only when named)",
-        min_count: 25,
-        run: pytest::shipped_scenarios,
-    },
-    Tier {
-        name: "dashboards",
-        description: "reports, the portal page and metrics work in Chromium and Prometheus",
-        min_count: 14,
-        run: pytest::dashboards,
-    },
-    Tier {
-        name: "fuzz",
-        description: "a short fuzzing run finds no failure in the parsers of external input",
-        min_count: 9,
-        run: fuzz,
-    },
-    Tier {
-        name: "mutants",
-        description: "scenarios catch deliberate defects and pass without them",
-        min_count: 370,
-        run: mutants,
-    },
-    Tier {
-        name: "cluster",
-        description: "pbx-agent and `loadgen kubernetes` work against real Kubernetes, etcd and S3",
-        min_count: 85,
-        run: pytest::cluster,
-    },
-    Tier {
-        name: "kubelet",
-        description: "drains, Helm errors and `loadgen kubernetes` work with a real kubelet and scheduler (needs root)",
-        min_count: 14,
-        run: pytest::kubelet,
-    },
-    Tier {
-        name: "kubelet-smoke",
-        description: "one drain of the `kubelet` tier (needs root)",
-        min_count: 1,
-        run: pytest::kubelet_smoke,
-    },
-    Tier {
-        name: "firmware-smoke",
-        description: "pbx-agent upgrades a virtual machine with OVMF and systemd-boot (needs root)",
-        min_count: 1,
-        run: pytest::firmware_smoke,
-    },
-    Tier {
-        name: "firmware",
-        description: "that machine returns from broken images and agents, and survives power cuts (needs root)",
-        min_count: 13,
-        run: pytest::firmware,
-    },
-    Tier {
-        name: "real-node",
-        description: "both agents survive crashes, disk failures and power cuts under systemd (needs root and Docker)",
-        min_count: 58,
-        run: real_node,
-    },
-    Tier {
-        name: "recordings",
-        description: "the check-in agent and Manager match recordings of the originals (needs Docker)",
-        min_count: 380,
-        run: recordings,
-    },
-    Tier {
-        name: "main-job",
-        description: "`loadgen run steady` ends in PASS",
-        min_count: 5,
-        run: main_job,
-    },
-];
 
 /// The paths whose changes invalidate the results of benchmarks and extended tests.
 pub(crate) const PRODUCT_PATHS: &[&str] = &[
@@ -240,7 +24,7 @@ pub(crate) const PRODUCT_PATHS: &[&str] = &[
     "Cargo.lock",
 ];
 
-fn format(project: &Project) -> Result<Outcome> {
+pub(super) fn format(project: &Project) -> Result<Outcome> {
     let mut fmt = Command::new("cargo");
     fmt.args(["fmt", "--all", "--check", "--", "--verbose"]);
     let output = project
@@ -263,7 +47,7 @@ fn format(project: &Project) -> Result<Outcome> {
     }))
 }
 
-fn tidy(project: &Project) -> Result<Outcome> {
+pub(super) fn tidy(project: &Project) -> Result<Outcome> {
     let mut report = Vec::new();
     let result = tidy::run(&project.root, &mut report);
     if result.is_err() {
@@ -276,20 +60,24 @@ fn tidy(project: &Project) -> Result<Outcome> {
     }))
 }
 
-fn lint(project: &Project) -> Result<Outcome> {
-    let mut clippy = project.checking_cargo();
-    clippy.args([
-        "clippy",
-        "--quiet",
-        "--workspace",
-        "--all-targets",
-        "--keep-going",
-        "--message-format=json",
-        "--",
-        "-D",
-        "warnings",
-    ]);
-    let output = ensure_compiled(project.run("lint", &mut clippy)?, "clippy reports warnings")?;
+pub(super) fn lint(project: &Project) -> Result<Outcome> {
+    let clippy = |name, features: &[&str]| {
+        let mut clippy = project.checking_cargo();
+        clippy
+            .args([
+                "clippy",
+                "--quiet",
+                "--workspace",
+                "--all-targets",
+                "--keep-going",
+                "--message-format=json",
+            ])
+            .args(features)
+            .args(["--", "-D", "warnings"]);
+        ensure_compiled(project.run(name, &mut clippy)?, "clippy reports warnings")
+    };
+    let output = clippy("lint", &[])?;
+    clippy("lint lab", &LAB_FEATURES)?;
     // The workspace enables features of `fleet` that the released pbx-agent is built without.
     let mut agent = project.checking_cargo();
     agent.args([
@@ -305,7 +93,7 @@ fn lint(project: &Project) -> Result<Outcome> {
     Ok(artifacts(project, &output, "", "targets"))
 }
 
-fn macos(project: &Project) -> Result<Outcome> {
+pub(super) fn macos(project: &Project) -> Result<Outcome> {
     let toolchain = match tools::macos(project) {
         Ok(directory) => directory,
         Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
@@ -330,13 +118,13 @@ fn macos(project: &Project) -> Result<Outcome> {
         )
         .env("AR_aarch64_apple_darwin", "zig ar");
     let output = ensure_compiled(
-        project.run(MACOS, &mut check)?,
+        project.run("macos", &mut check)?,
         "the code does not compile for macOS",
     )?;
     Ok(artifacts(project, &output, "", "targets"))
 }
 
-fn doc(project: &Project) -> Result<Outcome> {
+pub(super) fn doc(project: &Project) -> Result<Outcome> {
     let mut doc = project.checking_cargo();
     doc.args([
         "doc",
@@ -370,7 +158,7 @@ fn artifacts(
     })
 }
 
-fn deny(project: &Project) -> Result<Outcome> {
+pub(super) fn deny(project: &Project) -> Result<Outcome> {
     let binary = match tools::cargo_deny(project) {
         Ok(binary) => binary,
         Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
@@ -411,7 +199,7 @@ fn deny(project: &Project) -> Result<Outcome> {
     }))
 }
 
-fn unit_and_behaviour(project: &Project) -> Result<Outcome> {
+pub(super) fn unit_and_behaviour(project: &Project) -> Result<Outcome> {
     let mut test = Command::new("cargo");
     test.args(["test", "--workspace", "--no-fail-fast"]);
     let output = project.run("unit+behaviour", &mut test)?;
@@ -453,7 +241,7 @@ fn is_hanging(log: &str, line: &str) -> bool {
     !log.contains(&format!("{test} ... "))
 }
 
-fn vectors(project: &Project) -> Result<Outcome> {
+pub(super) fn vectors(project: &Project) -> Result<Outcome> {
     let python = match tools::python(project, &tools::CHECKERS) {
         Ok(python) => python,
         Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
@@ -468,7 +256,7 @@ fn vectors(project: &Project) -> Result<Outcome> {
     checker_outcome(project.run("vectors", &mut check)?)
 }
 
-fn python_client(project: &Project) -> Result<Outcome> {
+pub(super) fn python_client(project: &Project) -> Result<Outcome> {
     let python = match tools::python(project, &tools::CHECKERS) {
         Ok(python) => python,
         Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
@@ -481,7 +269,7 @@ fn python_client(project: &Project) -> Result<Outcome> {
     checker_outcome(project.run("python-client", &mut client)?)
 }
 
-fn hostile_requests(project: &Project) -> Result<Outcome> {
+pub(super) fn hostile_requests(project: &Project) -> Result<Outcome> {
     let python = match tools::python(project, &tools::HOSTILE) {
         Ok(python) => python,
         Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
@@ -514,7 +302,7 @@ fn checker_outcome(output: CommandOutput) -> Result<Outcome> {
 /// Fuzzing time per target.
 const FUZZ_SECONDS: u32 = 5;
 
-fn fuzz(project: &Project) -> Result<Outcome> {
+pub(super) fn fuzz(project: &Project) -> Result<Outcome> {
     let fuzzer = Fuzzer::build(project)?;
     let runs = parallel_map(fuzz::TARGETS, |_, target| {
         fuzzer.run(project, target, FUZZ_SECONDS)
@@ -529,7 +317,7 @@ fn fuzz(project: &Project) -> Result<Outcome> {
 /// Seeds per scenario for the runs without a mutant. `cargo xtask prove truth` runs more.
 const BASELINE_SEEDS: u64 = 10;
 
-fn mutants(project: &Project) -> Result<Outcome> {
+pub(super) fn mutants(project: &Project) -> Result<Outcome> {
     let runner = MutantRunner::build(project)?;
     let included = mutants_in_binary(project, runner.binary())?.len();
     ensure!(
@@ -557,13 +345,15 @@ fn mutants(project: &Project) -> Result<Outcome> {
     }))
 }
 
-fn real_node(project: &Project) -> Result<Outcome> {
+pub(super) fn real_node(project: &Project) -> Result<Outcome> {
     if let Err(error) = tools::containers(project) {
         return Ok(Outcome::NotRun(format!("{error:#}")));
     }
     test_hooks::ensure_present(project)?;
     let mut test = Build::Lab.cargo(project, "test");
     test.args(["--test", "node", "--test", "site", "--no-fail-fast"]);
+    // Containers need more CPU time than the tests for which .cargo/config.toml sets the number.
+    test.env("RUST_TEST_THREADS", "3");
     let output = project.run("real-node", &mut test)?;
     if !output.success {
         show_failures(&output.text);
@@ -594,9 +384,9 @@ fn testcontainers_example(project: &Project) -> Result<CommandOutput> {
 }
 
 /// The environment variable with the directory of recordings of the original agent and Manager.
-const RECORDINGS: &str = "CHECK_IN_RECORDINGS";
+pub(super) const RECORDINGS: &str = "CHECK_IN_RECORDINGS";
 
-fn recordings(project: &Project) -> Result<Outcome> {
+pub(super) fn recordings(project: &Project) -> Result<Outcome> {
     #[expect(
         clippy::disallowed_methods,
         reason = "the recordings are outside the repository, so their path comes from the environment"
@@ -621,30 +411,6 @@ fn recordings(project: &Project) -> Result<Outcome> {
         .arg("--agent-binary")
         .arg(Build::Lab.binary(project, "opensource-agent")?);
     checker_outcome(project.run("recordings", &mut compare)?)
-}
-
-fn main_job(project: &Project) -> Result<Outcome> {
-    let out = project.target.join("xtask/main-job");
-    let mut run = Command::new(Build::Plain.binary(project, "loadgen")?);
-    run.args(["run", "steady", "--out"]).arg(&out);
-    let output = project
-        .run("main-job", &mut run)?
-        .ensure_success("the main job did not pass")?;
-    let last = output.text.lines().last().unwrap_or_default();
-    ensure!(
-        last.starts_with("PASS"),
-        "the main job exited with 0, but its last line is {last:?}"
-    );
-    let path = out.join("result.json");
-    let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-    let result: Value =
-        serde_json::from_str(&text).with_context(|| format!("read {}", path.display()))?;
-    let expectations = result["expectations"].as_array().map_or(0, Vec::len);
-    Ok(Outcome::Ran(Count {
-        passed: expectations,
-        failed: 0,
-        description: format!("expectations; {last}"),
-    }))
 }
 
 #[cfg(test)]

@@ -1,0 +1,423 @@
+//! The table of test tiers.
+
+use anyhow::Result;
+
+use super::inputs::Input::{self, External, Files, Program};
+use super::schedule::Group::{self, Background, Clusters, Exclusive, Nodes};
+use super::{Outcome, api, main_job, pytest, released, tiers};
+use crate::project::Project;
+
+/// One tier of tests.
+pub(super) struct Tier {
+    pub(super) name: &'static str,
+    pub(super) description: &'static str,
+    /// Everything that can change its result, including the module of `run`.
+    pub(super) inputs: &'static [Input],
+    pub(super) group: Group,
+    /// Its usual duration on two cores. With less time left, it is not started.
+    pub(super) minutes: u64,
+    /// Whether plain `cargo xtask test` runs it.
+    pub(super) is_default: bool,
+    /// The minimum test count, at or slightly below the count when this was last updated.
+    pub(super) min_count: usize,
+    pub(super) run: fn(&Project) -> Result<Outcome>,
+}
+
+const LOADGEN: Input = Program("loadgen");
+const PORTAL: Input = Program("mock-portal");
+const PBX_AGENT: Input = Program("agent/program");
+const SITE_AGENT: Input = Program("agent/opensource");
+const COMMANDS: Input = Files("xtask/src/test/tiers.rs");
+const PYTEST: Input = Files("xtask/src/test/pytest.rs");
+
+const EVERYTHING: &[Input] = &[Files(".")];
+/// Rust code includes files of many kinds, so this names those that it does not.
+const RUST: &[Input] = &[
+    Files("."),
+    Files(":!*.md"),
+    Files(":!*.py"),
+    Files(":!.ci"),
+    Files(":!.github"),
+];
+const CLUSTER: &[Input] = &[PYTEST, LOADGEN, PORTAL, PBX_AGENT, Files("e2e/cluster")];
+const FIRMWARE: &[Input] = &[
+    PYTEST,
+    PORTAL,
+    PBX_AGENT,
+    Files("agent/packaging"),
+    Files("e2e/firmware"),
+    Files(":(glob)e2e/cluster/*"),
+];
+
+pub(super) const TIERS: &[Tier] = &[
+    Tier {
+        name: "format",
+        description: "every file is formatted",
+        inputs: RUST,
+        group: Background,
+        minutes: 1,
+        is_default: true,
+        min_count: 450,
+        run: tiers::format,
+    },
+    Tier {
+        name: "tidy",
+        description: "the constraints of ARCHITECTURE.md are met, and documentation links resolve",
+        inputs: EVERYTHING,
+        group: Background,
+        minutes: 1,
+        is_default: true,
+        min_count: 5,
+        run: tiers::tidy,
+    },
+    Tier {
+        name: "lint",
+        description: "clippy reports no warnings, with and without the `lab` feature",
+        inputs: RUST,
+        group: Background,
+        minutes: 4,
+        is_default: true,
+        min_count: 55,
+        run: tiers::lint,
+    },
+    Tier {
+        name: "python-lint",
+        description: "ruff and mypy accept the Python under e2e, except the older client",
+        inputs: &[PYTEST, Files("e2e")],
+        group: Background,
+        minutes: 2,
+        is_default: true,
+        min_count: 6,
+        run: pytest::lint,
+    },
+    Tier {
+        name: "deny",
+        description: "licences, bans, sources; one TLS provider; one set of features for `cargo run` and `cargo test`",
+        inputs: &[
+            COMMANDS,
+            Files("xtask/src/test/features.rs"),
+            Files("*Cargo.toml"),
+            Files("Cargo.lock"),
+            Files("deny.toml"),
+        ],
+        group: Background,
+        minutes: 2,
+        is_default: true,
+        min_count: 4,
+        run: tiers::deny,
+    },
+    Tier {
+        name: "doc",
+        description: "the documentation builds, and its links resolve",
+        inputs: RUST,
+        group: Background,
+        minutes: 3,
+        is_default: true,
+        min_count: 15,
+        run: tiers::doc,
+    },
+    Tier {
+        name: "api",
+        description: "no library crate breaks the API of the latest release",
+        inputs: RUST,
+        group: Background,
+        minutes: 6,
+        is_default: false,
+        min_count: 16,
+        run: api::check,
+    },
+    Tier {
+        name: "released",
+        description: "the programs, tests and examples of earlier releases compile with today's libraries",
+        inputs: RUST,
+        group: Background,
+        minutes: 4,
+        is_default: false,
+        min_count: 4,
+        run: released::check,
+    },
+    Tier {
+        name: "macos",
+        description: "loadgen and mock-portal pass `cargo check` for macOS",
+        inputs: &[COMMANDS, LOADGEN, PORTAL],
+        group: Background,
+        minutes: 6,
+        is_default: false,
+        min_count: 15,
+        run: tiers::macos,
+    },
+    Tier {
+        name: "unit+behaviour",
+        description: "`cargo test --workspace` passes",
+        inputs: EVERYTHING,
+        group: Exclusive,
+        minutes: 8,
+        is_default: false,
+        min_count: 1400,
+        run: tiers::unit_and_behaviour,
+    },
+    Tier {
+        name: "vectors",
+        description: "another language computes the published vectors",
+        inputs: &[
+            COMMANDS,
+            Files("protocol/vectors"),
+            Files("e2e/python/requirements.txt"),
+        ],
+        group: Background,
+        minutes: 1,
+        is_default: true,
+        min_count: 550,
+        run: tiers::vectors,
+    },
+    Tier {
+        name: "python-client",
+        description: "a client in another language enrolls and syncs",
+        inputs: &[
+            COMMANDS,
+            PORTAL,
+            Files("e2e/python"),
+            Files("protocol/vectors"),
+        ],
+        group: Exclusive,
+        minutes: 1,
+        is_default: true,
+        min_count: 170,
+        run: tiers::python_client,
+    },
+    Tier {
+        name: "hostile-requests",
+        description: "the portal follows its OpenAPI documents under generated requests",
+        inputs: &[
+            COMMANDS,
+            PORTAL,
+            Files("e2e/python"),
+            Files("protocol/vectors"),
+            Files("docs/openapi"),
+        ],
+        group: Exclusive,
+        minutes: 2,
+        is_default: true,
+        min_count: 5,
+        run: tiers::hostile_requests,
+    },
+    Tier {
+        name: "own-portal",
+        description: "loadgen passes an independent portal behind nginx and fails its wrong variants",
+        inputs: &[
+            PYTEST,
+            LOADGEN,
+            PORTAL,
+            PBX_AGENT,
+            Files("e2e/reference_portal"),
+        ],
+        group: Exclusive,
+        minutes: 12,
+        is_default: true,
+        min_count: 220,
+        run: pytest::own_portal,
+    },
+    Tier {
+        name: "own-agent",
+        description: "loadgen passes both real agents and independent ones as processes, and fails their defects",
+        inputs: &[
+            PYTEST,
+            LOADGEN,
+            PBX_AGENT,
+            SITE_AGENT,
+            Files("e2e/reference_agent"),
+            Files("e2e/reference_portal"),
+        ],
+        group: Exclusive,
+        minutes: 10,
+        is_default: false,
+        min_count: 80,
+        run: pytest::own_agent,
+    },
+    Tier {
+        name: "shipped-scenarios",
+        description: "no shipped scenario fails the published agents as processes",
+        inputs: &[
+            PYTEST,
+            LOADGEN,
+            PBX_AGENT,
+            SITE_AGENT,
+            Files("xtask/src/dist.rs"),
+            Files("e2e/reference_agent"),
+            Files("e2e/reference_portal/requirements.txt"),
+        ],
+        group: Nodes,
+        minutes: 55,
+        is_default: false,
+        min_count: 25,
+        run: pytest::shipped_scenarios,
+    },
+    Tier {
+        name: "dashboards",
+        description: "reports, the portal page and metrics work in Chromium and Prometheus",
+        inputs: &[
+            PYTEST,
+            LOADGEN,
+            PORTAL,
+            Files("e2e/dashboards"),
+            Files("dashboards"),
+            Files("loadgen/tests/fixtures"),
+        ],
+        group: Exclusive,
+        minutes: 3,
+        is_default: true,
+        min_count: 14,
+        run: pytest::dashboards,
+    },
+    Tier {
+        name: "fuzz",
+        description: "a short fuzzing run finds no failure in the parsers of external input",
+        inputs: &[
+            COMMANDS,
+            Program("fuzz"),
+            Files("fuzz"),
+            Files("xtask/src/fuzz.rs"),
+        ],
+        group: Exclusive,
+        minutes: 6,
+        is_default: true,
+        min_count: 9,
+        run: tiers::fuzz,
+    },
+    Tier {
+        name: "mutants",
+        description: "scenarios catch deliberate defects and pass without them",
+        inputs: &[COMMANDS, LOADGEN, Files("xtask/src/mutants")],
+        group: Background,
+        minutes: 5,
+        is_default: true,
+        min_count: 370,
+        run: tiers::mutants,
+    },
+    Tier {
+        name: "cluster",
+        description: "pbx-agent and `loadgen kubernetes` work against real Kubernetes, etcd and S3",
+        inputs: CLUSTER,
+        group: Clusters,
+        minutes: 25,
+        is_default: true,
+        min_count: 85,
+        run: pytest::cluster,
+    },
+    Tier {
+        name: "kubelet",
+        description: "drains, Helm errors and `loadgen kubernetes` work with a real kubelet and scheduler (needs root)",
+        inputs: CLUSTER,
+        group: Clusters,
+        minutes: 12,
+        is_default: false,
+        min_count: 14,
+        run: pytest::kubelet,
+    },
+    Tier {
+        name: "kubelet-smoke",
+        description: "one drain of the `kubelet` tier (needs root)",
+        inputs: CLUSTER,
+        group: Clusters,
+        minutes: 2,
+        is_default: false,
+        min_count: 1,
+        run: pytest::kubelet_smoke,
+    },
+    Tier {
+        name: "firmware-smoke",
+        description: "pbx-agent upgrades a virtual machine with OVMF and systemd-boot (needs root)",
+        inputs: FIRMWARE,
+        group: Nodes,
+        minutes: 6,
+        is_default: false,
+        min_count: 1,
+        run: pytest::firmware_smoke,
+    },
+    Tier {
+        name: "firmware",
+        description: "that machine returns from broken images and agents, and survives power cuts (needs root)",
+        inputs: FIRMWARE,
+        group: Nodes,
+        minutes: 30,
+        is_default: false,
+        min_count: 13,
+        run: pytest::firmware,
+    },
+    Tier {
+        name: "real-node",
+        description: "both agents survive crashes, disk failures and power cuts under systemd (needs root and Docker)",
+        inputs: &[
+            COMMANDS,
+            PORTAL,
+            PBX_AGENT,
+            SITE_AGENT,
+            Files("agent/packaging"),
+            Files("agent/program/tests"),
+            Files("agent/opensource/tests"),
+            Files("e2e/*.rs"),
+            Files("e2e/container"),
+            Files("e2e/testcontainers"),
+            Files("e2e/reference_portal/all-different.toml"),
+            Files("xtask/src/dist.rs"),
+            Files("xtask/src/test_hooks.rs"),
+        ],
+        group: Nodes,
+        minutes: 15,
+        is_default: false,
+        min_count: 58,
+        run: tiers::real_node,
+    },
+    Tier {
+        name: "recordings",
+        description: "the check-in agent and Manager match recordings of the originals (needs Docker)",
+        inputs: &[
+            COMMANDS,
+            PORTAL,
+            SITE_AGENT,
+            External(tiers::RECORDINGS),
+            Files("agent/packaging/opensource"),
+            Files("e2e/python"),
+            Files("e2e/container"),
+            Files("docs/check-in.md"),
+        ],
+        group: Nodes,
+        minutes: 4,
+        is_default: false,
+        min_count: 380,
+        run: tiers::recordings,
+    },
+    Tier {
+        name: "main-job",
+        description: "`loadgen run steady` ends in PASS",
+        inputs: &[LOADGEN, Files("xtask/src/test/main_job.rs")],
+        group: Exclusive,
+        minutes: 3,
+        is_default: true,
+        min_count: 5,
+        run: main_job::check,
+    },
+];
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn declared_paths_exist() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for tier in TIERS {
+            for input in tier.inputs {
+                if let Files(path) | Program(path) = input {
+                    assert!(
+                        path.contains([':', '*']) || root.join(path).exists(),
+                        "{}: {path}",
+                        tier.name
+                    );
+                }
+            }
+        }
+    }
+}
