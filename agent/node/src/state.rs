@@ -37,8 +37,18 @@ const SCHEMA: u32 = 1;
 #[derive(Debug)]
 pub struct StateDir {
     path: PathBuf,
-    /// Holds the `flock`.
-    _lock: File,
+    _lock: Lock,
+}
+
+/// Holds the `flock`.
+#[derive(Debug)]
+struct Lock(File);
+
+impl Drop for Lock {
+    /// Closing the file is not enough: a child that another thread is starting shares it until its `exec`.
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
 }
 
 /// An error accessing the state directory or a file in it.
@@ -105,7 +115,10 @@ impl StateDir {
             }
             Err(error) => return Err(io_error("locking it")(error.into())),
         }
-        let state_dir = Self { path, _lock: lock };
+        let state_dir = Self {
+            path,
+            _lock: Lock(lock),
+        };
         // If there is no space, the first observation of the node reports it.
         let _ = state_dir.reserve_space();
         Ok(state_dir)

@@ -41,6 +41,13 @@ pub(super) struct PhaseFile {
     written: Option<Phase>,
 }
 
+impl Drop for PhaseFile {
+    /// A child that another thread is starting may still share the file.
+    fn drop(&mut self) {
+        let _ = self.file.unlock();
+    }
+}
+
 impl PhaseFile {
     pub(super) fn create(root: &Root) -> io::Result<Self> {
         let path = root.path(PHASE);

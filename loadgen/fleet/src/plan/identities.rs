@@ -250,7 +250,8 @@ mod tests {
             error.contains("another run is using these identities"),
             "{error}"
         );
-        drop(lock_file);
+        // After closing it, a child that another test is starting could still hold the lock.
+        lock_file.unlock().unwrap();
         Identities::lock(directory.path()).unwrap();
     }
 
