@@ -227,7 +227,7 @@ fn split_operation_selects_each_of_its_clusters_once() {
         );
         Scenario::parse("s.toml", &text)
     };
-    let steps = scenario(r#"operation = { kind = "s3.verify", share = 0.5 }"#)
+    let steps = scenario(r#"operation = { kind = "agent.rotate_key", share = 0.5 }"#)
         .unwrap()
         .timeline;
     let selected = steps.iter().map(|step| match &step.action {
