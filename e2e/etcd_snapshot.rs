@@ -24,13 +24,28 @@ pub(crate) fn bootstrap(password: &str, files: &serde_json::Value) -> (String, O
 
 /// A snapshot with these writes, where `None` deletes a key. Page 3 is a branch with one leaf for each write.
 pub(crate) fn snapshot(history: &[(String, Option<Vec<u8>>)]) -> Vec<u8> {
+    with_members(history, &[])
+}
+
+/// A database that also lists these members.
+pub(crate) fn with_members(
+    history: &[(String, Option<Vec<u8>>)],
+    members: &[serde_json::Value],
+) -> Vec<u8> {
     let meta = [0xED0C_DAED, 2, PAGE_BYTES as u32, 0, 2, 0].map(u32::to_le_bytes);
     let meta = page(4, 0, meta.as_flattened());
     let children = (4..)
         .take(history.len())
         .map(|id| [0, id].map(u64::to_le_bytes));
     let children: Vec<u8> = children.flatten().flatten().collect();
-    let bucket = leaf(b"key", [3, 0].map(u64::to_le_bytes).as_flattened());
+    let members = Vec::from_iter(members.iter().map(ToString::to_string));
+    let members = Vec::from_iter(members.iter().map(|it| (&b"id"[..], it.as_bytes())));
+    // A small bucket's only page follows its header.
+    let members = [&[0; 16], &leaf(&members)[..PAGE_BYTES / 2]].concat();
+    let bucket = leaf(&[
+        (b"key", [3, 0].map(u64::to_le_bytes).as_flattened()),
+        (b"members", &members),
+    ]);
     let mut file = [
         meta.clone(),
         meta,
@@ -43,7 +58,7 @@ pub(crate) fn snapshot(history: &[(String, Option<Vec<u8>>)]) -> Vec<u8> {
         revision.extend(value.is_none().then_some(b't'));
         let value = value.as_deref().unwrap_or_default();
         let encoded = [field(1, key.as_bytes()), field(5, value)].concat();
-        file.extend(leaf(&revision, &encoded));
+        file.extend(leaf(&[(&revision, &encoded)]));
     }
     let hash = Sha256::digest(&file);
     file.extend_from_slice(&hash);
@@ -56,9 +71,18 @@ fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2][..], &length, bytes].concat()
 }
 
-fn leaf(key: &[u8], value: &[u8]) -> Vec<u8> {
-    let element = [0, 16, key.len() as u32, value.len() as u32].map(u32::to_le_bytes);
-    page(2, 1, &[element.as_flattened(), key, value].concat())
+fn leaf(entries: &[(&[u8], &[u8])]) -> Vec<u8> {
+    let (mut elements, mut data) = (Vec::new(), Vec::new());
+    for (key, value) in entries {
+        let offset = 16 * entries.len() - elements.len() + data.len();
+        elements.extend(
+            [0, offset, key.len(), value.len()]
+                .map(|it| (it as u32).to_le_bytes())
+                .concat(),
+        );
+        data.extend([*key, value].concat());
+    }
+    page(2, entries.len(), &[elements, data].concat())
 }
 
 fn page(kind: u16, count: usize, body: &[u8]) -> Vec<u8> {

@@ -1,6 +1,6 @@
 //! A mock Kubernetes API for the agents of one cluster. It stores objects by path, with version conflicts, name
-//! conflicts and field managers. Its controllers install each chart and recreate default ServiceAccounts immediately, and the
-//! kubelet of a booted Node always has a new heartbeat. It has no validation and no watches.
+//! conflicts and field managers. Its controllers install each chart and recreate default ServiceAccounts immediately. They
+//! and the kubelet of a booted Node renew their Leases before each read. It has no validation and no watches.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -97,7 +97,8 @@ impl Objects {
         }
         let node = path.split_once("/kube-node-lease/leases/").map(|it| it.1);
         let node = node.and_then(|it| self.by_path.get(&format!("/api/v1/nodes/{it}")));
-        if node.is_some_and(|it| it["status"]["nodeInfo"].is_object()) {
+        let is_control_plane = path.contains("/kube-system/leases/kube-");
+        if is_control_plane || node.is_some_and(|it| it["status"]["nodeInfo"].is_object()) {
             let renewed = format!("2026-12-01T00:00:00.{:06}Z", self.version % 1_000_000);
             self.put(
                 path,
@@ -167,6 +168,10 @@ impl Kubernetes {
     pub fn add_silent_node(&self, node: &str) {
         let object = json!({"metadata": {"name": node}});
         self.objects().put(&format!("/api/v1/nodes/{node}"), object);
+    }
+
+    pub fn put(&self, path: &str, object: Value) {
+        self.objects().put(path, object);
     }
 
     pub fn object(&self, path: &str) -> Option<Value> {

@@ -18,7 +18,7 @@ pub const NAMES: [&str; 13] = [
 ];
 
 /// The names of the other invariants, whose numbers follow those of [`NAMES`]. A scenario cannot require them.
-const OTHER_NAMES: [&str; 10] = [
+const OTHER_NAMES: [&str; 12] = [
     "document-content",
     "generation-order",
     "operation-content",
@@ -29,6 +29,8 @@ const OTHER_NAMES: [&str; 10] = [
     "k3s-survives",
     "operation-queue",
     "no-flood",
+    "one-cluster",
+    "working-data",
 ];
 
 /// The number of `no-flood`.

@@ -106,6 +106,10 @@ pub const SHIPPED: &[Shipped] = &[
         text: include_str!("../failed-restores.toml"),
     },
     Shipped {
+        name: "damaged-servers",
+        text: include_str!("../damaged-servers.toml"),
+    },
+    Shipped {
         name: "release-rollout",
         text: include_str!("../release-rollout.toml"),
     },
@@ -227,7 +231,7 @@ mod tests {
                  manager-outage, flapping-etag, wrong-key-lockout, enrollment-storm, ramp-to-1000, rotation-wave, \
                  operations-mix, two-servers, portal-outage, lost-answers, slow-portal, clock-skew, \
                  wave-429, storm-426, revocation-wave, hostile-portal, operations-under-faults, \
-                 restore-and-upgrade, failed-restores, release-rollout, api-down, replay-after-restart, soak, \
+                 restore-and-upgrade, failed-restores, damaged-servers, release-rollout, api-down, replay-after-restart, soak, \
                  muddled-portal, refused-tokens, large-fleet, rolling-deploy",
             ),
         ];

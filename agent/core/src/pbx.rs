@@ -19,7 +19,7 @@
 //! | [`addon`] | Add-on objects, their decision table and their reconciliation |
 //! | `operate` | Admitting operations and running their steps |
 //! | `steps`, `rotate` | The steps of each operation family; key rotation |
-//! | `verification`, `undo` | Whether k3s works after a restore or a rejoin, and the return to the previous state |
+//! | `verification`, `resolution`, `undo` | Whether k3s works after a restore or a rejoin, which data it keeps, and the return to the previous state |
 //! | [`diagnostics`] | The permitted content of a diagnostic bundle |
 //! | `events`, `deliver` | Recording operation events, and delivering them to the portal |
 //! | `shared` | State shared by all sub-state machines |
@@ -43,7 +43,7 @@ pub mod lease;
 mod manifest;
 mod operate;
 mod pacing;
-
+pub(crate) mod resolution;
 mod rotate;
 mod shared;
 mod steps;

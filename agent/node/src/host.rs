@@ -10,6 +10,7 @@
 //! - `service`: configuring, starting and restarting k3s; `k3s_log`: its output.
 //! - `restore`, `join`: restores and joins; `compatibility`: their checks of settings and tokens.
 //! - `checkpoint`, `verification`, `undo`: the state before them, the test of k3s afterwards, and the return.
+//! - `etcd`: a client for etcd; `peers`: the cluster's other servers; `leave`: the removal of this server's member.
 //! - `supervisor`: k3s's own endpoints; `encryption`: its keys; `snapshot`: a snapshot's content.
 //! - `backups`: the Secret that configures k3s's uploads; `monitor`: snapshots, disk space and
 //!   certificates.
@@ -41,12 +42,15 @@ mod drain;
 mod efi;
 mod encryption;
 mod enrollment;
+mod etcd;
 mod join;
 mod k3s;
 mod k3s_log;
+mod leave;
 mod log;
 mod monitor;
 mod operations;
+mod peers;
 mod restore;
 mod retention;
 mod service;
@@ -160,6 +164,7 @@ pub enum NodeOpenError {
 }
 
 /// The error message of a failed task.
+#[derive(Debug)]
 struct TaskError(String);
 
 impl<E: std::error::Error> From<E> for TaskError {
@@ -286,14 +291,18 @@ impl<'a> Node<'a> {
             ..
         } = &*self.0;
         if let Ok(operation) = operation(task)
-            && !matches!(**task, Task::CheckK3s | Task::UndoDatastore { .. })
+            && !matches!(
+                **task,
+                Task::CheckK3s | Task::UndoDatastore { .. } | Task::LeaveCluster
+            )
         {
             self.ensure_not_failed(operation)?;
         }
         match &**task {
             Task::CheckK3s => return self.check_k3s(operation(task)?).await,
             Task::StartK3sAgain => self.start_k3s_again().await?,
-            Task::CommitDatastore => self.commit_datastore()?,
+            Task::CommitDatastore => return self.commit_and_report().await,
+            Task::LeaveCluster => return self.undo_again(operation(task)?, log_line).await,
             Task::UndoDatastore { cause } => {
                 return self.undo(operation(task)?, cause, log_line).await;
             }
@@ -354,6 +363,7 @@ impl<'a> Node<'a> {
                 if operation(task).is_ok() {
                     self.commit_datastore()?;
                 }
+                self.watch_cluster().await;
             }
             Task::WriteSecrets(Secrets::Bootstrap) => {
                 self.write_secrets(&self.bootstrap()?.secrets, true).await?;
@@ -502,8 +512,14 @@ impl<'a> Node<'a> {
                 source,
                 token_hash,
             }) => {
-                self.stop_for_restore(operation(task)?, snapshot, source, token_hash.as_deref())
-                    .await?;
+                self.stop_for_restore(
+                    operation(task)?,
+                    snapshot,
+                    source,
+                    token_hash.as_deref(),
+                    log_line,
+                )
+                .await?;
             }
             Task::StopK3s(StopReason::Rejoin(params)) => {
                 self.stop_for_rejoin(operation(task)?, params, log_line)
@@ -516,7 +532,10 @@ impl<'a> Node<'a> {
                     .await?;
             }
             Task::ListBucket(access) => return self.list_bucket(access).await,
-            Task::ClearDatastore(params) => self.clear_datastore(operation(task)?, params).await?,
+            Task::ClearDatastore(params) => {
+                self.clear_datastore(operation(task)?, params, log_line)
+                    .await?
+            }
             Task::InspectNode => return self.inspect().await,
             Task::FetchImage(image) => slots.fetch(image, &self.0.downloads).await?,
             Task::StageSlot { image, keep } => self.stage(image, keep).await?,
@@ -718,10 +737,11 @@ impl port::Host<pbx::Agent> for Node<'_> {
         if let Err(error) = slots::remove_failed_image(&self.0.root) {
             problems.push(format!("cannot clean up after an upgrade: {error}"));
         }
-        if let Err(TaskError(cause)) = self.clean_up_after_operations().await {
-            problems.push(format!(
+        match Box::pin(self.clean_up_after_operations()).await {
+            Ok(problem) => problems.extend(problem),
+            Err(TaskError(cause)) => problems.push(format!(
                 "cannot clean up after a restore or rejoin: {cause}"
-            ));
+            )),
         }
         if let Err(error) = slots::save_etc(&self.0.root) {
             problems.push(format!("cannot save /etc for the next image: {error}"));
@@ -759,6 +779,7 @@ impl port::Host<pbx::Agent> for Node<'_> {
         self.monitor(restart_pending).await;
         if version.is_some() {
             cluster.watch_new_helm_jobs().await;
+            self.watch_cluster().await;
         }
         problems.extend(
             self.current_problems()
@@ -836,3 +857,6 @@ impl Signer for Node<'_> {
         self.records().sign(key, bytes)
     }
 }
+
+#[cfg(test)]
+mod tests;

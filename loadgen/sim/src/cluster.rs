@@ -2,7 +2,9 @@
 //! add-ons, the leader's Lease, ServiceAccounts with their tokens, and the snapshot bucket. A
 //! restore resets the data to a snapshot.
 //!
-//! The API is up while k3s runs on at least one server and the API is not paused.
+//! The API is up while k3s runs on at least one server, etcd has a quorum and the API is not paused.
+
+pub(crate) mod etcd;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +28,7 @@ pub struct SimCluster {
     /// Injected add-on failures.
     pub obstacles: Obstacles,
     serving: BTreeSet<NodeName>,
+    pub(crate) etcd: etcd::Etcd,
     up_since: Option<Monotonic>,
     /// The API does not respond until this time, even if a server is up.
     paused_until: Option<Monotonic>,
@@ -102,7 +105,7 @@ pub struct ApiDown;
 impl SimCluster {
     /// Whether the API responds (FAIL-2).
     pub fn is_up(&self) -> bool {
-        !self.serving.is_empty() && self.paused_until.is_none()
+        !self.serving.is_empty() && self.paused_until.is_none() && self.etcd.has_quorum()
     }
 
     /// Stops the API from responding until `until`, as a slow datastore or a network partition
@@ -200,6 +203,7 @@ impl SimCluster {
             .collect();
         for node in &stale {
             self.data.nodes.remove(node);
+            self.etcd.remove(node);
         }
         Ok(stale)
     }
@@ -470,6 +474,7 @@ impl SimCluster {
             Some(_) => {
                 data.nodes.remove(node);
                 data.pods.remove(node);
+                self.etcd.remove(node);
                 Ok(())
             }
             None => Ok(()),

@@ -14,8 +14,8 @@ use protocol::id::{ClusterId, NodeName};
 use protocol::pbx::operation::Step;
 use scenario::fault::rules::{AgentIdentifiers, TooManyRules};
 use scenario::fault::{FaultContext, FaultSite};
-use scenario::internal::Fault;
 use scenario::internal::{ActiveRule, FaultRules, Injection, TriggeredFault};
+use scenario::internal::{Fault, K3sFault};
 
 /// A shared handle to the nodes' fault rules.
 #[derive(Debug, Clone, Default)]
@@ -42,8 +42,6 @@ pub(crate) struct TargetNode<'a> {
 pub(crate) struct Activity {
     pub(crate) endpoint: Option<Endpoint>,
     pub(crate) step: Option<Step>,
-    /// Selects the faults of k3s in place of those of the task.
-    pub(crate) replaces_datastore: bool,
 }
 
 impl NodeFaults {
@@ -124,9 +122,29 @@ impl NodeFaults {
         now: Monotonic,
     ) -> Option<TriggeredFault> {
         let context = self.context(site, target, activity, now)?;
-        self.rules().trigger_first_of(&context, |fault| {
-            matches!(fault, Fault::K3s(_)) == activity.replaces_datastore
-        })
+        self.rules()
+            .trigger_first_of(&context, |fault| !matches!(fault, Fault::K3s(_)))
+    }
+
+    /// The first rule that triggers with one of these faults of k3s.
+    pub(crate) fn trigger_k3s(
+        &self,
+        target: TargetNode<'_>,
+        activity: Activity,
+        applies: &dyn Fn(K3sFault) -> bool,
+        now: Monotonic,
+    ) -> Option<TriggeredFault> {
+        let context = self.context(FaultSite::Task, target, activity, now)?;
+        self.rules().trigger_first_of(
+            &context,
+            |fault| matches!(fault, Fault::K3s(it) if applies(*it)),
+        )
+    }
+
+    /// Whether a rule that has triggered has not ended yet.
+    pub(crate) fn is_active(&self, name: &str, now: Monotonic) -> bool {
+        let lasts = |it: &ActiveRule| it.active_period().1.is_none_or(|end| now.as_ms() < end);
+        (self.rules().rules().iter()).any(|it| it.rule.name == name && lasts(it))
     }
 
     /// Every rule that triggers at a site whose faults add up.

@@ -10,6 +10,7 @@ mod access;
 mod binaries;
 mod checkpoint;
 mod costs;
+pub(crate) mod damage;
 mod datastore;
 mod effects;
 mod identity;
@@ -132,6 +133,9 @@ pub struct SimHost {
     k3s_fault: Option<(K3sFault, u32)>,
     /// The state before the latest restore or rejoin, unless that was committed.
     checkpoint: Option<Box<Checkpoint>>,
+    damage: Option<Box<damage::Damage>>,
+    /// Whether the datastore is that of an etcd cluster of its own. The model still shares the cluster's objects.
+    is_separate: bool,
     /// Whether k3s has a datastore here.
     has_datastore: bool,
     /// The server that k3s joins if it has no datastore. Without one, k3s creates a new cluster.
@@ -257,6 +261,8 @@ impl SimHost {
             invocation: 0,
             k3s_fault: None,
             checkpoint: None,
+            damage: None,
+            is_separate: false,
             has_datastore: false,
             join_url: None,
             set_aside: BTreeSet::new(),
@@ -427,7 +433,7 @@ impl SimHost {
             Task::RestartK3s | Task::StartK3sAgain => costs.k3s_stop_ms + costs.k3s_start_ms,
             Task::CheckK3s => 4 * costs.api_call_ms,
             Task::CommitDatastore => costs.file_ms,
-            Task::UndoDatastore { .. } => match self.checkpoint_of(record) {
+            Task::UndoDatastore { .. } | Task::LeaveCluster => match self.checkpoint_of(record) {
                 Some(_) => costs.k3s_stop_ms + costs.k3s_start_ms,
                 None => costs.file_ms,
             },
@@ -662,20 +668,19 @@ impl SimHost {
         now: Monotonic,
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
-        if !matches!(task, Task::CheckK3s | Task::UndoDatastore { .. })
-            && let Some(cause) = self.failure_of(record)
+        if !matches!(
+            task,
+            Task::CheckK3s | Task::UndoDatastore { .. } | Task::LeaveCluster
+        ) && let Some(cause) = self.failure_of(record)
         {
             return Err(cause.into());
         }
         match task {
             Task::CheckK3s => Ok(self.check_k3s(record, now)),
             Task::StartK3sAgain => self.start_k3s_again(now, effects),
-            Task::CommitDatastore => {
-                effects.next()?;
-                self.checkpoint = None;
-                Ok(TaskOutput::Plain)
-            }
+            Task::CommitDatastore => self.commit_datastore(effects),
             Task::UndoDatastore { cause } => self.undo(record, cause, now, effects),
+            Task::LeaveCluster => self.undo_again(record, now, effects),
             Task::MakeKeys(KeySlot::First) => self.make_first_keys(effects),
             Task::MakeKeys(KeySlot::Next { old }) => self.make_next_keys(old, effects),
             Task::PromoteKeys { new, taken } => self.promote_keys(new, taken, effects),
@@ -708,7 +713,7 @@ impl SimHost {
             Task::DropToken => self.drop_token(effects),
             Task::WriteK3sConfig => self.configure_k3s(effects),
             Task::StartK3s => self.enable_k3s(now, effects),
-            Task::StopK3s(purpose) => self.stop_for(purpose, record, effects),
+            Task::StopK3s(purpose) => self.stop_for(purpose, record, now, effects),
             Task::RestartK3s => self.restart_k3s(now, effects),
             Task::WaitApi => match self.cluster().is_served_by(&self.server.node) {
                 true => Ok(TaskOutput::Plain),

@@ -34,6 +34,7 @@ use protocol::verified::ReleaseKeys;
 use record::result::{InvariantReport, VIOLATION_EXAMPLES_MAX};
 
 pub use self::convergence::ConvergenceTarget;
+use crate::host::damage::DatastoreEvent;
 use crate::trace::{Event, Tap};
 
 /// The number and description of each invariant checked here.
@@ -100,11 +101,16 @@ const FLOOD: (u8, &str) = (
     "agent processes send and print no flood",
 );
 
-/// The invariant that only runs with operations report.
+/// The invariants that only runs with operations report.
 const SURVIVAL: (u8, &str) = (21, "no operation leaves a healthy node without k3s");
+const ONE_CLUSTER: (u8, &str) = (24, "one cluster never becomes two");
+const WORKING_DATA: (u8, &str) = (
+    25,
+    "working data is never replaced by data that does not work",
+);
 
 /// The results by invariant number. Some indices are unused.
-type StatsByInvariant = [InvariantStats; FLOOD.0 as usize + 1];
+type StatsByInvariant = [InvariantStats; WORKING_DATA.0 as usize + 1];
 
 /// The checkers' state for one agent.
 #[derive(Debug, Clone)]
@@ -304,7 +310,7 @@ impl InvariantCheckers {
                 broken: stats.messages,
             }
         };
-        let others = [PROCESS, SURVIVAL, FLOOD].map(|it| report(&it));
+        let others = [PROCESS, SURVIVAL, FLOOD, ONE_CLUSTER, WORKING_DATA].map(|it| report(&it));
         let others = others.into_iter().filter(|it| it.judged > 0);
         NAMES.iter().map(report).chain(others).collect()
     }
@@ -343,6 +349,18 @@ impl AgentMonitor {
         };
         survival.observe_input(input, &mut recorder);
         self.tap_input(now, input, checkers);
+    }
+
+    /// Reports a fact about the node's datastore.
+    #[doc(hidden)]
+    pub fn on_datastore(&self, now: Now, event: DatastoreEvent, checkers: &mut InvariantCheckers) {
+        let AgentState { node, survival, .. } = &mut checkers.agents[self.agent];
+        let mut recorder = CheckRecorder {
+            location: node,
+            now,
+            stats: &mut checkers.stats,
+        };
+        survival.observe_datastore(event, &mut recorder);
     }
 
     /// Reports an input to all checkers but that of invariant 21, which must see the results of every task.

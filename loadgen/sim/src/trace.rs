@@ -250,6 +250,7 @@ impl Tap {
                             | Task::RestartK3s
                             | Task::StartK3sAgain
                             | Task::UndoDatastore { .. }
+                            | Task::LeaveCluster
                             | Task::ResetRestore { .. }
                             | Task::ClearDatastore(_)
                     ),

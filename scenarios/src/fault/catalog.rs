@@ -97,8 +97,7 @@ choice! {
             BootDelay(Cost) = "boot_delay";
             /// Shifts the node's clock while the rule is active. Shifts of several rules add up.
             NodeClock(Clock) = "node_clock";
-            /// Breaks k3s after a restore or a rejoin, until the agent undoes that (OP-13). Counts the tasks that replace a
-            /// datastore.
+            /// Breaks k3s before or after a restore or a rejoin (OP-13, OP-14). Counts those operations.
             K3s(K3s) = "k3s";
         }
     }
@@ -501,12 +500,25 @@ keyword_enum! {
 }
 
 keyword_enum! {
-    /// A fault of k3s with a new datastore.
+    /// A fault of k3s around a restore or a rejoin.
     pub enum K3s ("k3s fault") {
-        /// At every start, k3s exits soon after its API is ready.
+        /// At every start with the new datastore, k3s exits soon after its API is ready.
         ExitsAfterReady = "exits_after_ready";
-        /// The first start works, and all later ones fail.
+        /// The first start with the new datastore works, and all later ones fail.
         FailsAtNextStart = "fails_at_next_start";
+        /// k3s works with the new datastore, but its Node and its workloads never become ready.
+        WorkloadsNeverReady = "workloads_never_ready";
+        /// The operation finds the datastore corrupt, and k3s failing. The server is repaired when the rule ends.
+        CorruptDatastore = "corrupt_datastore";
+        /// A rejoin finds the server with an etcd cluster of its own. The server is repaired when the rule ends.
+        SeparateCluster = "separate_cluster";
+    }
+}
+
+impl K3s {
+    /// Whether the fault is one of the previous datastore.
+    pub fn precedes_operation(self) -> bool {
+        matches!(self, Self::CorruptDatastore | Self::SeparateCluster)
     }
 }
 

@@ -45,6 +45,7 @@ impl FaultRule {
             text += &format!(" for {}", targets.join(" among "));
         }
         let event = match self.fault.site() {
+            _ if matches!(self.fault, Fault::K3s(it) if it.precedes_operation()) => "operation",
             _ if matches!(self.fault, Fault::K3s(_)) => "new datastore",
             FaultSite::Task => "task",
             FaultSite::Fetch => "download",
@@ -140,6 +141,9 @@ fn effect(fault: &Fault) -> String {
         Fault::Snapshot(Snapshot::OtherSite) => "another site's snapshot",
         Fault::Task(Task::Fails) => "node task fails",
         Fault::Task(Task::Repeats) => "node task runs twice",
+        Fault::K3s(K3s::WorkloadsNeverReady) => "workloads never become ready with a new datastore",
+        Fault::K3s(K3s::CorruptDatastore) => "corrupt datastore before a restore or rejoin",
+        Fault::K3s(K3s::SeparateCluster) => "separate etcd cluster before a rejoin",
         Fault::K3s(K3s::ExitsAfterReady) => "k3s exits after it is ready with a new datastore",
         Fault::K3s(K3s::FailsAtNextStart) => "k3s fails at its second start with a new datastore",
         Fault::Crash(TaskPhase::Before) => "power loss before a task",

@@ -66,8 +66,11 @@ fn hiding_order<'a>(
         FaultSite::Connection => matches!((first, second), (Fault::Tls(_), Fault::Tls(_))),
         FaultSite::Request => matches!((first, second), (Fault::Slow(_), Fault::Slow(_))),
         FaultSite::Departure | FaultSite::Task | FaultSite::Fetch | FaultSite::File => {
-            // A task can have a fault of its own and break k3s as well.
-            let breaks_k3s = |fault: &Fault| matches!(fault, Fault::K3s(_));
+            // A task can have a fault of its own and break k3s as well, before and after.
+            let breaks_k3s = |fault: &Fault| match fault {
+                Fault::K3s(it) => Some(it.precedes_operation()),
+                _ => None,
+            };
             site == second.site() && breaks_k3s(first) == breaks_k3s(second)
         }
         FaultSite::Start | FaultSite::Api | FaultSite::Pods | FaultSite::NodeClock => false,

@@ -296,7 +296,28 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "skips-the-second-start",
         scenario: "failed-restores",
         detected_by: Invariant(21),
+        also_allowed: &[OPERATIONS, Invariant(25)],
+        allowed_elsewhere: &[],
+    },
+    Mutant {
+        name: "abandons-its-etcd-member",
+        scenario: "damaged-servers",
+        detected_by: Invariant(21),
+        also_allowed: &[],
+        allowed_elsewhere: &[],
+    },
+    Mutant {
+        name: "undoes-a-restore-that-works",
+        scenario: "damaged-servers",
+        detected_by: Invariant(25),
         also_allowed: &[OPERATIONS],
+        allowed_elsewhere: &[],
+    },
+    Mutant {
+        name: "restores-beside-running-servers",
+        scenario: "damaged-servers",
+        detected_by: Invariant(24),
+        also_allowed: &[],
         allowed_elsewhere: &[],
     },
     Mutant {

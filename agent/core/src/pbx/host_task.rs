@@ -216,15 +216,14 @@ pub enum Task {
     /// A dry run of [`Task::Drain`]. Returns [`TaskOutput::Cordoned`] with the pods that it would evict, or
     /// [`TaskOutput::Evicted`] with the pods that would remain.
     PreviewDrain(NodeName, DrainOptions),
-    /// Reads the state of k3s, and deletes an object that its controllers must recreate. Returns [`TaskOutput::K3sChecked`]
-    /// (OP-13).
+    /// Reads the state of k3s. Returns [`TaskOutput::K3sChecked`] (OP-13).
     CheckK3s,
     /// Restarts k3s without waiting for this server's turn (OP-13).
     StartK3sAgain,
-    /// Makes the changes of a restore or a rejoin final (OP-13).
+    /// Makes the changes of a restore or a rejoin final. Returns [`TaskOutput::Committed`] (OP-13).
     CommitDatastore,
-    /// Returns to the datastore, certificates, credentials and configuration from before the operation, and starts k3s if it was
-    /// running. Returns [`TaskOutput::Undone`], or no output if there is nothing to return to (OP-14).
+    /// Carries out the [`Resolution`](super::resolution::Resolution) of a restore or a rejoin that has failed.
+    /// Returns [`TaskOutput::Undone`], or no output if there is nothing to return to (OP-14).
     ///
     /// It stores the cause first. From then on, the operation's other tasks fail with that cause.
     UndoDatastore { cause: String },
@@ -234,6 +233,9 @@ pub enum Task {
         charts: Vec<ObjectId>,
         query: AddonQuery,
     },
+    /// Repeats [`Task::UndoDatastore`] for a server that has joined its cluster again, and keeps exiting with its previous
+    /// settings too (OP-14).
+    LeaveCluster,
 }
 
 impl Task {
@@ -292,6 +294,7 @@ impl Task {
             | Self::StartK3sAgain
             | Self::CommitDatastore
             | Self::UndoDatastore { .. }
+            | Self::LeaveCluster
             | Self::CommitProgram => false,
         }
     }
@@ -348,6 +351,7 @@ impl Task {
             | Self::StartK3sAgain
             | Self::CommitDatastore
             | Self::UndoDatastore { .. }
+            | Self::LeaveCluster
             | Self::PreviewDrain(..) => limits.long_task_ms_max,
             Self::CheckProgram(_) => limits.program_check_ms_max,
             Self::ForgetStaleNodes { grace_ms: ms } | Self::ConfirmGone { silent_ms: ms, .. } => {
@@ -448,6 +452,8 @@ pub enum TaskOutput {
     K3sChecked(Box<K3sStatus>),
     /// From [`Task::UndoDatastore`].
     Undone(Box<Undone>),
+    /// From [`Task::CommitDatastore`]: the parts of the cluster that do not work yet.
+    Committed(Vec<String>),
 }
 
 impl TaskOutput {
@@ -478,6 +484,7 @@ impl TaskOutput {
             Self::Applications(_) => "applications",
             Self::K3sChecked(_) => "k3s checked",
             Self::Undone(_) => "undone",
+            Self::Committed(_) => "committed",
         }
     }
 }

@@ -57,6 +57,8 @@ struct StepState {
     replacement: Replacement,
     /// The message for the event of the step's success.
     warning: Option<String>,
+    /// The message for the operation's success. It passes from step to step.
+    remark: Option<String>,
     /// Recorded only during an upgrade.
     portal_failures: upgrade::contact::Failures,
 }
@@ -418,7 +420,9 @@ impl OperationRunner {
     /// nothing to do completes immediately.
     fn begin_step(&mut self, shared: &mut Shared, step: Step) {
         let time = shared.time();
-        self.step_state = None;
+        if let Some(remark) = self.step_state.take().and_then(|it| it.remark) {
+            self.step_state().remark = Some(remark);
+        }
         events::step_started(shared.journal.change(), time, step);
         let running = shared.journal.operation.as_deref();
         let limits = &shared.facts.limits;
@@ -469,7 +473,7 @@ impl OperationRunner {
             return;
         };
         let result = steps::result(running, &shared.facts);
-        let remark = steps::remark(&running.offer);
+        let remark = steps::remark(&running.offer).or(self.step_state().remark.take());
         if let StepData::AgentRotateKey { new: Some(new), .. } = &running.data {
             let key = new.handle.signing.key_id();
             shared.log(LogEvent::KeysRotated { key });

@@ -29,7 +29,7 @@ pub struct Undone {
     pub remarks: Vec<String>,
 }
 
-/// How the server got a datastore again.
+/// The datastore with which the server remains. Only the first three may be stored, because earlier agents read them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reversal {
@@ -37,6 +37,9 @@ pub enum Reversal {
     Restored,
     /// Without its etcd member, the previous datastore is unusable.
     JoinsAgain,
+    KeptNew,
+    VotesOnly,
+    StaysOut,
 }
 
 impl Reversal {
@@ -47,6 +50,27 @@ impl Reversal {
             Self::JoinsAgain => {
                 "this server's etcd member was removed, so k3s joins its cluster again with its previous settings"
             }
+            Self::KeptNew => "k3s keeps the new data",
+            Self::VotesOnly => {
+                "k3s keeps the new data and runs only etcd, because the other servers may need its vote and it cannot leave"
+            }
+            Self::StaysOut => {
+                "this server has left etcd, and k3s is stopped and disabled so that it cannot cost the others their quorum"
+            }
+        }
+    }
+
+    /// The operator's next step, if the server has not returned to its previous state.
+    pub fn remedy(self) -> Option<&'static str> {
+        match self {
+            Self::Unchanged | Self::Restored | Self::JoinsAgain => None,
+            Self::KeptNew => Some(
+                "correct the cause, and send cluster.restore again with this or another snapshot",
+            ),
+            Self::VotesOnly => {
+                Some("start k3s on the other servers, and the agent completes the undo")
+            }
+            Self::StaysOut => Some("correct the cause, and send server.rejoin again"),
         }
     }
 }
@@ -58,6 +82,8 @@ pub(super) struct Undo {
     attempts: u32,
     /// Set once the host has reverted the node.
     reverted: Option<(Undone, StartWatch)>,
+    /// The server has joined its cluster again, and is a voter that keeps exiting.
+    must_leave: bool,
 }
 
 impl Undo {
@@ -67,11 +93,13 @@ impl Undo {
             reason,
             attempts: 0,
             reverted: None,
+            must_leave: false,
         }
     }
 
     pub(super) fn task(&self) -> Task {
         match self.reverted {
+            None if self.must_leave => Task::LeaveCluster,
             None => Task::UndoDatastore {
                 cause: self.cause.clone(),
             },
@@ -96,21 +124,28 @@ impl Undo {
             let message = match watch.record(result, now, limits) {
                 Ok(false) => return pending,
                 Ok(true) => describe(undone, "it is running"),
+                Err(_)
+                    if undone.datastore == Reversal::JoinsAgain
+                        && watch.keeps_exiting()
+                        && !self.must_leave =>
+                {
+                    (self.reverted, self.must_leave, self.attempts) = (None, true, 0);
+                    return Ok(Progress::Continue);
+                }
                 Err(problem) => describe(undone, &format!("it does not work, because {problem}")),
             };
             return Err(self.failure(message));
         }
         self.attempts += 1;
         let message = match result {
-            Ok(TaskOutput::Undone(undone)) => match (undone.was_running, undone.was_ready) {
-                (true, true) => {
-                    self.reverted = Some((*undone, StartWatch::without_kubelet()));
+            Ok(TaskOutput::Undone(undone)) => match undone.datastore.remedy() {
+                Some(remedy) => describe(&undone, remedy),
+                None if !undone.was_running => describe(&undone, "it stays stopped, as it was"),
+                None if undone.was_ready || undone.datastore == Reversal::JoinsAgain => {
+                    self.reverted = Some((*undone, StartWatch::default()));
                     return Ok(Progress::Continue);
                 }
-                (true, false) => {
-                    describe(&undone, "it is started, and was not ready before either")
-                }
-                (false, _) => describe(&undone, "it stays stopped, as it was"),
+                None => describe(&undone, "it is started, and was not ready before either"),
             },
             Ok(_) => self.cause.clone(),
             Err(_) if self.attempts < ATTEMPTS_MAX => return pending,
@@ -134,4 +169,53 @@ fn describe(undone: &Undone, k3s: &str) -> String {
     let parts = [&undone.cause, undone.datastore.describe(), k3s].into_iter();
     let parts = parts.chain(undone.remarks.iter().map(String::as_str));
     parts.collect::<Vec<_>>().join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pbx::verification::K3sStatus;
+
+    // rule OP-14: a k3s that hangs still votes, and one with its previous data is no new voter.
+    #[test]
+    fn only_a_new_voter_that_keeps_exiting_leaves_its_cluster() {
+        for (reversal, exits, ending) in [
+            (Reversal::JoinsAgain, true, "send server.rejoin again"),
+            (Reversal::JoinsAgain, false, "in time: down"),
+            (Reversal::Restored, true, "keeps exiting: reason"),
+            (Reversal::KeptNew, true, "or another snapshot"),
+        ] {
+            let undone = |datastore| {
+                TaskOutput::Undone(Box::new(Undone {
+                    cause: "cause".to_owned(),
+                    datastore,
+                    was_running: true,
+                    was_ready: true,
+                    remarks: Vec::new(),
+                }))
+            };
+            let mut undo = Undo::new("cause".to_owned(), None);
+            let failure = (0..99).find_map(|minute| {
+                let output = match undo.task() {
+                    Task::CheckK3s => TaskOutput::K3sChecked(Box::new(K3sStatus {
+                        invocation: Some((minute * u64::from(exits)).to_string()),
+                        is_running: true,
+                        exit_reason: Some("reason".to_owned()),
+                        cluster: Err("down".to_owned()),
+                        failure: None,
+                    })),
+                    Task::LeaveCluster => undone(Reversal::StaysOut),
+                    _ => undone(reversal),
+                };
+                undo.record(
+                    Ok(output),
+                    Monotonic::from_ms(minute * 60_000),
+                    &Limits::REAL,
+                )
+                .err()
+            });
+            let message = failure.unwrap().message;
+            assert!(message.ends_with(ending), "{message}");
+        }
+    }
 }

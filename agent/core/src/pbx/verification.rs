@@ -2,9 +2,12 @@
 //!
 //! A ready API is not enough. k3s can exit when its controllers start, and some of its checks run only at the start after the one
 //! that caused the damage. Progress is not stored, so an agent that restarts verifies both starts again.
+//!
+//! Only the control plane counts. Nodes, webhooks and workloads depend on what users run, so they are only reported.
 
 use protocol::mutant;
 
+use super::events::join_truncated;
 use super::host_task::{Task, TaskOutput};
 use super::steps::common::{Progress, unexpected_output};
 use crate::limits::Limits;
@@ -14,6 +17,8 @@ use crate::time::Monotonic;
 const PASSES: u32 = 3;
 /// The exits after which k3s counts as broken. It can exit once on a busy machine, by losing a leader election.
 const EXITS_MAX: u32 = 2;
+/// The further checks for which a healthy k3s may wait for its Node, before that is reported.
+const NODE_CHECKS: u32 = 6;
 
 /// The result of [`Task::CheckK3s`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -31,10 +36,10 @@ pub struct K3sStatus {
 }
 
 /// The state of a cluster whose API is ready.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ClusterStatus {
-    /// Whether a controller has recreated the object that the previous check deleted.
-    pub controllers_responded: bool,
+    /// The components that must hold a Lease, each with the time of its last renewal.
+    pub leases: Vec<(&'static str, Option<i64>)>,
     /// `None` if the server runs no kubelet.
     pub kubelet: Option<KubeletStatus>,
 }
@@ -50,23 +55,24 @@ pub struct KubeletStatus {
 /// Follows one start of k3s until it is healthy.
 #[derive(Debug, Default)]
 pub(super) struct StartWatch {
-    ignores_kubelet: bool,
+    waits_for_node: bool,
     /// Counts from the first check.
     deadline: Option<Monotonic>,
     invocation: Option<String>,
     exits: u32,
-    /// The first status of this invocation. Only later changes are known to be its own work.
+    /// The status at the first check or the last pass of this invocation. Only later changes are known to be its own work.
     baseline: Option<ClusterStatus>,
+    has_kubelet_reported: bool,
     passes: u32,
 }
 
 impl StartWatch {
-    /// A watch for a server whose Node may not have been Ready before either.
-    pub(super) fn without_kubelet() -> Self {
-        Self {
-            ignores_kubelet: true,
-            ..Self::default()
-        }
+    pub(super) fn keeps_exiting(&self) -> bool {
+        self.exits >= EXITS_MAX
+    }
+
+    fn kubelet(&self) -> Option<KubeletStatus> {
+        self.baseline.as_ref()?.kubelet
     }
 
     /// Records the result of a check, and returns whether k3s is healthy. An error is final.
@@ -92,7 +98,11 @@ impl StartWatch {
             Some(_) => Ok(false),
             None => {
                 self.passes += 1;
-                Ok(self.passes >= PASSES)
+                let is_node_ready = self
+                    .kubelet()
+                    .is_none_or(|it| it.is_ready && self.has_kubelet_reported);
+                let waits = self.waits_for_node && !is_node_ready;
+                Ok(self.passes >= PASSES + if waits { NODE_CHECKS } else { 0 })
             }
         }
     }
@@ -109,9 +119,9 @@ impl StartWatch {
         if status.invocation.is_some() && status.invocation != self.invocation {
             self.exits += u32::from(self.invocation.is_some());
             self.invocation.clone_from(&status.invocation);
-            (self.baseline, self.passes) = (None, 0);
+            (self.baseline, self.passes, self.has_kubelet_reported) = (None, 0, false);
         }
-        match self.exits >= EXITS_MAX {
+        match self.keeps_exiting() {
             true => Err(with_reason("k3s keeps exiting")),
             false => Ok(()),
         }
@@ -122,18 +132,24 @@ impl StartWatch {
             Ok(cluster) => cluster,
             Err(cause) => return Some(cause),
         };
-        let Some(baseline) = self.baseline else {
+        let Some(baseline) = &self.baseline else {
             self.baseline = Some(cluster);
             return Some("its API has only just become ready".to_owned());
         };
-        let first_heartbeat = baseline.kubelet.and_then(|it| it.heartbeat);
-        let problem = match cluster.kubelet.filter(|_| !self.ignores_kubelet) {
-            _ if !cluster.controllers_responded => "its controllers do not run",
-            Some(it) if it.heartbeat == first_heartbeat => "its kubelet does not report",
-            Some(it) if !it.is_ready => "its Node is not Ready",
-            _ => return None,
-        };
-        Some(problem.to_owned())
+        let mut leases = cluster.leases.iter();
+        if let Some((component, _)) =
+            leases.find(|it| it.1.is_none() || baseline.leases.contains(it))
+        {
+            return Some(format!("{component} does not renew its Lease"));
+        }
+        if mutant!("undoes-a-restore-that-works") && cluster.kubelet.is_some_and(|it| !it.is_ready)
+        {
+            return Some("its Node is not Ready".to_owned());
+        }
+        let heartbeat = |status: &ClusterStatus| status.kubelet?.heartbeat;
+        self.has_kubelet_reported |= heartbeat(&cluster) != heartbeat(baseline);
+        self.baseline = Some(cluster);
+        None
     }
 }
 
@@ -143,7 +159,8 @@ pub(super) enum Verification {
     FirstStart(StartWatch),
     Restart,
     SecondStart(StartWatch),
-    Commit,
+    /// With the parts of the cluster that do not work yet.
+    Commit(Vec<String>),
 }
 
 impl Default for Verification {
@@ -157,7 +174,18 @@ impl Verification {
         match self {
             Self::FirstStart(_) | Self::SecondStart(_) => Task::CheckK3s,
             Self::Restart => Task::StartK3sAgain,
-            Self::Commit => Task::CommitDatastore,
+            Self::Commit(_) => Task::CommitDatastore,
+        }
+    }
+
+    /// The message of a success that leaves something to do.
+    pub(super) fn remark(&self) -> Option<String> {
+        match self {
+            Self::Commit(findings) if !findings.is_empty() => Some(format!(
+                "k3s works, but: {}",
+                join_truncated(findings, "; ")
+            )),
+            _ => None,
         }
     }
 
@@ -183,19 +211,30 @@ impl Verification {
         let pending = Ok(Progress::ContinueAfter(limits.health_look_ms));
         *self = match self {
             Self::FirstStart(watch) => match watch.record(result, now, limits)? {
-                true if mutant!("skips-the-second-start") => Self::Commit,
+                true if mutant!("skips-the-second-start") => Self::Commit(Vec::new()),
                 true => Self::Restart,
                 false => return pending,
             },
             Self::Restart => {
                 result.map_err(second)?;
-                Self::SecondStart(StartWatch::default())
+                Self::SecondStart(StartWatch {
+                    waits_for_node: true,
+                    ..StartWatch::default()
+                })
             }
             Self::SecondStart(watch) => match watch.record(result, now, limits).map_err(second)? {
-                true => Self::Commit,
+                true if watch.kubelet().is_some() && !watch.has_kubelet_reported => {
+                    Self::Commit(vec!["its kubelet does not report".to_owned()])
+                }
+                true => Self::Commit(Vec::new()),
                 false => return pending,
             },
-            Self::Commit => return result.map(|_| Progress::Complete),
+            Self::Commit(findings) => {
+                if let TaskOutput::Committed(more) = result? {
+                    findings.extend(more);
+                }
+                return Ok(Progress::Complete);
+            }
         };
         Ok(Progress::Continue)
     }
@@ -212,7 +251,7 @@ mod tests {
             is_running: true,
             exit_reason: Some("no space".to_owned()),
             cluster: Ok(ClusterStatus {
-                controllers_responded: true,
+                leases: vec![("manager", Some(check)), ("scheduler", Some(check))],
                 kubelet: Some(KubeletStatus {
                     is_ready: true,
                     heartbeat: Some(check),
@@ -250,7 +289,9 @@ mod tests {
     // rule OP-13
     #[test]
     fn start_is_healthy_after_three_passes_of_one_invocation() {
-        let rows: [(Change, i64); 4] = [
+        let rows: [(Change, i64); 6] = [
+            (|_, it| kubelet(it).is_ready = false, 4),
+            (|check, it| cluster(it).leases[0].1 = Some(check / 2), 6),
             (|_, _| {}, 4),
             (|_, it| cluster(it).kubelet = None, 4),
             (|check, it| it.invocation = Some((check > 3).to_string()), 7),
@@ -288,28 +329,64 @@ mod tests {
                 121,
                 "in time: informer-sync",
             ),
-            // The snapshot has the object, but nothing recreates it.
+            // The Lease is the snapshot's.
             (
-                |check, it| cluster(it).controllers_responded = check == 1,
+                |_, it| cluster(it).leases[0].1 = Some(7),
                 121,
-                "its controllers do not run",
+                "manager does not renew its Lease",
             ),
-            // The Node is Ready only in the snapshot.
+            // It was elected, and then hung.
             (
-                |_, it| kubelet(it).heartbeat = Some(7),
+                |check, it| cluster(it).leases[0].1 = Some(check.min(2)),
                 121,
-                "its kubelet does not report",
+                "manager does not renew its Lease",
             ),
             (
-                |_, it| kubelet(it).is_ready = false,
+                |_, it| cluster(it).leases[1].1 = None,
                 121,
-                "its Node is not Ready",
+                "scheduler does not renew its Lease",
             ),
         ];
         for (change, expected_check, ending) in rows {
             let (check, error) = watch(change);
             assert!(error.as_ref().unwrap().ends_with(ending), "{error:?}");
             assert_eq!(check, expected_check, "{ending}");
+        }
+    }
+
+    // rule OP-13
+    #[test]
+    fn node_delays_the_commit_but_does_not_prevent_it() {
+        let rows: [(Change, i64, &str); 4] = [
+            (|_, _| {}, 10, "found"),
+            (|check, it| kubelet(it).is_ready = check > 10, 12, "found"),
+            (|_, it| kubelet(it).is_ready = false, 16, "found"),
+            (
+                |_, it| kubelet(it).heartbeat = Some(7),
+                16,
+                "its kubelet does not report; found",
+            ),
+        ];
+        for (change, tasks, findings) in rows {
+            let mut verification = Verification::default();
+            let end = (1..99).find(|&number| {
+                let mut status = healthy(number);
+                change(number, &mut status);
+                let output = match verification.task() {
+                    Task::CheckK3s => TaskOutput::K3sChecked(status.into()),
+                    Task::CommitDatastore => TaskOutput::Committed(vec!["found".to_owned()]),
+                    _ => TaskOutput::Plain,
+                };
+                verification
+                    .record(Ok(output), Monotonic::from_ms(0), &Limits::REAL)
+                    .unwrap()
+                    == Progress::Complete
+            });
+            assert_eq!(end, Some(tasks));
+            assert_eq!(
+                verification.remark(),
+                Some(format!("k3s works, but: {findings}"))
+            );
         }
     }
 }

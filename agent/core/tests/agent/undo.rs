@@ -42,7 +42,7 @@ fn failure_is_reported_with_the_state_after_the_undo() {
             true,
             true,
             false,
-            "it does not work, because k3s did not become healthy in time: its controllers do not run",
+            "it does not work, because k3s did not become healthy in time: kube-scheduler does not renew its Lease",
         ),
         (
             true,
@@ -85,6 +85,16 @@ fn undo_is_attempted_five_times() {
         assert!(final_message(&mut world).ends_with(ending));
         assert_eq!(world.tasks()[2..], ["UndoDatastore"; 5]);
     }
+}
+
+// rule OP-13
+#[test]
+fn success_names_the_parts_that_do_not_work() {
+    let mut world = restore_until("CommitDatastore", |_| {});
+    world.unblock(Ok(TaskOutput::Committed(vec!["a finding".to_owned()])));
+    let end = world.run_operation().pop().unwrap();
+    assert_eq!(end.state, EventState::Succeeded);
+    assert_eq!(end.message.unwrap(), "k3s works, but: a finding");
 }
 
 // rule OP-14

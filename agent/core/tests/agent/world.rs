@@ -888,7 +888,7 @@ impl Node {
                 is_running: true,
                 exit_reason: None,
                 cluster: Ok(ClusterStatus {
-                    controllers_responded: self.is_healthy,
+                    leases: Vec::from_iter((!self.is_healthy).then_some(("kube-scheduler", None))),
                     kubelet: None,
                 }),
                 failure: None,
@@ -985,6 +985,7 @@ pub(crate) fn task_name(task: &Task) -> &'static str {
         Task::StartK3sAgain => "StartK3sAgain",
         Task::CommitDatastore => "CommitDatastore",
         Task::UndoDatastore { .. } => "UndoDatastore",
+        Task::LeaveCluster => "LeaveCluster",
     }
 }
 

@@ -1,9 +1,10 @@
 //! The state of k3s before a restore or a rejoin. It is stored before k3s stops, and kept until the operation is committed or has
 //! ended (OP-14).
 
+use std::time::SystemTime;
 use std::{fs, io};
 
-use agent_core::internal::pbx::Reversal;
+use agent_core::internal::pbx::{Resolution, Reversal};
 use agent_core::pbx::k3s::token_hash;
 use agent_drive::crash_point;
 use agent_drive::files::{Durability, replace};
@@ -12,9 +13,11 @@ use protocol::pbx::sync::UnitState;
 use serde::{Deserialize, Serialize};
 
 use super::datastore::DataId;
+use super::etcd::Member;
 use super::join::JoinPlan;
 use super::k3s::ConfigFiles;
-use super::{Node, TaskError, file_error, k3s, retention};
+use super::service::RECENT;
+use super::{Node, TaskError, file_error, k3s, now, retention};
 
 const RECORD: &str = "checkpoint.json";
 /// The record of earlier agent versions, which has the first five fields. They would misread a checkpoint under this name.
@@ -33,10 +36,38 @@ pub(super) struct Checkpoint {
     pub(super) was_ready: bool,
     /// The invocation of k3s at the time.
     pub(super) invocation: Option<String>,
-    /// The URLs of the cluster that the server rejoins, beginning with the operation's.
+    /// The URLs of the cluster that the server has left, or else of the one that it rejoins.
     #[serde(default)]
     pub(super) servers: Vec<String>,
     pub(super) undo: Option<UndoProgress>,
+    /// Whether k3s kept exiting or hung at its start. Earlier agent versions stored only `was_ready`.
+    pub(super) was_failing: Option<bool>,
+    /// Whether k3s has joined its cluster with its previous settings, and kept exiting.
+    #[serde(default)]
+    pub(super) fails_as_new_member: bool,
+    /// The other etcd members of the cluster that the server rejoins.
+    #[serde(default)]
+    pub(super) members: Vec<Member>,
+    /// Whether that is another cluster than the one that it has left.
+    #[serde(default)]
+    pub(super) changes_cluster: bool,
+}
+
+impl Checkpoint {
+    pub(super) fn resolution(&self) -> Option<Resolution> {
+        self.undo.as_ref()?.plan.as_ref()?.resolution
+    }
+
+    pub(super) fn is_undone(&self) -> bool {
+        self.undo.as_ref().is_some_and(|it| it.is_complete)
+    }
+
+    /// Makes the undo decide again.
+    pub(super) fn discard_plan(&mut self) {
+        if let Some(undo) = &mut self.undo {
+            (undo.plan, undo.is_reverted, undo.is_complete) = (None, false, false);
+        }
+    }
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -52,13 +83,28 @@ pub(super) struct UndoProgress {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct UndoPlan {
     pub(super) reversal: Reversal,
-    /// Whether k3s has kept running since the checkpoint, so that there is nothing to revert.
+    /// Whether there is nothing to revert, because k3s has kept running since the checkpoint or keeps the new data.
     pub(super) is_untouched: bool,
     /// The server through which k3s joins its cluster again.
     pub(super) server: Option<String>,
     /// Whether the previous datastore must still make way for that.
     pub(super) clears_datastore: bool,
     pub(super) remarks: Vec<String>,
+    /// `None` in the plan of an earlier agent version. Those follow only the fields above.
+    pub(super) resolution: Option<Resolution>,
+    /// The new datastore, if its etcd member was removed. k3s's unit is then disabled until the files are back.
+    pub(super) removed_data: Option<DataId>,
+}
+
+impl UndoPlan {
+    pub(super) fn outcome(&self) -> Reversal {
+        match self.resolution {
+            Some(Resolution::KeepBoth) => Reversal::KeptNew,
+            Some(Resolution::KeepVoting) => Reversal::VotesOnly,
+            Some(Resolution::StayOut) => Reversal::StaysOut,
+            _ => self.reversal,
+        }
+    }
 }
 
 impl Node<'_> {
@@ -68,11 +114,10 @@ impl Node<'_> {
         operation: &OperationId,
     ) -> Result<Checkpoint, TaskError> {
         let (data, k3s) = (self.0.datastore.id(), &self.0.k3s);
-        let is_undone = |it: &Checkpoint| it.undo.as_ref().is_some_and(|it| it.is_complete);
         let checkpoint = match self.stored_checkpoint()? {
             Some(own) if own.operation == *operation => return Ok(own),
             // An earlier operation has not been undone yet, so its state is the one to return to.
-            Some(earlier) if earlier.data == data && !is_undone(&earlier) => {
+            Some(earlier) if earlier.data == data && !earlier.is_undone() => {
                 k3s.save_config(operation, &k3s.config_before(&earlier.operation)?)?;
                 Checkpoint {
                     operation: operation.clone(),
@@ -82,18 +127,29 @@ impl Node<'_> {
                     ..earlier
                 }
             }
-            _ => {
+            earlier => {
                 let was_ready = self.is_k3s_ready().await;
+                // If this operation fails too, the server must stay out of its cluster again.
+                let stays_out = !was_ready
+                    && earlier
+                        .as_ref()
+                        .is_some_and(|it| it.resolution() == Some(Resolution::StayOut));
                 k3s.save_config(operation, &self.working_config(was_ready).await?)?;
                 Checkpoint {
                     operation: operation.clone(),
                     was_running: self.is_k3s_running().await?,
                     data,
                     join: None,
-                    left_etcd: false,
+                    left_etcd: stays_out,
                     was_ready,
                     invocation: self.k3s_invocation().await?,
-                    servers: Vec::new(),
+                    servers: earlier
+                        .filter(|_| stays_out)
+                        .map_or(Vec::new(), |it| it.servers),
+                    fails_as_new_member: stays_out,
+                    was_failing: Some(!was_ready && self.is_k3s_failing().await?),
+                    members: Vec::new(),
+                    changes_cluster: false,
                     undo: None,
                 }
             }
@@ -125,7 +181,7 @@ impl Node<'_> {
         let (k3s, units) = (&self.0.k3s, &self.0.units);
         if let Some(invocation) = self.k3s_invocation().await?
             && k3s.running_config(&invocation).is_none()
-            && (self.stored_checkpoint()?).is_none_or(|it| it.undo.is_some_and(|it| it.is_complete))
+            && (self.stored_checkpoint()?).is_none_or(|it| it.is_undone())
         {
             k3s.note_running_config(&invocation, units.started_at(k3s::UNIT).await?)?;
         }
@@ -144,7 +200,21 @@ impl Node<'_> {
     }
 
     pub(super) async fn is_k3s_ready(&self) -> bool {
-        matches!(self.is_k3s_running().await, Ok(true)) && self.0.cluster.version().await.is_ok()
+        // The kubeconfig of a server with only etcd leads to the API of another.
+        !self.0.k3s.is_etcd_only()
+            && matches!(self.is_k3s_running().await, Ok(true))
+            && self.0.cluster.version().await.is_ok()
+    }
+
+    /// Whether a k3s that is not ready has more against it than a recent start or a slow response.
+    async fn is_k3s_failing(&self) -> Result<bool, TaskError> {
+        let units = &self.0.units;
+        let hangs = units.state(k3s::UNIT).await? == UnitState::Activating
+            && units.started_at(k3s::UNIT).await? < SystemTime::from(now().checked_sub(RECENT)?);
+        Ok(self.is_k3s_running().await?
+            && (hangs
+                || self.0.k3s.is_etcd_only()
+                || self.recent_k3s_exit_reason().await.is_some()))
     }
 
     /// The cause of the operation's failure, if its undo has begun.
@@ -182,7 +252,8 @@ impl Node<'_> {
     }
 
     pub(super) fn stored_checkpoint(&self) -> Result<Option<Checkpoint>, TaskError> {
-        if let Some(earlier) = self.read_record(EARLIER_RECORD)? {
+        if let Some(mut earlier) = self.read_record(EARLIER_RECORD)? {
+            earlier.was_failing = Some(false);
             let k3s = &self.0.k3s;
             k3s.save_config(&earlier.operation, &k3s.config_in_backups()?)?;
             self.store_checkpoint(&earlier)?;

@@ -8,6 +8,7 @@ mod access;
 mod addons;
 mod drain;
 mod edit_role;
+mod findings;
 mod health;
 mod helm;
 mod helm_errors;
@@ -55,8 +56,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The API of a k3s server.
 pub(super) struct Cluster {
     kubeconfig: PathBuf,
-    /// Replaces the kubeconfig's server.
-    server: Option<Uri>,
     client: Mutex<Option<Client>>,
     /// Whether other servers existed when the API last responded.
     has_peers: AtomicBool,
@@ -95,10 +94,6 @@ pub(super) enum ApiError {
         "node {0} was not cordoned by a drain of this agent version; use `kubectl uncordon {0}`"
     )]
     ForeignCordon(NodeName),
-    #[error(
-        "k3s did not remove the etcd member {0}; check that server_url names another server and that etcd has a quorum"
-    )]
-    MemberRemains(String),
 }
 
 type Result<T> = std::result::Result<T, ApiError>;
@@ -111,20 +106,11 @@ impl Cluster {
     pub(super) fn of(root: &Root) -> Self {
         Self {
             kubeconfig: root.path(KUBECONFIG),
-            server: None,
             client: Mutex::new(None),
             has_peers: false.into(),
             may_hold_restart_lease: true.into(),
             chart_applied_at: 0.into(),
             has_checked_charts: false.into(),
-        }
-    }
-
-    /// Another server of the same cluster, reached with this node's credentials.
-    pub(super) fn peer(root: &Root, server: Uri) -> Self {
-        Self {
-            server: Some(server),
-            ..Self::of(root)
         }
     }
 
@@ -234,7 +220,7 @@ impl Cluster {
         config.proxy_url = None;
 
         // kube would resolve a host name through libc, which a static binary must avoid.
-        let url = self.server.as_ref().unwrap_or(&config.cluster_url);
+        let url = &config.cluster_url;
         let (scheme, host) = (
             url.scheme_str().unwrap_or("https"),
             url.host().unwrap_or_default(),
@@ -278,15 +264,6 @@ impl Cluster {
 }
 
 impl ApiError {
-    /// Whether this node has no credentials for the server, or does not trust its CA.
-    pub(super) fn is_untrusted(&self) -> bool {
-        match self {
-            Self::Kubeconfig { .. } | Self::Credentials(_) => true,
-            Self::Unreachable(cause) => cause.contains("invalid peer certificate"),
-            _ => false,
-        }
-    }
-
     /// The error on one line. Of a `/readyz` response, only the failed checks are shown.
     pub(super) fn summary(&self) -> String {
         let text = self.to_string();

@@ -78,6 +78,24 @@ pub(super) fn differences(own: &Settings, cluster: &Map<String, Value>) -> Vec<S
     found
 }
 
+/// The first of the `wanted` settings that a flag on k3s's command line would defeat.
+pub(super) fn overriding_flag(
+    flags: &Settings,
+    wanted: &[(&'static str, Value)],
+) -> Option<&'static str> {
+    let is_defeated = |(key, value): &&(&str, Value)| match (*key, value, flags.text(key)) {
+        // A `server` takes precedence over it.
+        ("cluster-init", ..) | (.., None) => false,
+        ("token", Value::String(token), Some(flag)) => {
+            Token::parse(token).password != Token::parse(&flag).password
+        }
+        (_, Value::Bool(is_on), _) => flags.is_on(key) != *is_on,
+        // The reset clears `server` itself, and k3s joins no other server once it has data.
+        (_, value, Some(flag)) => *value != "" && *value != flag,
+    };
+    wanted.iter().find(is_defeated).map(|it| it.0)
+}
+
 fn joined(items: impl IntoIterator<Item = impl ToString>) -> String {
     let items: Vec<_> = items.into_iter().map(|it| it.to_string()).collect();
     items.join(",")
@@ -249,6 +267,29 @@ mod tests {
             ("", true),
         ] {
             assert_eq!(passwords.rejects_agent_token("s", agent_token), is_rejected);
+        }
+    }
+
+    #[test]
+    fn flag_that_defeats_a_setting_is_named() {
+        for (line, key, value, is_defeated) in [
+            ("-s https://a", "server", Value::from("https://b"), true),
+            ("--server=https://b", "server", "https://b".into(), false),
+            ("--server=https://a", "server", "".into(), false),
+            ("-t old", "token", "new".into(), true),
+            ("--token new", "token", "K10ab::server:new".into(), false),
+            ("--secrets-encryption", ENCRYPTION, false.into(), true),
+            ("--secrets-encryption", ENCRYPTION, true.into(), false),
+            ("--cluster-init", "cluster-init", false.into(), false),
+            ("--debug", "token", "new".into(), false),
+        ] {
+            let mut flags = Settings::default();
+            flags.add_arguments(&Vec::from_iter(line.split(' ').map(str::to_owned)));
+            assert_eq!(
+                overriding_flag(&flags, &[(key, value)]),
+                is_defeated.then_some(key),
+                "{line}"
+            );
         }
     }
 }

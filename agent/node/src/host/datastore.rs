@@ -4,6 +4,7 @@
 //! its own unit, which continues without the agent and creates a file when it finishes.
 
 mod aside;
+mod member;
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -23,12 +24,13 @@ use sha2::{Digest as _, Sha256};
 use tokio::process::Command;
 
 pub(super) use self::aside::DataId;
+pub(super) use self::member::{Condition, condition};
 use super::bucket::{Bucket, BucketError};
 use super::download::FileDigest;
-use super::k3s::K3sFiles;
+use super::k3s::{self, K3sFiles};
 use super::k3s_log::exit_reason;
 use super::snapshot::current_token_hash;
-use super::systemd::{UNITS, UnitError, Units};
+use super::systemd::{Launch, UNITS, UnitError, Units};
 use super::{file_contains, hash_file};
 use crate::child;
 use crate::uninstall::{Leftover, leftovers};
@@ -49,8 +51,10 @@ const RESET_UNIT_PREFIX: &str = "pbx-restore-";
 const RESET_COMPLETE_MESSAGE: &str = "restart without --cluster-reset flag";
 /// A snapshot ends with the SHA-256 of its content.
 const HASH_BYTES: u64 = 32;
-/// A reset needs space for the snapshot, the old data and the new data.
+/// k3s needs space for the new data, for the copy that it reads at each start, and for defragmentation.
 const SPACE_FACTOR: u64 = 3;
+/// etcd allocates two log files, whatever the size of its data.
+const LOG_BYTES: u64 = 2 * 64_000_000;
 
 /// Receives the lines of an operation's log.
 pub(super) type LogSink<'a> = &'a mut (dyn FnMut(&str) + Send);
@@ -84,7 +88,7 @@ pub(super) enum DatastoreError {
     /// The file is truncated or is not a snapshot.
     #[error("{}: the snapshot is damaged: {reason}", .path.display())]
     Corrupt { path: PathBuf, reason: String },
-    #[error("{}: {free} bytes are free, and a reset needs {needed}", .path.display())]
+    #[error("{}: {free} bytes are free, and the new datastore needs {needed}; free some disk space", .path.display())]
     NoSpace {
         path: PathBuf,
         /// In bytes.
@@ -238,17 +242,27 @@ impl Datastore {
             // The next attempt downloads it again.
             let _ = fs::remove_dir_all(&directory);
         })?;
-        let disk = rustix::fs::statvfs(&directory)
-            .map_err(|error| io_error(&directory, "checking free space")(error.into()))?;
-        let (free, needed) = (disk.f_bavail * disk.f_frsize, size * SPACE_FACTOR);
+        self.check_space(size)
+            .inspect_err(|_| self.discard_fetched())?;
+        Ok(raw)
+    }
+
+    /// Fails unless a new datastore of this size fits beside the current one.
+    pub(super) fn check_space(&self, size: u64) -> Result<(), DatastoreError> {
+        let path = self.0.path(DATA);
+        let existing = path.ancestors().find(|it| it.exists()).unwrap_or(&path);
+        let disk = rustix::fs::statvfs(existing)
+            .map_err(|error| io_error(existing, "checking free space")(error.into()))?;
+        let free = disk.f_bavail * disk.f_frsize;
+        let needed = size.saturating_mul(SPACE_FACTOR).saturating_add(LOG_BYTES);
         match free < needed {
-            true => Err(DatastoreError::NoSpace {
-                path: directory,
-                free,
-                needed,
-            }),
-            false => Ok(raw),
+            true => Err(DatastoreError::NoSpace { path, free, needed }),
+            false => Ok(()),
         }
+    }
+
+    pub(super) fn was_reset_by(&self, operation: &OperationId) -> bool {
+        self.reset_files(operation).is_complete()
     }
 
     fn reset_files(&self, operation: &OperationId) -> Reset {
@@ -273,13 +287,7 @@ impl Datastore {
         let restore = format!("--cluster-reset-restore-path={}", snapshot.display());
         // S3 is disabled, because during a reset k3s rejects credentials in a Secret, and a command
         // line would expose them.
-        let arguments = [
-            "server",
-            "--cluster-reset",
-            &restore,
-            "--etcd-s3=false",
-            "--server=",
-        ];
+        let arguments = ["--cluster-reset", &restore, "--etcd-s3=false", "--server="];
         let text = format!(
             "\
 [Unit]
@@ -291,14 +299,13 @@ Type=oneshot
 RemainAfterExit=yes
 TimeoutStartSec=infinity
 ExecStartPre=/bin/sync {} {}
-ExecStart={} {}
+{}
 ExecStartPost=/bin/touch {}
 StandardOutput=append:{}
 ",
             reset.log.display(),
             self.0.path(RESTORES).display(),
-            binary.display(),
-            arguments.map(quote_for_unit).join(" "),
+            launch_lines(&binary, &units.launch(k3s::UNIT).await?, &arguments),
             reset.done_marker.display(),
             reset.log.display(),
         );
@@ -310,7 +317,8 @@ StandardOutput=append:{}
             false => {
                 let log = File::create(&reset.log).map_err(io_error(&reset.log, "creating it"))?;
                 let mut k3s = Command::new(&binary);
-                k3s.args(arguments)
+                k3s.arg("server")
+                    .args(arguments)
                     .env_clear()
                     .env("PATH", SEARCH_PATH)
                     .kill_on_drop(true);
@@ -430,11 +438,37 @@ fn is_busy(state: UnitState) -> bool {
     matches!(state, UnitState::Activating | UnitState::Deactivating)
 }
 
-/// One word of a unit's command line, in which systemd expands nothing.
+/// The lines of a unit that runs `k3s server` as k3s's own unit does, with further arguments. Without that unit's flags, a reset
+/// could give the etcd member another address or name.
+fn launch_lines(binary: &Path, k3s: &Launch, arguments: &[&str]) -> String {
+    let variables = k3s
+        .environment
+        .iter()
+        .map(|it| format!("Environment={}\n", quote_for_unit(it)));
+    let files = k3s.environment_files.iter().map(|(path, is_optional)| {
+        let prefix = if *is_optional { "-" } else { "" };
+        format!("EnvironmentFile={prefix}{}\n", path.replace('%', "%%"))
+    });
+    let flags = k3s
+        .command_line
+        .iter()
+        .skip_while(|it| *it != "server")
+        .skip(1);
+    // k3s rejects a flag that is given in both of its forms.
+    let flags = flags.map(|it| match it.split('=').next() {
+        Some("-s") => it.replacen("-s", "--server", 1),
+        _ => it.clone(),
+    });
+    let words = flags.chain(arguments.iter().map(|it| it.replace('$', "$$")));
+    let words: Vec<_> = words.map(|it| quote_for_unit(&it)).collect();
+    let command = format!("ExecStart={} server {}", binary.display(), words.join(" "));
+    variables.chain(files).chain([command]).collect()
+}
+
+/// One word in a unit. In a command line, systemd still expands its variables.
 fn quote_for_unit(word: &str) -> String {
     let word = word.replace('\\', r"\\").replace('"', r#"\""#);
-    let word = word.replace('%', "%%").replace('$', "$$");
-    format!("\"{}\"", word.replace('\n', r"\n"))
+    format!("\"{}\"", word.replace('%', "%%").replace('\n', r"\n"))
 }
 
 fn io_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> DatastoreError {
@@ -602,7 +636,26 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_path_stays_one_word_in_the_unit() {
-        assert_eq!(quote_for_unit(r#"/a b/%i$c"\"#), r#""/a b/%%i$$c\"\\""#);
+    fn reset_runs_with_the_flags_and_environment_of_k3s() {
+        let words = [
+            "/bin/k3s",
+            "server",
+            "--node-ip",
+            "${IP}",
+            "-s",
+            "https://a",
+        ];
+        let k3s = Launch {
+            command_line: words.map(str::to_owned).into(),
+            environment: vec!["A=$b 5%".to_owned()],
+            environment_files: vec![("/etc/k3s.env".to_owned(), true)],
+        };
+        let expected = r#"Environment="A=$b 5%%"
+EnvironmentFile=-/etc/k3s.env
+ExecStart=/k3s server "--node-ip" "${IP}" "--server" "https://a" "/a b/%%i$$c\"\\""#;
+        assert_eq!(
+            launch_lines(Path::new("/k3s"), &k3s, &[r#"/a b/%i$c"\"#]),
+            expected
+        );
     }
 }

@@ -3,7 +3,6 @@
 //! k3s refuses to join if a critical setting differs, and the agent sets two of them. Clusters enrolled by version 0.1.0 have
 //! `secrets-encryption` off, and `disable: servicelb` follows the ingress mode only after a restart.
 
-use agent_core::pbx::k3s::token_hash;
 use agent_drive::crash_point;
 use protocol::id::OperationId;
 use protocol::pbx::operation::ServerRejoinParams;
@@ -12,16 +11,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::cluster::Cluster;
 use super::compatibility::differences;
 use super::datastore::LogSink;
+use super::etcd::{Etcd, Member, Quorum};
 use super::k3s::{ENCRYPTION, InvalidToken, Token};
+use super::leave::remove_old_member;
 use super::supervisor::{ServerSettings, Supervisor, SupervisorError};
 use super::{Node, TaskError, task_error};
 
 /// The connections after which a URL that leads only to this server is not a load balancer.
 const CONNECTIONS_MAX: u32 = 16;
-const DEFAULT_PORT: u16 = 6443;
 
 /// The settings with which a server must start in order to join.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -122,78 +121,84 @@ impl Node<'_> {
             plan,
             ..
         } = self.plan_rejoin(params).await?;
-        // The old member would make k3s reject the rejoin as a duplicate. It is removed before k3s stops, because a cluster
-        // of two needs this server for its quorum.
-        let members = target.etcd_members().await?.into_iter();
-        let (own, others): (Vec<_>, Vec<_>) = members.partition(|it| it.is_of(&self.0.name));
-        let member = own.into_iter().next().map(|it| it.name);
-        let peer = Cluster::peer(&self.0.root, params.server_url.parse()?);
-        if let Some(member) = &member {
-            self.check_removable(member, &peer, params).await?;
-        }
+        let (etcd, members) = self.check_datastore_of(&target, params).await?;
+        let own_etcd = Etcd::of_node(&self.0.root).ok();
+        let is_related = own_etcd
+            .as_ref()
+            .is_some_and(|it| it.shares_authority(&etcd));
+        let own_of = |members: &[Member]| members.iter().find(|it| it.is_of(&self.0.name)).cloned();
+        let mut servers = [vec![params.server_url.clone()], self.server_urls(&members)].concat();
+        let mut changes_cluster = false;
+        let old = if let Some(member) = own_of(&members) {
+            // k3s would reject the rejoin as a duplicate.
+            if !is_related && !self.remembered_members()?.contains(&member) {
+                return Err(TaskError(format!(
+                    "cannot remove the etcd member {}, which has this server's name but other certificates; if its server is gone, \
+                     send node.forget for it to another server",
+                    member.name
+                )));
+            }
+            Some((etcd, member, members.clone()))
+        } else if let Some(own_etcd) = own_etcd.filter(|_| !is_related)
+            && let Some(home) = self.serving_peers(log).await?
+            && let Some(member) = own_of(&home.members)
+        {
+            // The cluster that the server leaves would keep counting its vote. One that a restore has replaced does not matter.
+            (servers, changes_cluster) = (self.server_urls(&home.members), true);
+            Some((own_etcd, member, home.members))
+        } else {
+            None
+        };
 
         let mut checkpoint = self.checkpoint(operation).await?;
-        let port = self.0.k3s.supervisor_port().unwrap_or(DEFAULT_PORT);
-        checkpoint.join = Some(plan);
-        checkpoint.left_etcd |= member.is_some();
-        checkpoint.servers = vec![params.server_url.clone()];
-        (checkpoint.servers).extend(others.iter().filter_map(|it| it.server_url(port)));
+        // A repeated attempt no longer finds the member that it has removed.
+        if old.is_some() || !checkpoint.left_etcd {
+            (checkpoint.servers, checkpoint.changes_cluster) = (servers, changes_cluster);
+        }
+        checkpoint.left_etcd |= old.is_some();
+        (checkpoint.join, checkpoint.members) = (Some(plan), members);
+        checkpoint.members.retain(|it| !it.is_of(&self.0.name));
         self.store_checkpoint(&checkpoint)?;
-        if let Some(member) = member {
-            log(&format!("removing etcd member {member}"));
-            let requested = peer.remove_etcd_member(&self.0.name, member.clone()).await;
-            // The member list decides: the request can fail although k3s acts on it, and the reverse.
-            match target.etcd_member(&self.0.name).await {
-                Ok(None) => {}
-                Err(_) => requested?,
-                Ok(Some(_)) => {
-                    requested?;
-                    return Err(TaskError(format!(
-                        "k3s did not remove the etcd member {member}; remove it with etcdctl"
-                    )));
-                }
-            }
+        // The member is removed before k3s stops, because a cluster of two needs its vote for that.
+        if let Some((etcd, member, members)) = old {
+            log(&format!("removing etcd member {}", member.name));
+            remove_old_member(&etcd, &member, &members).await?;
         }
         self.stop_k3s().await
     }
 
-    /// Checks that this server's member can be removed, and that the server could return afterwards.
-    async fn check_removable(
+    /// Checks the token against the target's etcd, because after a rotation each server accepts the old one until it restarts.
+    /// Returns that etcd and its members.
+    async fn check_datastore_of(
         &self,
-        member: &str,
-        peer: &Cluster,
+        target: &Supervisor,
         params: &ServerRejoinParams,
-    ) -> Result<(), TaskError> {
-        let unremovable = |cause: String| {
+    ) -> Result<(Etcd, Vec<Member>), TaskError> {
+        let (etcd, mut others) = (target.etcd().await?, target.etcd_members().await?);
+        others.retain(|it| !it.is_of(&self.0.name));
+        let Quorum { url, members } = (etcd.quorum(&others).await).map_err(|error| {
             TaskError(format!(
-                "cannot remove this server's old etcd member {member}: {cause}; stop k3s here, and send node.forget for it to \
-                 another server"
+                "{error}; a joining server needs etcd's client and peer ports"
             ))
-        };
-        match peer.etcd_member(&self.0.name).await {
-            Ok(Some(named)) if named == member => {}
-            Ok(_) => return Err(unremovable("its Node does not name it".to_owned())),
-            Err(error) if error.is_untrusted() => return Err(unremovable(error.summary())),
-            Err(error) => return Err(error.into()),
-        }
-        // Only the server that rotated the token has the new one in its files, but every running member has it in etcd.
-        if self.is_k3s_ready().await
-            && self.0.datastore.member().as_deref() == Some(member)
-            && let Some(hash) = self.0.datastore.token_hash().await
-            && hash != token_hash(&self.join_token(params)?)
-        {
+        })?;
+        if !etcd.accepts_token(&url, &self.join_token(params)?).await? {
             return Err(JoinError::RotatedToken(mask_url(&params.server_url)).into());
         }
-        Ok(())
+        self.0
+            .datastore
+            .check_space(etcd.database_bytes(&url).await?)?;
+        Ok((etcd, members))
     }
 
-    /// Needs no network, because the etcd member may be gone by now.
+    /// Does not check the target again, because the etcd member may be gone by now.
     pub(super) async fn clear_datastore(
         &self,
         operation: &OperationId,
         params: &ServerRejoinParams,
+        log: LogSink<'_>,
     ) -> Result<(), TaskError> {
-        let plan = match self.checkpoint(operation).await?.join {
+        let checkpoint = self.checkpoint(operation).await?;
+        let plan = match checkpoint.join {
             Some(plan) => plan,
             // An earlier agent version began this rejoin.
             None => self.plan_rejoin(params).await?.plan,
@@ -201,6 +206,15 @@ impl Node<'_> {
         let (k3s, datastore) = (&self.0.k3s, &self.0.datastore);
         // A reboot may have started k3s again.
         self.stop_k3s().await?;
+        // A k3s whose member was removed joins again by itself.
+        if checkpoint.data != datastore.id() && datastore.may_vote() {
+            if let Some(cause) = self.leave_cluster(&checkpoint.members, log).await? {
+                return Err(TaskError(format!(
+                    "k3s has restarted and joined by itself, and cannot leave: {cause}"
+                )));
+            }
+            self.0.units.enable(super::k3s::UNIT).await?;
+        }
         datastore.save_credentials(operation)?;
         k3s.skip_all_manifests()?;
         if let Some(is_disabled) = plan.disables_servicelb {
@@ -215,8 +229,14 @@ impl Node<'_> {
 
     async fn plan_rejoin(&self, params: &ServerRejoinParams) -> Result<JoinTarget, TaskError> {
         let (k3s, token, url) = (&self.0.k3s, self.join_token(params)?, &params.server_url);
-        let target = self.plan_join(url, &token, &k3s.agent_token()).await?;
-        k3s.check_membership(&join_settings(params, target.plan))?;
+        let agent_token = k3s.token_in(&self.with_command_line(k3s.merged()).await?, "agent-token");
+        let target = self
+            .plan_join(url, &token, &agent_token.unwrap_or_default())
+            .await?;
+        let mut settings = join_settings(params, target.plan).to_vec();
+        k3s.check_membership(&settings)?;
+        settings.push(("token", token.as_str().into()));
+        self.check_overrides(&settings).await?;
         k3s.needs_token(&token)?;
         let Some(cluster) = &target.settings else {
             return Ok(target);

@@ -38,6 +38,16 @@ pub(super) const DROP_INS: &str = "/etc/rancher/k3s/config.yaml.d";
 const MEMBERSHIP: &str = "/etc/rancher/k3s/config.yaml.d/60-pbx-join.yaml";
 /// Overrides `disable` for the start at which a server joins.
 const JOINING: &str = "/etc/rancher/k3s/config.yaml.d/99-pbx-joining.yaml";
+/// Reduces k3s to its etcd member. Without a `server`, it cannot join again once that is removed.
+const ETCD_ONLY: &str = "/etc/rancher/k3s/config.yaml.d/zz-pbx-etcd-only.yaml";
+const ETCD_ONLY_SETTINGS: &str = "\
+disable-agent: true
+disable-apiserver: true
+disable-controller-manager: true
+disable-scheduler: true
+kube-cloud-controller-manager-arg: []
+server: \"\"
+";
 const MANIFESTS: &str = "/var/lib/rancher/k3s/server/manifests";
 /// Holds the ID of the k3s invocation that predates the current drop-ins. Like that invocation, it
 /// does not survive a reboot.
@@ -131,6 +141,7 @@ impl K3sFiles {
             if let Some(path) = self.source_of(key)
                 && path.parent() == own.parent()
                 && path > own
+                && path != self.0.path(ETCD_ONLY)
                 && current.get(*key) != Some(value)
             {
                 return Err(K3sFileError::Overridden { path, key });
@@ -151,7 +162,21 @@ impl K3sFiles {
                 .iter()
                 .map(|(key, value)| ((*key).to_owned(), value.clone())),
         );
-        write_if_changed(&path, Zeroizing::new(settings::render(&merged)).as_bytes())
+        write_if_changed(&path, Zeroizing::new(settings::render(&merged)).as_bytes())?;
+        self.set_etcd_only(false)
+    }
+
+    pub(super) fn is_etcd_only(&self) -> bool {
+        self.0.path(ETCD_ONLY).exists()
+    }
+
+    pub(super) fn set_etcd_only(&self, is_on: bool) -> Result<(), K3sFileError> {
+        let path = self.0.path(ETCD_ONLY);
+        match is_on {
+            true => write_if_changed(&path, ETCD_ONLY_SETTINGS.as_bytes()),
+            false if path.exists() => remove(&path),
+            false => Ok(()),
+        }
     }
 
     pub(super) fn supervisor_port(&self) -> Option<u16> {

@@ -83,9 +83,22 @@ pub(super) fn printable(line: &str, redactor: &Redactor) -> String {
 
 /// The message of a line with which k3s ends, unless it has a full token, whose password this node may not know.
 pub(super) fn exit_reason(line: &str) -> Option<&str> {
-    let fatal = line.split_once("level=fatal msg=");
-    let (_, reason) =
-        fatal.or_else(|| line.split_once("level=error msg=\"Shutdown request received: "))?;
+    let reason = match line.trim_start().strip_prefix(r#"{"level":"#) {
+        // etcd's line is JSON. The message and the error lie between the caller and the stack trace.
+        Some(rest) if rest.starts_with(r#""fatal""#) || rest.starts_with(r#""panic""#) => {
+            let fields = rest.split_once(r#""msg":"#)?.1;
+            fields
+                .split(r#","stacktrace":"#)
+                .next()?
+                .trim_end_matches('}')
+        }
+        _ => {
+            let fatal = line.split_once("level=fatal msg=");
+            fatal
+                .or_else(|| line.split_once("level=error msg=\"Shutdown request received: "))?
+                .1
+        }
+    };
     let has_token = reason.contains("K10") && reason.contains("::");
     (!has_token).then(|| reason.trim_matches(['"', '\\', ' ']))
 }
@@ -166,6 +179,17 @@ mod tests {
         let unknown_secret = describe(&format!("panic: the token is tuna\n{exit}"));
         assert!(!unknown_secret.unwrap().contains("tuna"));
         assert_eq!(describe(exit).unwrap(), "code=exited, status=1/FAILURE");
+    }
+
+    #[test]
+    fn fatal_line_of_etcd_is_an_exit_reason() {
+        let line = r#"{"level":"fatal","ts":"x","msg":"failed to create WAL","error":"no space left on device","stacktrace":"a"}"#;
+        let reason = exit_reason(line).unwrap();
+        assert!(
+            reason.starts_with("failed to create WAL")
+                && reason.ends_with("no space left on device")
+        );
+        assert_eq!(exit_reason(&line.replace("fatal", "warn")), None);
     }
 
     #[test]

@@ -30,18 +30,13 @@ impl Node<'_> {
         snapshot: &SnapshotName,
         source: &RestoreSource,
         expected_token_hash: Option<&str>,
+        log: LogSink<'_>,
     ) -> Result<(), TaskError> {
-        let own_hash = token_hash(self.own_token()?.trim());
+        let own_hash = token_hash(self.own_token().await?.trim());
         if expected_token_hash.is_some_and(|hash| hash != own_hash) {
             return Err(SnapshotError::ForeignToken.into());
         }
-        // The check is skipped if the API is down, because that is when a restore is needed.
-        let others = self.0.cluster.other_servers(&self.0.name).await;
-        if let Some(other) = others.unwrap_or_default().first() {
-            return Err(TaskError(format!(
-                "k3s still runs on {other}: stop it there first"
-            )));
-        }
+        self.ensure_no_peer_serves(log).await?;
         self.plan_restore(snapshot, source).await?;
         self.checkpoint(operation).await?;
         self.stop_k3s().await
@@ -59,6 +54,8 @@ impl Node<'_> {
         let plan = self.plan_restore(snapshot, source).await?;
         // A reboot may have started k3s again.
         self.stop_k3s().await?;
+        // The others may have been started since the first check.
+        self.ensure_no_peer_serves(log).await?;
         datastore.save_credentials(operation)?;
         self.0.k3s.skip_all_manifests()?;
         self.0.k3s.set_membership(&plan.settings)?;
@@ -66,6 +63,7 @@ impl Node<'_> {
         if let Some(state) = stale_key_state(&self.0.root) {
             fs::remove_file(&state).map_err(|error| file_error(&state, &error))?;
         }
+        datastore.hide_tombstone()?;
         Ok(datastore.reset(operation, &plan.file, units, log).await?)
     }
 
@@ -80,12 +78,13 @@ impl Node<'_> {
             RestoreSource::S3(source) => Some(self.bucket_of(source)?),
         };
         let file = datastore.prepare_snapshot(name, bucket.as_ref()).await?;
+        let settings = self.with_command_line(k3s.merged()).await?;
         // An unreadable key file counts as none. A restore is the way to replace it, and it is copied first.
         let own = Restorer {
             keys: Keys::of_node(&self.0.root).unwrap_or_default(),
-            token: self.own_token()?,
-            agent_token: k3s.agent_token(),
-            settings: self.with_command_line(k3s.merged()).await?,
+            token: self.own_token().await?,
+            agent_token: k3s.token_in(&settings, "agent-token").unwrap_or_default(),
+            settings,
         };
         Token::check("token", &own.token)?;
         let path = file.clone();
@@ -99,11 +98,13 @@ impl Node<'_> {
             settings.extend([("server", "".into()), ("cluster-init", true.into())]);
         }
         k3s.check_membership(&settings)?;
+        self.check_overrides(&settings).await?;
         Ok(RestorePlan { file, settings })
     }
 
-    fn own_token(&self) -> Result<Zeroizing<String>, TaskError> {
-        let token = self.0.k3s.token();
+    async fn own_token(&self) -> Result<Zeroizing<String>, TaskError> {
+        let settings = self.with_command_line(self.0.k3s.merged()).await?;
+        let token = self.0.k3s.token_with(&settings);
         token.ok_or_else(|| {
             task_error("cannot find the server token; set `token` in k3s's config.yaml")
         })

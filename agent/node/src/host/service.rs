@@ -1,8 +1,9 @@
 //! Configures, starts, restarts and monitors the k3s service (ENR-6, SYNC-5).
 
+use std::path::Path;
 use std::time::Duration;
 
-use agent_core::internal::pbx::TaskOutput;
+use agent_core::internal::pbx::{Resolution, TaskOutput};
 use agent_core::pbx::k3s::token_hash;
 use agent_core::pbx::task::DropIns;
 use agent_drive::crash_point;
@@ -13,6 +14,7 @@ use protocol::pbx::sync::UnitState;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
+use super::compatibility::overriding_flag;
 use super::datastore::LogSink;
 use super::join::{JoinError, JoinPlan};
 use super::k3s_log::JOURNAL_DELAY;
@@ -152,8 +154,27 @@ impl Node<'_> {
         &self,
         mut settings: k3s::Settings,
     ) -> Result<k3s::Settings, TaskError> {
-        settings.add_arguments(&self.0.units.command_line(k3s::UNIT).await?);
+        settings.add_arguments(&self.0.units.launch(k3s::UNIT).await?.command_line);
         Ok(settings)
+    }
+
+    /// Fails if k3s would not use these settings from its files, or keeps its data where an undo does not reach it.
+    pub(super) async fn check_overrides(
+        &self,
+        wanted: &[(&'static str, Value)],
+    ) -> Result<(), TaskError> {
+        let directory = self
+            .with_command_line(self.0.k3s.merged())
+            .await?
+            .text("data-dir");
+        if directory.is_some_and(|it| Path::new(&it).join("server") != Path::new(k3s::SERVER)) {
+            return Err(task_error(
+                "k3s has its own `data-dir`, which the agent does not support; mount it at /var/lib/rancher/k3s",
+            ));
+        }
+        let flags = self.with_command_line(k3s::Settings::default()).await?;
+        overriding_flag(&flags, wanted).map_or(Ok(()), |key| Err(TaskError(format!(
+"{} passes `--{key}`, which the operation must change; move it to k3s's config.yaml", k3s::UNIT))))
     }
 
     /// Removes a token that an earlier agent version left in its drop-in, where it would override the operator's changes.
@@ -183,6 +204,17 @@ impl Node<'_> {
     pub(super) async fn restart_k3s(&self) -> Result<TaskOutput, TaskError> {
         if !self.0.k3s.is_configured() {
             return Err(task_error("k3s is not configured yet"));
+        }
+        if self.0.k3s.is_etcd_only()
+            || self
+                .stored_checkpoint()?
+                .is_some_and(|it| it.resolution() == Some(Resolution::StayOut))
+        {
+            self.set_problem(
+                super::RESTART_DEFERRED,
+                Some("a rejoin has failed".to_owned()),
+            );
+            return Ok(TaskOutput::RestartDeferred);
         }
         if self.0.units.state(k3s::UNIT).await? == UnitState::Active
             && let Err(reason) = self.take_restart_turn().await

@@ -19,6 +19,7 @@ use zeroize::Zeroizing;
 use self::bolt::Database;
 use super::compatibility::{Passwords, foreign_pod_range};
 use super::encryption::{KEY_FILE, Keys};
+use super::etcd::Member;
 use super::k3s::{Settings, Token};
 
 const PBKDF2_ROUNDS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not zero");
@@ -151,6 +152,16 @@ pub(super) fn current_token_hash(file: &Path) -> io::Result<Option<String>> {
         Ok(())
     })?;
     Ok(newest.map(|(_, hash)| String::from_utf8_lossy(&hash).into_owned()))
+}
+
+/// The etcd members that a datastore lists.
+pub(super) fn members(file: &Path) -> io::Result<Vec<Member>> {
+    let mut members = Vec::new();
+    Database::open(file)?.for_each(b"members", &mut |_, member| {
+        members.push(serde_json::from_slice(member)?);
+        Ok(())
+    })?;
+    Ok(members)
 }
 
 /// Summarizes the value of each key that starts with `prefix`, by the rest of the key. A snapshot also holds earlier values

@@ -22,6 +22,7 @@ use zeroize::Zeroizing;
 use super::compatibility::Passwords;
 use super::download::{error_chain, get, require_ok};
 use super::encryption::Keys;
+use super::etcd::{Etcd, Member};
 use super::k3s::{K3sFiles, KUBECONFIG, Token};
 
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
@@ -39,27 +40,6 @@ pub(super) struct ServerSettings {
 impl ServerSettings {
     pub(super) fn is_on(&self, field: &str) -> bool {
         self.fields.get(field) == Some(&Value::Bool(true))
-    }
-}
-
-#[derive(Deserialize)]
-pub(super) struct Member {
-    /// The node's name and a random suffix. Empty until the member has started.
-    #[serde(default)]
-    pub(super) name: String,
-    #[serde(default, rename = "peerURLs")]
-    peer_urls: Vec<String>,
-}
-
-impl Member {
-    pub(super) fn is_of(&self, node: &NodeName) -> bool {
-        (self.name.rsplit_once('-')).is_some_and(|it| it.0 == node.as_str())
-    }
-
-    /// The URL of the member's k3s, if that listens on this port.
-    pub(super) fn server_url(&self, port: u16) -> Option<String> {
-        let url = Url::parse(self.peer_urls.first()?).ok()?;
-        Some(format!("https://{}:{port}", url.host_str()?))
     }
 }
 
@@ -163,6 +143,12 @@ impl Supervisor {
         Keys::of_bootstrap(&data)
             .and_then(|keys| Ok((keys, Passwords::of_bootstrap(&data)?)))
             .map_err(|_| SupervisorError::Unavailable("its bootstrap data is invalid".to_owned()))
+    }
+
+    /// The credentials for the etcd of the server's cluster.
+    pub(super) async fn etcd(&self) -> Result<Etcd> {
+        let data = self.get("/v1-k3s/server-bootstrap", "server", &self.token);
+        Etcd::of_bootstrap(&data.await?).map_err(unavailable)
     }
 
     /// Fails while etcd has no quorum.

@@ -49,6 +49,17 @@ pub enum Units {
     Noted(PathBuf),
 }
 
+/// How systemd starts a service.
+#[derive(Default)]
+pub(super) struct Launch {
+    /// The words of `ExecStart`, with its variables unexpanded.
+    pub(super) command_line: Vec<String>,
+    /// As `NAME=VALUE`.
+    pub(super) environment: Vec<String>,
+    /// Each path, and whether the file may be missing.
+    pub(super) environment_files: Vec<(String, bool)>,
+}
+
 /// A failed operation on a unit.
 #[derive(Debug, thiserror::Error)]
 pub enum UnitError {
@@ -153,6 +164,10 @@ type ServiceCommand = (String, Vec<String>, bool, u64, u64, u64, u64, u32, i32, 
 trait Service {
     #[zbus(property(emits_changed_signal = "false"))]
     fn exec_start(&self) -> zbus::Result<Vec<ServiceCommand>>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn environment(&self) -> zbus::Result<Vec<String>>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn environment_files(&self) -> zbus::Result<Vec<(String, bool)>>;
     #[zbus(property(emits_changed_signal = "false"))]
     fn exec_main_start_timestamp(&self) -> zbus::Result<u64>;
     #[zbus(property(emits_changed_signal = "false"))]
@@ -381,13 +396,17 @@ impl Units {
         }
     }
 
-    /// The words of a service's `ExecStart`, with its variables unexpanded.
-    pub(super) async fn command_line(&self, unit: &str) -> Result<Vec<String>, UnitError> {
+    pub(super) async fn launch(&self, unit: &str) -> Result<Launch, UnitError> {
         let Self::Systemd(bus) = self else {
-            return Ok(Vec::new());
+            return Ok(Launch::default());
         };
-        let commands = service(bus, unit).await?.exec_start().await?;
-        Ok(commands.into_iter().flat_map(|it| it.1).collect())
+        let service = service(bus, unit).await?;
+        let commands = service.exec_start().await?;
+        Ok(Launch {
+            command_line: commands.into_iter().flat_map(|it| it.1).collect(),
+            environment: service.environment().await?,
+            environment_files: service.environment_files().await?,
+        })
     }
 
     /// When a running service's process started.

@@ -75,7 +75,7 @@ tasks! {
     ResetRestore ForgetStaleNodes PromoteKeys FetchProgram CheckProgram KeepProgram ArmRollback SwapPrograms CommitProgram
     EnsureAccount RequestToken SealKubeconfig ListAccounts DeleteAccounts ListBucket CollectDiagnostics ClearDatastore
     InspectNode FetchImage StageSlot Reboot CheckHealth Commit Cordon Uncordon Drain PreviewDrain Evict ConfirmGone DeleteNode
-    CheckK3s StartK3sAgain CommitDatastore UndoDatastore
+    CheckK3s StartK3sAgain CommitDatastore UndoDatastore LeaveCluster
 }
 
 /// A point at which a task is interrupted.
@@ -718,6 +718,11 @@ fn rejoin<H: Host>(scenario: &mut Scenario<'_, H>, lab: &Lab, keys: &KeyHandle) 
         token: seal_to(keys, JOIN_TOKEN),
     });
     scenario.expect_ok(Task::StopK3s(StopReason::Rejoin(params.clone())));
+    // Only a failed operation leaves its cluster.
+    assert_eq!(
+        scenario.continue_with(Task::LeaveCluster),
+        Ok(TaskOutput::Plain)
+    );
     let clear = Task::ClearDatastore(params);
     let join = "etc/rancher/k3s/config.yaml.d/60-pbx-join.yaml";
     scenario.interrupt(&clear, 0, join, "not started");

@@ -23,7 +23,7 @@ use agent_core::time::{Monotonic, Now, Wall};
 use agent_drive::{Signer, SystemClock};
 use fleet_sim::disk::{InFlight, SimDisk};
 use fleet_sim::host::{CrashScope, Defect, Interruption, SimHost};
-use fleet_sim::internal::TaskOutcome;
+use fleet_sim::internal::{DatastoreEvent, TaskOutcome};
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::seal::{Sealed, Secret};
@@ -203,6 +203,10 @@ impl Node {
 
     fn host(&self) -> MutexGuard<'_, SimHost> {
         lock(&self.0.host)
+    }
+
+    pub(super) fn take_datastore_events(&self) -> Vec<DatastoreEvent> {
+        self.host().take_datastore_events()
     }
 
     fn now(&self) -> Monotonic {

@@ -9,6 +9,7 @@ use agent_core::time::{Monotonic, Now};
 use agent_drive::driver::log_event;
 use fleet_sim::host::SimHost;
 use fleet_sim::internal::CheckInEvent;
+use fleet_sim::internal::DatastoreEvent;
 use fleet_sim::simulation::Observer;
 use protocol::endpoint::Endpoint;
 use protocol::id::NodeName;
@@ -127,6 +128,11 @@ impl Observer for PartitionObserver {
         self.trace_event(agent, now.monotonic, || Entry::boot::<Agent>(durable));
         let (collector, index) = self.collector(agent);
         collector.boot(index, now, durable);
+    }
+
+    fn on_datastore(&mut self, agent: usize, now: Now, event: DatastoreEvent) {
+        let (collector, index) = self.collector(agent);
+        collector.on_datastore(index, now, event);
     }
 
     fn on_input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {

@@ -7,9 +7,11 @@ use agent_core::pbx::task::{Bucket, RestoreSource, StopReason};
 use agent_core::time::Monotonic;
 use protocol::hash::Sha256Hex;
 use protocol::id::SnapshotName;
+use protocol::mutant;
 use protocol::pbx::enroll::S3Access;
 use protocol::pbx::operation::ServerRejoinParams;
 
+use super::damage::DatastoreEvent;
 use super::effects::{EffectCounter, TaskError};
 use super::{NO_BOOTSTRAP, Reset, SimHost, operation};
 use crate::cluster::Data;
@@ -21,8 +23,11 @@ impl SimHost {
         &mut self,
         purpose: &StopReason,
         record: &StepRecord,
+        now: Monotonic,
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
+        let is_rejoin = matches!(purpose, StopReason::Rejoin(_));
+        self.inject_damage(record, is_rejoin, now);
         match purpose {
             StopReason::Restore {
                 snapshot,
@@ -31,14 +36,27 @@ impl SimHost {
             } => {
                 self.load_snapshot(snapshot, source)?;
                 self.check_token_hash(token_hash.as_deref())?;
+                self.ensure_no_peer_serves()?;
             }
             StopReason::Rejoin(params) => self.check_joinable(params)?,
         }
         effects.next()?;
         // A rejoin removes the etcd member of a server that has one.
-        let leaves_etcd = matches!(purpose, StopReason::Rejoin(_)) && self.has_datastore;
+        let leaves_etcd = is_rejoin && self.has_datastore && !self.is_separate;
         self.stop_reversibly(record, leaves_etcd);
+        if leaves_etcd {
+            self.cluster().etcd.remove(&self.server.node);
+        }
         Ok(TaskOutput::Plain)
+    }
+
+    fn ensure_no_peer_serves(&self) -> Result<(), TaskError> {
+        let is_blind = mutant!("restores-beside-running-servers")
+            && !self.cluster().is_served_by(&self.server.node);
+        match self.others_serve() && !is_blind {
+            true => Err("k3s still runs on another server".into()),
+            false => Ok(()),
+        }
     }
 
     pub(super) fn save_snapshot(
@@ -85,17 +103,15 @@ impl SimHost {
         let operation = operation(record).ok_or("only an operation resets a cluster")?;
         // A reboot may have restarted k3s since the stop step.
         self.stop_reversibly(record, false);
-        if self.cluster().is_served_by_other(&self.server.node) {
-            return Err("k3s still runs on another server".into());
-        }
+        self.ensure_no_peer_serves()?;
         effects.next()?;
         self.skip_all_manifests();
         self.resets.insert(operation.clone(), Reset::Begun);
         effects.next()?;
-        let previous = self.cluster().stored_data().clone();
-        self.cluster()
-            .reset_to(data)
-            .map_err(|node| format!("k3s still runs on {node}"))?;
+        // The model has one copy of the data, as if the other servers rejoined at once.
+        let previous = std::mem::replace(self.cluster().stored_data(), data);
+        let others_serve = self.others_serve();
+        self.record_event(DatastoreEvent::Reset { others_serve });
         self.replace_datastore(record, Some(previous), now);
         self.resets.insert(operation.clone(), Reset::Complete);
         Ok(TaskOutput::Plain)
@@ -129,6 +145,8 @@ impl SimHost {
         effects.next()?;
         self.replace_datastore(record, None, now);
         self.has_datastore = false;
+        // A start since the stop step has added the member again.
+        self.cluster().etcd.remove(&self.server.node);
         self.set_aside.insert(operation.clone());
         Ok(TaskOutput::Plain)
     }
@@ -149,7 +167,7 @@ impl SimHost {
     /// Checks that the token decrypts and that another server is up to join.
     pub(super) fn check_joinable(&self, params: &ServerRejoinParams) -> Result<(), String> {
         self.open_one(&params.token).ok_or(UNDECRYPTABLE_TOKEN)?;
-        match self.cluster().is_served_by_other(&self.server.node) {
+        match self.others_serve() {
             true => Ok(()),
             false => Err(format!("cannot reach {}", params.server_url)),
         }

@@ -88,19 +88,22 @@ impl SimHost {
         }
     }
 
-    /// Chooses the fault, if any, of k3s with the datastore that this step gives it.
-    pub(super) fn choose_k3s_fault(&self, record: &StepRecord, now: Monotonic) -> Option<K3sFault> {
+    /// Chooses a fault of k3s, if any, and returns it with the name of its rule.
+    pub(super) fn choose_k3s_fault(
+        &self,
+        record: &StepRecord,
+        applies: &dyn Fn(K3sFault) -> bool,
+        now: Monotonic,
+    ) -> Option<(K3sFault, String)> {
         let activity = Activity {
             step: step(record),
-            replaces_datastore: true,
             ..Activity::default()
         };
-        match self
-            .trigger_fault(FaultSite::Task, activity, now)?
-            .rule
-            .fault
-        {
-            Fault::K3s(fault) => Some(fault),
+        let rule = (self.server.faults)
+            .trigger_k3s(self.fault_target(), activity, applies, now)?
+            .rule;
+        match rule.fault {
+            Fault::K3s(fault) => Some((fault, rule.name.clone())),
             _ => None,
         }
     }
@@ -179,7 +182,7 @@ impl SimHost {
 fn follows_step(task: &Task) -> bool {
     matches!(
         task,
-        Task::CheckK3s | Task::CommitDatastore | Task::UndoDatastore { .. }
+        Task::CheckK3s | Task::CommitDatastore | Task::UndoDatastore { .. } | Task::LeaveCluster
     )
 }
 

@@ -12,6 +12,7 @@ use scenario::internal::K3sFault;
 
 use super::effects::{EffectCounter, TaskError};
 use super::{K3s, NO_BOOTSTRAP, NO_CONFIG, SimHost};
+use crate::cluster::etcd::Member;
 use crate::faults::Activity;
 
 impl SimHost {
@@ -94,7 +95,8 @@ impl SimHost {
         self.restart_pending = false;
         self.manifests_pending = true;
         self.invocation += 1;
-        if matches!(self.k3s_fault, Some((K3sFault::FailsAtNextStart, first)) if first < self.invocation)
+        if self.is_corrupt()
+            || matches!(self.k3s_fault, Some((K3sFault::FailsAtNextStart, first)) if first < self.invocation)
         {
             self.exit_k3s(now);
         } else if self.join_url.is_some() && !self.has_datastore {
@@ -102,6 +104,9 @@ impl SimHost {
             self.advance(now);
         } else {
             self.has_datastore = true;
+            if !self.is_separate {
+                self.cluster().etcd.add(&self.server.node);
+            }
             self.k3s = self.starting_state(now);
         }
     }
@@ -112,7 +117,12 @@ impl SimHost {
         (self.skipped_manifests).extend(manifests.map(|(addon, _)| addon.clone()));
     }
 
-    fn exit_k3s(&mut self, now: Monotonic) {
+    pub(super) fn exit_k3s(&mut self, now: Monotonic) {
+        self.set_member(if self.is_corrupt() {
+            Member::Lost
+        } else {
+            Member::Exited
+        });
         self.stop_k3s();
         let costs = &self.server.costs;
         self.k3s = K3s::Exited {
@@ -147,6 +157,9 @@ impl SimHost {
     /// Applies the passage of time: a started k3s begins to serve once it is ready, and its kubelet
     /// sends a heartbeat.
     pub(super) fn advance(&mut self, now: Monotonic) -> ApiState {
+        if self.damage.is_some() {
+            self.repair_damage(now);
+        }
         if self.k3s_fault.is_some() {
             self.advance_fault(now);
         }
@@ -176,7 +189,10 @@ impl SimHost {
                 }
                 self.manifests_pending = false;
             }
-            K3s::Joining if cluster.is_served_by_other(&self.server.node) => {
+            K3s::Joining
+                if cluster.is_served_by_other(&self.server.node) && cluster.etcd.has_quorum() =>
+            {
+                cluster.etcd.add(&self.server.node);
                 self.has_datastore = true;
                 self.k3s = starting_state;
             }

@@ -38,7 +38,10 @@ const VERIFIED_MAX: usize = 16;
 impl DiskChecker {
     pub(super) fn observe_action(&mut self, action: &Action<Agent>) {
         if let Action::Perform(_, task, _) = action {
-            self.is_undo = matches!(**task, Task::UndoDatastore { .. } | Task::CheckK3s);
+            self.is_undo = matches!(
+                **task,
+                Task::UndoDatastore { .. } | Task::LeaveCluster | Task::CheckK3s
+            );
         }
     }
 

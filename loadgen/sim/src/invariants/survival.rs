@@ -1,12 +1,16 @@
 //! Invariant 21: no operation leaves a node that was healthy without a running k3s, unless its undo was impossible too (OP-14).
 //!
 //! The check goes on after the operation, because a k3s that fails only at its next start is its fault as well.
+//! The other servers survive if etcd keeps its quorum.
+//!
+//! Invariants 24 and 25: one cluster never becomes two, and working data is never replaced by data that does not work.
 
 use agent_core::internal::pbx::{Agent, Reversal, Task, TaskOutput};
 use agent_core::machine::{Action, Input};
 use protocol::pbx::sync::UnitState;
 
-use super::{CheckRecorder, SURVIVAL};
+use super::{CheckRecorder, ONE_CLUSTER, SURVIVAL, WORKING_DATA};
+use crate::host::damage::DatastoreEvent;
 use crate::trace::{Event, operation_of};
 
 #[derive(Debug, Clone, Default)]
@@ -20,6 +24,8 @@ pub(super) struct SurvivalChecker {
     undo_failed: bool,
     /// The server has lost its etcd member, and so depends on another server.
     needs_cluster: bool,
+    /// A fault has broken the datastore, and no operation has replaced it with a working one.
+    is_damaged: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -46,9 +52,44 @@ impl SurvivalChecker {
         }
     }
 
+    pub(super) fn observe_datastore(
+        &mut self,
+        event: DatastoreEvent,
+        recorder: &mut CheckRecorder<'_>,
+    ) {
+        let mut check = |(number, _), is_violated: bool, text: &str| {
+            recorder.record(number, is_violated.then(|| text.to_owned()));
+        };
+        match event {
+            DatastoreEvent::Corrupted => (self.is_damaged, self.is_healthy) = (true, false),
+            DatastoreEvent::Reset { others_serve } => check(
+                ONE_CLUSTER,
+                others_serve,
+                "k3s was reset while other servers had a quorum",
+            ),
+            DatastoreEvent::Settled {
+                had_working_data,
+                has_working_data,
+                lost_quorum,
+            } => {
+                self.is_damaged &= !has_working_data;
+                check(
+                    SURVIVAL,
+                    lost_quorum,
+                    "its etcd member has no data, and the other servers have lost their quorum",
+                );
+                check(
+                    WORKING_DATA,
+                    had_working_data && !has_working_data,
+                    "k3s had data that worked, and is left with data that does not",
+                );
+            }
+        }
+    }
+
     pub(super) fn observe_action(&mut self, action: &Action<Agent>) {
         if let Action::Perform(_, task, _) = action {
-            self.is_undoing = matches!(**task, Task::UndoDatastore { .. });
+            self.is_undoing = matches!(**task, Task::UndoDatastore { .. } | Task::LeaveCluster);
             self.undo_failed |= self.is_undoing;
         }
     }
@@ -63,7 +104,9 @@ impl SurvivalChecker {
             }
             Input::Observed(_, observation) if self.phase != Phase::Operating => {
                 let is_active = observation.k3s.unit == UnitState::Active;
-                let is_excused = self.undo_failed || self.needs_cluster && !observation.api_is_up();
+                let is_excused = self.is_damaged
+                    || self.undo_failed
+                    || self.needs_cluster && !observation.api_is_up();
                 let is_checked = self.is_healthy && !is_excused && self.phase != Phase::Unaffected;
                 if is_checked && (self.phase == Phase::Ended || !is_active) {
                     let unit = observation.k3s.unit;

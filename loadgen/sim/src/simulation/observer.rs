@@ -15,6 +15,7 @@ use record::Outcome;
 use super::check_in::CheckInEvent;
 use crate::deprecated::check_in as released;
 use crate::host::SimHost;
+use crate::host::damage::DatastoreEvent;
 
 /// Observes all agents by index. A `Vec` with one [`Watch`] per agent implements it.
 pub trait Observer {
@@ -36,6 +37,11 @@ pub trait Observer {
     /// A successful response follows [`Self::input`] here, with the node whose keys open its secrets.
     fn response(&mut self, agent: usize, body: &ResponseBody, host: &mut SimHost) {
         let _ = (agent, body, host);
+    }
+
+    #[doc(hidden)]
+    fn on_datastore(&mut self, agent: usize, now: Now, event: DatastoreEvent) {
+        let _ = (agent, now, event);
     }
 
     /// A machine emitted this action.
@@ -101,6 +107,10 @@ pub(super) fn notify_input(
     observer.on_input(agent, now, input);
     if let Input::Reply(_, Ok(Reply::Done(body))) = input {
         observer.response(agent, body, host);
+    } else if let Input::Performed(..) = input {
+        for event in host.take_datastore_events() {
+            observer.on_datastore(agent, now, event);
+        }
     }
 }
 

@@ -24,6 +24,8 @@ pub const UPGRADES: [&str; 2] = ["2026.11.2", "2026.11.3"];
 
 /// The number of operations that [`other_operation`] chooses from.
 pub const OTHER_KINDS: u64 = 11;
+/// The number of `server.rejoin` among them.
+const REJOIN: u64 = 5;
 
 /// Work for every cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,7 +79,7 @@ pub fn other_operation(number: u64, node: &str) -> (OperationKind, Value) {
             (Kind::S3Verify, params)
         }
         4 => (Kind::DiagCollect, json!({})),
-        5 => {
+        REJOIN => {
             let params =
                 json!({"server_url": "https://10.0.0.2:6443", "token": "canary-join-token"});
             (Kind::ServerRejoin, params)

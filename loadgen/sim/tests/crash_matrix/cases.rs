@@ -123,6 +123,27 @@ pub(crate) const CASES: &[Case] = &[
         },
     },
     Case {
+        name: "rejoin of another cluster after which k3s exits",
+        kind: "server.rejoin",
+        servers: 2,
+        prepare: |harness| {
+            harness.break_k3s("separate_cluster");
+            harness.break_k3s("exits_after_ready");
+        },
+        params: |_| json!({"server_url": "https://10.0.0.2:6443", "token": "canary-join-token"}),
+        check: |harness, view| {
+            assert_k3s_serving(harness);
+            assert!(
+                harness.cluster().lock().unwrap().is_up(),
+                "etcd has a quorum"
+            );
+            assert!(
+                final_message(view).contains("previous data again"),
+                "{view:#?}"
+            );
+        },
+    },
+    Case {
         name: "upgrade",
         kind: "cluster.upgrade",
         servers: 1,

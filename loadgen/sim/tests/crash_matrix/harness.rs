@@ -166,7 +166,7 @@ impl Harness {
     }
 
     pub(crate) fn break_k3s(&mut self, fault: &str) {
-        let rule = json!({"name": "k3s", "fault": {"k3s": fault}, "lasts": "until_cleared"});
+        let rule = json!({"name": fault.replace('_', "-"), "fault": {"k3s": fault}, "lasts": "until_cleared"});
         let injection = Injection::from_json(&rule).unwrap();
         let faults = &self.simulation.settings().node_faults;
         faults.add_rule(injection, self.now()).unwrap();

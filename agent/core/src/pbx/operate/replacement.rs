@@ -84,6 +84,11 @@ impl OperationRunner {
         if replacement.revocation_task(shared).is_none() {
             let progress = replacement.verification.record(result, now, &limits)?;
             let revocation = replacement.revocation_task(shared);
+            if progress == Progress::Complete {
+                let remark = replacement.verification.remark();
+                let state = self.step_state();
+                (state.warning, state.remark) = (remark.clone(), remark);
+            }
             return Ok(revocation.map_or(progress, |_| Progress::Continue));
         }
         let time = shared.time();

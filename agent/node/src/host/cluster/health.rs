@@ -4,13 +4,14 @@ use agent_core::internal::pbx::KubeletStatus;
 use agent_core::pbx::boot::{BootId, Rollout};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt as _;
 use kube::core::{Selector, SelectorExt as _};
 use protocol::id::NodeName;
 
 use super::nodes::is_ready;
-use super::{Cluster, KUBE_SYSTEM, NAMESPACE, Result, uid, with_probe_timeout};
+use super::{Cluster, KUBE_SYSTEM, Result, with_probe_timeout};
 
 /// The parts of a Node's status that an upgrade checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,16 +42,20 @@ impl Cluster {
         })
     }
 
-    /// Deletes the unused `default` ServiceAccount of the agents' namespace, and returns whether it existed. A controller recreates
-    /// it, and no controller acts before all have started. The controller manager's Lease would show only that it was elected.
-    pub(in crate::host) async fn challenge_controllers(&self) -> Result<bool> {
-        let accounts = self.namespaced::<ServiceAccount>(NAMESPACE).await?;
-        match self.find(&accounts, "default").await? {
-            Some(account) => {
-                (self.delete(&accounts, "default", &uid(&account)).await).map(|()| true)
-            }
-            None => self.ensure_namespace().await.map(|()| false),
-        }
+    /// When a control-plane component last renewed its Lease, in Unix microseconds.
+    pub(in crate::host) async fn renewal(&self, lease: &str) -> Result<Option<i64>> {
+        let lease = self
+            .find::<Lease>(&self.namespaced(KUBE_SYSTEM).await?, lease)
+            .await?;
+        Ok(lease.and_then(|it| Some(it.spec?.renew_time?.0.as_microsecond())))
+    }
+
+    pub(in crate::host) async fn has_initialized_node(&self) -> Result<bool> {
+        let nodes: Vec<Node> = self.list(&self.all().await?, "").await?;
+        Ok(nodes.into_iter().any(|node| {
+            let mut taints = node.spec.and_then(|it| it.taints).into_iter().flatten();
+            taints.all(|it| it.key != "node.cloudprovider.kubernetes.io/uninitialized")
+        }))
     }
 
     pub(in crate::host) async fn has_healthy_etcd(&self) -> bool {
@@ -81,7 +86,7 @@ fn replicas(deployment: &Deployment) -> i32 {
 }
 
 /// Whether the current generation has all its replicas updated and available.
-fn is_available(deployment: &Deployment) -> bool {
+pub(super) fn is_available(deployment: &Deployment) -> bool {
     deployment.status.as_ref().is_some_and(|status| {
         status.observed_generation >= deployment.metadata.generation
             && [status.updated_replicas, status.available_replicas]

@@ -15,12 +15,11 @@ use kube::api::{Patch, PatchParams};
 use protocol::id::NodeName;
 use serde_json::json;
 
-use super::{ApiError, Cluster, FIELD_MANAGER, Result, uid, with_probe_timeout};
+use super::{ApiError, Cluster, FIELD_MANAGER, Result, uid};
 use crate::host::wait;
 
 // Node annotations of k3s's etcd member controller.
 const MEMBER: &str = "etcd.k3s.cattle.io/node-name";
-const REMOVE: &str = "etcd.k3s.cattle.io/remove";
 const REMOVED: &str = "etcd.k3s.cattle.io/removed-node-name";
 const REMOVAL_SECONDS_MAX: u32 = 90;
 
@@ -60,50 +59,19 @@ impl Cluster {
         Ok(self.peers(own_name).await?.len() as u64 + 1)
     }
 
-    /// The names of the other servers that are Ready.
-    pub(in crate::host) async fn other_servers(&self, own_name: &NodeName) -> Result<Vec<String>> {
-        let peers = with_probe_timeout(self.peers(own_name)).await?;
+    /// The names of the other servers that are Ready and run no etcd.
+    pub(in crate::host) async fn servers_without_etcd(
+        &self,
+        own_name: &NodeName,
+    ) -> Result<Vec<String>> {
+        let peers = self.peers(own_name).await?;
         Ok(peers
             .iter()
-            .filter(|node| is_ready(node))
+            .filter(|node| {
+                is_ready(node) && !node.labels().contains_key("node-role.kubernetes.io/etcd")
+            })
             .map(Node::name_any)
             .collect())
-    }
-
-    /// The name of a server's etcd member, unless it has been removed.
-    pub(in crate::host) async fn etcd_member(&self, node: &NodeName) -> Result<Option<String>> {
-        let node = with_probe_timeout(self.node(node))
-            .await?
-            .unwrap_or_default();
-        let annotations = node.annotations();
-        Ok(annotations
-            .get(MEMBER)
-            .filter(|member| annotations.get(REMOVED) != Some(member))
-            .cloned())
-    }
-
-    /// Makes k3s remove a server's etcd member. The Node keeps its labels and pods.
-    pub(in crate::host) async fn remove_etcd_member(
-        &self,
-        node: &NodeName,
-        member: String,
-    ) -> Result<()> {
-        self.patch_node(
-            node,
-            json!({"metadata": {"annotations": {REMOVE: "true", REMOVED: null}}}),
-        )
-        .await?;
-        for _ in 0..REMOVAL_SECONDS_MAX {
-            wait(Duration::from_secs(1)).await;
-            // Requests can fail while etcd elects a leader.
-            if matches!(self.etcd_member(node).await, Ok(None)) {
-                return Ok(());
-            }
-        }
-        // A request left behind could remove the member at any later time.
-        self.patch_node(node, json!({"metadata": {"annotations": {REMOVE: null}}}))
-            .await?;
-        Err(ApiError::MemberRemains(member))
     }
 
     /// Confirms that a node sends no heartbeat for `period`. Returns its UID, if the Node exists.

@@ -17,13 +17,12 @@ use protocol::id::OperationId;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 
+use super::member::{HIDDEN_TOMBSTONE, TOMBSTONE};
 use super::{DATA, Datastore, DatastoreError, io_error};
 use crate::host::k3s::SERVER;
 
 /// k3s exits if these are newer than its cluster's, and fetches them if they are missing.
 const CREDENTIALS: [&str; 2] = ["tls", "cred"];
-/// The name of the etcd member, which a reset replaces.
-const MEMBER_NAME: &str = "db/name";
 
 /// Identifies a datastore by the inodes of its directories. k3s and the agent replace one only by renaming it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,15 +49,38 @@ impl Datastore {
         }
     }
 
-    /// The name of the etcd member that has run with this datastore, if one has.
-    pub(in crate::host) fn member(&self) -> Option<String> {
-        let name = fs::read_to_string(self.at(MEMBER_NAME)).ok();
-        name.filter(|_| self.at("db/etcd/member/wal").exists())
+    /// The directory that was `db/etcd` when the datastore had this ID, if there was one.
+    pub(in crate::host) fn locate(&self, id: DataId) -> Result<Option<PathBuf>> {
+        let db = locate(&self.at("db"), id.db)?;
+        db.map_or(Ok(None), |it| locate(&it.join("etcd"), id.etcd))
+    }
+
+    /// Lets k3s reset a member that was removed.
+    pub(in crate::host) fn hide_tombstone(&self) -> Result<()> {
+        rename_within(&self.at("db/etcd"), TOMBSTONE, HIDDEN_TOMBSTONE)
+    }
+
+    /// k3s exits if this file is newer than its cluster's, and recreates it from the datastore and its configuration.
+    pub(in crate::host) fn discard_passwords(&self) -> Result<()> {
+        delete(&self.at("cred/passwd"))
+    }
+
+    pub(in crate::host) fn was_set_aside_by(&self, operation: &OperationId) -> bool {
+        before(&self.at("db"), operation).exists()
+    }
+
+    pub(in crate::host) fn has_rejected_credentials(&self, operation: &OperationId) -> bool {
+        rejected(&self.at("tls"), operation).exists()
+    }
+
+    /// Moves the data of a removed member away, so that k3s can join as a new one.
+    pub(in crate::host) fn reject_member(&self, operation: &OperationId) -> Result<()> {
+        reject(&self.at("db/etcd"), operation)
     }
 
     /// Copies the small files that belong to the datastore. k3s must be stopped.
     pub(in crate::host) fn save_credentials(&self, operation: &OperationId) -> Result<()> {
-        for name in CREDENTIALS.into_iter().chain(["token", MEMBER_NAME]) {
+        for name in CREDENTIALS.into_iter().chain(["token"]) {
             let (current, saved) = (self.at(name), before(&self.at(name), operation));
             if current.exists() && !saved.exists() {
                 copy(&current, &saved)?;
@@ -83,7 +105,7 @@ impl Datastore {
     /// Checks whether the datastore was set aside for this operation.
     pub(in crate::host) fn join_evidence(&self, operation: &OperationId) -> Evidence<TaskOutput> {
         let data = self.0.path(DATA);
-        if before(&data, operation).exists() {
+        if self.was_set_aside_by(operation) {
             Evidence::Completed(TaskOutput::Plain)
         } else if data.exists() {
             Evidence::NotStarted
@@ -107,13 +129,13 @@ impl Datastore {
     ) -> Result<()> {
         let is_replaced = previous != self.id();
         // Nothing changes unless the datastore can follow.
-        let db = locate(&self.at("db"), previous.db)?;
-        db.map(|it| locate(&it.join("etcd"), previous.etcd))
-            .transpose()?;
+        if let Some(directory) = self.locate(previous)? {
+            rename_within(&directory, HIDDEN_TOMBSTONE, TOMBSTONE)?;
+        }
         let put_back_copy = |name| {
             let (current, saved) = (self.at(name), before(&self.at(name), operation));
             // Without a copy, the file is either untouched or belongs to the rejected datastore.
-            if saved.exists() || is_replaced && name != MEMBER_NAME {
+            if saved.exists() || is_replaced {
                 reject(&current, operation)?;
             }
             match saved.exists() {
@@ -124,7 +146,6 @@ impl Datastore {
         (CREDENTIALS.into_iter().chain(["token"])).try_for_each(put_back_copy)?;
         crash_point!("undo.credentials");
         exchange_back(&self.at("db"), previous.db, operation)?;
-        put_back_copy(MEMBER_NAME)?;
         // k3s refuses another reset while this file exists.
         delete(&self.at("db/reset-flag"))?;
         exchange_back(&self.at("db/etcd"), previous.etcd, operation)
@@ -193,6 +214,13 @@ fn rename(path: &Path, target: &Path) -> Result<()> {
     files::rename(path, target, Durability::PowerLoss).map_err(io_error(path, "renaming it"))
 }
 
+fn rename_within(directory: &Path, name: &str, target: &str) -> Result<()> {
+    match directory.join(name) {
+        path if path.exists() => rename(&path, &directory.join(target)),
+        _ => Ok(()),
+    }
+}
+
 fn delete(path: &Path) -> Result<()> {
     let deleted = match fs::symlink_metadata(path) {
         Ok(it) if it.is_dir() => fs::remove_dir_all(path),
@@ -249,7 +277,7 @@ mod tests {
         "tls/etcd/ca",
         "cred/passwd",
         "token",
-        "db/name",
+        "db/etcd/name",
         "db/etcd/data",
     ];
 

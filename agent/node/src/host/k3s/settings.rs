@@ -18,6 +18,23 @@ impl Settings {
         }
     }
 
+    pub(in crate::host) fn of_text(text: &str) -> Self {
+        Self::new(parse(text))
+    }
+
+    /// The flags that k3s passes to an embedded component, such as `kube-scheduler`.
+    pub(in crate::host) fn of_component(&self, component: &str) -> Self {
+        let flags = self.values(&format!("{component}-arg"));
+        let flags = flags
+            .iter()
+            .filter_map(|it| it.trim_start_matches('-').split_once('='));
+        Self::new(flags.map(|(key, value)| (key.to_owned(), value.into())))
+    }
+
+    pub(in crate::host) fn is_on(&self, key: &str) -> bool {
+        self.switch(key) == Some(true)
+    }
+
     pub(in crate::host) fn set(&mut self, key: &str, value: impl Into<Value>) {
         self.entries.push((key.to_owned(), value.into()));
     }
@@ -35,6 +52,12 @@ impl Settings {
                 let value = arguments.next_if(|it| !it.starts_with('-'));
                 (flag, value.map_or("true", String::as_str))
             });
+            let key = match key {
+                "d" => "data-dir",
+                "s" => "server",
+                "t" => "token",
+                key => key,
+            };
             if !value.contains('$') {
                 self.set(&format!("{key}+"), value);
             }

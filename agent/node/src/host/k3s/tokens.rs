@@ -76,7 +76,11 @@ impl K3sFiles {
 
     /// The server token that k3s would start with.
     pub(in crate::host) fn token(&self) -> Option<Zeroizing<String>> {
-        self.token_in(&self.merged(), "token")
+        self.token_with(&self.merged())
+    }
+
+    pub(in crate::host) fn token_with(&self, settings: &Settings) -> Option<Zeroizing<String>> {
+        self.token_in(settings, "token")
             .or_else(|| self.stored_token())
     }
 

@@ -16,7 +16,7 @@ use serde_json::Value;
 use zeroize::{Zeroize as _, Zeroizing};
 
 use super::settings::{self, Settings};
-use super::{CONFIG, DROP_INS, JOINING, K3sFileError, K3sFiles, MEMBERSHIP, SERVER};
+use super::{CONFIG, DROP_INS, ETCD_ONLY, JOINING, K3sFileError, K3sFiles, MEMBERSHIP, SERVER};
 use super::{has_content, io_error, remove, write};
 
 /// Like the k3s that it describes, this does not survive a reboot.
@@ -40,6 +40,7 @@ impl ConfigFiles {
 
     /// Makes a server without a datastore join the cluster at `url`.
     pub(in crate::host) fn join(&mut self, url: &str) {
+        self.0.remove(Path::new(ETCD_ONLY));
         let text = self.0.entry(MEMBERSHIP.into()).or_default();
         for (key, value) in [("server", Value::from(url)), ("cluster-init", false.into())] {
             *text = settings::with_setting(text, key, value);
@@ -143,7 +144,9 @@ impl K3sFiles {
             if text.is_some_and(|it| has_content(&file, it.as_bytes())) {
                 continue;
             }
-            let is_own = [MEMBERSHIP, JOINING].iter().any(|it| path == Path::new(it));
+            let is_own = [MEMBERSHIP, JOINING, ETCD_ONLY]
+                .iter()
+                .any(|it| path == Path::new(it));
             let copy = file.with_added_extension(format!("rejected-{operation}"));
             if let Some(rejected) = current.0.get(path).filter(|_| !is_own && !copy.exists()) {
                 write(&copy, rejected.as_bytes(), Durability::PowerLoss)?;

@@ -1,12 +1,9 @@
-#[path = "../../../../../e2e/etcd_snapshot.rs"]
-mod etcd_snapshot;
-
 use aes::cipher::{BlockEncrypt as _, KeyInit as _};
 use crypto_secretbox::{AeadInPlace as _, XSalsa20Poly1305};
 use serde_json::{Value, json};
 
-use self::etcd_snapshot::{PAGE_BYTES, bootstrap, snapshot};
 use super::*;
+use crate::host::tests::etcd_snapshot::{PAGE_BYTES, bootstrap, snapshot};
 
 type Write = (String, Option<Vec<u8>>);
 

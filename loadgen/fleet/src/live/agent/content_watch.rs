@@ -22,6 +22,12 @@ impl Watch<Agent> for ContentWatch {
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
         self.recorder.input(now, input);
+        if let Input::Performed(..) = input {
+            for event in self.node.take_datastore_events() {
+                self.recorder
+                    .with_collector(|it, agent| it.on_datastore(agent, now, event));
+            }
+        }
         if let Input::Reply(_, Ok(Reply::Done(body))) = input
             && let Some(new) = self
                 .recorder

@@ -5,6 +5,7 @@ use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input, Wake, WakeReason};
 use agent_core::pbx::durable::{Durable, IdleReason};
 use agent_core::time::{Monotonic, Now};
+use fleet_sim::internal::DatastoreEvent;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
 use protocol::pbx::call::{Reply, Request, ResponseBody};
@@ -33,6 +34,10 @@ impl MetricsCollector {
             self.list_portal_error(index, reply);
         }
         self.checker_handles[index].on_input(now, input, &mut self.referees);
+    }
+
+    pub(crate) fn on_datastore(&mut self, index: usize, now: Now, event: DatastoreEvent) {
+        self.checker_handles[index].on_datastore(now, event, &mut self.referees);
     }
 
     /// Records an action that the engine requested.

@@ -14,7 +14,7 @@ use scenario::draft::{Draft, duration_value};
 use scenario::internal::Scenario;
 use serde_json::{Value, json};
 
-use super::{FAULT_MINUTES, RECOVERY_MINUTES, UPGRADES, Work};
+use super::{FAULT_MINUTES, RECOVERY_MINUTES, REJOIN, UPGRADES, Work};
 use super::{is_checkable, other_operation, workload};
 use crate::simulation::rng::{Purpose, SeededRng};
 use crate::simulation::{CrashTiming, RandomFault, RandomFaults, Site};
@@ -69,6 +69,7 @@ impl Schedule {
         builder.add_portal_faults();
         builder.add_work(FAULT_SECONDS, Work::Document);
         builder.add_k3s_fault();
+        builder.add_damage();
 
         let mut draft = fleet.clone();
         for pointer in ["/about", "/warm_up", "/referees", "/optional"] {
@@ -376,6 +377,26 @@ impl Builder {
             let rule =
                 json!({"name": "k3s-fails", "fault": {"k3s": fault}, "when": {"probability": 0.7}});
             self.inject(0, FAULT_SECONDS, rule);
+        }
+    }
+
+    /// Lets restores and rejoins meet damaged servers and workloads.
+    fn add_damage(&mut self) {
+        for fault in [
+            "separate_cluster",
+            "corrupt_datastore",
+            "workloads_never_ready",
+        ] {
+            if !self.has_node_faults || self.rng.percent(50) {
+                continue;
+            }
+            let rule = json!({"name": fault.replace('_', "-"), "fault": {"k3s": fault}, "when": {"probability": 0.7}});
+            // The workload has its restore at minute 16, and needs the repaired servers from minute 24.
+            self.inject(0, 23 * 60, rule);
+            if fault == "separate_cluster" {
+                let (kind, params) = other_operation(REJOIN, "last");
+                self.operate(12 * 60, &kind, params);
+            }
         }
     }
 

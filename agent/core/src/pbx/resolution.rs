@@ -1,0 +1,126 @@
+//! Decides which datastore a server keeps at the end of a restore or a rejoin (OP-14).
+//!
+//! Real and simulated hosts collect the facts, call [`resolve`] and carry out its result.
+
+use protocol::mutant;
+use serde::{Deserialize, Serialize};
+
+/// The state of k3s before the operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Before {
+    /// It was running, with no sign of a failure.
+    Working,
+    Stopped,
+    /// It was failing with the intact datastore of one member among several. The others may only have been stopped.
+    FailingWithPeers,
+    /// It was failing on its own, or its datastore was unusable.
+    Failing,
+    /// It has joined its cluster with its previous settings, and kept exiting.
+    FailingAsNewMember,
+}
+
+/// The datastore that the operation has produced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NewData {
+    /// There is none, it is incomplete, or etcd has confirmed the removal of its member.
+    Unusable,
+    /// A restored snapshot, with this server as its only member.
+    Restored,
+    /// A restored snapshot that other servers have joined.
+    Shared,
+    /// A new member of the cluster that the server belonged to.
+    MemberOfOwnCluster,
+    /// A member, or possibly one, of any other cluster.
+    MemberOfOtherCluster,
+    /// A member whose removal etcd has not confirmed, although it was requested.
+    UnremovableMember,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Situation {
+    /// Whether k3s works with the new data. The cluster's workloads do not count.
+    pub works: bool,
+    pub before: Before,
+    pub new_data: NewData,
+    /// Whether the previous etcd member was removed, which makes the previous datastore unusable.
+    pub lost_membership: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Resolution {
+    Commit,
+    /// Return to the previous datastore and settings.
+    Revert,
+    /// Join the previous cluster with the previous settings.
+    JoinAgain,
+    /// Remove the new etcd member, and then decide again.
+    Leave,
+    /// Leave the new data in place, and the previous data beside it.
+    KeepBoth,
+    /// Like [`Self::KeepBoth`], and run only etcd, so that the other servers keep their quorum.
+    KeepVoting,
+    /// Keep k3s stopped, because each start would add a failing voter to its cluster.
+    StayOut,
+}
+
+pub fn resolve(situation: Situation) -> Resolution {
+    use {Before as B, NewData as N, Resolution as R};
+    match (situation.new_data, situation.before) {
+        _ if situation.works => R::Commit,
+        (N::MemberOfOtherCluster, _) if mutant!("abandons-its-etcd-member") => R::Revert,
+        (N::UnremovableMember, _) => R::KeepVoting,
+        (N::MemberOfOwnCluster, B::Working | B::FailingWithPeers | B::Failing) => R::JoinAgain,
+        (N::MemberOfOwnCluster | N::MemberOfOtherCluster, _) => R::Leave,
+        (N::Restored, _) if mutant!("undoes-a-restore-that-works") => R::Revert,
+        (N::Shared, _) | (N::Restored, B::Failing | B::FailingAsNewMember) => R::KeepBoth,
+        (N::Restored | N::Unusable, _) if !situation.lost_membership => R::Revert,
+        (N::Unusable, B::FailingAsNewMember) => R::StayOut,
+        (N::Restored | N::Unusable, _) => R::JoinAgain,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Resolution::*;
+    use super::*;
+
+    // rule OP-14
+    #[test]
+    fn each_situation_has_its_resolution() {
+        let columns = [
+            Before::Working,
+            Before::Stopped,
+            Before::FailingWithPeers,
+            Before::Failing,
+            Before::FailingAsNewMember,
+        ];
+        #[rustfmt::skip]
+        let rows = [
+            (NewData::Unusable,             false, [Revert; 5]),
+            (NewData::Unusable,             true,  [JoinAgain, JoinAgain, JoinAgain, JoinAgain, StayOut]),
+            (NewData::Restored,             false, [Revert, Revert, Revert, KeepBoth, KeepBoth]),
+            (NewData::Restored,             true,  [JoinAgain, JoinAgain, JoinAgain, KeepBoth, KeepBoth]),
+            (NewData::Shared,               false, [KeepBoth; 5]),
+            (NewData::Shared,               true,  [KeepBoth; 5]),
+            (NewData::MemberOfOwnCluster,   true,  [JoinAgain, Leave, JoinAgain, JoinAgain, Leave]),
+            (NewData::MemberOfOtherCluster, false, [Leave; 5]),
+            (NewData::MemberOfOtherCluster, true,  [Leave; 5]),
+            (NewData::UnremovableMember,    false, [KeepVoting; 5]),
+            (NewData::UnremovableMember,    true,  [KeepVoting; 5]),
+        ];
+        for (new_data, lost_membership, row) in rows {
+            for (before, expected) in columns.into_iter().zip(row) {
+                for (works, expected) in [(false, expected), (true, Commit)] {
+                    let situation = Situation {
+                        works,
+                        before,
+                        new_data,
+                        lost_membership,
+                    };
+                    assert_eq!(resolve(situation), expected, "{situation:?}");
+                }
+            }
+        }
+    }
+}
