@@ -23,7 +23,7 @@ timeline = [
 #[test]
 fn correct_agent_gives_no_finding_and_no_file() {
     let dir = TestDir::new();
-    for name in ["steady", "operations-mix"] {
+    for name in ["steady", "operations-mix", "damaged-servers"] {
         let output = dir.call(&["explore", name, "--agents", "4", "--runs", "10"]);
         let line = output.assert_verdict(0, "PASS");
         assert_eq!(line, "PASS no failure in 10 schedules with 4 agents");
