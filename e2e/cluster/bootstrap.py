@@ -4,18 +4,22 @@ import base64
 import hashlib
 import json
 import os
+import time
 import uuid
 from pathlib import Path
 
 from Crypto.Cipher import AES
 
+from kube import issue_certificate
 from processes import write
 
 # Paths under `server`, by their names in the bootstrap data.
 SHARED = {"ServiceKey": "tls/service.key", "IPSECKey": "cred/ipsec.psk"}
+ETCD_CA = {"ETCDServerCA": "tls/etcd/server-ca.crt", "ETCDServerCAKey": "tls/etcd/server-ca.key"}
 KEY_FILE = "cred/encryption-config.json"
 KEY_STATE = "cred/encryption-state.json"
 PASSWORDS = "cred/passwd"
+ROLES = {"node": "agent"}
 
 
 def password(token: str) -> str:
@@ -30,11 +34,14 @@ class Files:
     """k3s reads and writes the encryption key only while `secrets-encryption` is on."""
 
     def __init__(self, server: Path, encrypts: bool) -> None:
-        paths = SHARED | {"PasswdFile": PASSWORDS} | ({"EncryptionConfig": KEY_FILE} if encrypts else {})
+        paths = SHARED | ETCD_CA | {"PasswdFile": PASSWORDS} | ({"EncryptionConfig": KEY_FILE} if encrypts else {})
         self.server = server
         self.paths = {name: server / path for name, path in paths.items()}
 
     def generate_missing(self) -> None:
+        if not (ca := self.paths["ETCDServerCA"]).exists():
+            ca.parent.mkdir(parents=True, exist_ok=True)
+            issue_certificate(ca.parent, ca.stem, f"/CN=etcd-server-ca@{int(time.time())}", is_ca=True)
         key = {"name": "aescbckey", "secret": base64.b64encode(os.urandom(32)).decode()}
         resources = [{"resources": ["secrets"], "providers": [{"aescbc": {"keys": [key]}}, {"identity": {}}]}]
         config = {"kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1", "resources": resources}
@@ -50,7 +57,7 @@ class Files:
 
     def set_passwords(self, passwords: dict[str, str]) -> None:
         """Changes the file, but not its copy in the datastore."""
-        text = "".join(f"{password(token)},{user},{user},k3s:{user}\n" for user, token in passwords.items())
+        text = "".join(f"{password(token)},{user},{user},k3s:{ROLES.get(user, user)}\n" for user, token in passwords.items())
         if not (file := self.server / PASSWORDS).exists() or file.read_text() != text:
             write(file, text)
 
@@ -58,10 +65,9 @@ class Files:
         """Each start compares the files with the datastore's. An older or missing one is replaced."""
         for name, file in json.loads(data).items():
             path, content = self.paths.get(name), base64.b64decode(file["Content"])
-            if path and not (path.exists() and path.read_bytes() == content):
-                if path.exists() and path.stat().st_mtime > file["Timestamp"]:
-                    raise OSError(f"{path} newer than datastore and could cause a cluster outage")
-                write(path, content)
+            if path and path.exists() and path.read_bytes() != content and path.stat().st_mtime - file["Timestamp"] >= 3:
+                raise OSError(f"{path} newer than datastore and could cause a cluster outage")
+        self.write(data)
 
     def read(self) -> bytes:
         files = {
@@ -74,6 +80,7 @@ class Files:
         for name, file in json.loads(data).items():
             if name in self.paths:
                 write(self.paths[name], base64.b64decode(file["Content"]))
+                os.utime(self.paths[name], (file["Timestamp"],) * 2)
 
 
 def derive_key(token: str, salt: str) -> bytes:

@@ -1,4 +1,4 @@
-"""Stand-ins for the kubelet and for k3s's Helm controller. Each call is one reconciliation."""
+"""Stand-ins for the kubelet, for leader election and for k3s's Helm controller. Each call is one reconciliation."""
 
 import base64
 import gzip
@@ -29,11 +29,11 @@ def register_node(k3s: K3s, name: str) -> None:
     for collection in (NODES, LEASES.format("kube-node-lease")):
         if not kube.get(f"{collection}/{name}"):
             kube.create(collection, name, {"labels": {"kubernetes.io/hostname": name}})
-    labels = {"node-role.kubernetes.io/control-plane": "true"}
+    labels = {f"node-role.kubernetes.io/{role}": "true" for role in ("control-plane", "etcd")}
     if not kube.get(f"{NODES}/{name}")["spec"].get("podCIDRs"):
         pods = str(next(k3s.pod_ranges(k3s.config()).subnets(new_prefix=24)))
         kube.patch(f"{NODES}/{name}", spec={"podCIDR": pods, "podCIDRs": [pods]})
-    kube.patch(f"{NODES}/{name}", metadata={"labels": labels, "annotations": {MEMBER: (k3s.db / "name").read_text()}})
+    kube.patch(f"{NODES}/{name}", metadata={"labels": labels, "annotations": {MEMBER: k3s.member_name()}})
     status = {
         "conditions": [{"type": "Ready", "status": "True"}],
         "addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
@@ -49,6 +49,17 @@ def kubelet(kube: Kube, name: str) -> None:
             # A new pod may have taken the name since the listing. A failed deletion is repeated in the next round.
             options = {"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}}
             kube.request("DELETE", "/api/v1/namespaces/{namespace}/pods/{name}".format(**pod["metadata"]), options)
+
+
+def elect(kube: Kube, component: str, identity: str) -> None:
+    """The holder renews a component's Lease every second, and another process takes it after three. k3s needs 2 s and 15 s."""
+    leases = LEASES.format("kube-system")
+    lease = kube.get(f"{leases}/{component}") or kube.create(leases, component, spec={"leaseDurationSeconds": 15})
+    age = time.time() - datetime.fromisoformat(lease["spec"].get("renewTime", LONG_AGO)).timestamp()
+    is_holder = lease["spec"].get("holderIdentity") == identity
+    if age > (1 if is_holder else 3):
+        acquired = {} if is_holder else {"holderIdentity": identity, "acquireTime": now()}
+        kube.patch(f"{leases}/{component}", spec=acquired | {"renewTime": now()})
 
 
 def define_helm(kube: Kube, is_old: bool = False) -> None:

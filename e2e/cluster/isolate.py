@@ -1,92 +1,54 @@
 """Runs a command where a real kubelet cannot affect the machine: in namespaces and cgroups of its own.
 
-Usage: isolate.py COMMAND. It needs root and cgroup v1. The network has no route to the outside. When the command ends, so do
+Usage: isolate.py COMMAND. It needs root. The network has no route to the outside. When the command ends, so do
 all processes, mounts and devices that it created. The command cannot see the machine's /run, /var/lib and /var/log.
+Its /tmp is temporary too, apart from the directories that it refers to. Give pytest a `--basetemp` elsewhere to keep the logs.
 """
 
 import os
+import re
 import signal
 import subprocess
 import sys
 import tempfile
-from contextlib import ExitStack, suppress
-from functools import partial
+from contextlib import suppress
 from pathlib import Path
 
-from processes import run, until, write
+from namespaces import mount_kernel_files, unshared
+from processes import run, write
 
-CGROUPS = Path("/sys/fs/cgroup")
 NODE_IP, SERVICE_IP = "10.244.0.1", "10.96.0.1"
-# Sysctls of the whole machine. The kubelet writes them unless it finds these values.
-SYSCTLS = {
-    "vm/overcommit_memory": 1,
-    "vm/panic_on_oom": 0,
-    "kernel/panic": 10,
-    "kernel/panic_on_oops": 1,
-    "kernel/keys/root_maxkeys": 1_000_000,
-    "kernel/keys/root_maxbytes": 25_000_000,
-}
-
-
-def hierarchies() -> dict[str, str]:
-    """This process's cgroup in each v1 hierarchy, by the hierarchy's controllers."""
-    rows = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
-    return {names: path for _, names, path in rows if names and mount_point(names).is_dir()}
-
-
-def mount_point(controllers: str) -> Path:
-    return CGROUPS / controllers.removeprefix("name=")
-
-
-def remove_cgroup(cgroup: Path) -> bool:
-    for directory, _, _ in os.walk(cgroup, topdown=False):
-        os.rmdir(directory)
-    return True
+SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def outside(command: list[str]) -> int:
-    if os.geteuid() or "memory" not in hierarchies():
-        sys.exit("the kubelet tests need root and cgroup v1")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with ExitStack() as cleanup:
-        scratch = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="kubelet-"))
-        cgroups = []
-        for controllers, path in hierarchies().items():
-            cgroup = mount_point(controllers) / path.lstrip("/") / Path(scratch).name
-            cgroup.mkdir()
-            cleanup.callback(until, partial(remove_cgroup, cgroup))
-            for name in ("cpuset.cpus", "cpuset.mems") if "cpuset" in controllers else ():
-                (cgroup / name).write_text((cgroup.parent / name).read_text())
-            cgroups.append(cgroup)
-
-        def enter_cgroups() -> None:
-            for cgroup in cgroups:
-                (cgroup / "cgroup.procs").write_text("0")
-
-        unshare = ["unshare", "--net", "--mount", "--pid", "--uts", "--ipc", "--cgroup", "--kill-child", "--mount-proc"]
-        child = subprocess.Popen([*unshare, sys.executable, __file__, scratch, *command], preexec_fn=enter_cgroups)
-        cleanup.callback(child.wait)
-        cleanup.callback(child.kill)
-        return child.wait()
+    if os.geteuid():
+        sys.exit("these tests need root")
+    # A signal is only recorded, so that none can interrupt the cleanup.
+    received: list[int] = []
+    for number in SIGNALS:
+        signal.signal(number, lambda number, _: received.append(number))
+    with (
+        tempfile.TemporaryDirectory(prefix="kubelet-") as scratch,
+        unshared(Path(scratch).name, sys.executable, __file__, scratch, *command) as child,
+    ):
+        while not received:
+            with suppress(subprocess.TimeoutExpired):
+                return child.wait(0.2)
+    return 128 + received[0]
 
 
 def inside(scratch: Path, command: list[str]) -> int:
-    controllers = list(hierarchies())
+    mount_kernel_files()
+    references = ":".join([os.getcwd(), __file__, sys.base_prefix, *os.environ.values(), *command])
+    for used in filter(os.path.exists, set(re.findall("/tmp/[^/:]+", references))):
+        target = scratch / used[1:]
+        run("mount", "--rbind", "-o", "X-mount.mkdir", used, target if os.path.isdir(used) else write(target, ""))
+    for directory in ("var/lib", "var/log", "tmp"):
+        (scratch / directory).mkdir(parents=True, exist_ok=True)
+        run("mount", "--rbind", scratch / directory, f"/{directory}")
     # unshare has made all mounts private, so they are now shared only within this namespace.
     run("mount", "--make-rshared", "/")
-    run("mount", "-t", "sysfs", "sysfs", "/sys")
-    run("mount", "-t", "tmpfs", "tmpfs", CGROUPS)
-    for names in controllers:
-        mount_point(names).mkdir()
-        run("mount", "-t", "cgroup", "-o", f"none,{names}" if "=" in names else names, "cgroup", mount_point(names))
-        for name in names.split(",") if "," in names else ():
-            (CGROUPS / name).symlink_to(names)
-    run("mount", "-t", "tmpfs", "tmpfs", "/run")
-    for directory in ("var/lib", "var/log"):
-        (scratch / directory).mkdir(parents=True)
-        run("mount", "--bind", scratch / directory, f"/{directory}")
-    for name, value in SYSCTLS.items():
-        run("mount", "--bind", write(scratch / name, f"{value}\n"), f"/proc/sys/{name}")
 
     # The API's Service address is local, so kube-proxy is not needed. Without a MAC address of its own, the bridge borrows
     # a pod's, and the other pods lose the API when that pod ends.

@@ -6,16 +6,19 @@ the datastore has been replaced (pkg/cli/server/server.go, pkg/etcd and pkg/clus
 
 import base64
 import fcntl
+import hashlib
 import ipaddress
 import json
+import socket
 import ssl
 import sys
 import tempfile
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,29 +27,19 @@ import yaml
 from minio import Minio, S3Error
 
 import bootstrap
-from kube import Kube
+from installation import Installation
+from kube import Kube, issue_certificate
 from processes import daemon, run, until, write
 
 
-class K3s:
+class K3s(Installation):
     """One server's files and etcd member. `standin.json` holds its ports."""
 
     def __init__(self, root: Path) -> None:
-        self.root = root
         self.layout = json.loads((root / "standin.json").read_text())
-        self.server = root / "var/lib/rancher/k3s/server"
-        self.db = self.server / "db"
-        self.client, self.peer = (f"http://127.0.0.1:{self.layout[key]}" for key in ("etcd", "peer"))
+        super().__init__(root, f"https://127.0.0.1:{self.layout['etcd']}")
+        self.peer = f"http://127.0.0.1:{self.layout['peer']}"
         self.kube = Kube(f"https://127.0.0.1:{self.layout['api']}", Path(self.layout["pki"]))
-
-    def config(self) -> dict[str, Any]:
-        main = self.root / "etc/rancher/k3s/config.yaml"
-        merged: dict[str, Any] = {}
-        for file in [main, *sorted(main.parent.glob("config.yaml.d/*.yaml"))]:
-            for key, value in (yaml.safe_load(file.read_text()) or {}).items():
-                name = key.removesuffix("+")
-                merged[name] = value if name == key else merged.get(name, []) + value
-        return merged
 
     def bootstrap_key(self) -> str:
         return bootstrap.etcd_key(self.config()["token"])
@@ -54,9 +47,9 @@ class K3s:
     def shared_files(self) -> bootstrap.Files:
         return bootstrap.Files(self.server, self.config().get("secrets-encryption", False))
 
-    def stored_bootstrap(self, token: str) -> bytes | None:
+    def stored_bootstrap(self, token: str, etcdctl: Callable[..., str] | None = None) -> bytes | None:
         """None in a new cluster."""
-        match self.etcdctl("get", "--prefix", "/bootstrap/").split():
+        match (etcdctl or self.etcdctl)("get", "--prefix", "/bootstrap/").split():
             case []:
                 return None
             case [key, value] if key == bootstrap.etcd_key(token):
@@ -66,11 +59,26 @@ class K3s:
     def bootstrap_on_disk(self, token: str) -> bytes | None:
         """Reads a copy of the stopped datastore, which needs no quorum."""
         with tempfile.TemporaryDirectory() as directory:
-            flags = [*self.member_flags("copy"), f"--data-dir={directory}/etcd"]
-            self.etcdctl("snapshot", "restore", self.db / "etcd/member/snap/db", "--skip-hash-check", *flags)
-            with self.etcd(*flags, "--heartbeat-interval=10", "--election-timeout=100"):
-                until(self.members)
-                return self.stored_bootstrap(token)
+            try:
+                self.unpack(self.db / "etcd/member/snap/db", Path(directory, "etcd"), "copy", "--skip-hash-check")
+            except ChildProcessError as error:
+                raise OSError("failed to create temporary datastore client: panic: failed to open database") from error
+            return self.bootstrap_in(Path(directory, "etcd"), "copy", token)
+
+    def unpack(self, snapshot: Path, directory: Path, name: str, *flags: str) -> None:
+        member = [f"--name={name}", f"--initial-advertise-peer-urls={self.peer}", f"--initial-cluster={name}={self.peer}"]
+        run("etcdctl", "snapshot", "restore", snapshot, f"--data-dir={directory}", *member, *flags)
+
+    def bootstrap_in(self, directory: Path, name: str, token: str) -> bytes | None:
+        """Runs a single member where no other server can reach it."""
+        client, peer = (f"http://127.0.0.1:{self.layout[key]}" for key in ("private", "private_peer"))
+        urls = [f"--listen-client-urls={client}", f"--advertise-client-urls={self.client}", f"--listen-peer-urls={peer}"]
+        flags = [f"--name={name}", f"--data-dir={directory}", "--heartbeat-interval=10", "--election-timeout=100"]
+        etcdctl = partial(run, "etcdctl", f"--endpoints={client}")
+        with daemon(self.root / "etcd.log", "etcd", *urls, *flags):
+            until(lambda: socket.create_connection(("127.0.0.1", self.layout["private"])), pause=0.05).close()
+            until(lambda: etcdctl("member", "list"))
+            return self.stored_bootstrap(token, etcdctl)
 
     def write_passwords(self, config: dict[str, Any]) -> None:
         """`future-token` stands for a setting of a later release that the agent cannot know."""
@@ -79,7 +87,7 @@ class K3s:
 
     def log(self, level: str, message: str) -> None:
         with (self.root / self.config()["log"].lstrip("/")).open("a") as log:
-            print(f'time="{datetime.now(UTC).isoformat(timespec="seconds")}" level={level} msg="{message}"', file=log)
+            print(f'time="{datetime.now(UTC).isoformat(timespec="seconds")}" level={level} msg={json.dumps(message)}', file=log)
 
     def pod_ranges(self, config: dict[str, Any]) -> ipaddress.IPv4Network:
         return ipaddress.IPv4Network(config.get("cluster-cidr", "10.42.0.0/16"))
@@ -93,25 +101,16 @@ class K3s:
         self.write_passwords(self.config() | {"token": token})
         self.store_bootstrap(token)
         self.etcdctl("del", self.bootstrap_key())
-        write(self.server / "token", f"K10::server:{token}\n")
+        self.write_token(token)
 
-    def etcdctl(self, *arguments: object) -> str:
-        return run("etcdctl", f"--endpoints={self.client}", *arguments)
+    def token_prefix(self) -> str:
+        return f"K10{hashlib.sha256((self.kube.pki / 'ca.crt').read_bytes()).hexdigest()}::"
 
-    def members(self) -> dict[str, str]:
-        """Member IDs by name."""
-        return {row[2]: row[0] for row in (line.split(", ") for line in self.etcdctl("member", "list").splitlines())}
+    def write_token(self, token: str) -> None:
+        write(self.server / "token", f"{self.token_prefix()}server:{bootstrap.password(token)}\n")
 
     def new_member_name(self) -> str:
         return f"{self.config().get('node-name', 'hostname')}-{uuid.uuid4().hex[:8]}"
-
-    def member_flags(self, name: str) -> list[str]:
-        return [
-            f"--name={name}",
-            f"--data-dir={self.db / 'etcd'}",
-            f"--initial-advertise-peer-urls={self.peer}",
-            f"--initial-cluster={name}={self.peer}",
-        ]
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -120,15 +119,38 @@ class K3s:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield
 
-    @contextmanager
-    def etcd(self, *flags: str) -> Iterator[None]:
-        urls = [
-            f"--listen-client-urls={self.client}",
-            f"--advertise-client-urls={self.client}",
-            f"--listen-peer-urls={self.peer}",
-        ]
-        with daemon(self.root / "etcd.log", "etcd", *self.member_flags((self.db / "name").read_text()), *urls, *flags):
-            yield
+    def etcd_tls(self) -> dict[str, str]:
+        """A certificate from the cluster's current etcd CA, for etcd and for the API server."""
+        ca = {it: (self.server / f"tls/etcd/server-{it}").read_bytes() for it in ("ca.crt", "ca.key")}
+        pki = self.root / "etcd-tls" / hashlib.sha256(ca["ca.crt"]).hexdigest()
+        if not (pki / "etcd.crt").exists():
+            for name, content in ca.items():
+                write(pki / name, content)
+            issue_certificate(pki, "etcd", "/CN=etcd-server")
+        return {"trusted-ca-file": f"{pki}/ca.crt", "cert-file": f"{pki}/etcd.crt", "key-file": f"{pki}/etcd.key"}
+
+    def write_etcd_config(self, cluster: str | None = None) -> Path:
+        """`cluster` lists the members of the cluster to join."""
+        name = self.member_name()
+        config = {
+            "name": name,
+            "data-dir": str(self.db / "etcd"),
+            **dict.fromkeys(["listen-client-urls", "advertise-client-urls"], self.client),
+            **dict.fromkeys(["listen-peer-urls", "initial-advertise-peer-urls"], self.peer),
+            "initial-cluster": cluster or f"{name}={self.peer}",
+            "initial-cluster-state": "existing" if cluster else "new",
+            "client-transport-security": {"client-cert-auth": True, **self.etcd_tls()},
+            # The default since etcd 3.5.
+            "pre-vote": True,
+        }
+        return write(self.db / "etcd/config", yaml.safe_dump(config))
+
+    def check_tombstone(self, config: dict[str, Any]) -> None:
+        """A removed member joins again if it has a `server`."""
+        if (self.db / "etcd/tombstone").exists():
+            if not config.get("server"):
+                raise OSError("tombstone file has been detected but --server is empty")
+            (self.db / "etcd").rename(self.db / f"etcd-backup-{int(time.time())}")
 
     def critical_settings(self, config: dict[str, Any]) -> dict[str, Any]:
         """What a joining server must share with its cluster. The agent cannot know `future-setting`."""
@@ -169,13 +191,14 @@ class K3s:
                 sys.exit('level=fatal msg="Error: see server log for details: etcd-snapshot error ID 01234"')
         file = directory / f"{base}-{self.config()['node-name']}-{at or int(time.time())}"
         self.etcdctl("snapshot", "save", file)
-        print(f'level=info msg="Snapshot {file.name} saved."', file=sys.stderr)
+        print(saved := f'level=info msg="Snapshot {file.name} saved."', file=sys.stderr)
         bucket, folder = s3["etcd-s3-bucket"], s3["etcd-s3-folder"]
         try:
             client.fput_object(bucket, f"{folder}/{file.name}", str(file))
         except (S3Error, urllib3.exceptions.HTTPError) as error:
             write(self.root / "last-upload-error.log", repr(error))
             return file
+        print(saved, file=sys.stderr)
         if retention := int(s3.get("etcd-s3-retention", 5)):
             keys = [str(it.object_name) for it in client.list_objects(bucket, f"{folder}/{base}")]
             for key in sorted(keys, key=lambda it: int(it.rsplit("-", 1)[1]))[:-retention]:
@@ -192,12 +215,14 @@ class K3s:
         if not snapshot.is_file() or snapshot.suffix == ".zip":
             sys.exit("snapshot path does not exist")
         with self.locked():
+            self.check_tombstone(config)
+            (self.db / "etcd").mkdir(parents=True, exist_ok=True)
             (self.db / "etcd").rename(self.db / f"etcd-old-{int(time.time())}")
-            name = write(self.db / "name", self.new_member_name()).read_text()
-            self.etcdctl("snapshot", "restore", snapshot, *self.member_flags(name))
-            with self.etcd():
-                until(self.members)
-                self.shared_files().write(self.stored_bootstrap(config["token"]) or b"{}")
+            self.unpack(snapshot, self.db / "etcd", name := self.new_member_name())
+            write(self.db / "etcd/name", name)
+            write(self.db / "reset-flag", "")
+            self.shared_files().write(self.bootstrap_in(self.db / "etcd", name, config["token"]) or b"{}")
+            self.write_etcd_config()
             self.write_passwords(config)
         print("Managed etcd cluster membership has been reset, restart without --cluster-reset flag now", file=sys.stderr)
 
@@ -216,6 +241,9 @@ if __name__ == "__main__":
                 sys.exit('level=fatal msg="Error: see server log for details: secret-encrypt error ID 01234"')
             k3s.store_bootstrap(k3s.config()["token"])
         case ["server", "--cluster-reset", *flags]:
-            k3s.reset(flags)
+            try:
+                k3s.reset(flags)
+            except OSError as error:
+                sys.exit(f"level=fatal msg={json.dumps(f'Error: {error}')}")
         case other:
             sys.exit(f"the stand-in does not implement {other}")

@@ -28,11 +28,11 @@ def issue_certificate(
     return pki / f"{name}.crt"
 
 
-def make_pki(pki: Path) -> None:
+def make_pki(pki: Path, address: str = "10.96.0.1") -> None:
     """A CA, three certificates that it signs, and `stranger`, which it does not."""
     pki.mkdir()
     for name in ["ca", "stranger", "server", "agent", "test"]:
-        issue_certificate(pki, name, f"/O=system:masters/CN={name}", is_ca=name in ("ca", "stranger"))
+        issue_certificate(pki, name, f"/O=system:masters/CN={name}", is_ca=name in ("ca", "stranger"), address=address)
 
 
 class Kube:

@@ -23,6 +23,8 @@ def reconcile(k3s: K3s, own: str) -> None:
             if MEMBER in annotations and REMOVED not in annotations:
                 remove(annotations[MEMBER])
             k3s.kube.patch(path, metadata={"finalizers": None, "uid": metadata["uid"]})
+        elif REMOVE in annotations and MEMBER in annotations and REMOVED in annotations:
+            k3s.kube.patch(path, metadata={"annotations": {REMOVE: None, REMOVED: None}})
         elif annotations.get(REMOVE) == "true" and REMOVED not in annotations:
             remove(annotations[MEMBER])
             k3s.kube.patch(path, metadata={"annotations": {REMOVE: None, MEMBER: None, REMOVED: annotations[MEMBER]}})

@@ -49,14 +49,14 @@ def daemon(log: Path, *command: object, env: dict[str, str] | None = None) -> It
         process.wait()
 
 
-def until(condition: Callable[[], T]) -> T:
+def until(condition: Callable[[], T], seconds: float = 150, pause: float = 0.2) -> T:
     """Polls until the result is true. The limit only ends a test that hangs."""
-    deadline, last = time.monotonic() + 150, None
+    deadline, last = time.monotonic() + seconds, None
     while time.monotonic() < deadline:
         try:
             if result := condition():
                 return result
         except (OSError, LookupError) as error:
             last = error
-        time.sleep(0.2)
+        time.sleep(pause)
     raise AssertionError("the condition never became true") from last

@@ -3,27 +3,29 @@
 With `--root`, the agent records unit starts and stops in a directory instead of calling systemd. This service follows them.
 """
 
-import base64
-import hashlib
 import ipaddress
 import json
 import os
-import re
-import ssl
+import subprocess
 import threading
 import time
+import uuid
 from contextlib import ExitStack, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import controllers
 import members
-from bootstrap import KEY_FILE, SHARED, password
+import supervisor
+from bootstrap import KEY_FILE, password
 from k3s import K3s
 from kube import NODES
 from processes import daemon, write
 
 UNIT = "run/pbx-agent/units/k3s.service"
+
+
+class Stopped(Exception):
+    """systemd would have killed k3s by now, so it must not touch its files any more."""
 
 
 class Service:
@@ -38,9 +40,13 @@ class Service:
         self.ready = False
         # The reason for which the running k3s is about to exit.
         self.fatal: str | None = None
+        # The configuration and the invocation of the running k3s.
+        self.config: dict[str, Any] | None = None
+        self.current: int | None = None
+        self.api_process: subprocess.Popen[bytes] | None = None
         self.api = ExitStack()
         self.closed = threading.Event()
-        self.supervisor = self.serve_supervisor()
+        self.supervisor = supervisor.serve(k3s, lambda: self.config)
         self.url = f"https://127.0.0.1:{self.supervisor.server_port}"
         peers[self.url] = self
         self.thread = threading.Thread(target=self.follow_unit)
@@ -56,66 +62,122 @@ class Service:
             return (self.k3s.root / UNIT).stat().st_mtime_ns
         return None
 
+    def check_unit(self) -> None:
+        if self.invocation() != self.current or self.closed.is_set():
+            raise Stopped
+
     def follow_unit(self) -> None:
         while not self.closed.wait(0.05):
-            if invocation := self.invocation():
-                try:
-                    with self.k3s.locked(), ExitStack() as processes:
-                        self.start(processes)
-                        while self.invocation() == invocation and not self.closed.wait(0.01) and not self.fatal:
-                            pass
-                        self.ready = False
-                    if self.fatal:
-                        raise OSError(self.fatal)
-                except OSError as error:
-                    print(f"k3s exited: {error}")
-                    self.k3s.log("fatal", str(error))
+            self.current = self.invocation()
+            if self.current:
+                with suppress(Stopped, FileNotFoundError):
+                    self.run()
                     time.sleep(1)
                     # systemd starts it again, as a new invocation.
-                    if self.invocation() == invocation:
-                        with suppress(FileNotFoundError):
-                            os.utime(self.k3s.root / UNIT)
+                    self.check_unit()
+                    os.utime(self.k3s.root / UNIT)
 
-    def join(self, config: dict[str, Any]) -> list[str]:
-        """Names a new etcd member, and adds it to the cluster of `server` if one is set."""
-        name = write(self.k3s.db / "name", self.k3s.new_member_name()).read_text()
-        if not config.get("server"):
-            return []
-        peer, critical = self.peers[config["server"]], self.k3s.critical_settings
-        ca_hash = hashlib.sha256((peer.k3s.kube.pki / "ca.crt").read_bytes()).hexdigest()
-        if config["token"].startswith("K10") and not config["token"].startswith(f"K10{ca_hash}::"):
+    def run(self) -> None:
+        """Returns when k3s exits by itself. Only an error before its components run is logged as fatal."""
+        with self.k3s.locked(), ExitStack() as processes:
+            try:
+                self.check_unit()
+                self.watch(self.start(processes))
+                self.k3s.log("error", f"Shutdown request received: {json.dumps(self.fatal)}")
+            except OSError as error:
+                self.check_unit()
+                self.k3s.log("fatal", f"Error: {error}")
+            finally:
+                self.ready, self.config = False, None
+
+    def watch(self, etcd: subprocess.Popen[bytes]) -> None:
+        def last_line(log: str) -> str:
+            return (self.k3s.root / log).read_text().strip().rpartition("\n")[2]
+
+        while not self.fatal:
+            time.sleep(0.01)
+            self.check_unit()
+            if etcd.returncode is None and etcd.poll() is not None:
+                if etcd.returncode:
+                    raise OSError(last_line("etcd.log"))
+                # etcd ends without an error only when its member was removed. k3s keeps running.
+                (self.k3s.db / "etcd/tombstone").touch()
+            # A negative status comes from `stop_api`.
+            if self.api_process and (self.api_process.poll() or 0) > 0:
+                self.fatal = f"apiserver exited: {last_line('api.log').rpartition('err=')[2]}"
+
+    def fetch_bootstrap(self, config: dict[str, Any], is_joining: bool) -> bytes:
+        peer, critical = self.peers.get(config["server"]), self.k3s.critical_settings
+        if not peer or not (theirs := peer.config):
+            raise OSError("failed to validate token: failed to get CA certs")
+        if config["token"].startswith("K10") and not config["token"].startswith(peer.k3s.token_prefix()):
             raise OSError("token CA hash does not match the Cluster CA certificate hash")
-        if critical(config) != critical(peer.starts[-1]):
+        if is_joining and config["agent-token"] == theirs["agent-token"] and critical(config) != critical(theirs):
             raise OSError("critical configuration value mismatch between servers")
-        data = peer.k3s.stored_bootstrap(config["token"])
-        for file in SHARED.values():
-            own, shared = self.k3s.server / file, peer.k3s.server / file
-            if own.exists() and own.read_text() != shared.read_text() and own.stat().st_mtime - shared.stat().st_mtime >= 3:
-                raise OSError(f"{own} newer than datastore and could cause a cluster outage")
-        self.k3s.shared_files().write(data or b"{}")
-        if name[:-8] in (member[:-8] for member in peer.k3s.members()):
-            raise OSError("duplicate node name found, please use a unique name for this node")
-        added = peer.k3s.etcdctl("member", "add", name, f"--peer-urls={self.k3s.peer}")
-        return ["--initial-cluster-state=existing", "--initial-cluster=" + re.findall('ETCD_INITIAL_CLUSTER="(.*)"', added)[0]]
+        if password(config["token"]) != password(theirs["token"]):
+            raise OSError("failed to bootstrap cluster data: not authorized")
+        return supervisor.bootstrap_data(peer.k3s, config["token"])
 
-    def start(self, processes: ExitStack) -> None:
+    def load_bootstrap(self, config: dict[str, Any]) -> bytes | None:
+        """A member prefers the copy of its `server` to that of its own datastore."""
+        is_member = (self.k3s.db / "etcd/member/wal").exists()
+        if config.get("server"):
+            try:
+                return self.fetch_bootstrap(config, is_joining=not is_member)
+            except OSError:
+                if not is_member:
+                    raise
+        return self.k3s.bootstrap_on_disk(config["token"]) if is_member else None
+
+    def join(self, cluster: K3s) -> str:
+        """Adds a learner, waiting while etcd rejects that, and returns the list of members for etcd."""
+        name, url = self.k3s.member_name(), self.k3s.peer
+        while True:
+            with suppress(ChildProcessError):
+                names = {it["peerURLs"][0]: it.get("name", "") for it in cluster.member_list()}
+                if any(it != name and it[:-8] == name[:-8] for it in names.values()):
+                    raise OSError("duplicate node name found, please use a unique name for this node")
+                self.check_unit()
+                if url not in names:
+                    cluster.etcdctl("member", "add", name, "--learner", f"--peer-urls={url}")
+                return ",".join(f"{member}={peer}" for peer, member in (names | {url: name}).items())
+            time.sleep(1)
+            self.check_unit()
+
+    def start(self, processes: ExitStack) -> subprocess.Popen[bytes]:
+        """Starts etcd, which it returns, and a thread for everything that waits for etcd."""
         k3s, config = self.k3s, self.k3s.config()
-        root = k3s.root
-        self.fatal = None
-        if has_data := (k3s.db / "etcd").exists():
-            invocation, stored = self.invocation(), k3s.bootstrap_on_disk(config["token"])
-            # systemd would have killed a k3s that was stopped during that read.
-            if self.invocation() != invocation:
-                return
-            k3s.shared_files().reconcile(stored or b"{}")
-        processes.enter_context(k3s.etcd(*([] if has_data else self.join(config))))
+        self.fatal = self.api_process = None
+        stored = self.load_bootstrap(config)
+        self.check_unit()
+        k3s.shared_files().reconcile(stored or b"{}")
         k3s.write_passwords(config)
         k3s.shared_files().generate_missing()
-        write(k3s.server / "token", f"K10::server:{password(config['token'])}\n")
+        k3s.check_tombstone(config)
+        k3s.write_token(config["token"])
+        (k3s.db / "reset-flag").unlink(missing_ok=True)
+        if not (k3s.db / "etcd/name").exists():
+            write(k3s.db / "etcd/name", k3s.new_member_name())
+        self.configure_api(config)
+        is_joining = config.get("server") and not (k3s.db / "etcd/member/wal").exists()
+        cluster = self.join(self.peers[config["server"]].k3s) if is_joining else None
+        self.check_unit()
+        etcd = processes.enter_context(daemon(k3s.root / "etcd.log", "etcd", f"--config-file={k3s.write_etcd_config(cluster)}"))
+        self.config = config
         self.starts.append(config)
         self.manifests.append(
             [it.name for it in k3s.server.glob("manifests/*.yaml") if not it.with_suffix(".yaml.skip").exists()]
         )
+        stopped = threading.Event()
+        thread = threading.Thread(target=self.reconcile, args=(config, stopped))
+        thread.start()
+        # The last runs first. The agent moves etcd's files as soon as it has stopped the unit.
+        for end in (self.stop_api, thread.join, self.stop_api, stopped.set, etcd.kill):
+            processes.callback(end)
+        return etcd
+
+    def configure_api(self, config: dict[str, Any]) -> None:
+        k3s, root, tls = self.k3s, self.k3s.root, self.k3s.etcd_tls()
         k3s.kube.write_kubeconfig(root / "etc/rancher/k3s/k3s.yaml", "agent")
         audit = {
             "apiVersion": "audit.k8s.io/v1",
@@ -125,25 +187,21 @@ class Service:
         }
         flags = k3s.kube.server_flags(k3s.client, k3s.layout["api"]) | {
             **self.api_flags(),
+            "etcd-cafile": tls["trusted-ca-file"],
+            "etcd-certfile": tls["cert-file"],
+            "etcd-keyfile": tls["key-file"],
             "audit-policy-file": write(root / "audit.json", json.dumps(audit)),
             "audit-log-path": root / "audit.log",
         }
         if config.get("secrets-encryption"):
             flags["encryption-provider-config"] = k3s.server / KEY_FILE
-        stopped = threading.Event()
-        thread = threading.Thread(target=self.reconcile, args=(config.get("node-name", "hostname"), stopped))
-        thread.start()
-        processes.callback(thread.join)
-        self.flags = flags
-        processes.callback(self.stop_api)
-        self.start_api()
-        processes.callback(stopped.set)
+        self.flags = flags | dict(it.split("=", 1) for it in config.get("kube-apiserver-arg", []))
 
     def start_api(self, changes: dict[str, Any] | None = None) -> None:
         """Starts the API server, in place of any running one."""
         self.stop_api()
         flags = (f"--{key}={value}" for key, value in (self.flags | (changes or {})).items())
-        self.api.enter_context(daemon(self.k3s.root / "api.log", "kube-apiserver", *flags))
+        self.api_process = self.api.enter_context(daemon(self.k3s.root / "api.log", "kube-apiserver", *flags))
 
     def stop_api(self) -> None:
         self.api.close()
@@ -173,63 +231,43 @@ class Service:
         members.reconcile(self.k3s, node)
         controllers.helm(self.k3s.kube)
 
-    def reconcile(self, node: str, stopped: threading.Event) -> None:
-        k3s, kube = self.k3s, self.k3s.kube
+    def is_voter(self, config: dict[str, Any]) -> bool:
+        """Also does the leader's part, which promotes a learner that has caught up."""
+        if (peer := self.peers.get(config.get("server", ""))) and peer.config:
+            with suppress(ChildProcessError):
+                for member in peer.k3s.member_list():
+                    if member.get("isLearner") and member["peerURLs"] == [self.k3s.peer]:
+                        peer.k3s.etcdctl("member", "promote", f"{member['ID']:x}")
+        return self.k3s.has_quorum()
+
+    def reconcile(self, config: dict[str, Any], stopped: threading.Event) -> None:
+        k3s, kube, node = self.k3s, self.k3s.kube, config.get("node-name", "hostname")
+        identity = f"{node}_{uuid.uuid4()}"
         with ExitStack() as processes:
             while not stopped.wait(0.3):
                 try:
+                    if not self.api_process:
+                        if not self.is_voter(config):
+                            continue
+                        if not k3s.stored_bootstrap(config["token"]):
+                            k3s.store_bootstrap(config["token"])
+                        if config.get("disable-apiserver") or stopped.is_set():
+                            break
+                        self.start_api()
                     if not self.ready:
                         if not kube.request("GET", "/readyz").ok:
                             continue
                         controllers.define_helm(kube)
-                        if not k3s.stored_bootstrap(self.starts[-1]["token"]):
-                            k3s.store_bootstrap(self.starts[-1]["token"])
                         self.start_node(node, processes)
+                        if self.fatal:
+                            break
                         self.ready = True
+                    for component in ("controller-manager", "scheduler"):
+                        if not config.get(f"disable-{component}"):
+                            controllers.elect(kube, f"kube-{component}", identity)
                     self.reconcile_node(node)
+                except PermissionError as error:
+                    self.fatal = f"failed to save bootstrap data: {error}"
                 except (OSError, LookupError) as error:
                     write(k3s.root / "last-controller-error.log", repr(error))
         self.ready = False
-
-    def serve_supervisor(self) -> ThreadingHTTPServer:
-        """k3s's own endpoints. Other requests go to the API server if they carry a client certificate."""
-        service, kube = self, self.k3s.kube
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                config, status, body = service.starts[-1], 401, b""
-                k3s, token = service.k3s, config["token"]
-                logins = {
-                    f"Basic {base64.b64encode(f'{user}:{password(secret)}'.encode()).decode()}": user
-                    for user, secret in [("node", config["agent-token"]), ("server", token)]
-                }
-                route = (self.path, logins.get(self.headers["Authorization"]))
-                if self.path == "/cacerts":
-                    status, body = 200, (kube.pki / "ca.crt").read_bytes()
-                elif route == ("/v1-k3s/config", "node"):
-                    settings = k3s.critical_settings(config) | {"ServerNodeName": config["node-name"]}
-                    status, body = 200, json.dumps(settings).encode()
-                elif route == ("/v1-k3s/server-bootstrap", "server"):
-                    status, body = 200, k3s.shared_files().read()
-                    with suppress(OSError):
-                        body = k3s.stored_bootstrap(token) or body
-                elif route == ("/db/info", "server"):
-                    status, body = 200, json.dumps({"members": [{"name": it} for it in k3s.members()]}).encode()
-                elif self.request.getpeercert():
-                    sent = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "null")
-                    response = kube.request(self.command, self.path, sent, "merge-patch+json")
-                    status, body = response.status_code, response.content
-                self.send_response(status)
-                self.send_header("Content-Length", str(len(body)))
-                self.end_headers()
-                self.wfile.write(body)
-
-            do_PATCH = do_GET
-
-        tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=kube.pki / "ca.crt")
-        tls.verify_mode = ssl.CERT_OPTIONAL
-        tls.load_cert_chain(kube.pki / "server.crt", kube.pki / "server.key")
-        server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        server.socket = tls.wrap_socket(server.socket, server_side=True)
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        return server

@@ -1,11 +1,15 @@
 import json
 import os
+import re
 import socket
+from functools import partial
 
 import pytest
 from lab import Lab, Server
 from minio import Minio
+from real_server import RealServer
 
+from isolate import NODE_IP
 from kube import make_pki
 from processes import daemon, free_port, until, write
 
@@ -13,6 +17,7 @@ from processes import daemon, free_port, until, write
 def pytest_addoption(parser):
     parser.addoption("--agent", help="pbx-agent, built with the lab feature")
     parser.addoption("--portal", help="mock-portal")
+    parser.addoption("--k3s", help="a real k3s to use in place of the stand-in; needs isolate.py")
     parser.addoption("--loadgen", help="loadgen")
     parser.addoption("--shards", type=int, default=8, help="shards in the test of status writes")
     parser.addoption("--assets", help="directories with the Kubernetes, etcd, Helm and SeaweedFS binaries, separated by colons")
@@ -22,23 +27,35 @@ def pytest_configure(config):
     os.environ["PATH"] = f"{config.option.assets}:{os.environ['PATH']}"
 
 
+def pytest_runtest_makereport(item, call):
+    """After a failure, the rest of a chain would only wait for its deadlines."""
+    if call.excinfo and item.get_closest_marker("chained"):
+        item.parent.add_marker(pytest.mark.skip(f"{item.name} failed"))
+
+
 @pytest.fixture(scope="session")
-def private_s3(tmp_path_factory):
+def host(request):
+    """The address at which servers reach the portal and the bucket."""
+    return NODE_IP if request.config.option.k3s else "127.0.0.1"
+
+
+@pytest.fixture(scope="session")
+def private_s3(tmp_path_factory, host):
     """The HTTPS port of SeaweedFS, and the directory with its private CA."""
     pki = tmp_path_factory.mktemp("s3-tls") / "pki"
-    make_pki(pki)
+    make_pki(pki, host)
     return free_port(), pki
 
 
 @pytest.fixture(scope="session")
-def seaweedfs(tmp_path_factory, private_s3):
+def seaweedfs(tmp_path_factory, private_s3, host):
     directory = tmp_path_factory.mktemp("s3")
     identity = {"name": "test", "credentials": [{"accessKey": "key-id", "secretKey": "secret-key"}], "actions": ["Admin"]}
     ports = {f"{part}.port{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")}
     flags = ports | {
         "dir": directory,
-        "ip": "127.0.0.1",
-        "ip.bind": "127.0.0.1",
+        "ip": host,
+        "ip.bind": host,
         "master.telemetry": "false",
         "master.volumeSizeLimitMB": 64,
         "volume.max": 32,
@@ -51,8 +68,8 @@ def seaweedfs(tmp_path_factory, private_s3):
     with daemon(
         directory / "s3.log", "weed", "-logtostderr", "server", "-s3", *(f"-{key}={value}" for key, value in flags.items())
     ):
-        until(lambda: socket.create_connection(("127.0.0.1", ports["s3.port"]))).close()
-        address = f"127.0.0.1:{ports['s3.port']}"
+        until(lambda: socket.create_connection((host, ports["s3.port"]))).close()
+        address = f"{host}:{ports['s3.port']}"
         client = Minio(address, "key-id", "secret-key", secure=False, region="fsn1")
         client.make_bucket("snapshots")
         access = {
@@ -67,11 +84,24 @@ def seaweedfs(tmp_path_factory, private_s3):
 
 
 @pytest.fixture(scope="module")
-def lab(request, tmp_path_factory, seaweedfs):
+def lab(request, tmp_path_factory, seaweedfs, private_s3, host):
     """A cluster for each test module. Agents run 20 times as fast as on a node, unless the module sets TEMPO."""
-    directory = tmp_path_factory.mktemp(request.module.__name__)
-    with Lab(directory, request.config.option, seaweedfs[1], getattr(request.module, "TEMPO", "0.05")) as lab:
+    directory, options = tmp_path_factory.mktemp(request.module.__name__), request.config.option
+    if options.k3s:
+        port, pki = private_s3
+        # Real k3s is not accelerated, so the agent's deadlines must stay long.
+        lab = Lab(directory, options, seaweedfs[1] | {"endpoint": f"https://{host}:{port}"}, "0.25", host, pki)
+    else:
+        lab = Lab(directory, options, seaweedfs[1], getattr(request.module, "TEMPO", "0.05"))
+    with lab:
         yield lab
+
+
+@pytest.fixture(scope="module")
+def new_server(request, lab):
+    """Enrolls a server, given its number and the k3s settings of its image."""
+    k3s = request.config.option.k3s
+    return partial(RealServer, lab, program=k3s) if k3s else partial(Server, lab)
 
 
 @pytest.fixture(scope="module")
@@ -80,7 +110,8 @@ def server(lab):
 
 
 @pytest.fixture(autouse=True)
-def show_agent_logs(lab):
+def show_logs(lab):
     yield
-    for log in sorted(lab.directory.glob("*/agent.log")):
-        print(log, *log.read_text().splitlines()[-12:], sep="\n")
+    for server in lab.servers:
+        k3s = [it for it in server.k3s_log().splitlines() if re.search("level.{1,3}fatal|Shutdown request|^panic|exited", it)]
+        print(server.root, *(it[:500] for it in server.agent_log().splitlines()[-20:] + k3s[-8:]), sep="\n")

@@ -13,6 +13,7 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import requests
+from node import Node
 
 import k3s
 from boot_image import boot_image
@@ -36,17 +37,19 @@ class Files(SimpleHTTPRequestHandler):
 
 
 class Lab(ExitStack):
-    def __init__(self, directory, options, s3, tempo):
+    def __init__(self, directory, options, s3, tempo, host="127.0.0.1", tls=None):
+        """`tls` is a directory with a certificate for `host`. Agents need it for any portal that is not on loopback."""
         super().__init__()
         self.directory, self.agent, self.tempo = directory, options.agent, tempo
-        self.peers, self.releases = {}, 0
+        self.peers, self.servers, self.releases, self.tls = {}, [], 0, tls
         make_pki(directory / "pki")
-        files = ThreadingHTTPServer(("127.0.0.1", 0), partial(Files, directory=directory / "www"))
+        files = ThreadingHTTPServer((host, 0), partial(Files, directory=directory / "www"))
         threading.Thread(target=files.serve_forever, daemon=True).start()
         self.callback(files.shutdown)
-        self.files = f"http://localhost:{files.server_port}"
+        self.files = f"http://{host if tls else 'localhost'}:{files.server_port}"
         log = directory / "portal.json"
-        self.enter_context(daemon(log, options.portal, "serve", "--listen=127.0.0.1:0", "--lab=127.0.0.1:0", "--log=off"))
+        listen = [f"--listen={host}:0", *([f"--tls={tls}/server.crt,{tls}/server.key"] if tls else [])]
+        self.enter_context(daemon(log, options.portal, "serve", *listen, "--lab=127.0.0.1:0", "--log=off"))
         self.portal = json.loads(until(lambda: [it for it in log.read_text().splitlines() if it.startswith("{")])[0])
         self.http = requests.Session()
         self.http.trust_env = False
@@ -90,11 +93,13 @@ class Lab(ExitStack):
         return version
 
 
-class Server:
+class Server(Node):
     def __init__(self, lab, number, image_config, service=Service, ca=None):
-        self.lab, self.name = lab, f"n-{number}"
-        self.root = root = lab.directory / self.name
-        layout = {key: free_port() for key in ("api", "etcd", "peer")} | {"pki": str(lab.directory / "pki")}
+        super().__init__(lab, number, ca)
+        root = self.root
+        layout = {key: free_port() for key in ("api", "etcd", "peer", "private", "private_peer")} | {
+            "pki": str(lab.directory / "pki")
+        }
         layout["api"] = service.api_port or layout["api"]
         write(root / "standin.json", json.dumps(layout))
         command = shlex.join(["env", f"PATH={os.environ['PATH']}", sys.executable, k3s.__file__, str(root)])
@@ -104,27 +109,18 @@ class Server:
         write(root / "efi/EFI/Linux" / FIRST_ENTRY, "first image")
         write(self.variable("Features"), b"\7\0\0\0\xff" + bytes(7))
         write(self.variable("EntrySelected"), b"\7\0\0\0" + FIRST_ENTRY.encode("utf-16-le"))
-        self.server_id = write(lab.directory / "www" / self.name, str(number))
-        identity = {"cluster_id": "c-1", "node_name": self.name}
-        token = lab.control("POST", "/tokens", identity | {"server_id": number})["tokens"][0]["token"]
-        config = identity | {
-            "portal": lab.portal["agents_url"],
-            "metadata_url": f"{lab.files}/{self.name}",
-            "enrollment_token": token,
-        }
-        if ca:
-            config["ca_file"] = "/etc/pbx-agent/ca.pem"
-            write(root / "etc/pbx-agent/ca.pem", ca)
-        write(root / "etc/pbx-agent/config.yaml", "\ufeff" + json.dumps(config, indent=2))
         self.k3s = k3s.K3s(root)
         self.kube = self.k3s.kube
         self.service = service(self.k3s, lab.peers)
         lab.callback(self.service.close)
         # k3s serves its own endpoints on the API's port by default.
         image_config = image_config | {"supervisor-port": self.service.supervisor.server_port, "log": "/k3s.log"}
-        write(root / "etc/rancher/k3s/config.yaml.d/10-image.yaml", json.dumps(image_config))
+        self.configure(image_config, "10-image")
+        write(root / "k3s.log", "")
+        self.url, self.invocation = self.service.url, self.service.invocation
         self.running = lab.enter_context(ExitStack())
         self.restart_agent()
+        lab.servers.append(self)
         until(lambda: self.service.ready and self.report()["document"]["result"] == "applied")
 
     def variable(self, name):
@@ -132,26 +128,43 @@ class Server:
 
     def restart_agent(self, **env):
         self.running.close()
-        env |= {
-            "PBX_AGENT_TEMPO": self.lab.tempo,
-            "PBX_AGENT_VERSION": "1.4.0",
-            "PBX_RELEASE_KEYS": self.lab.portal["release_keys"][0]["public"],
-        }
+        env |= self.agent_environment
         self.agent = self.running.enter_context(
             daemon(self.root / "agent.log", self.lab.agent, "--root", self.root, "run", env=env)
         )
 
-    def stop_k3s(self):
-        (self.root / UNIT).unlink()
-        until(lambda: not self.service.ready)
+    def stop_agent(self):
+        self.running.close()
 
-    def start_k3s(self):
+    def agent_log(self):
+        return (self.root / "agent.log").read_text()
+
+    def k3s_log(self):
+        return (self.root / "k3s.log").read_text()
+
+    def k3s_command(self):
+        return [self.root / "usr/local/bin/k3s"]
+
+    def path_for_k3s(self, path):
+        return path
+
+    def stop_k3s(self):
+        (self.root / UNIT).unlink(missing_ok=True)
+        with self.k3s.locked():
+            pass
+
+    def launch_k3s(self):
         write(self.root / UNIT, "1")
-        until(lambda: self.service.ready)
+
+    def has_started(self):
+        return self.service.ready
+
+    def power_off(self):
+        self.stop_agent()
+        self.stop_k3s()
 
     def reboot(self):
-        self.running.close()
-        self.stop_k3s()
+        self.power_off()
         shutil.rmtree(self.root / "run")
         once = self.variable("EntryOneShot")
         shutil.copy(once if once.exists() else self.variable("EntryDefault"), self.variable("EntrySelected"))
@@ -164,49 +177,6 @@ class Server:
 
     def status(self):
         return json.loads(run(self.lab.agent, "--root", self.root, "status"))
-
-    def at_portal(self):
-        ids = [it["id"] for it in self.lab.control("GET", "/agents")["agents"] if it["node_name"] == self.name]
-        return self.lab.control("GET", f"/agents/{ids[0]}")
-
-    def report(self):
-        return self.at_portal()["last_report"] or {}
-
-    def wait_for_syncs(self, count):
-        wanted = self.at_portal()["reports"] + count
-        until(lambda: self.at_portal()["reports"] >= wanted)
-
-    def converge(self, **changes):
-        self.lab.desire(**changes)
-        until(lambda: self.report()["document"]["applied_generation"] == self.lab.generation)
-
-    def post(self, kind, **params):
-        consent = {"by": "test", "at": "2026-12-01T00:00:00Z", "text": "yes"}
-        return self.lab.control(
-            "POST", "/clusters/c-1/operations", {"kind": kind, "target": self.name, "params": params, "consent": consent}
-        )["id"]
-
-    def outcome(self, operation, state):
-        """The result of an operation that succeeded, or the message of one that did not."""
-        until(lambda: self.lab.control("GET", f"/operations/{operation}")["ended_at"])
-        ended = self.lab.control("GET", f"/operations/{operation}")
-        assert ended["state"] == state, json.dumps(ended["events"][-2:])
-        return ended["result"] if state == "succeeded" else ended["events"][-1]["message"]
-
-    def succeeds(self, kind, **params):
-        return self.outcome(self.post(kind, **params), "succeeded")
-
-    def fails(self, kind, **params):
-        return self.outcome(self.post(kind, **params), "failed")
-
-    def final_message(self, operation):
-        return self.lab.control("GET", f"/operations/{operation}")["events"][-1]["message"]
-
-    def addon_reaches(self, name, state, message=""):
-        def matches(addon):
-            return (addon["name"], addon["state"]) == (name, state) and message in (addon["message"] or "")
-
-        return until(lambda: [it for it in self.report()["addons"] if matches(it)])[0]["message"]
 
     def kubectl(self, command, kubeconfig=None):
         kubeconfig = kubeconfig or self.root / "admin.yaml"

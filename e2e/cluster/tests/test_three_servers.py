@@ -7,7 +7,7 @@ from lab import Server
 
 from bootstrap import SHARED
 from kube import NODES
-from members import MEMBER, REMOVED
+from members import MEMBER, REMOVE, REMOVED
 from processes import until, write
 
 TEMPO = "0.1"
@@ -114,6 +114,8 @@ def test_restore_on_a_joined_server_and_rejoin_of_the_others(servers):
 
 def test_forget_frees_the_name_of_a_server_that_once_rejoined(servers):
     _, second, third = servers
+    second.kube.patch(f"{NODES}/n-3", metadata={"annotations": {REMOVE: "true"}})
+    until((third.k3s.db / "etcd/tombstone").exists)
     rejoin(third, second)
     assert {MEMBER, REMOVED} <= second.kube.get(f"{NODES}/n-3")["metadata"]["annotations"].keys()
     third.stop_k3s()

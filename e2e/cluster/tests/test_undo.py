@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 from lab import Server
+from node import BROKEN_API
 
 from kube import SECRETS
 from processes import run, until, write
@@ -29,27 +30,10 @@ def second(lab, server):
     return Server(lab, 2, {"server": server.service.url})
 
 
-@contextmanager
-def edited(server, settings):
-    """The operator has changed the configuration, and has not restarted k3s."""
-    file = write(server.root / "etc/rancher/k3s/config.yaml.d/70-own.yaml", json.dumps(settings))
-    yield file
-    file.unlink(missing_ok=True)
-
-
-def rejoin(server, target, **changes):
-    return server.post("server.rejoin", **{"server_url": target.service.url, "token": target.k3s.config()["token"]} | changes)
-
-
-def restart(server):
-    server.stop_k3s()
-    server.start_k3s()
-
-
 def test_restore_names_a_setting_that_does_not_fit_the_snapshot(server, snapshot):
     invocation = server.service.invocation()
     for key, value in [("agent-token", "another"), ("cluster-cidr", "10.50.0.0/16")]:
-        with edited(server, {key: value}):
+        with server.edited({key: value}):
             assert f"`{key}`" in server.fails("cluster.restore", snapshot=snapshot, source="local")
     assert server.service.invocation() == invocation
 
@@ -63,7 +47,7 @@ def test_restore_names_a_setting_that_does_not_fit_the_snapshot(server, snapshot
 )
 def test_restore_that_k3s_does_not_survive_is_undone(server, snapshot, settings, cause):
     config, members = server.k3s.config(), server.k3s.members()
-    with edited(server, settings) as file:
+    with server.edited(settings) as file:
         operation = server.post("cluster.restore", snapshot=snapshot, source="local")
         message = server.outcome(operation, "failed")
         assert server.k3s.config() == config
@@ -71,13 +55,13 @@ def test_restore_that_k3s_does_not_survive_is_undone(server, snapshot, settings,
     assert message.endswith(f"kept in {file.name}.rejected-{operation}")
     assert json.loads(file.with_suffix(f".yaml.rejected-{operation}").read_text()) == settings
     assert (server.k3s.db / f"etcd-rejected-{operation}/member").exists()
-    restart(server)
+    server.restart_k3s()
     assert (server.kube.secret("later"), server.k3s.members()) == ({"key": "value"}, members)
 
 
 def test_snapshot_directory(server):
     until(lambda: server.report()["k3s"]["api"] == "up")
-    with edited(server, {"etcd-snapshot-dir": "/my backups"}):
+    with server.edited({"etcd-snapshot-dir": "/my backups"}):
         assert server.fails("snapshot.save", name="lost").endswith("stat /my backups: no such file or directory")
         (server.root / "my backups").mkdir()
         name = server.succeeds("snapshot.save", name="elsewhere")["name"]
@@ -88,14 +72,36 @@ def test_snapshot_directory(server):
 def test_rejoin_of_another_cluster_is_undone_and_leaves_it(lab, server):
     stranger = Server(lab, 3, {})
     stranger.kube.create(SECRETS, "own", stringData={"key": "value"})
-    with edited(stranger, {"future-token": "another"}):
-        message = stranger.outcome(rejoin(stranger, server), "failed")
+    with stranger.edited({"future-token": "another"}):
+        message = stranger.outcome(stranger.post_rejoin(server), "failed")
     assert message.startswith("at its second start, ") and "k3s has its previous data again; it is running" in message
     assert stranger.kube.secret("own") == {"key": "value"}
     # With a dead second member, that cluster would have no quorum.
     assert [it[:3] for it in server.k3s.members()] == ["n-1"]
-    stranger.running.close()
-    stranger.stop_k3s()
+    # This voter never registers a Node, and its etcd ends with k3s.
+    with stranger.edited(BROKEN_API):
+        message = stranger.outcome(stranger.post_rejoin(server), "failed")
+    assert "apiserver exited" in message and "k3s has its previous data again; it is running" in message
+    assert (stranger.kube.secret("own"), server.k3s.member_nodes()) == ({"key": "value"}, ["n-1"])
+    stranger.power_off()
+
+
+def test_restore_is_not_undone_after_another_server_has_joined(lab):
+    restored = Server(lab, 4, {})
+    snapshot = restored.succeeds("snapshot.save", name="shared")["name"]
+    operation = restored.post("cluster.restore", snapshot=snapshot, source="local")
+    until(lambda: restored.status()["operation"] and restored.status()["operation"]["step"] == "wait_api")
+    restored.stop_agent()
+    restored.wait_until_ready()
+    joined = Server(lab, 5, {"server": restored.url})
+    members = joined.k3s.members()
+    with restored.edited(BROKEN_API):
+        restored.restart_agent()
+        assert "k3s keeps the new data" in restored.outcome(operation, "failed")
+    until(joined.k3s.has_quorum)
+    assert restored.k3s.member_name() in members and joined.k3s.members() == members
+    for it in (restored, joined):
+        it.power_off()
 
 
 def test_rejoin_names_what_k3s_would_reject(server, second):
@@ -105,10 +111,10 @@ def test_rejoin_names_what_k3s_would_reject(server, second):
         ({"disable-network-policy": True}, "`disable-network-policy` is true here and false there"),
         ({"cluster-cidr": "10.50.0.0/16"}, "`cluster-cidr` is 10.50.0.0/16 here and 10.42.0.0/16 there"),
     ]:
-        with edited(second, settings):
-            assert named in second.outcome(rejoin(second, server), "failed")
+        with second.edited(settings):
+            assert named in second.outcome(second.post_rejoin(server), "failed")
     without_user = f"K10{'0' * 64}::{server.k3s.config()['token']}"
-    assert "the form of `token`" in second.outcome(rejoin(second, server, token=without_user), "failed")
+    assert "the form of `token`" in second.outcome(second.post_rejoin(server, token=without_user), "failed")
     assert server.k3s.members() == members
 
 
@@ -118,11 +124,11 @@ def test_rejoin_names_what_k3s_would_reject(server, second):
 )
 def test_server_whose_member_was_removed_joins_again(server, second, settings, cause):
     members = server.k3s.members()
-    with edited(second, settings):
-        message = second.outcome(rejoin(second, server), "failed")
+    with second.edited(settings):
+        message = second.outcome(second.post_rejoin(server), "failed")
     assert cause in message and "joins its cluster again with its previous settings; it is running" in message
     assert [it[:3] for it in members.keys() ^ server.k3s.members().keys()] == ["n-2", "n-2"]
-    restart(second)
+    second.restart_k3s()
 
 
 @contextmanager
@@ -150,14 +156,14 @@ def test_token_rotation_after_a_rejoin_through_a_load_balancer(lab, server, seco
     # The first connection fetches the CA, so the second one reaches the rejoining server itself.
     with load_balancer([server, second]) as url:
         lab.peers[url] = server.service
-        second.outcome(rejoin(second, server, server_url=url), "succeeded")
+        second.outcome(second.post_rejoin(server, server_url=url), "succeeded")
     old, members = server.k3s.config()["token"], server.k3s.members()
     # Only this server has the new token in its files.
     run(second.root / "usr/local/bin/k3s", "token", "rotate", "--new-token=rotated")
-    assert "`token` was rotated" in second.outcome(rejoin(second, server), "failed")
-    assert "`token` was rotated" in server.outcome(rejoin(server, second), "failed")
+    assert "`token` was rotated" in second.outcome(second.post_rejoin(server), "failed")
+    assert "`token` was rotated" in server.outcome(server.post_rejoin(second), "failed")
     for it in (server, second):
         config = it.root / "etc/rancher/k3s/config.yaml"
         write(config, config.read_text().replace(f'\ntoken: "{old}"', '\ntoken: "rotated"'))
-        restart(it)
+        it.restart_k3s()
     assert server.k3s.members() == members

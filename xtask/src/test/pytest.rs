@@ -203,19 +203,49 @@ pub(super) fn kubelet_smoke(project: &Project) -> Result<Outcome> {
 }
 
 fn with_kubelet(project: &Project, tier: &str, filter: &str) -> Result<Outcome> {
+    let tests = format!("{CLUSTER}/tests/kubelet");
+    isolated(project, tier, tools::kubelet, &[&tests, "-k", filter])
+}
+
+pub(super) fn k3s(project: &Project) -> Result<Outcome> {
+    #[expect(clippy::disallowed_methods, reason = "the user supplies the binary")]
+    let binary = std::env::var_os("K3S_BIN").filter(|it| !it.is_empty());
+    let Some(binary) = binary else {
+        return Ok(Outcome::NotRun("set K3S_BIN to a k3s binary".to_owned()));
+    };
+    let binary = std::fs::canonicalize(binary).context("cannot find the file in K3S_BIN")?;
+    let check = "PATH=$PATH:/usr/sbin; [ $(id -u) = 0 ] || exit; \
+                 for name in /lib/systemd/systemd dbus-daemon containerd ip openssl pgrep; do command -v $name || exit; done";
+    let probe = project.run("find systemd", Command::new("sh").args(["-c", check]))?;
+    if !probe.success {
+        return Ok(Outcome::NotRun(
+            "run as root, and install systemd dbus containerd iproute2 openssl procps".to_owned(),
+        ));
+    }
+    isolated(
+        project,
+        "k3s",
+        tools::kubernetes,
+        &[
+            &format!("{CLUSTER}/tests/test_facts.py"),
+            &format!("{CLUSTER}/tests/k3s"),
+            &format!("--k3s={}", binary.display()),
+        ],
+    )
+}
+
+fn isolated(
+    project: &Project,
+    tier: &str,
+    assets: fn(&Project) -> Result<String>,
+    arguments: &[&str],
+) -> Result<Outcome> {
     let python = tools::python(project, &tools::CLUSTER)?
         .display()
         .to_string();
-    let (isolate, tests) = (
-        format!("{CLUSTER}/isolate.py"),
-        format!("{CLUSTER}/tests/kubelet"),
-    );
-    with_cluster(
-        project,
-        tier,
-        tools::kubelet,
-        &[&isolate, &python, "-m", "pytest", &tests, "-k", filter],
-    )
+    let isolate = format!("{CLUSTER}/isolate.py");
+    let pytest: &[&str] = &[&isolate, &python, "-m", "pytest"];
+    with_cluster(project, tier, assets, &[pytest, arguments].concat())
 }
 
 fn with_cluster(
