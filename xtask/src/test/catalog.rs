@@ -39,7 +39,23 @@ const RUST: &[Input] = &[
     Files(":!.ci"),
     Files(":!.github"),
 ];
-const CLUSTER: &[Input] = &[PYTEST, LOADGEN, PORTAL, PBX_AGENT, Files("e2e/cluster")];
+const CLUSTER: &[Input] = &[
+    PYTEST,
+    LOADGEN,
+    PORTAL,
+    PBX_AGENT,
+    Files("e2e/cluster"),
+    Files(":!e2e/cluster/tests/k3s"),
+    Files(":!e2e/cluster/tests/kubelet"),
+];
+const KUBELET: &[Input] = &[
+    PYTEST,
+    LOADGEN,
+    PORTAL,
+    PBX_AGENT,
+    Files("e2e/cluster"),
+    Files(":!e2e/cluster/tests/k3s"),
+];
 const FIRMWARE: &[Input] = &[
     PYTEST,
     PORTAL,
@@ -307,7 +323,7 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "kubelet",
         description: "drains, Helm errors and `loadgen kubernetes` work with a real kubelet and scheduler (needs root)",
-        inputs: CLUSTER,
+        inputs: KUBELET,
         group: Clusters,
         minutes: 12,
         is_default: false,
@@ -317,12 +333,30 @@ pub(super) const TIERS: &[Tier] = &[
     Tier {
         name: "kubelet-smoke",
         description: "one drain of the `kubelet` tier (needs root)",
-        inputs: CLUSTER,
+        inputs: KUBELET,
         group: Clusters,
         minutes: 2,
         is_default: false,
         min_count: 1,
         run: pytest::kubelet_smoke,
+    },
+    Tier {
+        name: "k3s",
+        description: "the stand-in's facts, restores and rejoins work with the k3s in K3S_BIN (needs root)",
+        inputs: &[
+            PYTEST,
+            PORTAL,
+            PBX_AGENT,
+            External("K3S_BIN"),
+            Files("agent/packaging/pbx-agent.service"),
+            Files("e2e/cluster"),
+            Files(":!e2e/cluster/tests/kubelet"),
+        ],
+        group: Clusters,
+        minutes: 25,
+        is_default: false,
+        min_count: 25,
+        run: pytest::k3s,
     },
     Tier {
         name: "firmware-smoke",
