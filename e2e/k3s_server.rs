@@ -187,7 +187,7 @@ impl K3sServer {
         let (mut state, mut response) = (self.state(), Vec::new());
         match method {
             "/etcdserverpb.Maintenance/Status" => {
-                uint64::encode(3, &state.database_bytes, &mut response)
+                uint64::encode(3, &state.database_bytes, &mut response);
             }
             "/etcdserverpb.Cluster/MemberList" => {
                 for Member { id, name, .. } in &state.members {

@@ -534,7 +534,7 @@ impl<'a> Node<'a> {
             Task::ListBucket(access) => return self.list_bucket(access).await,
             Task::ClearDatastore(params) => {
                 self.clear_datastore(operation(task)?, params, log_line)
-                    .await?
+                    .await?;
             }
             Task::InspectNode => return self.inspect().await,
             Task::FetchImage(image) => slots.fetch(image, &self.0.downloads).await?,

@@ -107,7 +107,11 @@ pub(super) fn exit_reason(line: &str) -> Option<&str> {
 /// systemd's status and the last error before it.
 fn latest_exit(log: &str, redactor: impl FnOnce() -> Redactor) -> Option<String> {
     if let Some(reason) = log.lines().rev().find_map(exit_reason) {
-        return Some(redactor().redact(reason));
+        // Each layer of k3s escapes the quotes once more.
+        let reason = redactor().redact(reason);
+        return Some(
+            Vec::from_iter(reason.split('"').map(|it| it.trim_end_matches('\\'))).join("\""),
+        );
     }
     let (before, exit) = log.rsplit_once("Main process exited, ")?;
     let status = exit.lines().next()?;
@@ -179,6 +183,14 @@ mod tests {
         let unknown_secret = describe(&format!("panic: the token is tuna\n{exit}"));
         assert!(!unknown_secret.unwrap().contains("tuna"));
         assert_eq!(describe(exit).unwrap(), "code=exited, status=1/FAILURE");
+    }
+
+    #[test]
+    fn nested_quotes_lose_their_escapes() {
+        let reason = latest_exit(r#"level=fatal msg="no \\\"a\b\\\" here""#, || {
+            Redactor::new(["swordfish"])
+        });
+        assert_eq!(reason.unwrap(), r#"no "a\b" here"#);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use agent_drive::crash_point;
 
 use super::datastore::LogSink;
 use super::etcd::{Etcd, Member, RETRY_DELAY};
-use super::{Node, TaskError, k3s, task_error, wait};
+use super::{Node, TaskError, k3s, now, task_error, wait};
 
 /// The other server may be restarting after the loss of its quorum, and etcd removes no member in the first seconds of one.
 const ATTEMPTS: u32 = 60;
@@ -42,10 +42,16 @@ impl Node<'_> {
             "{cause}; starting k3s with only etcd, to remove its member"
         ));
         self.start_etcd_alone(log).await?;
+        let since = now();
         match repeat(|| self.remove_new_member(known)).await {
             Err(TaskError(cause)) if datastore.may_vote() => {
                 units.enable(k3s::UNIT).await?;
-                Ok(Some(cause))
+                Ok(Some(match self.k3s_exit_reason(since).await {
+                    Some(reason) => format!(
+                        "{cause}; k3s exits even with only etcd, so correct this first: {reason}"
+                    ),
+                    None => cause,
+                }))
             }
             _ => self.stop_k3s().await.map(|()| None),
         }

@@ -92,6 +92,8 @@ impl Node<'_> {
         // The operator may have repaired k3s, and the cluster may have new data by now.
         let works = checkpoint.data != self.0.datastore.id() && self.is_k3s_ready().await;
         if checkpoint.resolution() == Some(Resolution::KeepVoting) && self.0.k3s.is_etcd_only() {
+            // k3s must also be able to vote after its next start.
+            self.0.datastore.discard_passwords()?;
             let removal =
                 tokio::time::timeout(RETRY_TIMEOUT, self.remove_new_member(&checkpoint.members));
             if matches!(removal.await, Ok(Ok(()))) || !self.0.datastore.may_vote() {

@@ -63,12 +63,16 @@ async fn voter_that_cannot_leave_keeps_voting_until_it_can() {
     for other_returns in [true, false] {
         let (server, other) = failed_joiner().await;
         other.state().members[0].is_running = Box::new(|| false);
-        assert_eq!(server.undo().await.datastore, Reversal::VotesOnly);
+        let undone = server.undo().await;
+        assert_eq!(undone.datastore, Reversal::VotesOnly);
+        assert!(undone.remarks[0].ends_with("correct this first: it exits"));
+        server.write("cred/passwd", "newer than the datastore");
         assert!(server.problem().await.unwrap().contains("runs only etcd"));
         assert_eq!(
             server.node.restart_k3s().await.unwrap(),
             TaskOutput::RestartDeferred
         );
+        assert!(!server.path("cred/passwd").exists());
         assert!((other.state().members[1].is_running)());
 
         match other_returns {
