@@ -32,7 +32,7 @@ def created(name: str) -> Iterator[list[Path]]:
     """A new cgroup in each hierarchy. With version 2 it is at the top, because a cgroup with processes cannot delegate."""
     cgroups = [mount_point(controllers) / path.lstrip("/") / name for controllers, path in hierarchies().items()]
     if not cgroups:
-        wanted = {"cpu", "cpuset", "hugetlb", "memory", "pids"} & set((ROOT / "cgroup.controllers").read_text().split())
+        wanted = {"cpu", "cpuset", "memory", "pids"} & set((ROOT / "cgroup.controllers").read_text().split())
         (ROOT / "cgroup.subtree_control").write_text(" ".join(f"+{it}" for it in wanted))
     with ExitStack() as cleanup:
         for cgroup in cgroups or [ROOT / name]:

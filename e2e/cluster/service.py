@@ -104,7 +104,7 @@ class Service:
                 (self.k3s.db / "etcd/tombstone").touch()
             # A negative status comes from `stop_api`.
             if self.api_process and (self.api_process.poll() or 0) > 0:
-                self.fatal = f"apiserver exited: {last_line('api.log').rpartition('err=')[2]}"
+                self.fatal = "apiserver exited: " + last_line("api.log").rpartition("err=")[2].strip('"').replace("\\", "")
 
     def fetch_bootstrap(self, config: dict[str, Any], is_joining: bool) -> bytes:
         peer, critical = self.peers.get(config["server"]), self.k3s.critical_settings
@@ -155,7 +155,6 @@ class Service:
         k3s.shared_files().generate_missing()
         k3s.check_tombstone(config)
         k3s.write_token(config["token"])
-        (k3s.db / "reset-flag").unlink(missing_ok=True)
         if not (k3s.db / "etcd/name").exists():
             write(k3s.db / "etcd/name", k3s.new_member_name())
         self.configure_api(config)
@@ -261,6 +260,7 @@ class Service:
                         self.start_node(node, processes)
                         if self.fatal:
                             break
+                        (k3s.db / "reset-flag").unlink(missing_ok=True)
                         self.ready = True
                     for component in ("controller-manager", "scheduler"):
                         if not config.get(f"disable-{component}"):

@@ -1,5 +1,7 @@
 """A server on which systemd runs real k3s and the agent."""
 
+import itertools
+import os
 import shutil
 from pathlib import Path
 
@@ -14,6 +16,8 @@ AGENT_UNIT = Path(__file__).parents[3] / "agent/packaging/pbx-agent.service"
 # An official k3s contains these. Another build may run them as child processes.
 COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet")
 CERTIFICATES = {"ca.crt": "server-ca.crt", "test.crt": "client-admin.crt", "test.key": "client-admin.key"}
+# Parallel workers share one network, so each numbers its machines from another start.
+NUMBERS = itertools.count(1 + 20 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")))
 
 
 class RealServer(Node):
@@ -21,7 +25,7 @@ class RealServer(Node):
         super().__init__(lab, number, (lab.tls / "ca.crt").read_text())
         root = self.root
         programs = {name: path for name in (*COMPONENTS, "containerd") if (path := shutil.which(name))}
-        self.machine = lab.enter_context(Machine(root, number, programs | {"k3s": program}))
+        self.machine = lab.enter_context(Machine(root, next(NUMBERS), programs | {"k3s": program}))
         self.url = f"https://{self.machine.address}:6443"
         self.k3s = Installation(root, f"https://{self.machine.address}:2379")
         self.kube = Kube(self.url, root)
@@ -39,6 +43,14 @@ class RealServer(Node):
 
     def systemctl(self, *arguments):
         return self.machine.run("systemctl", *arguments).strip()
+
+    def set_unit_flags(self, flags):
+        unit = f"[Service]\nExecStart=\nExecStart=/usr/local/bin/k3s server {flags}\n"
+        write(self.root / "etc/systemd/system/k3s.service.d/flags.conf", unit)
+        self.systemctl("daemon-reload")
+
+    def unit_property(self, name):
+        return self.systemctl("show", "--value", f"--property={name}", "k3s")
 
     def stop_agent(self):
         self.systemctl("stop", "pbx-agent")
@@ -62,10 +74,10 @@ class RealServer(Node):
         self.systemctl("start", "--no-block", "k3s")
 
     def has_started(self):
-        return self.systemctl("show", "--value", "--property=ActiveState", "k3s") == "active"
+        return self.unit_property("ActiveState") == "active"
 
     def invocation(self):
-        return self.systemctl("show", "--value", "--property=InvocationID", "k3s")
+        return self.unit_property("InvocationID")
 
     def power_off(self):
         self.machine.close()

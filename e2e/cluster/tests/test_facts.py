@@ -218,4 +218,4 @@ def test_start_takes_a_missing_file_from_the_restored_datastore(first):
     first.start_k3s()
     assert first.kube.secret("saved") == {"key": "value"}
     assert list(first.k3s.members()) == [first.k3s.member_name()]
-    assert not (first.k3s.db / "reset-flag").exists()
+    until(lambda: not (first.k3s.db / "reset-flag").exists())

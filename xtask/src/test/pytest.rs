@@ -230,6 +230,9 @@ pub(super) fn k3s(project: &Project) -> Result<Outcome> {
             &format!("{CLUSTER}/tests/test_facts.py"),
             &format!("{CLUSTER}/tests/k3s"),
             &format!("--k3s={}", binary.display()),
+            // The servers mostly wait for elections, so two clusters run at once.
+            "--numprocesses=2",
+            "--dist=loadfile",
         ],
     )
 }

@@ -6,7 +6,7 @@ import pytest
 from node import BROKEN_API
 
 from kube import NODES
-from processes import run, until, write
+from processes import run, until
 
 pytestmark = pytest.mark.chained
 
@@ -83,7 +83,7 @@ def test_failed_restore_of_a_stopped_server_is_undone(server, snapshot):
     with server.edited(BROKEN_API):
         assert "k3s has its previous data again; it stays stopped" in server.outcome(restore(server, snapshot), "failed")
     assert server.k3s.member_name() == name
-    assert server.systemctl("show", "--value", "--property=ActiveState", "k3s") in ("inactive", "failed")
+    assert server.unit_property("ActiveState") in ("inactive", "failed")
 
 
 def test_failed_restore_of_a_failing_server_keeps_both_datastores(server, snapshot):
@@ -102,10 +102,8 @@ def test_working_restore_stays_without_its_webhook_and_network(server, snapshot)
     server.corrupt_datastore()
     shutil.rmtree(server.root / "etc/cni/net.d")
     server.systemctl("restart", "containerd")
-    # Only the unit has the right agent token. A reset without that flag leaves a k3s that never starts.
-    command = f"/usr/local/bin/k3s server --agent-token {server.k3s.config()['agent-token']}"
-    write(server.root / "etc/systemd/system/k3s.service.d/flags.conf", f"[Service]\nExecStart=\nExecStart={command}\n")
-    server.systemctl("daemon-reload")
+    # Only the unit has the right agent token. A reset without its flags leaves a k3s that never starts.
+    server.set_unit_flags(f"--agent-token {server.k3s.config()['agent-token']} --node-ip={server.machine.address}")
     server.configure({"agent-token": "another"})
     server.outcome(operation := restore(server, snapshot), "succeeded")
     assert server.marks() == {"saved"}

@@ -81,3 +81,12 @@ def test_server_without_a_quorum_joins_the_restored_one(servers):
     first, second, _ = servers
     first.outcome(first.post_rejoin(second), "succeeded")
     assert_one_cluster([first, second], {"saved"})
+
+
+def test_server_that_cannot_join_again_leaves_the_other_its_quorum(servers):
+    first, second, _ = servers
+    # An undo does not revert the unit.
+    first.set_unit_flags("--kube-apiserver-arg=audit-policy-file=/missing")
+    assert "k3s is stopped and disabled" in first.outcome(first.post_rejoin(second), "failed")
+    assert (first.unit_property("MainPID"), first.unit_property("UnitFileState")) == ("0", "disabled")
+    assert_one_cluster([second], {"saved"})
