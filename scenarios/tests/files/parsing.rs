@@ -202,12 +202,12 @@ fn timeline_is_sorted_and_applies_shares() {
     text.push_str("\n[[timeline]]\nat = \"5s\"\ndo.restart_portal = { with_data = true }\n");
     let scenario = parse(&text);
     let times: Vec<u64> = scenario.timeline.iter().map(|e| e.at.as_secs()).collect();
-    assert_eq!(times, [5, 33, 42, 48, 54, 60]);
+    assert_eq!(times, [5, 28, 34, 40, 46, 58, 60, 70]);
     assert_eq!(
         scenario.timeline[0].action,
         Action::RestartPortal { with_data: true }
     );
-    let Action::Operation(restore) = &scenario.timeline[5].action else {
+    let Action::Operation(restore) = &scenario.timeline[6].action else {
         panic!("expected an operation");
     };
     let nodes = &scenario.populations[0];
