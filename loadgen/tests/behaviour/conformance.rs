@@ -89,7 +89,7 @@ fn run_of_processes_passes_only_if_they_keep_their_state() {
         population = [{ name = "hosts", protocol = "check-in", count = 2, tempo = 0.05, node.boot_time = "0s" }]
         expect = [{ count = { endpoint = "check-in", outcome = "ok", exactly = 2 } }]
     "#;
-    let [correct, broken] = ["", "find {dir}/ -name 'state.json*' -delete; "].map(|before| {
+    let [correct, broken] = ["", "find {dir}/ -name '*.json*' -delete; "].map(|before| {
         let dir = with_agent("opensource-agent");
         dir.write("s.toml", SCENARIO);
         (

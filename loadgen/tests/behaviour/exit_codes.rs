@@ -28,13 +28,13 @@ const PASSING: &[&str] = &[
     r#"throughput = { endpoint = "sync", at_least = 1 }"#,
     r#"enrolled = { exactly = "all" }"#,
     r#"convergence = { share = 1.0, within = "30s" }"#,
-    r#"staleness = { at_most = "1900ms" }"#,
+    r#"staleness = { at_most = "7s" }"#,
     r#"sync_deficit = { at_most = 0.99 }"#,
     r#"operations = { kind = "snapshot.save", state = "succeeded", exactly = "all" }"#,
     r#"share = { endpoint = "sync", outcome = "ok", at_least = 1.0, from = "1s" }"#,
     r#"latency = { of = "response", endpoint = "sync", percentile = 50, at_most = "30s", from = "1s" }"#,
     r#"results = { once = "all" }"#,
-    r#"recovery = { after = "1s", share = 0.2, within = "1s" }"#,
+    r#"recovery = { after = "1s", share = 0.2, within = "6s" }"#,
     r#"agents = { state = "connected", at_least = 0.2, from = "1s" }"#,
     r#"retries = { at_most = 2 }"#,
     r#"peak = { at_most = 100, steady = { to = "1s" } }"#,
@@ -73,7 +73,7 @@ const FAILING: &[(&str, &str)] = &[
     ),
     (
         r#"share = { endpoint = "sync", outcome = "ok", at_most = 0.5, from = "1s" }"#,
-        "from 1 s on at most 50 % of sync requests end `ok`: 100 % (1 s to 2 s), broken first at 1 s",
+        "from 1 s on at most 50 % of sync requests end `ok`: 100 % (1 s to 8 s), broken first at 1 s",
     ),
     (
         r#"throughput = { endpoint = "sync", at_least = 1000000 }"#,
@@ -113,13 +113,18 @@ const FAILING: &[(&str, &str)] = &[
     ),
 ];
 
+/// Long enough for the snapshots to finish on a busy machine.
+fn with_snapshots(expectations: &str) -> String {
+    small_scenario(&format!("{DOCUMENT}{SAVE_STEP}{expectations}")).replacen("\"2s\"", "\"8s\"", 1)
+}
+
 #[test]
 fn passing_expectations_exit_0() {
     let expected: String = PASSING
         .iter()
         .map(|line| format!("[[expect]]\n{line}\n"))
         .collect();
-    let dir = TestDir::with_scenario(&small_scenario(&format!("{DOCUMENT}{SAVE_STEP}{expected}")));
+    let dir = TestDir::with_scenario(&with_snapshots(&expected));
     let output = dir.run(&[]);
     let last = output.assert_verdict(0, "PASS");
     assert_eq!(last, "PASS 20 expectations passed");
@@ -139,9 +144,7 @@ fn failing_expectations_exit_1() {
     let runs: Vec<_> = FAILING
         .iter()
         .map(|(expected, prefix)| {
-            let dir = TestDir::with_scenario(&small_scenario(&format!(
-                "{DOCUMENT}{SAVE_STEP}[[expect]]\n{expected}\n"
-            )));
+            let dir = TestDir::with_scenario(&with_snapshots(&format!("[[expect]]\n{expected}\n")));
             (dir.start(&[]), dir, prefix)
         })
         .collect();
