@@ -355,7 +355,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Clusters,
         minutes: 25,
         is_default: false,
-        min_count: 25,
+        min_count: 39,
         run: pytest::k3s,
     },
     Tier {
