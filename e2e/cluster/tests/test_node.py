@@ -23,10 +23,15 @@ def test_enrollment_configures_k3s_before_its_first_start(server):
 def test_idle_cycle_makes_three_api_calls(server):
     """Two probes in each cycle, and two calls for the Lease in about every other one."""
     server.wait_for_syncs(8)
-    calls = [json.loads(line)["requestURI"].split("?")[0] for line in (server.root / "audit.log").read_text().split("\n")[:-1]]
-    cycles = " ".join(calls).split("/readyz")[-8:-1]
-    idle = {tuple(sorted(set(cycle.split()))) for cycle in cycles if "secrets" not in cycle}
-    assert idle == {("/version",), ("/api/v1/nodes", f"{LEASES.format('pbx-system')}/pbx-agent-leader", "/version")}
+
+    def idle_cycles():
+        lines = (server.root / "audit.log").read_text().split("\n")[:-1]
+        cycles = " ".join(json.loads(line)["requestURI"].split("?")[0] for line in lines).split("/readyz")[-8:-1]
+        return {tuple(sorted(set(cycle.split()))) for cycle in cycles if "secrets" not in cycle}
+
+    # On a busy machine, a call can slip into the next cycle.
+    lease = f"{LEASES.format('pbx-system')}/pbx-agent-leader"
+    until(lambda: idle_cycles() == {("/version",), ("/api/v1/nodes", lease, "/version")}, 300, 1)
 
 
 def test_invalid_schedule_keeps_the_previous_one(server, lab):

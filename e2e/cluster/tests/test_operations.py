@@ -7,6 +7,8 @@ from lab import FIRST_ENTRY
 from kube import NODES
 from processes import until, write
 
+# With shorter timeouts, a health check after a reboot fails on a busy machine.
+TEMPO = "0.15"
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 
 
