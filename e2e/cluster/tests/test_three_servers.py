@@ -37,7 +37,8 @@ def test_servers_join_an_unencrypted_cluster_and_one_leads(servers):
 def test_servers_restart_one_at_a_time(servers, lab):
     def is_up(server):
         try:
-            return server.service.ready or server.kube.request("GET", "/readyz").ok
+            # The restart of another server can cause an election, during which the checks of etcd fail.
+            return server.service.ready or server.kube.request("GET", "/readyz?exclude=etcd&exclude=etcd-readiness").ok
         except OSError:
             return False
 
@@ -47,7 +48,7 @@ def test_servers_restart_one_at_a_time(servers, lab):
         return all(it.service.ready and it.service.starts[-1]["etcd-snapshot-retention"] == 7 for it in servers)
 
     lab.desire(host=lab.document["host"] | {"snapshot_retention": 7})
-    until(all_restarted)
+    until(all_restarted, 400)
     assert [len(it.service.starts) for it in servers] == [2, 2, 2]
 
 

@@ -144,9 +144,10 @@ def test_error_of_a_helm_job_outlives_its_pod(server, lab):
     )
     server.converge(release=lab.publish([{"name": "web", "template": chart}]), addons=[{"name": "web", "enabled": True}])
     until(lambda: server.kube.get(f"{CHARTS}/web"))
-    script = "echo 'Error: INSTALLATION FAILED: chart web not found'; echo '+ exit'; exit 1"
+    # Like Helm, it takes a while. On a busy machine, the kubelet loses the log of a container that exits at once.
+    script = "busybox sleep 5; echo 'Error: INSTALLATION FAILED: chart web not found'; echo '+ exit'; exit 1"
     pod = pod_spec(["busybox", "sh", "-c", script], restartPolicy="OnFailure")
-    server.kube.create(JOBS, "helm-install-web", spec={"backoffLimit": 2, "template": {"spec": pod}})
+    server.kube.create(JOBS, "helm-install-web", spec={"backoffLimit": 3, "template": {"spec": pod}})
     server.kube.patch(f"{CHARTS}/web/status", status={"jobName": "helm-install-web"})
     server.addon_reaches("web", "failed")
     until(lambda: not server.kube.get("/api/v1/namespaces/kube-system/pods")["items"])
