@@ -217,7 +217,10 @@ class K3s(Installation):
         with self.locked():
             self.check_tombstone(config)
             (self.db / "etcd").mkdir(parents=True, exist_ok=True)
-            (self.db / "etcd").rename(self.db / f"etcd-old-{int(time.time())}")
+            # A real reset takes several seconds, so two of them never choose the same name.
+            while (old := self.db / f"etcd-old-{int(time.time())}").exists():
+                time.sleep(0.1)
+            (self.db / "etcd").rename(old)
             self.unpack(snapshot, self.db / "etcd", name := self.new_member_name())
             write(self.db / "etcd/name", name)
             write(self.db / "reset-flag", "")
