@@ -100,8 +100,9 @@ def test_own_checks_count_across_merged_shards(lab):
         { name = "not-last", endpoint = "enroll", that = "request.node_name != 'nodes-4' and body.agent_id is string" },
     ]"""
     lab.write("s.toml", scenario([ENROLLED], top=f"{DOCUMENT}\n{checks}", seconds=3))
-    start = time.strftime("%FT%TZ", time.gmtime(time.time() + 6))
-    common = ["loadgen", "run", "s.toml", *lab.reference().controlled, *IDS, f"--start-at={start}"]
+    target = lab.reference().controlled
+    start = time.strftime("%FT%TZ", time.gmtime(time.time() + 20))
+    common = ["loadgen", "run", "s.toml", *target, *IDS, f"--start-at={start}"]
     shards = [threading.Thread(target=lab.call, args=[*common, f"--shard={it}/2", f"--out=shard{it}"]) for it in range(2)]
     [it.start() for it in shards]
     [it.join() for it in shards]
