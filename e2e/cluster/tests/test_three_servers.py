@@ -131,4 +131,7 @@ def test_forget_names_a_member_that_outlived_its_node(servers):
     second.kube.delete(f"{NODES}/n-1")
     until(lambda: not second.kube.get(f"{NODES}/n-1"))
     assert "etcd still has its member n-1-" in second.fails("node.forget", node="n-1")
-    assert "send node.forget" in first.fails("server.rejoin", server_url=second.service.url, token=first.k3s.config()["token"])
+    # A rejoin needs no Node to remove the member.
+    stale = first.k3s.member_name()
+    rejoin(first, second)
+    assert stale not in second.k3s.members() and second.k3s.member_nodes() == ["n-1", "n-2"]
