@@ -71,7 +71,8 @@ fn agent_conforms_only_if_its_keys_survive_a_restart() {
         let command = format!("--command={before}./pbx-agent --root {{dir}} run");
         with_agent("pbx-agent").call(&["conformance", "agent", "--case=enroll-restart", &command])
     };
-    check("").assert_verdict(0, "PASS");
+    // loadgen restarts the command at once, when the killed agent may still hold its lock.
+    check("flock {dir}/var/lib/pbx-agent/. true; ").assert_verdict(0, "PASS");
     let output = check("rm -rf {dir}/var/lib/pbx-agent; ");
     output.assert_verdict(1, "FAIL");
     assert!(
