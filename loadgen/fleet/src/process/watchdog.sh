@@ -8,4 +8,11 @@ if ! read -r _; then
     tries=20
     while sleep 0.1 && [ $((tries -= 1)) -gt 0 ] && [ -n "$(marked)" ]; do :; done
 fi
-kill -s KILL $(marked) 0
+# A killed process holds its locks and ports until its last thread has ended, and the next agent may need them.
+processes=$(marked)
+kill -s KILL $processes
+tries=500
+for process in $processes; do
+    while grep -q '^State:.[^ZX]' /proc/"$process"/task/*/status && [ $((tries -= 1)) -gt 0 ]; do sleep 0.01; done
+done
+kill -s KILL 0
