@@ -5,7 +5,7 @@
 //! the run gracefully, and a second Ctrl-C immediately; all of these leave a report. Before the run
 //! has started there is nothing to report, so a signal ends the process at once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -389,8 +389,13 @@ async fn observe(mode: Mode, run: &Run, interrupts: &mut Interrupts) {
 }
 
 /// Prints the timeline steps that completed since the last call, in order of completion.
+/// Of a repeated step, it prints the first three, the last, and those that the portal rejected.
 pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
     let mut new = Vec::new();
+    let mut repetitions = BTreeMap::<_, Vec<_>>::new();
+    for (number, step) in timeline.iter().enumerate() {
+        repetitions.entry(&step.what).or_default().push(number);
+    }
     for (number, step) in timeline.iter().enumerate() {
         if let StepStatus::Done(execution) = &step.became
             && printed.insert(number)
@@ -401,12 +406,18 @@ pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
                 false => step.due,
             };
             // "Done" would be wrong for a fault that has only begun.
-            new.push(
-                match (execution.meant, execution.refused, execution.struck) {
-                    (1, 0, None) => (at, step.what.clone()),
-                    _ => (at, format!("{}: {execution}", step.what)),
-                },
-            );
+            let mut description = match (execution.meant, execution.refused, execution.struck) {
+                (1, 0, None) => step.what.clone(),
+                _ => format!("{}: {execution}", step.what),
+            };
+            let equal = &repetitions[&step.what];
+            let earlier = equal.partition_point(|it| *it < number);
+            match (earlier, equal.len() - earlier - 1) {
+                (2, later @ 2..) => description.push_str(&format!(" (repeats {later} more times)")),
+                (3.., 1..) if execution.refused == 0 => continue,
+                _ => {}
+            }
+            new.push((at, description));
         }
     }
     new.sort_by_key(|(at, _)| *at);

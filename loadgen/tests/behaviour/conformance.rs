@@ -71,8 +71,7 @@ fn agent_conforms_only_if_its_keys_survive_a_restart() {
         let command = format!("--command={before}./pbx-agent --root {{dir}} run");
         with_agent("pbx-agent").call(&["conformance", "agent", "--case=enroll-restart", &command])
     };
-    // loadgen restarts the command at once, when the killed agent may still hold its lock.
-    check("flock {dir}/var/lib/pbx-agent/. true; ").assert_verdict(0, "PASS");
+    check("").assert_verdict(0, "PASS");
     let output = check("rm -rf {dir}/var/lib/pbx-agent; ");
     output.assert_verdict(1, "FAIL");
     assert!(
@@ -106,4 +105,30 @@ fn run_of_processes_passes_only_if_they_keep_their_state() {
         output.assert_verdict(6, "FAIL").contains("If-None-Match"),
         "{output:#?}"
     );
+}
+
+#[test]
+fn repeated_steps_take_a_few_lines() {
+    const SCENARIO: &str = r#"
+        name = "repeated"
+        duration = "4s"
+        generator = { lateness_p99_at_most = "30s", dropped_share_at_most = 1.0 }
+        population = [{ name = "hosts", protocol = "check-in", count = 1, node.boot_time = "0s" }]
+        expect = [{ count = { endpoint = "check-in", at_least = 1 } }]
+        [[timeline]]
+        at = "1s"
+        repeat = { every = "50ms", times = 41 }
+        do.inject = { name = "cut", fault = "partition", lasts = "10ms" }
+    "#;
+    let dir = with_agent("opensource-agent");
+    dir.write("s.toml", SCENARIO);
+    let log = dir.call(&["sim", "s.toml"]).stderr;
+    assert_eq!(log.matches("timeline, ").count(), 4, "{log}");
+    assert!(log.contains("(repeats 38 more times)"), "{log}");
+    let log = dir
+        .start(&["--command=./opensource-agent --root {dir}"])
+        .wait()
+        .stderr;
+    assert_eq!(log.matches("skipped step").count(), 1, "{log}");
+    assert!(log.contains("at 1s and 40 more times until 3s"), "{log}");
 }

@@ -1,6 +1,8 @@
 //! The steps, expectations and invariants that a run skips because its external target lacks a capability, or because its
 //! agents are processes.
 
+use std::collections::BTreeMap;
+
 use protocol::pbx::operation::OperationKind;
 use record::evaluation::Evaluation;
 use record::label::Label as _;
@@ -171,23 +173,43 @@ impl<'a> Skips<'_, 'a> {
         }
     }
 
-    /// Describes each skipped step.
+    /// Describes each skipped step, and a repeated one only once.
     pub(crate) fn steps(self) -> impl Iterator<Item = (String, Skip<'a>)> {
         let steps = self
             .scenario
             .timeline
             .iter()
             .zip(self.scenario.step_texts());
-        steps.filter_map(move |(step, text)| {
-            let skip = self.step(&step.action)?;
-            Some((
+        let mut repetitions = BTreeMap::<_, Vec<_>>::new();
+        for (index, (step, text)) in steps.enumerate() {
+            if let Some(skip) = self.step(&step.action) {
+                repetitions
+                    .entry(text)
+                    .or_default()
+                    .push((index, step.at, skip));
+            }
+        }
+        let mut repetitions = Vec::from_iter(repetitions);
+        repetitions.sort_by_key(|(_, steps)| steps[0].0);
+        repetitions.into_iter().map(|(text, mut steps)| {
+            let (_, at, skip) = steps.remove(0);
+            let later = match &steps[..] {
+                [] => String::new(),
+                [second] => format!(" and {}", duration_text(second.1)),
+                [.., last] => format!(
+                    " and {} more times until {}",
+                    steps.len(),
+                    duration_text(last.1)
+                ),
+            };
+            (
                 format!(
-                    "skipped step at {}: {text} ({})",
-                    duration_text(step.at),
+                    "skipped step at {}{later}: {text} ({})",
+                    duration_text(at),
                     skip.reason
                 ),
                 skip,
-            ))
+            )
         })
     }
 

@@ -490,8 +490,8 @@ impl OperationSpec {
         if let Some(population) = &self.population {
             text.push_str(&format!(" of `{population}`"));
         }
-        if let Some(Part { index, count }) = self.share.part() {
-            text.push_str(&format!(", part {} of {count}", index + 1));
+        if let Some(Part { count, .. }) = self.share.part() {
+            text.push_str(&format!(", one of {count} parts"));
         }
         if let Some(target) = self.target {
             text.push_str(&format!(", run by {}", target.text()));

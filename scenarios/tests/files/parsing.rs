@@ -243,7 +243,7 @@ fn split_operation_selects_each_of_its_clusters_once() {
     assert!(
         steps[1]
             .text()
-            .ends_with("50 % of the clusters, part 2 of 3")
+            .ends_with("50 % of the clusters, one of 3 parts")
     );
     let error = scenario("crash = { share = 0.5 }").unwrap_err().to_string();
     assert!(error.contains("applies only to `operation`"), "{error}");
