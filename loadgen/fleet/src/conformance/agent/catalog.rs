@@ -34,6 +34,8 @@ pub(super) struct Sample {
     pub(super) written: Value,
     pub(super) fault: Fault,
     pub(super) demand: Demand,
+    /// At the edge of a parameter's range. It takes no part in outages.
+    is_boundary: bool,
     basis: Basis,
     rule: &'static str,
 }
@@ -69,6 +71,65 @@ fn parameters(key: &str) -> Option<Vec<(String, Value)>> {
     })
 }
 
+/// The edges of a fault's parameters. They come from the schema, unless the fault changes its meaning before those.
+fn boundaries(key: &str, schema: &Value) -> Vec<(String, Value)> {
+    let named = |name: &str, value: Value| (name.to_owned(), value);
+    // The first and the last of each class, and those that HTTP clients handle themselves.
+    let statuses = |schema: &Value| {
+        let [first, last] =
+            ["minimum", "maximum"].map(|it| schema[it].as_u64().unwrap_or_default());
+        (first..=last)
+            .filter(|it| matches!(it % 100, 0 | 99) || matches!(it, 204 | 301 | 308 | 429))
+    };
+    match key {
+        "reset" | "close" | "hang" => vec![
+            named("first-byte", json!({"byte": 1})),
+            named("last-byte", json!({"share": 0.9999})),
+        ],
+        "slow" => vec![named(
+            "single-bytes",
+            json!({"bytes": 1, "every": "1ms", "part": "head"}),
+        )],
+        "flip_bit" => vec![named("first-byte", json!(0))],
+        "page" => Vec::from_iter(
+            statuses(schema)
+                .filter(|it| it / 100 != 3)
+                .map(|it| (it.to_string(), json!(it))),
+        ),
+        "redirect" => Vec::from_iter(
+            statuses(&schema["properties"]["status"])
+                .map(|it| (it.to_string(), json!({"status": it}))),
+        ),
+        "clock" => vec![
+            named("behind", json!({"offset_ms": -58_000})),
+            named("ahead", json!({"offset_ms": 58_000})),
+        ],
+        "date_offset_ms" => {
+            Vec::from(["minimum", "maximum"].map(|it| named(it, schema[it].clone())))
+        }
+        "problem" => {
+            let waits = [
+                ("zero", "0"),
+                ("negative", "-1"),
+                ("fraction", "0.5"),
+                ("empty", ""),
+            ]
+            .map(|(name, wait)| {
+                (
+                    format!("retry-after-{name}"),
+                    json!({"code": "too_many_requests", "retry_after": wait, "empty": true}),
+                )
+            });
+            [
+                &waits[..],
+                &[named("no-body", json!({"code": "internal", "empty": true}))],
+            ]
+            .concat()
+        }
+        _ => Vec::new(),
+    }
+}
+
 fn keywords(schema: &Value) -> Vec<(String, Value)> {
     let alternatives = schema["oneOf"].as_array().into_iter().flatten();
     let words = alternatives.filter_map(|it| it["const"].as_str());
@@ -87,15 +148,19 @@ fn entries() -> Vec<(String, Vec<Sample>)> {
     let alternatives = schema["properties"]["fault"]["oneOf"].as_array();
     let entry = |schema: &Value| {
         let (key, forms) = match (schema["const"].as_str(), schema["required"][0].as_str()) {
-            (Some(word), _) => (word, vec![(String::new(), json!(word))]),
+            (Some(word), _) => (word, vec![(String::new(), json!(word), false)]),
             (None, key) => {
                 let key = key?;
-                let forms = parameters(key).unwrap_or_else(|| keywords(&schema["properties"][key]));
-                let forms = forms.into_iter().map(|(name, it)| (name, json!({key: it})));
+                let schema = &schema["properties"][key];
+                let usual = parameters(key).unwrap_or_else(|| keywords(schema));
+                let mut edges = boundaries(key, schema);
+                edges.retain(|it| !usual.contains(it));
+                let forms = (usual.iter().chain(&edges))
+                    .map(|it| (it.0.clone(), json!({key: it.1}), edges.contains(it)));
                 (key, forms.collect())
             }
         };
-        let sample = |(name, written): (String, Value)| {
+        let sample = |(name, written, is_boundary): (String, Value, bool)| {
             let fault = parse(&written, None).filter(|it| !it.site().is_at_node())?;
             let (demand, basis, rule) = requirement(&fault);
             Some(Sample {
@@ -105,7 +170,8 @@ fn entries() -> Vec<(String, Vec<Sample>)> {
                 written,
                 fault,
                 demand,
-                basis,
+                is_boundary,
+                basis: if is_boundary { Project } else { basis },
                 rule,
             })
         };
@@ -245,7 +311,11 @@ pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
         }
         for &endpoint in all {
             // A response that an agent can use would end the outage, so only the most severe samples take part.
-            let mut samples = Vec::from_iter(samples.iter().filter(|it| it.applies_to(endpoint)));
+            let mut samples = Vec::from_iter(
+                samples
+                    .iter()
+                    .filter(|it| !it.is_boundary && it.applies_to(endpoint)),
+            );
             let severest = samples.iter().map(|it| it.demand).min();
             samples.retain(|it| Some(it.demand) == severest && it.demand <= Demand::Tolerate);
             // An agent counts the failures under each rule separately.
@@ -275,6 +345,26 @@ pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parameters_are_sampled_at_their_edges() {
+        let cases = cases(Protocol::Pbx);
+        for name in [
+            "page-299",
+            "page-599",
+            "redirect-399",
+            "close-last-byte",
+            "date-offset-ms-minimum",
+            "problem-retry-after-zero",
+            "problem-retry-after-empty",
+        ] {
+            let count = cases
+                .iter()
+                .filter(|it| it.id == format!("fault-{name}"))
+                .count();
+            assert_eq!(count, 1, "{name}");
+        }
+    }
 
     #[test]
     fn every_fault_of_a_portal_has_a_case() {
