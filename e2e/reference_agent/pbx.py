@@ -70,12 +70,14 @@ def idle() -> NoReturn:
 class Agent:
     def __init__(self) -> None:
         self.state = load() or {"seed": os.urandom(32).hex(), "version": "1.4.0", "applied": 0, "events": {}}
+        self.state.setdefault("keys_created_at", now())
         if not planted("volatile-keys"):
             save(self.state)
         self.offset = 0.0
         self.failures = 0
         self.wait = 5.0
         self.sequence = 0
+        self.last_error: Json | None = None
         self.seen, self.result = self.state["applied"], "applied"
 
     def headers(self, method: str, path: str, body: bytes) -> dict[str, str]:
@@ -88,7 +90,11 @@ class Agent:
 
     def back_off(self) -> None:
         seconds = 5 if planted("constant-backoff") else min(5 * 2**self.failures, 590 if planted("no-backoff-limit") else 300)
-        if planted("full-jitter"):
+        if planted("linear-backoff"):
+            self.wait = 5 * (self.failures + 1) * random.uniform(1, 1.2)
+        elif planted("short-backoff"):
+            self.wait = 1.5
+        elif planted("full-jitter"):
             self.wait = random.uniform(0, seconds)
         elif planted("decorrelated-jitter"):
             self.wait = min(random.uniform(5, 3 * (self.wait if self.failures else 5)), 300)
@@ -194,6 +200,8 @@ class Agent:
             while self.call("rotate-key", request).status == 404:
                 self.back_off()
         self.state["seed"] = self.state.pop("next_seed")
+        if not planted("keeps-key-time"):
+            self.state["keys_created_at"] = now()
 
     def operate(self, operation: Json) -> None:
         if operation["id"] in self.state["events"] and not planted("runs-twice"):
@@ -217,7 +225,7 @@ class Agent:
         self.call(f"operations/{operation['id']}/events", {"events": events})
 
     def report(self) -> Json:
-        self.sequence += 1
+        self.sequence = 1 if planted("constant-sequence") else self.sequence + 1
         return {
             **self.node(),
             "sequence": self.sequence,
@@ -228,14 +236,16 @@ class Agent:
             "addons": [],
             "update": {"running": self.state["version"]},
             "restart_pending": False,
-            "clock_offset_ms": int(self.offset * 1000),
-            "keys_created_at": now(),
+            "clock_offset_ms": int(self.offset * (1 if planted("offset-in-seconds") else 1000)),
+            "keys_created_at": self.state["keys_created_at"],
+            "last_error": self.last_error,
             "problems": [],
         }
 
     def sync(self) -> None:
         due = time.monotonic() + TEMPO * (30 if planted("no-sync-jitter") else random.uniform(*INTERVAL))
         response = self.call("sync", self.report())
+        self.last_error = {"code": response.body.get("code", "400"), "count": 3} if response.status == 400 else None
         if response.status == 426 and not planted("ignores-426"):
             self.follow(response.body["release"])
         if (document := response.body.get("desired")) and document["generation"] > self.state["applied"]:
@@ -245,7 +255,9 @@ class Agent:
         time.sleep(max(due - time.monotonic(), 20 * TEMPO))
 
     def run(self) -> NoReturn:
-        if "id" in self.state:
+        if planted("slow-start"):
+            time.sleep(random.uniform(0.1, 0.6))
+        elif "id" in self.state:
             if planted("stalls-after-restart"):
                 idle()
             time.sleep(random.uniform(0, 30) * TEMPO)

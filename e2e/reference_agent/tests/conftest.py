@@ -41,7 +41,7 @@ class Lab:
     def call(self, *arguments, exits):
         process = self.start(*arguments)
         try:
-            output, log = process.communicate(timeout=400)
+            output, log = process.communicate(timeout=700)
         finally:
             process.kill()
         print(log, output)

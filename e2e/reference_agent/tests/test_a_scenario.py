@@ -77,7 +77,7 @@ def test_processes_beside_engines(lab):
 
 
 def test_defect_violates_an_invariant(lab):
-    assert "as a backoff after" in run(lab, OUTAGE, *lab.python("pbx.py", "constant-backoff"), exits=6)
+    assert "as a backoff after" in run(lab, OUTAGE, *lab.python("pbx.py", "short-backoff"), exits=6)
 
 
 def test_preflight_names_what_needs_a_simulated_node(lab):

@@ -16,7 +16,11 @@ PBX_DEFECTS = [
     ("no-backoff-limit", "backoff", "no wait above"),
     ("no-sync-jitter", "sync-interval", "jitter in the interval"),
     ("no-backoff-jitter", "backoff-jitter", "jitter in the backoff"),
-    ("constant-backoff", "backoff", "as a backoff after"),
+    ("constant-backoff", "backoff", "waits"),
+    ("linear-backoff", "backoff", "not in equal steps"),
+    ("constant-sequence", "report-sequence", "`sequence` to be 2; 1"),
+    ("offset-in-seconds", "report-clock", "`clock_offset_ms` to be about 864000000"),
+    ("keeps-key-time", "report-keys", "the time of the rotation"),
     ("ignores-retry-after", "retry-after", "as set by Retry-After"),
     ("ignores-401", "revoked", "no request after a 401"),
     ("exits-when-idle", "revoked", "exit status: 1; its last output: revoked"),
@@ -107,6 +111,25 @@ def test_legal_jitter_passes(lab, variant):
     lab.check("--case=backoff*,outage-problem-internal-sync", *lab.python("pbx.py", variant), exits=0)
 
 
+def test_independent_agent_reports_truthfully(lab):
+    assert len(lab.check("--case=report-*", *lab.python("pbx.py"), exits=0)) == 6
+
+
+def test_slow_start_is_no_jitter(lab):
+    check = lab.start("conformance", "agent", "--tempo=0.05", "--case=start-jitter", *lab.python("pbx.py", "slow-start"))
+    output, _ = check.communicate()
+    assert check.returncode in (1, 5) and "waits of" in output, output
+
+
+@pytest.mark.parametrize("jobs", [[], ["--jobs=4"]])
+def test_cases_take_turns_with_few_open_files(lab, jobs):
+    command = ["prlimit", "--nofile=128", "loadgen", "conformance", "agent", "--case=fault-*", "--json", "--command=true"]
+    done = subprocess.run([*command, *jobs], cwd=lab.directory, env=lab.environment, capture_output=True, text=True)
+    reasons = [row["finding"]["reason"] for row in json.loads(done.stdout)["cases"]]
+    assert len(reasons) > 100 and all("ended before its first request" in reason for reason in reasons)
+    assert ("allows only 4 at a time" in done.stderr) == (not jobs)
+
+
 def test_extra_check_in_field_passes(lab):
     lab.check(CHECK_IN, "--case=fields", *lab.python("check_in.py", "extra-field"), exits=0)
 
@@ -140,7 +163,7 @@ def test_dialect(lab):
 
 @pytest.mark.parametrize(("defect", "case", "cause"), PBX_DEFECTS)
 def test_pbx_defect(lab, defect, case, cause):
-    tempo = 0.15 if "jitter" in defect or defect == "constant-backoff" else 0.03
+    tempo = 0.15 if "jitter" in defect or defect.endswith(("-backoff", "-refused", "-interval")) else 0.03
     assert cause in lab.finding(case, *lab.python("pbx.py", defect), tempo=tempo)
 
 

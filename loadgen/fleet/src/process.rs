@@ -1,5 +1,6 @@
 //! An agent that is a real process. It gets a port of its own at a mock portal, and is evaluated only by the traffic there.
 
+pub(crate) mod activity;
 mod child;
 pub(crate) mod command;
 pub(crate) mod exchange;
@@ -18,6 +19,7 @@ use record::result::Protocol;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep_until};
 
+use self::activity::Activity;
 use self::child::Child;
 use self::exchange::Exchange;
 use self::monitor::{Checks, Monitor};
@@ -124,6 +126,11 @@ impl Supervisor {
         (self.node.output).quote(has_failed, |it| {
             self.monitor.redact(&redact(it, [credential]))
         })
+    }
+
+    pub(crate) fn activity(&self) -> Activity {
+        let process = self.child.as_ref().and_then(Child::id);
+        process.map(Activity::of).unwrap_or_default()
     }
 
     /// Sends SIGKILL. The agent does not start again before `until`.

@@ -14,10 +14,12 @@ mod faults;
 mod neighbour;
 mod operations;
 mod probe;
+mod reports;
 mod responses;
 mod runner;
 mod secrets;
 mod stalls;
+mod statistics;
 mod timing;
 
 use std::net::SocketAddr;
@@ -36,6 +38,9 @@ use super::outcome::CaseOutcome;
 use super::{Basis, Check};
 use crate::plan::{NotStarted, preflight_failed};
 use crate::process::command::BuildOptions;
+
+/// The ports, connections, pipes and log of one agent, with a margin.
+const FILES_PER_CASE: u64 = 20;
 
 /// One obligation of an agent.
 pub struct AgentCase {
@@ -93,6 +98,7 @@ pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
             timing::CASES,
             documents::CASES,
             operations::CASES,
+            reports::CASES,
             responses::CASES,
             &PBX[0],
             &PBX[1],
@@ -146,7 +152,7 @@ impl AgentSuite {
         cases: &[&'static AgentCase],
     ) -> Result<Self, NotStarted> {
         let build = Arc::new(build.load(options.protocol)?);
-        crate::usage::raise_files_limit();
+        let files = crate::usage::raise_files_limit();
         let runtime = Runtime::new().map_err(preflight_failed)?;
         let (sender, events) = unbounded_channel();
         let mut cases: Vec<_> = cases.iter().copied().enumerate().collect();
@@ -155,15 +161,23 @@ impl AgentSuite {
             Some(_) => 1,
             None => cases.len().max(1),
         };
-        let runner = Arc::new(Runner::new(build, options.clone(), sender));
-        // All files are written before the first process starts, which could otherwise inherit a binary that is open for writing.
-        let benches = cases.chunks(per_agent).map(|cases| {
-            let only_case = (cases.len() == 1).then(|| cases[0].1);
-            Ok((runtime.block_on(runner.bench(only_case))?, cases.to_vec()))
-        });
-        for (bench, cases) in benches.collect::<Result<Vec<_>, NotStarted>>()? {
-            runtime.spawn(Arc::clone(&runner).run(bench, cases));
+        let mut options = options.clone();
+        let jobs_max = (files / FILES_PER_CASE).saturating_sub(2).max(1) as usize;
+        if options.jobs.min(cases.len() / per_agent) > jobs_max {
+            options.jobs = jobs_max;
+            let _ = sender.send(SuiteEvent::Message(format!(
+                "the limit of {files} open files allows only {jobs_max} at a time; raise it with `ulimit -n`"
+            )));
         }
+        let runner = Arc::new(Runner::new(build, options.clone(), sender));
+        // The first benches show a wrong option before any agent starts. The others open no files before their turn.
+        let benches = cases.chunks(per_agent).enumerate().map(|(index, cases)| {
+            let only_case = (cases.len() == 1).then(|| cases[0].1);
+            let bench = (index < options.jobs).then(|| runtime.block_on(runner.bench(only_case)));
+            Ok((bench.transpose()?, cases.to_vec()))
+        });
+        let benches = benches.collect::<Result<Vec<_>, NotStarted>>()?;
+        runtime.spawn(Arc::clone(&runner).run_all(benches));
         runtime.spawn(runner.stalls.clone().measure());
         Ok(Self {
             events,

@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitStatus, Stdio};
 
 use super::command::variable;
-use super::node::Node;
+use super::node::{Node, WRITING};
 
 /// Dropping it sends SIGTERM, and blocks for up to two seconds before it sends SIGKILL.
 pub(super) struct Child {
@@ -17,6 +17,7 @@ struct Watchdog(std::process::Child);
 
 impl Child {
     pub(super) fn spawn(node: &Node) -> io::Result<Self> {
+        let _no_writer = WRITING.read();
         let watchdog = Command::new("sh")
             .args(["-c", include_str!("watchdog.sh"), "watchdog"])
             .arg(format!(
@@ -40,6 +41,10 @@ impl Child {
             .stderr(node.output.writer.try_clone()?)
             .spawn()?;
         Ok(Self { watchdog, shell })
+    }
+
+    pub(super) fn id(&self) -> Option<u32> {
+        self.shell.id()
     }
 
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {

@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, RwLock};
 
 use mock_portal::RunningServer;
 use mock_portal::internal::kubernetes::Kubernetes;
@@ -49,6 +49,9 @@ const ALIASES: [(&str, &str); 9] = [
     ("API_KEY", "api_key"),
     ("STATE_DIRECTORY", "dir"),
 ];
+
+/// Held while a program is written. A process that starts meanwhile would inherit the open file, and Linux does not run such a program.
+pub(super) static WRITING: RwLock<()> = RwLock::new(());
 
 pub(crate) struct NodeSpec {
     pub(crate) protocol: Protocol,
@@ -217,6 +220,7 @@ impl Node {
     fn write(&self, name: &str, mode: u32, content: impl AsRef<[u8]>) -> io::Result<()> {
         let path = self.directory().join(name);
         path.parent().map(fs::create_dir_all).transpose()?;
+        let _writer = (mode & 0o111 != 0).then(|| WRITING.write());
         File::options()
             .write(true)
             .create_new(true)

@@ -19,11 +19,12 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout_at};
 
 use super::evidence::Evidence;
-use super::stalls::Stalls;
+use super::stalls::{STALL, Stalls};
 use super::{SuiteEvent, SuiteOptions};
-use crate::conformance::{Check, failed, precondition, untested};
+use crate::conformance::{Check, Finding, failed, precondition, untested};
 use crate::plan::secrets::canaries;
 use crate::plan::{NotStarted, preflight_failed};
+use crate::process::activity::Activity;
 use crate::process::command::{Build, quoted};
 use crate::process::exchange::Exchange;
 use crate::process::node::{Node, NodeSpec};
@@ -58,12 +59,13 @@ pub(super) struct Bench {
     latest: Option<String>,
     has_timed_out: bool,
     pub(super) stalls: Stalls,
+    lap: (Instant, Activity),
     /// Keeps other agents from starting while this one does.
     pub(super) starting: Option<OwnedSemaphorePermit>,
     /// Whether an expected request did not arrive in time.
     pub(super) was_silent: bool,
-    /// Whether the delays of this machine left the case undecided.
-    pub(super) was_disturbed: bool,
+    /// Set if delays left a part of the case undecided.
+    pub(super) undecided: Option<Finding>,
     /// Added to each timeout, for a request timeout of the agent.
     pub(super) extra_timeout: Duration,
     /// The agent's version, once it has synced at the stated tempo.
@@ -128,8 +130,9 @@ impl Bench {
             latest: None,
             has_timed_out: false,
             was_silent: false,
-            was_disturbed: false,
+            undecided: None,
             stalls: Stalls::default(),
+            lap: (Instant::now(), Activity::default()),
             starting: None,
             extra_timeout: Duration::ZERO,
             version: None,
@@ -148,6 +151,14 @@ impl Bench {
     /// Converts the agent's seconds to real time.
     pub(super) fn scaled(&self, seconds: f64) -> Duration {
         Duration::from_secs_f64(seconds * self.agent.node.spec.tempo)
+    }
+
+    /// How much may have been added to a wait since the last call: by late timers, and while the agent was not asleep.
+    pub(super) fn lap(&mut self) -> Duration {
+        let (since, before) =
+            std::mem::replace(&mut self.lap, (Instant::now(), self.agent.activity()));
+        // The limit is for an agent that always has a busy thread.
+        self.stalls.delay_since(since) + self.lap.1.since(&before).min(STALL)
     }
 
     /// Marks a case after which the agent is of no use to others.

@@ -21,11 +21,13 @@ use crate::process::command::Build;
 /// The number of agents that start at the same time.
 const STARTS_MAX: usize = 4;
 
+/// The cases of one agent, each with its index in the suite.
+type Cases = Vec<(usize, &'static AgentCase)>;
+
 pub(super) struct Runner {
     build: Arc<Build>,
     options: SuiteOptions,
     events: UnboundedSender<SuiteEvent>,
-    jobs: Semaphore,
     starts: Arc<Semaphore>,
     pub(super) stalls: Stalls,
     ignores_tempo: OnceCell<Option<bool>>,
@@ -38,7 +40,6 @@ impl Runner {
         events: UnboundedSender<SuiteEvent>,
     ) -> Self {
         Self {
-            jobs: Semaphore::new(options.jobs),
             starts: Arc::new(Semaphore::new(STARTS_MAX)),
             stalls: Stalls::default(),
             ignores_tempo: OnceCell::new(),
@@ -60,12 +61,36 @@ impl Runner {
         Ok(bench)
     }
 
-    pub(super) async fn run(
-        self: Arc<Self>,
-        mut bench: Bench,
-        cases: Vec<(usize, &'static AgentCase)>,
-    ) {
-        let _permit = self.jobs.acquire().await;
+    /// Starts the agents in order. One that has no bench yet has a single case.
+    pub(super) async fn run_all(self: Arc<Self>, agents: Vec<(Option<Bench>, Cases)>) {
+        let jobs = Arc::new(Semaphore::new(self.options.jobs));
+        for (bench, cases) in agents {
+            let permit = Arc::clone(&jobs).acquire_owned().await;
+            let bench = match bench {
+                Some(bench) => Ok(bench),
+                None => self.bench(Some(cases[0].1)).await,
+            };
+            match bench {
+                Ok(bench) => {
+                    let runner = Arc::clone(&self);
+                    tokio::spawn(async move {
+                        runner.run(bench, cases).await;
+                        drop(permit);
+                    });
+                }
+                Err(NotStarted::Usage(errors) | NotStarted::Preflight(errors)) => {
+                    let reason =
+                        untested(format!("cannot prepare the case: {}", errors.join("; ")));
+                    // The receiver is gone after an interrupt.
+                    let _ = self
+                        .events
+                        .send(SuiteEvent::Ended(cases[0].0, Err(reason).into()));
+                }
+            }
+        }
+    }
+
+    async fn run(&self, mut bench: Bench, cases: Cases) {
         for (index, case) in cases {
             let (mut check, has_stalled) = self.attempt(&mut bench, case).await;
             if has_stalled
@@ -99,6 +124,7 @@ impl Runner {
         bench.clear();
         let started = Instant::now();
         let check = (case.check)(bench).await;
+        let undecided = bench.undecided.take();
         let stall = self.stalls.longest_since(started);
         match &check {
             Err(finding) if stall > STALL => {
@@ -111,7 +137,7 @@ impl Runner {
             }
             // At a small tempo, a shorter stall can take an agent's Lease or use up its time for a step.
             Err(Finding::Failed { .. }) => (check, stall > bench.scaled(10.0)),
-            _ => (check, std::mem::take(&mut bench.was_disturbed)),
+            _ => undecided.map_or((check, false), |it| (Err(it), true)),
         }
     }
 

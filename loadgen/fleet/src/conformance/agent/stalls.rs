@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// The usual scheduling error of a wait.
-pub(super) const NOISE: Duration = Duration::from_millis(20);
+const PERIOD: Duration = Duration::from_millis(20);
 /// The largest error that is allowed for where a single wait decides.
 pub(super) const STALL: Duration = Duration::from_secs(3);
 
@@ -17,7 +16,7 @@ pub(super) struct Stalls(Arc<Mutex<Vec<(Instant, Duration)>>>);
 impl Stalls {
     pub(super) async fn measure(self) {
         loop {
-            let due = Instant::now() + NOISE;
+            let due = Instant::now() + PERIOD;
             sleep_until(due).await;
             self.add(Instant::now(), due.elapsed());
         }

@@ -1,16 +1,20 @@
-//! Intervals, backoff and jitter. `docs/agent-checks.md` derives the false-alarm rate that each summary states.
+//! Measures intervals, backoff and jitter for the tests in `statistics`. `docs/agent-checks.md` has their error rates.
 
 use std::time::Duration;
 
-use protocol::endpoint::Endpoint::Sync;
+use protocol::endpoint::Endpoint::{self, Enroll, Sync};
 use record::Micros;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::bench::{Bench, problem};
-use super::stalls::{NOISE, STALL};
-use crate::conformance::{Check, Finding, ensure, failed, untested};
-use crate::process::monitor::backoff::lower_quantile;
+use super::stalls::STALL;
+use super::statistics::{
+    BEYOND_INTERVAL, CLOSURES, CURVE_SAMPLES, Goal, HALF_OF_LIMIT, SAMPLES_MAX, SOON, Wait,
+    are_long_enough, has_jitter, is_curved, is_in_range, narrowest, reaches, stays_away,
+};
+use crate::conformance::{Check, ensure, untested};
+use crate::process::exchange::Exchange;
 
 super::cases! {
     "sync", Public, "SIGN-1", "enrolls, and sends valid signed reports" => syncs();
@@ -18,16 +22,150 @@ super::cases! {
     "backoff", Public, "ANS-8", "backs off exponentially to 5 minutes under a 503; false alarms below 0.01 %" => backoff();
     "backoff-jitter", Public, "ANS-8", "starts each backoff at about 5 s, with jitter; false alarms below 0.05 %" => jitter();
     "backoff-network", Public, "ANS-8", "backs off while connections are reset; false alarms below 0.01 %" => network();
-    "backoff-closed-port", Public, "ANS-8", "backs off while the port is closed; false alarms below 0.05 %" => closed_port();
+    "backoff-closed-port", Public, "ANS-8", "backs off while the port is closed; false alarms below 0.01 %" => closed_port();
     "backoff-bad-request", Public, "ANS-2", "backs off after a 400; false alarms below 0.01 %" => bad_request();
     "retry-after-jitter", Project, "ANS-7", "adds jitter to Retry-After; false alarms below 0.05 %" => retry_after_jitter();
     "start-jitter", Project, "SYNC-10", "delays its first sync at random; false alarms below 0.05 %" => start_jitter();
 }
 
-const BUSY: &str = "use a larger --tempo, fewer --jobs or an idle machine";
+type Test = dyn Fn(&[Wait]) -> Option<bool> + Send;
 
-/// The number of waits from which jitter is evaluated.
-const SAMPLES: usize = 18;
+/// The waits so far, and the first decision of a test on them.
+struct Sequence {
+    expected: String,
+    test: Box<Test>,
+    count_max: usize,
+    waits: Vec<Wait>,
+    has_ended: bool,
+}
+
+impl Sequence {
+    fn new(
+        expected: impl ToString,
+        count_max: usize,
+        test: impl Fn(&[Wait]) -> Option<bool> + Send + 'static,
+    ) -> Self {
+        Self {
+            expected: expected.to_string(),
+            test: Box::new(test),
+            count_max,
+            waits: Vec::new(),
+            has_ended: false,
+        }
+    }
+
+    fn jitter(expected: &str, width: f64) -> Self {
+        Self::new(expected, SAMPLES_MAX, move |it| has_jitter(it, width))
+    }
+
+    fn growth(bench: &Bench, goal: Goal) -> Self {
+        let expected = format!("waits that grow beyond {}", bench.real(goal.wait));
+        Self::new(expected, 150, move |it| reaches(it, goal))
+    }
+
+    fn first_waits(bench: &Bench) -> Self {
+        let expected = format!("first waits of about {}", bench.real(5.0));
+        Self::new(expected, SAMPLES_MAX, are_long_enough)
+    }
+
+    /// Ends the case if the test fails. If it stays undecided, another test of the case can still fail.
+    fn add(&mut self, bench: &mut Bench, wait: Wait) -> Check {
+        self.waits.push(wait);
+        if self.has_ended {
+            return Ok(());
+        }
+        match (self.test)(&self.waits) {
+            Some(holds) => {
+                self.has_ended = true;
+                ensure(holds, &self.expected, bench.list(&self.waits))
+            }
+            None if self.waits.len() < self.count_max => Ok(()),
+            None => {
+                self.has_ended = true;
+                bench.undecided = Some(untested(format!(
+                    "delays of this machine or of the agent's own work can explain the {}; use a larger --tempo, fewer --jobs or an idle machine",
+                    bench.list(&self.waits)
+                )));
+                Ok(())
+            }
+        }
+    }
+}
+
+impl Bench {
+    fn real(&self, seconds: f64) -> Micros {
+        self.scaled(seconds).into()
+    }
+
+    /// Converts real time to the agent's seconds.
+    fn unscaled(&self, time: Duration) -> f64 {
+        time.as_secs_f64() / self.agent.node.spec.tempo
+    }
+
+    /// A wait that has just ended, with the delay since the last lap.
+    fn measured(&mut self, time: Duration) -> Wait {
+        let delay = self.lap();
+        Wait::new(self.unscaled(time), self.unscaled(delay))
+    }
+
+    /// Injects the fault, and returns the first sync that it affects.
+    async fn begin_outage(&mut self, fault: &Value, times: Option<u32>) -> Check<Exchange> {
+        self.add_rule(json!({"fault": fault, "when": {"endpoint": Sync}, "times": times}))?;
+        let first = self.faulted(1).await?.remove(0);
+        self.lap();
+        Ok(first)
+    }
+
+    /// The wait between the `latest` sync and the next, which replaces it.
+    async fn retry(&mut self, latest: &mut Exchange, seconds_max: f64) -> Check<Wait> {
+        let expected = format!(
+            "another attempt, with no wait above {}",
+            self.real(seconds_max)
+        );
+        let attempt = self.expect(&expected, |_, it| it.is(Sync)).await?;
+        let wait = self.measured(attempt.began.saturating_sub(latest.ended));
+        *latest = attempt;
+        ensure(
+            wait.least <= seconds_max + self.unscaled(STALL),
+            expected,
+            self.list(&[wait]),
+        )?;
+        Ok(wait)
+    }
+
+    /// The waits after each of `N` failures in a row, in a new outage.
+    async fn short_outage<const N: usize>(&mut self, fault: &Value) -> Check<[Wait; N]> {
+        let mut latest = self.begin_outage(fault, Some(N as u32)).await?;
+        let mut waits = [Wait::new(0.0, 0.0); N];
+        for wait in &mut waits {
+            *wait = self.retry(&mut latest, 60.0).await?;
+        }
+        if !latest.outcome.is_success() {
+            self.synced().await?;
+        }
+        Ok(waits)
+    }
+
+    /// Restarts the agent, and measures the time until it calls the endpoint.
+    async fn start_time(&mut self, endpoint: Endpoint) -> Check<Wait> {
+        self.restart().await?;
+        self.lap();
+        let started = self.agent.elapsed();
+        let expected = format!("the {} request after a restart", endpoint.label());
+        let first = self
+            .expect(&expected, |_, it| it.is(endpoint) && it.began > started)
+            .await?;
+        Ok(self.measured(first.began - started))
+    }
+
+    fn list(&self, waits: &[Wait]) -> String {
+        let last = &waits[waits.len().saturating_sub(30)..];
+        let seconds = last
+            .iter()
+            .map(|it| format!("{:.2}", self.scaled(it.measured).as_secs_f64()));
+        format!("waits of {} s", Vec::from_iter(seconds).join(", "))
+    }
+}
 
 async fn syncs(bench: &mut Bench) -> Check {
     for _ in 0..2 {
@@ -36,313 +174,144 @@ async fn syncs(bench: &mut Bench) -> Check {
     Ok(())
 }
 
-/// Wald's sequential test of whether 35 % of the intervals are out of range, or at most the 10 % that a busy machine may distort.
-#[derive(Default)]
-struct RangeTest {
-    log_ratio: f64,
-}
-
-impl RangeTest {
-    /// Returns whether the range is kept, once that is decided.
-    fn add(&mut self, is_in_range: bool) -> Option<bool> {
-        self.log_ratio += f64::ln(if is_in_range { 0.65 / 0.9 } else { 0.35 / 0.1 });
-        match self.log_ratio.exp() {
-            5000.0.. => Some(false),
-            ..=0.001 => Some(true),
-            _ => None,
-        }
-    }
-}
-
 async fn interval(bench: &mut Bench) -> Check {
     bench.running().await?;
-    let (low, high) = (bench.scaled(25.0), bench.scaled(35.0));
-    let (mut test, mut intervals) = (RangeTest::default(), Waits::default());
-    let deadline = Instant::now() + bench.scaled(6000.0).min(Duration::from_mins(22));
-    let (mut previous, mut previous_stall) = (bench.synced().await?.began, Duration::ZERO);
-    let is_in_range = loop {
-        if Instant::now() > deadline {
-            let waits = list(&intervals.measured);
-            return Err(untested(format!(
-                "the {waits} are neither clearly in range nor out of it; {BUSY}"
-            )));
-        }
-        let since = Instant::now();
-        let began = bench.synced().await?.began;
-        let stall = bench.stalls.longest_since(since);
-        let interval = began.saturating_sub(std::mem::replace(&mut previous, began));
+    let expected = format!("intervals of {} to {}", bench.real(25.0), bench.real(35.0));
+    let mut range = Sequence::new(expected, 200, is_in_range);
+    let mut jitter = Sequence::jitter("jitter in the interval", narrowest::INTERVAL);
+    bench.lap();
+    let (mut previous, mut previous_delay) = (bench.synced().await?.began, bench.lap());
+    while !(range.has_ended && jitter.has_ended) {
+        let (began, delay) = (bench.synced().await?.began, bench.lap());
+        let mut interval = Wait::new(
+            bench.unscaled(began.saturating_sub(previous)),
+            bench.unscaled(delay),
+        );
         // A late sync makes one interval longer and the next one shorter.
-        let stall = stall.max(std::mem::replace(&mut previous_stall, stall));
-        let error = bench.scaled(0.25) + NOISE + stall;
-        if error > bench.scaled(3.0) {
-            continue;
-        }
-        intervals.push(interval, 2 * stall);
-        if let Some(is_kept) = test.add(interval + error >= low && interval <= high + error) {
-            break is_kept;
-        }
-    };
-    ensure(
-        is_in_range,
-        format!(
-            "intervals of {} to {}",
-            Micros::from(low),
-            Micros::from(high)
-        ),
-        list(&intervals.measured),
-    )?;
-    ensure_jitter(bench, &intervals, 1.0, "jitter in the interval")
+        interval.most += bench.unscaled(previous_delay);
+        (previous, previous_delay) = (began, delay);
+        range.add(bench, interval)?;
+        jitter.add(bench, interval)?;
+    }
+    Ok(())
 }
 
-/// Holds the fault until a wait has grown beyond any sync interval, and for at least `count` waits.
-async fn grows(bench: &mut Bench, fault: Value, count: usize) -> Check {
+/// Holds the fault until the tests have ended, and for at least `count` waits. The outage cases check the recovery.
+async fn long_outage(
+    bench: &mut Bench,
+    fault: &Value,
+    count: usize,
+    tests: &mut [Sequence],
+) -> Check {
     bench.running().await?;
-    bench.inject(Sync, fault)?;
-    let (grown, most) = (bench.scaled(45.0), bench.scaled(360.0));
-    let (mut waits, mut previous) = (Vec::new(), bench.faulted(1).await?.remove(0));
-    while waits.len() < count || waits.iter().all(|it| *it < grown) {
-        // Decorrelated jitter, the slowest legal form, needs longer in 1 of 100,000 outages.
-        ensure(
-            waits.iter().any(|it| *it >= grown)
-                || waits.iter().sum::<Duration>() < bench.scaled(700.0),
-            format!("waits that grow beyond {}", Micros::from(grown)),
-            list(&waits),
-        )?;
-        let expected = format!("another attempt, with no wait above {}", Micros::from(most));
-        let since = Instant::now();
-        let attempt = bench.expect(&expected, |_, it| it.is_injected()).await?;
-        let wait = attempt.began.saturating_sub(previous.ended);
-        waits.push(wait.saturating_sub(bench.stalls.delay_since(since)));
-        previous = attempt;
-        ensure(
-            waits.iter().all(|it| *it <= most + STALL),
-            format!("no wait above {}, including jitter", Micros::from(most)),
-            list(&waits),
-        )?;
+    let mut latest = bench.begin_outage(fault, None).await?;
+    while tests
+        .iter()
+        .any(|it| !it.has_ended || it.waits.len() < count)
+    {
+        // The limit of five minutes, and a jitter of 20 %.
+        let wait = bench.retry(&mut latest, 360.0).await?;
+        tests.iter_mut().try_for_each(|it| it.add(bench, wait))?;
     }
-    // The outage cases check the recovery, for which a whole backoff leaves no time here.
     Ok(())
 }
 
 async fn backoff(bench: &mut Bench) -> Check {
-    grows(bench, problem("internal"), 8).await
+    let mut tests = [
+        Sequence::new(
+            "waits that grow exponentially, and not in equal steps",
+            CURVE_SAMPLES,
+            is_curved,
+        ),
+        Sequence::growth(bench, BEYOND_INTERVAL),
+        Sequence::growth(bench, HALF_OF_LIMIT),
+    ];
+    long_outage(bench, &problem("internal"), 8, &mut tests).await
 }
 
 async fn network(bench: &mut Bench) -> Check {
-    grows(bench, json!({"reset": "before"}), 4).await
+    let mut tests = [Sequence::growth(bench, BEYOND_INTERVAL)];
+    long_outage(bench, &json!({"reset": "before"}), 4, &mut tests).await
 }
 
 /// Refused connections are invisible, but an agent that does not back off is back as soon as the port opens.
 async fn closed_port(bench: &mut Bench) -> Check {
     bench.running().await?;
-    let (mut delays, soon) = (Vec::new(), bench.scaled(10.0));
-    // A legal agent is back that soon after at most 30 % of such outages. Their lengths differ, so that no schedule fits them all.
-    for seconds in [150.0, 170.0, 190.0, 150.0, 170.0, 190.0, 160.0] {
+    let expected = format!(
+        "a backoff while the port is closed, and so at times a wait above {} after it opens",
+        bench.real(SOON)
+    );
+    let mut returns = Sequence::new(expected, CLOSURES.len(), stays_away);
+    while !returns.has_ended {
         bench.add_rule(json!({"fault": "refuse"}))?;
-        bench.watch(seconds).await?;
+        bench.watch(CLOSURES[returns.waits.len()]).await?;
+        bench.lap();
         bench.clear();
         let opened = Instant::now();
         bench.synced().await?;
-        if opened.elapsed() > soon + bench.stalls.delay_since(opened) {
-            return Ok(());
-        }
-        delays.push(opened.elapsed());
+        let wait = bench.measured(opened.elapsed());
+        returns.add(bench, wait)?;
     }
-    if delays.iter().any(|it| *it > soon) {
-        return Err(disturbed(bench, &delays));
-    }
-    Err(failed(
-        format!(
-            "a backoff that grows beyond {} while the port is closed",
-            Micros::from(soon)
-        ),
-        format!("after it opened, {}", list(&delays)),
-    ))
-}
-
-/// The waits after each of `times` failures in a row, in [`SAMPLES`] separate outages.
-async fn first_waits(bench: &mut Bench, times: usize, fault: Value) -> Check<Vec<Waits>> {
-    bench.running().await?;
-    let (mut waits, most) = (vec![Waits::default(); times], bench.scaled(60.0));
-    for _ in 0..SAMPLES {
-        bench.inject_times(times as u32, Sync, fault.clone())?;
-        let since = Instant::now();
-        let mut attempts = bench.faulted(times).await?;
-        attempts.push(bench.synced().await?);
-        let delay = bench.stalls.delay_since(since);
-        for (waits, pair) in waits.iter_mut().zip(attempts.windows(2)) {
-            let wait = pair[1].began.saturating_sub(pair[0].ended);
-            waits.push(wait, delay);
-            ensure(
-                wait <= most + STALL + delay,
-                format!(
-                    "a wait of at most {} early in each outage",
-                    Micros::from(most)
-                ),
-                list(&waits.measured),
-            )?;
-        }
-    }
-    Ok(waits)
-}
-
-/// Full jitter gives the shortest first waits, from zero to 5 s.
-fn ensure_not_too_short(bench: &Bench, waits: &[Duration]) -> Check {
-    let least = bench.scaled(lower_quantile(waits.iter().map(|_| 5.0), 1e-5));
-    ensure(
-        waits.iter().sum::<Duration>() >= least,
-        format!("first waits of at least {} in all", Micros::from(least)),
-        list(waits),
-    )
+    Ok(())
 }
 
 async fn jitter(bench: &mut Bench) -> Check {
-    let waits = first_waits(bench, 2, problem("internal")).await?;
-    ensure_not_too_short(bench, &waits[0].measured)?;
-    let mut first = waits[0].measured.iter().zip(&waits[0].delays);
-    ensure(
-        first.any(|(wait, delay)| *wait <= bench.scaled(20.0) + NOISE + *delay),
-        format!("first waits of about {}", Micros::from(bench.scaled(5.0))),
-        list(&waits[0].measured),
-    )?;
+    bench.running().await?;
+    let mut first = Sequence::first_waits(bench);
     // The first wait may be fixed at the minimum.
-    ensure_jitter(bench, &waits[1], 0.3, "jitter in the backoff")
+    let mut second = Sequence::jitter("jitter in the backoff", narrowest::BACKOFF);
+    while !(first.has_ended && second.has_ended) {
+        let waits = bench.short_outage::<2>(&problem("internal")).await?;
+        first.add(bench, waits[0])?;
+        second.add(bench, waits[1])?;
+    }
+    let is_short = first.waits.iter().any(|it| it.least <= 20.0);
+    ensure(is_short, first.expected, bench.list(&first.waits))
+}
+
+async fn single_failures(bench: &mut Bench, fault: &Value, mut test: Sequence) -> Check {
+    bench.running().await?;
+    while !test.has_ended {
+        let [wait] = bench.short_outage(fault).await?;
+        test.add(bench, wait)?;
+    }
+    Ok(())
 }
 
 async fn bad_request(bench: &mut Bench) -> Check {
-    let waits = first_waits(bench, 1, problem("invalid_request")).await?;
-    ensure_not_too_short(bench, &waits[0].measured)
+    let test = Sequence::first_waits(bench);
+    single_failures(bench, &problem("invalid_request"), test).await
 }
 
 async fn retry_after_jitter(bench: &mut Bench) -> Check {
     let fault = json!({"problem": {"code": "too_many_requests", "retry_after": "1"}});
-    let waits = first_waits(bench, 1, fault).await?;
-    ensure_jitter(bench, &waits[0], 1.5, "jitter after Retry-After")
+    let test = Sequence::jitter("jitter after Retry-After", narrowest::RETRY_AFTER);
+    single_failures(bench, &fault, test).await
 }
 
 async fn start_jitter(bench: &mut Bench) -> Check {
     bench.needs_command()?;
+    let start_up = start_up_spread(bench).await?;
     bench.running().await?;
-    let mut waits = Waits::default();
-    for _ in 0..SAMPLES {
-        bench.restart().await?;
-        let started = Instant::now();
-        bench
-            .expect("a sync after a restart", |_, it| it.is(Sync))
-            .await?;
-        waits.push(started.elapsed(), bench.stalls.delay_since(started));
+    let mut test = Sequence::jitter("jitter before the first sync", narrowest::START);
+    while !test.has_ended {
+        let mut wait = bench.start_time(Sync).await?;
+        wait.least -= start_up;
+        test.add(bench, wait)?;
     }
-    ensure_jitter(bench, &waits, 2.0, "jitter before the first sync")
+    Ok(())
 }
 
-/// Measured waits, and how much the machine may have added to each.
-#[derive(Clone, Default)]
-struct Waits {
-    measured: Vec<Duration>,
-    delays: Vec<Duration>,
-}
-
-impl Waits {
-    fn push(&mut self, wait: Duration, delay: Duration) {
-        self.measured.push(wait);
-        self.delays.push(delay);
+/// How much the program's start varies by itself. An enrollment shows that, because it needs no jitter.
+async fn start_up_spread(bench: &mut Bench) -> Check<f64> {
+    bench.inject(Enroll, problem("internal"))?;
+    bench.faulted(1).await?;
+    let (mut shortest, mut longest) = (f64::INFINITY, 0.0_f64);
+    for _ in 0..10 {
+        let wait = bench.start_time(Enroll).await?;
+        (shortest, longest) = (shortest.min(wait.most), longest.max(wait.least));
     }
-
-    /// Whether the agent varies them by more than `width`, or `None` if the machine's delays can explain their spread.
-    fn vary_by(&self, width: Duration) -> Option<bool> {
-        let mut delays = self.delays.clone();
-        delays.sort_unstable();
-        match has_jitter(&self.measured, width) {
-            true => {
-                has_jitter(&self.measured, width + delays[delays.len() * 2 / 3 - 1]).then_some(true)
-            }
-            false => Some(false),
-        }
-    }
-}
-
-/// `width` is in the agent's seconds.
-fn ensure_jitter(bench: &mut Bench, waits: &Waits, width: f64, expected: &str) -> Check {
-    match waits.vary_by(bench.scaled(width)) {
-        Some(varies) => ensure(varies, expected, list(&waits.measured)),
-        None => Err(disturbed(bench, &waits.measured)),
-    }
-}
-
-fn disturbed(bench: &mut Bench, waits: &[Duration]) -> Finding {
-    bench.was_disturbed = true;
-    untested(format!(
-        "this machine's delays can explain the {}; {BUSY}",
-        list(waits)
-    ))
-}
-
-/// False if two thirds of the waits are within `width` of each other.
-fn has_jitter(waits: &[Duration], width: Duration) -> bool {
-    let mut waits = waits.to_vec();
-    waits.sort_unstable();
-    waits
-        .windows(waits.len() * 2 / 3)
-        .all(|it| it[it.len() - 1] - it[0] > width)
-}
-
-fn list(waits: &[Duration]) -> String {
-    let last = &waits[waits.len().saturating_sub(30)..];
-    let seconds = Vec::from_iter(last.iter().map(|it| format!("{:.2}", it.as_secs_f64())));
-    format!("waits of {} s", seconds.join(", "))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stalls_do_not_pass_for_jitter() {
-        let varies =
-            |ms: [u64; 6]| has_jitter(&ms.map(Duration::from_millis), Duration::from_millis(15));
-        assert!(!varies([500, 900, 502, 501, 640, 510]));
-        assert!(varies([500, 900, 502, 501, 640, 530]));
-    }
-
-    #[test]
-    fn spread_within_the_delays_of_the_machine_is_no_evidence() {
-        let varies = |ms: [u64; 6], delay_ms| {
-            let mut waits = Waits::default();
-            for wait in ms {
-                waits.push(Duration::from_millis(wait), Duration::from_millis(delay_ms));
-            }
-            waits.vary_by(Duration::from_millis(15))
-        };
-        assert_eq!(varies([500, 520, 540, 560, 580, 600], 4), Some(true));
-        assert_eq!(varies([500, 520, 540, 560, 580, 600], 100), None);
-        assert_eq!(varies([500, 501, 502, 503, 580, 600], 100), Some(false));
-    }
-
-    /// The exact probability of a rejection within 200 intervals, if this share is out of range.
-    fn rejection_rate(share: f64) -> f64 {
-        // The undecided tests and their probabilities, by the number of intervals out of range.
-        let (mut open, mut rejected) = (std::collections::BTreeMap::from([(0, (0.0, 1.0))]), 0.0);
-        for _ in 0..200 {
-            for (count, (log_ratio, probability)) in std::mem::take(&mut open) {
-                for (added, chance) in [(0, 1.0 - share), (1, share)] {
-                    let mut test = RangeTest { log_ratio };
-                    match test.add(added == 0) {
-                        Some(is_kept) => rejected += f64::from(!is_kept) * probability * chance,
-                        None => {
-                            open.entry(count + added).or_insert((test.log_ratio, 0.0)).1 +=
-                                probability * chance;
-                        }
-                    }
-                }
-            }
-        }
-        rejected
-    }
-
-    #[test]
-    fn a_range_of_20_to_40_s_is_rejected_and_noise_is_not() {
-        assert!(rejection_rate(0.1) < 2e-4);
-        // Outside 24.3 to 35.7 s, the tolerance at a tempo of 0.05.
-        assert!(rejection_rate(0.43) > 0.999);
-    }
+    bench.clear();
+    // A larger spread is jitter before the enrollment too.
+    Ok((longest - shortest).clamp(0.0, bench.unscaled(STALL)))
 }

@@ -9,7 +9,7 @@ const FIRST_SECONDS: f64 = 5.0;
 const LONGEST_SECONDS: f64 = 300.0;
 
 /// The value that a sum of uniform variables from zero to `widths` falls below with at most this probability.
-pub(crate) fn lower_quantile(widths: impl Iterator<Item = f64>, probability: f64) -> f64 {
+fn lower_quantile(widths: impl Iterator<Item = f64>, probability: f64) -> f64 {
     // P(sum ≤ s) ≤ sⁿ / (n! · ∏ widths), the volume of a simplex.
     let (count, log) = widths.fold((0.0, probability.ln()), |(count, log), width| {
         (count + 1.0, log + ((count + 1.0_f64) * width).ln())
@@ -28,6 +28,11 @@ pub(crate) fn least_total(count: u32) -> f64 {
     let ranges = (1..count).map(|_| 2.0 * FIRST_SECONDS);
     let decorrelated = FIRST_SECONDS * f64::from(count) + lower_quantile(ranges, FALSE_ALARM_RATE);
     full.min(decorrelated)
+}
+
+/// The least sum of the first waits of `count` outages. Full jitter gives the shortest.
+pub(crate) fn least_first_waits(count: usize) -> f64 {
+    lower_quantile(std::iter::repeat_n(FIRST_SECONDS, count), 1e-5)
 }
 
 #[cfg(test)]
