@@ -22,5 +22,7 @@ pub mod server_id;
 pub mod state;
 pub mod status;
 #[doc(hidden)]
+pub mod textfile;
+#[doc(hidden)]
 pub mod trust;
 pub mod uninstall;
