@@ -178,6 +178,8 @@ trait Service {
     fn exec_main_status(&self) -> zbus::Result<i32>;
     #[zbus(property(emits_changed_signal = "false"))]
     fn result(&self) -> zbus::Result<String>;
+    #[zbus(property(emits_changed_signal = "false"), name = "RuntimeMaxUSec")]
+    fn runtime_max_usec(&self) -> zbus::Result<u64>;
 }
 
 async fn service<'a>(bus: &zbus::Connection, unit: &str) -> zbus::Result<ServiceProxy<'a>> {

@@ -22,6 +22,8 @@ trait History {
     #[zbus(property(emits_changed_signal = "false"))]
     fn inactive_exit_timestamp_monotonic(&self) -> zbus::Result<u64>;
     #[zbus(property(emits_changed_signal = "false"))]
+    fn active_enter_timestamp_monotonic(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"))]
     fn active_exit_timestamp_monotonic(&self) -> zbus::Result<u64>;
     #[zbus(property(emits_changed_signal = "false"))]
     fn wanted_by(&self) -> zbus::Result<Vec<String>>;
@@ -56,9 +58,16 @@ async fn was_stopped(
         service.exec_main_status().await?,
     );
     let is_requested = match &*service.result().await? {
-        "timeout" => true,
+        // systemd also stops a unit itself, after `RuntimeMaxSec=`.
+        "timeout" => {
+            let activated = history.active_enter_timestamp_monotonic().await?;
+            deactivated.saturating_sub(activated) < service.runtime_max_usec().await?
+        }
         "exit-code" => outlived_unit || CLEAN_EXITS.contains(&exit),
-        _ => outlived_unit,
+        "signal" | "core-dump" => outlived_unit,
+        // systemd ended the unit (`oom-kill`, `watchdog`), or could not start it again (`start-limit-hit`, `resources`,
+        // `protocol`). The process outlives the unit then too. An unknown result is no evidence of a request either.
+        _ => false,
     };
     Ok(started < deactivated && is_requested)
 }
@@ -89,6 +98,10 @@ impl Units {
             (_, "start" | "restart") => Activity::Running,
             ("inactive", _) => match history.inactive_exit_timestamp_monotonic().await? {
                 0 => Activity::NeverStarted,
+                // `ExecCondition=` skipped the start.
+                _ if service(bus, unit).await?.result().await? == "exec-condition" => {
+                    Activity::Failed
+                }
                 _ => Activity::Stopped,
             },
             // Without a job, a unit deactivates because its process has exited.
