@@ -8,6 +8,7 @@
 //! | `managed` | The managed services and their test and reload commands |
 //! | [`nginx`], [`dnsmasq`], [`mail`] | Rendering configuration files |
 //! | `render`, `certificate`, `mail_settings` | Templates, certificate paths and mail settings for the renderers |
+//! | `local_settings` | Merging the operator's own settings into the files |
 //! | `unit` | Whether the operator allows a unit to be started |
 //! | [`probe`] | Checks of the host that the mail files depend on |
 //! | [`last_use`] | Scheduling the reports of used services |
@@ -29,6 +30,7 @@ mod field;
 pub(crate) mod host_task;
 pub mod last_use;
 pub(crate) mod leases;
+pub(crate) mod local_settings;
 pub mod log_event;
 pub mod mail;
 mod mail_settings;

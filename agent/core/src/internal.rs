@@ -18,6 +18,7 @@ pub mod checkin {
         CertificateDetails, HostState, InspectRequest, Task, TaskOutput,
     };
     pub use crate::checkin::leases::{LEASES, RESERVATIONS, without_blocking_leases};
+    pub use crate::checkin::local_settings::LocalSettings;
     pub use crate::checkin::mail::forwarding::POSTSRSD_UNIT;
     pub use crate::checkin::mail::{dovecot_escape, milter_socket};
     pub use crate::checkin::managed::{MANAGED, ManagedService};

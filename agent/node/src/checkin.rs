@@ -6,6 +6,8 @@
 //! - [`host`]: performs the engine's tasks on files, programs and units.
 //! - [`manager`]: the connection to the Manager.
 //! - [`last_use`]: reports the services that were used.
+//! - `status`: the result of the last run, and its metrics.
+//! - `workers`: finds nginx's old workers.
 //! - `secrets`: removes secrets from diffs and error messages.
 //! - `sockets`: finds the open sessions of stream services.
 //! - `volumes`: creates directories strictly below a mount point.
@@ -22,5 +24,8 @@ pub mod records;
 mod secrets;
 pub mod settings;
 mod sockets;
+#[doc(hidden)]
+pub mod status;
 mod takeover;
 mod volumes;
+mod workers;

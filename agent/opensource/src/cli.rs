@@ -9,6 +9,7 @@ const ABOUT: &str = "\
 Examples:
   opensource-agent                 check in once (the timer does this every 30 s)
   opensource-agent check           show pending changes as a diff
+  opensource-agent status          show whether the agent and its services work
   systemctl status opensource-agent.timer
   journalctl -u opensource-agent.service
 
@@ -19,13 +20,18 @@ Environment (systemd reads it from /etc/environment):
   AGENT_SERVICES   service groups to manage [default: nginx,dnsmasq]
   STATE_DIRECTORY  [default: /var/lib/opensource-agent]
   LOG_LEVEL        error, warn, info or debug [default: info]
+  METRICS_DIR      the directory of node_exporter's textfile collector [default: no metrics]
   On a mail host also MAIL_POSTFIX_DB_PASSWORD, MAIL_DOVECOT_DB_PASSWORD, MAIL_HELPER_DIR,
   MAIL_HELPER_SOCKET_DIR, OPENDKIM_SOCKET_DIR, VMAIL_DIR, GC_STATE_FILE, GC_RETENTION_MS
+
+Your own settings, in /etc/opensource-agent:
+  nginx.conf, dovecot.conf, postfix-main.cf, postfix-master.cf
 
 Exit codes:
   0 finished; service failures were reported to the Manager
   1 the check-in failed, or the host's state is unusable
-  2 wrong usage or settings";
+  2 wrong usage or settings
+  3 `status` found a problem";
 
 /// Check in with a site's Manager once and apply its nginx, dnsmasq and mail configuration
 #[derive(Debug, Parser)]
@@ -44,6 +50,12 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Show what a run would change, without changing anything
     Check {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show the result of the last run and the state of the services
+    Status {
         /// Print JSON
         #[arg(long)]
         json: bool,

@@ -7,9 +7,10 @@ use std::fs;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::log_event::{LogEvent, RunOutcome};
 use agent_core::internal::Port;
@@ -27,9 +28,10 @@ use agent_node::checkin::last_use::UsageReports;
 use agent_node::checkin::manager::{self, Manager};
 use agent_node::checkin::preview::{self, Preview};
 use agent_node::checkin::records::Records;
-use agent_node::checkin::settings::{self, Settings};
+use agent_node::checkin::settings::{self, Settings, ValidationErrors};
+use agent_node::checkin::status::Status;
 use agent_node::host::random_bytes;
-use agent_node::state::StateDir;
+use agent_node::state::{StateDir, StateError};
 use anyhow::{Context as _, anyhow, bail};
 use clap::CommandFactory as _;
 use protocol::text::{escape_controls_in_lines, mask_urls};
@@ -41,6 +43,7 @@ use cli::{Cli, Command};
 
 const FAILED: u8 = 1;
 const USAGE: u8 = 2;
+const UNHEALTHY: u8 = 3;
 
 /// The state directory also contains OpenDKIM's tables and keys, so other users may traverse it but
 /// not list it.
@@ -60,41 +63,47 @@ fn main() -> ExitCode {
             print(&command_line::completions(shell, Cli::command()))
         }
         Some(Command::Man) => print(&command_line::page(Cli::command())),
-        Some(Command::Check { json }) => return with_settings(&root, |it| check(&root, it, json)),
-        None => return with_settings(&root, |settings| run(&root, settings)),
+        Some(Command::Status { json }) => match status(&root, json) {
+            Ok(false) => return ExitCode::from(UNHEALTHY),
+            result => result.map(drop),
+        },
+        Some(Command::Check { json }) => {
+            read_settings(variables(&root)).and_then(|it| check(&root, it, json))
+        }
+        None => run_and_publish(&root),
     };
     exit_code(result)
 }
 
-fn with_settings(root: &Root, work: impl FnOnce(Settings) -> anyhow::Result<()>) -> ExitCode {
+/// Looks up a variable in the environment, and then in the host's file.
+fn variables(root: &Root) -> impl Fn(&str) -> Option<String> {
     #[expect(
         clippy::disallowed_methods,
         reason = "the settings come from the environment"
     )]
     let from_env = |name: &str| std::env::var(name).ok();
     let host_variables = settings::of_host(root);
-    let variable = |name: &str| from_env(name).or_else(|| host_variables.get(name).cloned());
-    match Settings::read(variable) {
-        Ok(settings) => {
-            init_logging(settings.level);
-            if let Some(level) =
-                variable("LOG_LEVEL").filter(|it| settings::log_level(it).is_none())
-            {
-                tracing::warn!("LOG_LEVEL {level:?} is not error, warn, info or debug; using info");
-            }
-            exit_code(work(settings))
-        }
-        Err(errors) => {
-            // A failure to write to stderr cannot be reported.
-            let _ = writeln!(io::stderr(), "{errors}");
-            ExitCode::from(USAGE)
-        }
+    move |name| from_env(name).or_else(|| host_variables.get(name).cloned())
+}
+
+/// Reads the settings and sets up logging.
+fn read_settings(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<Settings> {
+    let settings = Settings::read(&variable)?;
+    init_logging(settings.level);
+    if let Some(level) = variable("LOG_LEVEL").filter(|it| settings::log_level(it).is_none()) {
+        tracing::warn!("LOG_LEVEL {level:?} is not error, warn, info or debug; using info");
     }
+    Ok(settings)
 }
 
 fn exit_code(result: anyhow::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
+        Err(errors) if errors.is::<ValidationErrors>() => {
+            // A failure to write to stderr cannot be reported.
+            let _ = writeln!(io::stderr(), "{errors}");
+            ExitCode::from(USAGE)
+        }
         Err(error) => {
             let text = escape_controls_in_lines(&mask_urls(&format!("{error:#}")));
             let _ = writeln!(io::stderr(), "opensource-agent: {text}");
@@ -103,8 +112,51 @@ fn exit_code(result: anyhow::Result<()>) -> ExitCode {
     }
 }
 
+/// Prints the status, and returns whether it is healthy.
+fn status(root: &Root, json: bool) -> anyhow::Result<bool> {
+    let status = runtime()?.block_on(Status::read(root))?;
+    let text = match json {
+        true => format!("{}\n", serde_json::to_string_pretty(&status)?),
+        false => status.to_string(),
+    };
+    print(text.as_bytes())?;
+    Ok(status.is_healthy())
+}
+
+/// Performs one run, and writes its status and metrics even if it fails.
+fn run_and_publish(root: &Root) -> anyhow::Result<()> {
+    let variable = variables(root);
+    let recorder = Recorder::default();
+    let settings = read_settings(&variable);
+    let facts = settings.as_ref().ok().map(|it| it.facts.clone());
+    let result = settings.and_then(|it| run(root, it, &recorder));
+    let error = result.as_ref().err();
+    // These say nothing about the timer's runs.
+    if let Some(StateError::AnotherRuns { .. } | StateError::NotAllowed { .. }) =
+        error.and_then(anyhow::Error::downcast_ref)
+    {
+        return result;
+    }
+    let Recording { outcome, durable } = std::mem::take(&mut *recorder.lock());
+    let cause = match outcome {
+        None | Some(RunOutcome::Finished) => error.map(|it| format!("{it:#}")),
+        Some(outcome) => Some(LogEvent::Leaves(outcome).to_string()),
+    };
+    runtime()?.block_on(async {
+        let now = NodeClock::start().now().wall.corrected(0);
+        let mut status = Status::of_run(root, env!("CARGO_PKG_VERSION"), now, cause.as_deref());
+        if let Some((facts, durable)) = facts.zip(durable) {
+            status.add_results(root, &facts, &durable).await;
+        }
+        let metrics = variable("METRICS_DIR").unwrap_or_default();
+        let metrics = Some(metrics.trim()).filter(|it| !it.is_empty());
+        status.publish(root, metrics.map(Path::new));
+    });
+    result
+}
+
 /// Performs one run.
-fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
+fn run(root: &Root, settings: Settings, recorder: &Recorder) -> anyhow::Result<()> {
     // The services must be able to read the created directories, regardless of the caller's umask.
     rustix::process::umask(Mode::from_raw_mode(0o022));
     raise_file_limit();
@@ -115,7 +167,8 @@ fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
     }
     let facts = settings.facts.clone();
     let seed = random_bytes().context("cannot read the system's random source")?;
-    let recorder = OutcomeRecorder::default();
+    let durable = Arc::new(durable);
+    recorder.lock().durable = Some(Arc::clone(&durable));
     let outcome = runtime()?.block_on(async {
         let host = open_host(root, records, facts.clone(), &settings).await;
         let world = World {
@@ -126,7 +179,7 @@ fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
             watch: recorder.clone(),
         };
         let driver = Driver::<Agent, _, _, _, _, _>::boot(
-            Arc::new(durable),
+            durable,
             facts,
             Seed(u64::from_ne_bytes(seed)),
             world,
@@ -141,7 +194,7 @@ fn run(root: &Root, settings: Settings) -> anyhow::Result<()> {
         if matches!(driver.run_until(stop).await, ExitReason::Stopped) {
             bail!("the run was interrupted or took longer than {RUN_TIMEOUT:?}; the next run continues");
         }
-        let outcome = recorder.take();
+        let outcome = recorder.lock().outcome.clone();
         let has_checked_in = outcome == Some(RunOutcome::Finished);
         tokio::select! {
             _ = sigterm.recv() => {}
@@ -251,23 +304,31 @@ fn raise_file_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
 }
 
-/// Captures the run's outcome from the engine's log events.
+/// Captures a run's results from the engine's actions.
 #[derive(Debug, Clone, Default)]
-struct OutcomeRecorder(Arc<Mutex<Option<RunOutcome>>>);
+struct Recorder(Arc<Mutex<Recording>>);
 
-impl OutcomeRecorder {
-    fn take(&self) -> Option<RunOutcome> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+#[derive(Debug, Default)]
+struct Recording {
+    outcome: Option<RunOutcome>,
+    /// The latest state, even if it could not be written.
+    durable: Option<Arc<Durable>>,
+}
+
+impl Recorder {
+    fn lock(&self) -> MutexGuard<'_, Recording> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Watch<Agent> for OutcomeRecorder {
+impl Watch<Agent> for Recorder {
     fn action(&mut self, _: Now, action: &Action<Agent>) {
-        if let Action::Note(agent_core::log_event::LogEvent::CheckIn(LogEvent::Leaves(outcome))) =
-            action
-        {
-            let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            *slot = Some(outcome.clone());
+        match action {
+            Action::Note(agent_core::log_event::LogEvent::CheckIn(LogEvent::Leaves(outcome))) => {
+                self.lock().outcome = Some(outcome.clone());
+            }
+            Action::Store(_, durable) => self.lock().durable = Some(Arc::clone(durable)),
+            _ => {}
         }
     }
 }

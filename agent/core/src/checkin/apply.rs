@@ -23,8 +23,10 @@ use super::dnsmasq::has_blocking_leases;
 use super::durable::Work;
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest, Task, TaskOutput};
+use super::local_settings::LocalSettings;
 use super::mail::{certificate_warnings, forwarding, health_probe};
 use super::managed::ManagedService;
+use super::nginx::old_workers_warning;
 use super::probe::Probe;
 use super::render::DesiredFiles;
 use super::task::{DirectorySpec, File, FileReplacement};
@@ -47,6 +49,8 @@ pub(super) struct Apply {
     skipped: Vec<String>,
     /// Conditions to report that are no failure.
     warnings: Vec<String>,
+    /// The operator's files that are merged into the service's.
+    local_files: Vec<&'static str>,
     suspension: Option<Suspension>,
     /// The first error.
     error: Option<String>,
@@ -158,6 +162,7 @@ impl Apply {
             content_hash: Sha256Hex::of(b""),
             skipped: Vec::new(),
             warnings: Vec::new(),
+            local_files: Vec::new(),
             suspension: None,
             error: None,
             is_on: !managed.is_switched || is_running && is_claimed,
@@ -342,8 +347,10 @@ impl Apply {
         if has_blocking_leases(&desired.files, host_state) {
             self.follow_ups.push_back(Step::ReleaseLeases);
         }
-        self.follow_ups
-            .extend(health_probe(self.service(), facts).map(Step::Verify));
+        self.local_files = LocalSettings::found(host_state);
+        let probe = health_probe(self.service(), facts, !self.local_files.is_empty());
+        self.follow_ups.extend(probe.map(Step::Verify));
+        self.warnings.extend(old_workers_warning(host_state));
         self.skipped = desired.lacking;
         if let Some(snapshot) = snapshot {
             let warnings = certificate_warnings(self.service(), snapshot, host_state);
@@ -445,7 +452,10 @@ impl Apply {
             Some(_) => Vec::new(),
         };
         let suspension = self.suspension.map(|it| it.to_string());
+        let hint = (has_failed && !self.local_files.is_empty())
+            .then(|| format!("check your settings in {}", self.local_files.join(" and ")));
         let mut problems: Vec<String> = (self.error.into_iter())
+            .chain(hint)
             .chain(suspension)
             .chain(self.skipped)
             .collect();

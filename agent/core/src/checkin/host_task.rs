@@ -106,6 +106,8 @@ pub struct HostState {
     pub left_over: Vec<String>,
     /// Whether nginx is known to be running.
     pub nginx_runs: bool,
+    /// The number of workers that still serve connections from before a reload.
+    pub nginx_old_workers: usize,
     /// The output of `nginx -V`.
     pub nginx_build: String,
     /// The file names in nginx's directory of enabled modules.

@@ -29,6 +29,7 @@ use self::database::{Database, SqlTables};
 use self::forwarding::{Forwarding, SRS_PORTS};
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest};
+use super::local_settings::LocalSettings;
 pub use super::mail_settings::{MAIN_CF, MailSettings, QUEUE};
 use super::probe::Probe;
 use super::render::{DesiredFiles, RenderError, render_template};
@@ -78,13 +79,18 @@ pub(super) fn inspect_request(
                 request.probes.push(Probe::DkimKey(key.private_key));
             }
         }
-        Service::Dovecot => request.probes.push(Probe::Ipv6),
+        Service::Dovecot => {
+            request.probes.push(Probe::Ipv6);
+            request.files.push(LocalSettings::Dovecot.path().to_owned());
+        }
         Service::Postfix => {
             let tables = SqlTables::new(&mail.db, None)?;
             forwarding::add_inputs(&mut request, &tables);
             request
                 .files
                 .extend(request.certificates.iter().map(|it| chain_path(it)));
+            let local_files = LocalSettings::POSTFIX.map(|it| it.path().to_owned());
+            request.files.extend(local_files);
             request.probes.push(Probe::SaslModules);
             request
                 .probes
@@ -96,9 +102,14 @@ pub(super) fn inspect_request(
 }
 
 /// The check that a service must pass once it runs (MAIL-8).
-pub(super) fn health_probe(service: Service, facts: &BootFacts) -> Option<Probe> {
+pub(super) fn health_probe(
+    service: Service,
+    facts: &BootFacts,
+    has_local_settings: bool,
+) -> Option<Probe> {
     match service {
         Service::Dovecot => Some(Probe::DovecotLookup),
+        Service::Postfix => has_local_settings.then_some(Probe::PostfixSettings),
         _ => milter_socket(service, facts).map(Probe::Listens),
     }
 }
@@ -277,16 +288,12 @@ pub(super) fn dovecot(
         "has_ipv6": host_state.has_ipv6(),
         "queue": QUEUE,
     });
+    let template = include_str!("templates/dovecot.conf");
+    let main = render_template("dovecot.conf", template, &context)?;
+    let main = LocalSettings::Dovecot.merge(main, host_state)?;
     let main = File {
         mode: 0o600,
-        ..File::world_readable(
-            "/etc/dovecot/dovecot.conf",
-            render_template(
-                "dovecot.conf",
-                include_str!("templates/dovecot.conf"),
-                &context,
-            )?,
-        )
+        ..File::world_readable("/etc/dovecot/dovecot.conf", main)
     };
     let mailboxes = DirectorySpec {
         path: facts.mail.mailboxes.clone(),
@@ -341,6 +348,9 @@ pub(super) fn postfix(
         include_str!("templates/postfix-main.cf"),
         &context,
     )?;
+    let main = LocalSettings::PostfixMain.merge(main, host_state)?;
+    let master = include_str!("templates/postfix-master.cf").to_owned();
+    let master = LocalSettings::PostfixMaster.merge(master, host_state)?;
     let mut domains = receive_domains(mail).collect::<Result<BTreeSet<_>, _>>()?;
     // Bounces are addressed to the rewritten sender.
     domains.extend(forwarding.srs_domain.map(str::to_owned));
@@ -362,10 +372,7 @@ pub(super) fn postfix(
     };
     let files = [
         File::world_readable(MAIN_CF, main),
-        File::world_readable(
-            "/etc/postfix/master.cf",
-            include_str!("templates/postfix-master.cf").to_owned(),
-        ),
+        File::world_readable("/etc/postfix/master.cf", master),
         File::world_readable("/etc/postfix/vdomains", domains.collect()),
         secret("/etc/postfix/sni_map", by_name.collect()),
         secret("/etc/postfix/sasl_passwd", relay.credentials),

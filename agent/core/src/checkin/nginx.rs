@@ -19,6 +19,7 @@ pub use super::certificate::certificate_files;
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest};
 use super::last_use;
+use super::local_settings::LocalSettings;
 use super::probe::Probe;
 use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::{DirectorySpec, File};
@@ -40,6 +41,8 @@ const DOCUMENTATION: &str = "/opt/opensource-server/mie-opensource-landing/site"
 const CACHE: &str = "/var/cache/nginx";
 /// The URL prefix that is reserved for the agent's pages on every host name.
 const PAGES_PATH: &str = "/.opensource-agent/";
+/// Up to this many old workers are usual after a reload.
+const OLD_WORKERS_USUAL: usize = 2;
 
 /// The inputs that the configuration depends on.
 pub(super) fn inspect_request(
@@ -48,9 +51,15 @@ pub(super) fn inspect_request(
 ) -> Result<Option<InspectRequest>, RenderError> {
     let entries = Entries::read(snapshot)?;
     Ok(Some(InspectRequest {
-        files: [PATH, LIMITS, CACHE, DOCUMENTATION]
-            .map(str::to_owned)
-            .into(),
+        files: [
+            PATH,
+            LIMITS,
+            CACHE,
+            DOCUMENTATION,
+            LocalSettings::Nginx.path(),
+        ]
+        .map(str::to_owned)
+        .into(),
         certificates: entries.domains_needed(),
         nginx: true,
         auth_servers: entries
@@ -109,10 +118,9 @@ pub(super) fn desired_files(
             .filter(|server| !loaded.contains(&format!("proxy_pass {server}/oauth2/auth;")))
             .collect();
         let context = TemplateContext::new(&entries, &streams, build, host_state, &unusable, &mark);
-        Ok(File::world_readable(
-            PATH,
-            render_template("nginx.conf", &template(&host_state.nginx_tuning), &context)?,
-        ))
+        let main = render_template("nginx.conf", &template(&host_state.nginx_tuning), &context)?;
+        let main = LocalSettings::Nginx.merge(main, host_state)?;
+        Ok(File::world_readable(PATH, main))
     };
     let current = host_state.text(PATH);
     let is_degraded =
@@ -147,6 +155,17 @@ pub(super) fn desired_files(
         files,
         folders: vec![DirectorySpec::world_readable(CACHE)],
         lacking: problems,
+    })
+}
+
+/// A warning if old workers pile up (SVC-16). It omits their memory, because each new text causes a check-in.
+pub(super) fn old_workers_warning(host_state: &HostState) -> Option<String> {
+    let (count, path) = (host_state.nginx_old_workers, LocalSettings::Nginx.path());
+    (count > OLD_WORKERS_USUAL).then(|| {
+        format!(
+            "{count} old workers keep their memory until their connections end; `opensource-agent status` lists them, \
+             and `worker_shutdown_timeout` in {path} limits their time"
+        )
     })
 }
 

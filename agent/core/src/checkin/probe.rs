@@ -30,6 +30,8 @@ pub enum Probe {
     DovecotLookup,
     /// A daemon listens on this Unix socket, or does so within a few seconds.
     Listens(String),
+    /// Postfix knows all of the operator's parameters, and takes mail with them.
+    PostfixSettings,
 }
 
 /// Why a [`Probe`] failed.

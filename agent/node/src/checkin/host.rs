@@ -7,6 +7,7 @@ mod certificates;
 mod daemons;
 mod health;
 mod leases;
+mod local_settings;
 mod mail;
 mod nginx;
 mod ports;
@@ -31,8 +32,8 @@ use agent_core::checkin::task::{
     DirectorySpec, File, FileReplacement, FileState, backup_path, staged,
 };
 use agent_core::internal::checkin::{
-    Activity, Agent, HostState, InspectRequest, MANAGED, ManagedService, Task, TaskOutput,
-    dovecot_escape,
+    Activity, Agent, HostState, InspectRequest, LocalSettings, MANAGED, ManagedService, Task,
+    TaskOutput, dovecot_escape,
 };
 use agent_core::internal::{TaskRunner, perform_released, probe_released};
 use agent_core::journal::Recorded;
@@ -210,7 +211,11 @@ impl<'a> Host<'a> {
         let mut host_state = HostState::default();
         let owners = Owners::of(&self.0.root);
         for path in &query.files {
-            if let Some(stored_file) = file_state(&self.path(path), &owners)? {
+            let stored_file = match LocalSettings::ALL.iter().any(|it| it.path() == path) {
+                true => self.read_local_settings(path)?,
+                false => file_state(&self.path(path), &owners)?,
+            };
+            if let Some(stored_file) = stored_file {
                 host_state.files.insert(path.clone(), stored_file);
             }
             if self.temporary_files(path).iter().any(|it| entry_exists(it)) {

@@ -3,6 +3,7 @@
 
 mod continuity;
 mod faults;
+mod settings;
 
 use serde_json::{Value, json};
 

@@ -20,10 +20,14 @@ mod lab;
 mod last_use;
 #[cfg(feature = "lab")]
 mod lifecycle;
+mod local_settings;
 #[cfg(feature = "lab")]
 mod mail;
 #[cfg(feature = "lab")]
 mod network;
+mod status;
+#[cfg(feature = "lab")]
+mod unit_results;
 mod upgrade;
 #[cfg(feature = "lab")]
 mod web;

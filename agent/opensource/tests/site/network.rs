@@ -195,3 +195,66 @@ fn operator_decisions_and_open_connections_last() {
     host.sh("systemctl unmask nginx; systemctl enable --now dnsmasq");
     assert_works();
 }
+
+// rules SVC-15, SVC-16
+#[test]
+fn old_workers_are_reported_and_can_be_limited() {
+    let host = Host::new(&IMAGE, "AGENT_SERVICES=nginx\nMETRICS_DIR=/srv\n");
+    host.create_certificate("example.org");
+    let stream = [json!({"type": "tcp", "port": host.backend.port(), "external_port": 2222})];
+    let wait_for_old_workers = |count: usize| {
+        host.wait_until("the idle workers have exited", |host| {
+            let titles = host.sh("ps -o args= -C nginx");
+            let current: usize = host.sh("getconf _NPROCESSORS_ONLN").parse().unwrap();
+            titles.matches("shutting down").count() == count
+                && titles.matches("worker").count() == current + count
+        });
+    };
+    let change = |number: usize| {
+        host.configure_site(&[&format!("web{number}.example.com")], &stream);
+        host.run();
+    };
+    change(0);
+    let mut held = Vec::new();
+    for number in 1..=4 {
+        held.push(begin_request(&host, 2222));
+        change(number);
+        wait_for_old_workers(number);
+    }
+    host.run();
+    let report = host.reported_status("nginx");
+    assert!(report.starts_with("success 4 old workers"), "{report}");
+    let status = host.sh("opensource-agent status; cat /srv/opensource-agent.prom");
+    assert!(
+        status.contains(" 4, using up to")
+            && !status.contains(" 0 MiB")
+            && status.contains("nginx_old_workers 4"),
+        "{status}"
+    );
+
+    host.sh("mkdir /etc/opensource-agent; echo 'worker_shutdown_timeout soon;' > /etc/opensource-agent/nginx.conf");
+    host.run();
+    let report = host.reported_status("nginx");
+    assert!(
+        report.starts_with("failure") && report.contains("check your settings"),
+        "{report}"
+    );
+    host.sh("nginx -t && sed -i s/soon/1s/ /etc/opensource-agent/nginx.conf");
+    host.run();
+    wait_for_old_workers(4);
+    let mut limited = begin_request(&host, 2222);
+    change(5);
+    assert_eq!(limited.read(&mut [0]).unwrap(), 0);
+
+    // Workers from before the limit keep their connections.
+    held.push(begin_request(&host, 2222));
+    for mut connection in held {
+        let mut response = String::new();
+        connection.write_all(b"\r\n").unwrap();
+        connection.read_to_string(&mut response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    }
+    wait_for_old_workers(0);
+    host.run();
+    assert_eq!(host.reported_status("nginx"), "success");
+}

@@ -188,7 +188,10 @@ impl Host<'_> {
         let units = self.units(unit)?;
         match service {
             Service::Nginx => self.raise_nginx_file_limit(units, unit).await?,
-            Service::Postfix => self.start_postsrsd(JobKind::Restart).await?,
+            Service::Postfix => {
+                self.test_postfix_values().await?;
+                self.start_postsrsd(JobKind::Restart).await?;
+            }
             _ if method == Load::Restart => self.drain_milter(service).await,
             _ => {}
         }
@@ -206,6 +209,9 @@ impl Host<'_> {
             Load::Hangup | Load::Reload | Load::Command => {
                 self.bring_up(JobKind::Reload, unit).await?;
             }
+        }
+        if service == Service::Postfix {
+            self.confirm_postfix_reload(unit).await?;
         }
         if let Some(command) = managed.after {
             let command: Vec<String> = command.iter().map(|it| (*it).to_owned()).collect();

@@ -18,6 +18,7 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Doubt, Host, TaskError, Units, ports, read_regular_file};
+use crate::checkin::workers::OldWorkers;
 
 /// Long enough for the resolver to skip two name servers that do not respond.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -41,6 +42,9 @@ impl Host<'_> {
         doubts: &BTreeMap<String, Doubt>,
         host_state: &mut HostState,
     ) {
+        if let Ok(units) = &self.0.units {
+            host_state.nginx_old_workers = OldWorkers::find(&self.0.root, units).await.pids.len();
+        }
         let mut tuning = Vec::new();
         self.read_tuning("conf.d/*.conf", INCLUDE_DEPTH_MAX, &mut tuning);
         let names = tuning.iter().filter_map(|directive| directive.first());

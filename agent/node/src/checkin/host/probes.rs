@@ -53,6 +53,7 @@ impl Host<'_> {
                 Probe::SqlLookup { .. } => "the query timed out".to_owned(),
                 Probe::DovecotLookup => "cannot look up accounts: the lookup timed out".to_owned(),
                 Probe::Listens(socket) => super::health::no_listener(socket),
+                Probe::PostfixSettings => super::local_settings::smtp_problem("it does not reply"),
                 // The others are local, so a timeout only shows that the host is busy.
                 _ => return None,
             };
@@ -79,6 +80,7 @@ impl Host<'_> {
                 "IPv6 is not supported",
             )),
             Probe::DkimKey(key) => self.check_dkim_key(&key.0, scratch).await,
+            Probe::PostfixSettings => self.check_postfix_settings().await,
             Probe::DovecotLookup => Some(self.check_dovecot().await),
             Probe::Listens(socket) => self.check_listener(socket).await,
             Probe::SqlLookup { driver, table } => {

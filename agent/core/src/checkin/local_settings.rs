@@ -1,0 +1,118 @@
+//! Merges the operator's own settings into the managed files (SVC-15).
+//!
+//! They are copied, not included, so that a change is tested, loaded and rolled back like any other,
+//! and a rejected one cannot keep a daemon from starting at the next boot.
+
+use std::collections::BTreeSet;
+
+use super::host_task::HostState;
+use super::values::InvalidValue;
+
+/// A file with the operator's settings. The agent only reads it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LocalSettings {
+    Nginx,
+    Dovecot,
+    PostfixMain,
+    PostfixMaster,
+}
+
+impl LocalSettings {
+    pub const ALL: [Self; 4] = [
+        Self::Nginx,
+        Self::Dovecot,
+        Self::PostfixMain,
+        Self::PostfixMaster,
+    ];
+    pub const POSTFIX: [Self; 2] = [Self::PostfixMain, Self::PostfixMaster];
+
+    pub fn path(self) -> &'static str {
+        match self {
+            Self::Nginx => "/etc/opensource-agent/nginx.conf",
+            Self::Dovecot => "/etc/opensource-agent/dovecot.conf",
+            Self::PostfixMain => "/etc/opensource-agent/postfix-main.cf",
+            Self::PostfixMaster => "/etc/opensource-agent/postfix-master.cf",
+        }
+    }
+
+    /// The paths of the files that an inspection has found.
+    pub(super) fn found(host_state: &HostState) -> Vec<&'static str> {
+        let paths = Self::ALL.map(Self::path).into_iter();
+        paths
+            .filter(|it| host_state.files.contains_key(*it))
+            .collect()
+    }
+
+    /// Appends this file's settings to the agent's.
+    pub(super) fn merge(
+        self,
+        managed: String,
+        host_state: &HostState,
+    ) -> Result<String, InvalidValue> {
+        let text = host_state.text(self.path()).replace("\r\n", "\n");
+        let lines = (1..).zip(text.trim_start_matches('\u{feff}').split(['\n', '\r']));
+        let (mut settings, mut replaced) = (String::new(), BTreeSet::new());
+        for (number, line) in lines.filter(|(_, line)| !is_comment(line)) {
+            let invalid = |expected| InvalidValue {
+                field: format!("line {number} of {}", self.path()),
+                // The rest of the line may be a secret.
+                value: format!(
+                    "{:.40}…",
+                    line.trim()
+                        .split([' ', '\t', '='])
+                        .next()
+                        .unwrap_or_default()
+                ),
+                expected,
+            };
+            if line.contains(['\0', char::REPLACEMENT_CHARACTER]) {
+                return Err(invalid("line of UTF-8 text"));
+            }
+            // An indented first line would continue the agent's last entry.
+            if Self::POSTFIX.contains(&self) && (settings.is_empty() || !is_continuation(line)) {
+                replaced.insert(self.postfix_key(line).map_err(invalid)?);
+            }
+            settings.extend([line, "\n"]);
+        }
+        if settings.is_empty() {
+            return Ok(managed);
+        }
+        // Every Postfix process would log a warning for a repeated entry.
+        let mut is_replaced = false;
+        let kept = managed.split_inclusive('\n').filter(|line| {
+            if !is_continuation(line) {
+                is_replaced = self
+                    .postfix_key(line)
+                    .is_ok_and(|it| replaced.contains(&it));
+            }
+            !is_replaced
+        });
+        let kept: String = kept.collect();
+        Ok(format!("{kept}\n# From {}\n{settings}", self.path()))
+    }
+
+    /// The name of a parameter, or the name and type of a service. The error is the expected form.
+    fn postfix_key(self, line: &str) -> Result<Vec<&str>, &'static str> {
+        let (key, length, expected) = match self {
+            Self::PostfixMaster => (line, 2, "service; start the line with its name and type"),
+            _ => (
+                line.split_once('=').map_or("", |(name, _)| name),
+                1,
+                "parameter; start the line with `NAME =`",
+            ),
+        };
+        let words: Vec<_> = key.split_whitespace().take(2).collect();
+        match words.len() == length && !is_continuation(line) {
+            true => Ok(words),
+            false => Err(expected),
+        }
+    }
+}
+
+fn is_comment(line: &str) -> bool {
+    matches!(line.trim_start().chars().next(), None | Some('#'))
+}
+
+fn is_continuation(line: &str) -> bool {
+    line.starts_with([' ', '\t'])
+}

@@ -1,0 +1,142 @@
+//! Reads the operator's own settings, and finds the mistakes in Postfix's that `postfix check` accepts (SVC-15).
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+use std::{fs, io};
+
+use agent_core::checkin::task::FileState;
+use agent_core::internal::checkin::LocalSettings;
+use protocol::checkin::UnitState;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio::process::Command;
+
+use super::{Host, TaskError, entry_exists, read_regular_file, wait};
+use crate::child;
+
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+const DAEMON_DIRECTORY: &str = "/usr/lib/postfix/sbin";
+const DAEMONS: [&str; 9] = [
+    "smtpd",
+    "cleanup",
+    "trivial-rewrite",
+    "qmgr",
+    "smtp",
+    "lmtp",
+    "bounce",
+    "tlsmgr",
+    "anvil",
+];
+/// The time in which Postfix's master process acts on a reload.
+const RELOAD_TIME: Duration = Duration::from_secs(3);
+
+impl Host<'_> {
+    /// Follows a link. A file that cannot be read is an error, because the daemon would lose its settings.
+    pub(super) fn read_local_settings(&self, name: &str) -> io::Result<Option<FileState>> {
+        let path = self.path(name);
+        let content = fs::metadata(&path).and_then(|it| match it.len() > FILE_BYTES_MAX {
+            true => Err(io::Error::other("larger than 1 MiB")),
+            false => read_regular_file(&path),
+        });
+        match content {
+            Ok(content) => Ok(Some(FileState {
+                content: Some(content),
+                mode: 0o600,
+                owner: String::new(),
+            })),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !entry_exists(&path) => {
+                Ok(None)
+            }
+            Err(error) => Err(io::Error::other(format!("cannot read {name}: {error}"))),
+        }
+    }
+
+    fn has_postfix_settings(&self) -> bool {
+        let exists = |it: &LocalSettings| self.path(it.path()).exists();
+        self.0.root.is_system_root() && LocalSettings::POSTFIX.iter().any(exists)
+    }
+
+    /// Only the daemon that uses a parameter checks its value. Without the arguments that the master
+    /// process would pass, it does that and then exits with one of two errors.
+    pub(super) async fn test_postfix_values(&self) -> Result<(), TaskError> {
+        if !self.has_postfix_settings() {
+            return Ok(());
+        }
+        let daemons = DAEMONS.map(|it| self.path(DAEMON_DIRECTORY).join(it));
+        for daemon in daemons.iter().filter(|it| it.exists()) {
+            let mut command = Command::new(daemon);
+            let output = child::output(command.env_clear().arg("-V"), child::LINES_MAX).await?;
+            if let Some((_, error)) = String::from_utf8_lossy(&output.stderr).split_once("fatal: ")
+                && !error.contains("no transport type")
+                && !error.contains("requires a process limit")
+            {
+                return Err(TaskError(self.secrets().redact(error.trim())));
+            }
+        }
+        Ok(())
+    }
+
+    /// `postfix reload` only sends a signal. The master process then exits if it cannot open a port.
+    pub(super) async fn confirm_postfix_reload(&self, unit: &str) -> Result<(), TaskError> {
+        if self.has_postfix_settings() {
+            wait(RELOAD_TIME).await;
+            if self.units(unit)?.state(unit).await? != UnitState::Active {
+                return Err(TaskError(format!(
+                    "{unit} exited with its new configuration; see `journalctl -u {unit}`"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn check_postfix_settings(&self) -> Option<Result<(), String>> {
+        let warnings = self
+            .run(&["postconf", "-n"].map(str::to_owned))
+            .await
+            .ok()?;
+        if let Some((_, setting)) = warnings.split_once("unused parameter: ") {
+            let name = setting.split('=').next()?;
+            return Some(Err(format!("Postfix ignores the unknown parameter {name}")));
+        }
+        if !self.0.root.is_system_root() {
+            return None;
+        }
+        // The operator may have taken Postfix off the loopback interface.
+        let connection = TcpStream::connect((Ipv4Addr::LOCALHOST, 25)).await.ok()?;
+        let result = offer_message(connection).await;
+        Some(result.map_err(|error| smtp_problem(&error.to_string())))
+    }
+}
+
+pub(super) fn smtp_problem(symptom: &str) -> String {
+    format!("port 25 cannot take mail: {symptom}; see `journalctl -u postfix`")
+}
+
+/// Starts a transaction for a recipient that does not exist. Postfix replies with 451 if a table, restriction or
+/// milter does not work. Any other rejection is its policy.
+async fn offer_message(connection: TcpStream) -> io::Result<()> {
+    let mut connection = BufReader::new(connection);
+    for command in [
+        "",
+        "HELO localhost\r\n",
+        "MAIL FROM:<>\r\n",
+        "RCPT TO:<probe@opensource-agent.invalid>\r\n",
+        "QUIT\r\n",
+    ] {
+        connection.write_all(command.as_bytes()).await?;
+        let mut reply = String::new();
+        while reply.is_empty() || reply.get(3..4) == Some("-") {
+            reply.clear();
+            if connection.read_line(&mut reply).await? == 0 {
+                return Err(io::Error::other("it closed the connection"));
+            }
+        }
+        match reply.get(..3) {
+            Some("451") => return Err(io::Error::other(reply.trim())),
+            // These close the connection.
+            Some("421" | "521") => break,
+            _ => {}
+        }
+    }
+    Ok(())
+}

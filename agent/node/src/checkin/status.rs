@@ -1,0 +1,313 @@
+//! The result of the last run, for `opensource-agent status` and as metrics (CHK-13).
+//!
+//! Each run writes it to a tmpfs, so that an idle run writes nothing to disk. Reading it needs
+//! neither the settings, nor the Manager, nor the lock of the state directory.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::{fmt, fs, io};
+
+use agent_core::checkin::durable::Durable;
+use agent_core::checkin::facts::BootFacts;
+use agent_core::checkin::log_event::LogEvent;
+use agent_core::internal::checkin::ManagedService;
+use agent_drive::files::{Durability, Root, replace};
+use protocol::checkin::{Group, LastApply, MailStatus, Service, UnitState};
+use protocol::text::{escape_controls, mask_urls};
+use protocol::time::Timestamp;
+use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
+
+use super::workers::OldWorkers;
+use crate::host::systemd::Units;
+use crate::textfile::Textfile;
+
+const DIRECTORY: &str = "/run/opensource-agent";
+const LAST_RUN: &str = "/run/opensource-agent/last-run.json";
+const AGENT_UNIT: &str = "opensource-agent.service";
+/// Four periods of the timer.
+const STALE_SECONDS: i64 = 120;
+/// The same while a run is in progress, which may take ten minutes.
+const STALE_SECONDS_IN_RUN: i64 = STALE_SECONDS + 600;
+
+/// The status of the agent on this host.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    /// The version that performed the last run.
+    version: Option<String>,
+    last_run: Option<Timestamp>,
+    last_run_success: bool,
+    /// The end of the last successful run since the boot.
+    last_check_in: Option<Timestamp>,
+    services: BTreeMap<Service, ServiceStatus>,
+    failed_volumes: u32,
+    nginx_old_workers: OldWorkers,
+    problems: Vec<String>,
+    warnings: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct ServiceStatus {
+    ok: bool,
+    state: Option<UnitState>,
+    last_apply: LastApply,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Stored<S> {
+    /// Unlike the time of day, this cannot jump.
+    uptime_seconds: i64,
+    status: S,
+}
+
+impl Status {
+    /// The status at the end of a run, without its services.
+    pub fn of_run(root: &Root, version: &str, now: Timestamp, error: Option<&str>) -> Self {
+        let describe = |error: &str| format!("the last run failed: {}", mask_urls(error));
+        Self {
+            version: Some(version.to_owned()),
+            last_run: Some(now),
+            last_run_success: error.is_none(),
+            last_check_in: match error {
+                None => Some(now),
+                Some(_) => load(root).ok().and_then(|it| it.status.last_check_in),
+            },
+            problems: error
+                .into_iter()
+                .flat_map(str::lines)
+                .map(describe)
+                .collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Adds the results of the services and volumes.
+    pub async fn add_results(&mut self, root: &Root, facts: &BootFacts, durable: &Durable) {
+        for service in facts.services() {
+            let result = durable.services.get(&service);
+            let last_apply = result.map_or(LastApply::Unknown, |it| it.last);
+            let ok = last_apply == LastApply::Success;
+            let detail = result.and_then(|it| it.detail.as_deref());
+            let detail = detail.or((!ok).then_some("not applied yet"));
+            let list = if ok {
+                &mut self.warnings
+            } else {
+                &mut self.problems
+            };
+            list.extend(detail.map(|it| format!("{service}: {it}")));
+            self.services.insert(
+                service,
+                ServiceStatus {
+                    ok,
+                    state: None,
+                    last_apply,
+                },
+            );
+        }
+        for (id, volume) in durable.volumes.iter().filter(|it| !it.1.result.applied) {
+            let reason = volume.result.message.as_deref().unwrap_or("not applied");
+            self.problems.push(format!("volume {id}: {reason}"));
+            self.failed_volumes += 1;
+        }
+        if facts.groups.contains(&Group::Mail)
+            && let Some(Ok(Some(status))) = durable.snapshot.as_ref().map(|it| it.mail_status())
+            && status != MailStatus::Holder
+        {
+            self.warnings.push(LogEvent::NoMail { status }.to_string());
+        }
+        if let Ok(units) = Units::of(root).await {
+            self.observe(root, &units).await;
+        }
+    }
+
+    /// The stored status, with the current state of the daemons.
+    ///
+    /// # Errors
+    /// Fails if the stored status exists but cannot be read.
+    pub async fn read(root: &Root) -> io::Result<Self> {
+        const REMEDY: &str =
+            "see `systemctl status opensource-agent.timer opensource-agent.service`";
+        let (mut status, age) = match load(root) {
+            Ok(stored) => (
+                stored.status,
+                uptime_seconds().saturating_sub(stored.uptime_seconds),
+            ),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Ok(Self {
+                    problems: vec![format!("no run has finished since the boot; {REMEDY}")],
+                    ..Self::default()
+                });
+            }
+            Err(error) => {
+                let remedy = match error.kind() {
+                    io::ErrorKind::PermissionDenied => "run this as root",
+                    _ => "the next run replaces it",
+                };
+                return Err(io::Error::other(format!(
+                    "cannot read {LAST_RUN}: {error}; {remedy}"
+                )));
+            }
+        };
+        let mut age_max = STALE_SECONDS;
+        match Units::of(root).await {
+            Ok(units) => {
+                status.observe(root, &units).await;
+                if matches!(units.state(AGENT_UNIT).await, Ok(UnitState::Activating)) {
+                    age_max = STALE_SECONDS_IN_RUN;
+                }
+            }
+            Err(error) => status
+                .problems
+                .push(format!("cannot query the daemons: {error}")),
+        }
+        if age > age_max {
+            let minutes = age / 60;
+            status.problems.insert(
+                0,
+                format!("no run has finished for {minutes} minutes; {REMEDY}"),
+            );
+        }
+        Ok(status)
+    }
+
+    /// A run reports a daemon that it needs and cannot start, so only one that has gone down since is a new problem.
+    async fn observe(&mut self, root: &Root, units: &Units) {
+        let is_down = |state| matches!(state, UnitState::Inactive | UnitState::Failed);
+        for (service, status) in &mut self.services {
+            let unit = ManagedService::of(*service).unit;
+            let was_up = status.state.is_some_and(|it| !is_down(it));
+            status.state = units.state(unit).await.ok();
+            if was_up && status.state.is_some_and(is_down) {
+                status.ok = false;
+                self.problems.push(format!(
+                    "{service}: not running; see `systemctl status {unit}`"
+                ));
+            }
+        }
+        if self.services.contains_key(&Service::Nginx) {
+            self.nginx_old_workers = OldWorkers::find(root, units).await;
+        }
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        self.problems.is_empty()
+    }
+
+    /// Stores the status for [`Status::read`], and writes the metrics. A failure is only logged.
+    pub fn publish(&self, root: &Root, metrics_directory: Option<&Path>) {
+        if let Err(error) = self.store(root) {
+            tracing::warn!("cannot write {LAST_RUN}: {error}");
+        }
+        if let Some(directory) = metrics_directory {
+            let file = directory.join("opensource-agent.prom");
+            if directory.is_relative() {
+                tracing::warn!("METRICS_DIR is not an absolute path, so no metrics are written");
+            } else if let Err(error) = self.metrics().write(&root.path(&file)) {
+                tracing::warn!(
+                    "cannot write {}: {error}; check METRICS_DIR",
+                    file.display()
+                );
+            }
+        }
+    }
+
+    fn store(&self, root: &Root) -> io::Result<()> {
+        let json = serde_json::to_vec(&Stored {
+            uptime_seconds: uptime_seconds(),
+            status: self,
+        })?;
+        fs::create_dir_all(root.path(DIRECTORY))?;
+        replace(&root.path(LAST_RUN), 0o600, &json, Durability::ProgramEnd)
+    }
+
+    fn metrics(&self) -> Textfile {
+        let mut file = Textfile::default();
+        let version = [("version", self.version.as_deref().unwrap_or_default())];
+        file.gauge("opensource_agent_info", "The agent's version.", &version, 1);
+        file.gauge(
+            "opensource_agent_last_run_timestamp_seconds",
+            "When the last run ended.",
+            &[],
+            self.last_run.map_or(0, Timestamp::unix_seconds),
+        );
+        file.gauge(
+            "opensource_agent_last_run_success",
+            "Whether the last run's check-in worked.",
+            &[],
+            self.last_run_success,
+        );
+        for (service, status) in &self.services {
+            file.gauge(
+                "opensource_agent_service_ok",
+                "Whether the service is applied, and runs if it is needed.",
+                &[("service", service.as_str())],
+                status.ok,
+            );
+        }
+        file.gauge(
+            "opensource_agent_failed_volumes",
+            "Volumes that could not be set up.",
+            &[],
+            self.failed_volumes,
+        );
+        file.gauge(
+            "opensource_agent_nginx_old_workers",
+            "nginx workers that serve connections from before a reload.",
+            &[],
+            self.nginx_old_workers.pids.len() as u64,
+        );
+        file
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut row =
+            |name: &str, value: &str| writeln!(f, "{name:<23} {}", escape_controls(value));
+        row(
+            "status",
+            if self.is_healthy() {
+                "healthy"
+            } else {
+                "unhealthy"
+            },
+        )?;
+        for (name, time) in [
+            ("last run", self.last_run),
+            ("last check-in", self.last_check_in),
+        ] {
+            let time = time.map(|it| it.to_string());
+            row(name, time.as_deref().unwrap_or("none since the boot"))?;
+        }
+        for (service, status) in &self.services {
+            let state = status.state.map_or("unknown", |it| it.as_str());
+            row(
+                service.as_str(),
+                &format!("{state}, last apply: {}", status.last_apply),
+            )?;
+        }
+        let OldWorkers { pids, memory_bytes } = &self.nginx_old_workers;
+        if !pids.is_empty() {
+            let pids: Vec<_> = pids.iter().map(u32::to_string).collect();
+            let (count, mebibytes) = (pids.len(), memory_bytes.div_ceil(1 << 20));
+            row(
+                "old nginx workers",
+                &format!(
+                    "{count}, using up to {mebibytes} MiB; PIDs {}",
+                    pids.join(" ")
+                ),
+            )?;
+        }
+        self.problems.iter().try_for_each(|it| row("problem", it))?;
+        self.warnings.iter().try_for_each(|it| row("warning", it))
+    }
+}
+
+fn load(root: &Root) -> io::Result<Stored<Status>> {
+    Ok(serde_json::from_slice(&fs::read(root.path(LAST_RUN))?)?)
+}
+
+fn uptime_seconds() -> i64 {
+    clock_gettime(ClockId::Monotonic).tv_sec
+}

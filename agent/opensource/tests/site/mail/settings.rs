@@ -1,0 +1,120 @@
+//! What mail clients need, and the operator's own settings.
+
+use super::faults::{assert_fails, assert_works, submit};
+use super::{edit_mail, mail_host, send};
+use crate::containers::Host;
+
+const FILES: &str = "cat /etc/postfix/main.cf /etc/postfix/master.cf /etc/dovecot/dovecot.conf";
+
+fn set(host: &Host, file: &str, text: &str) {
+    host.write(&format!("/etc/opensource-agent/{file}"), text);
+}
+
+// rules MAIL-10, SVC-15
+#[test]
+fn clients_and_own_settings_work() {
+    let host = mail_host();
+    host.sh("systemctl stop mariadb; mkdir /etc/opensource-agent");
+    host.configure_site(&[], &[]);
+    edit_mail(&host, |_| {});
+    assert_works(&host);
+    host.sh("python3 /srv/mail/clients.py");
+    host.wait_until("the queue is empty", |host| {
+        host.sh("postqueue -j | grep -v deferred; true").is_empty()
+    });
+    let delivered = host.sh("grep -rl 'Subject: Grüße' /var/vmail/b2/Maildir/new | wc -l");
+    assert_eq!(delivered, "5", "{}", host.container.journal());
+
+    let defaults = host.sh(FILES);
+    own_settings_take_effect(&host);
+    mistakes_are_rolled_back(&host);
+    for (setting, cause) in [
+        ("smtpd_baner = x", "unknown parameter smtpd_baner"),
+        (
+            "smtpd_client_restrictions = check_client_access hash:/etc/postfix/missing",
+            "451 4.3.5",
+        ),
+    ] {
+        set(&host, "postfix-main.cf", setting);
+        assert_fails(&host, "postfix", cause);
+    }
+    // A rejection by policy is no failure.
+    set(
+        &host,
+        "postfix-main.cf",
+        "smtpd_client_restrictions = permit_sasl_authenticated, defer",
+    );
+    assert_works(&host);
+    host.sh("rm -r /etc/opensource-agent");
+    assert_works(&host);
+    assert_eq!(host.sh(FILES), defaults);
+}
+
+fn own_settings_take_effect(host: &Host) {
+    set(
+        host,
+        "postfix-main.cf",
+        "smtpd_banner = $myhostname\r\n  ESMTP own banner",
+    );
+    set(
+        host,
+        "postfix-master.cf",
+        "2525 inet n - y - - smtpd\nsubmissions inet n - y - 7 smtpd\n  -o smtpd_tls_wrappermode=yes",
+    );
+    set(
+        host,
+        "dovecot.conf",
+        "\u{feff}login_greeting = own greeting\r\nservice imap {\r\n  process_limit = 77\r\n}",
+    );
+    assert_works(host);
+    assert_eq!(
+        host.sh("opensource-agent 2>&1 | grep -v volume; postconf -n 2>&1 > /dev/null"),
+        ""
+    );
+    assert_eq!(send(host, 2525, "x@example.net", "bob@example.com"), "250");
+    let seen = host.sh(
+        "curl -sv smtp://127.0.0.1 imap://127.0.0.1 2>&1; doveconf -n; postconf -F submissions",
+    );
+    for text in [
+        "own banner",
+        "] own greeting",
+        "process_limit = 77",
+        "command = smtpd -o smtpd_tls_wrappermode=yes",
+    ] {
+        assert!(seen.contains(text), "{text}: {seen}");
+    }
+}
+
+fn mistakes_are_rolled_back(host: &Host) {
+    let working = host.sh(FILES);
+    for (service, file, mistake, cause) in [
+        ("dovecot", "dovecot.conf", "no_such = 1", "no_such"),
+        (
+            "postfix",
+            "postfix-main.cf",
+            "maximal_queue_lifetime = long",
+            "bad time value",
+        ),
+        (
+            "postfix",
+            "postfix-master.cf",
+            "2526 inet n",
+            "bad field count",
+        ),
+        // Dovecot has this port.
+        (
+            "postfix",
+            "postfix-master.cf",
+            "993 inet n - y - - smtpd",
+            "exited",
+        ),
+    ] {
+        let before = host.sh(&format!("cat /etc/opensource-agent/{file}"));
+        set(host, file, mistake);
+        assert_fails(host, service, cause);
+        assert_eq!(host.sh(FILES), working);
+        assert_eq!(submit(host), "250", "{}", host.container.journal());
+        set(host, file, &before);
+    }
+    assert_works(host);
+}

@@ -1,0 +1,80 @@
+//! `opensource-agent status` and the metrics.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::lab::Lab;
+
+const METRICS: &str = "metrics/opensource-agent.prom";
+const LAST_RUN: &str = "run/opensource-agent/last-run.json";
+
+#[track_caller]
+fn assert_status(lab: &Lab, code: i32, text: &str) {
+    let output = lab.command().env_clear().arg("status").output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.status.code() == Some(code) && stdout.contains(text),
+        "{output:?}"
+    );
+}
+
+#[track_caller]
+fn assert_metric(lab: &Lab, sample: &str) {
+    let metrics = lab.read(METRICS);
+    assert!(
+        metrics.contains(&format!("\nopensource_agent_{sample}\n")),
+        "{metrics}"
+    );
+}
+
+// rule CHK-13
+#[test]
+fn status_and_metrics_follow_the_last_run() {
+    let lab = Lab::new();
+    assert_status(&lab, 3, "no run has finished since the boot");
+    lab.write("etc/environment", "METRICS_DIR=/metrics\n");
+    let output = lab.run();
+    assert!(
+        output.code == 0 && output.stderr.contains("check METRICS_DIR"),
+        "{output:?}"
+    );
+    fs::create_dir(lab.path("metrics")).unwrap();
+
+    for (setting, cause) in [
+        (("SITE_ID", "x"), "not a positive integer"),
+        (("SITE_ID", "2"), "the Manager rejected the check-in"),
+    ] {
+        lab.run_with(&[setting]);
+        assert_status(&lab, 3, cause);
+        assert_metric(&lab, "last_run_success 0");
+        lab.run();
+        assert_status(&lab, 0, "active, last apply: success");
+        assert_metric(&lab, "last_run_success 1");
+    }
+
+    // Neither a run in progress nor a second one changes the status.
+    let before = lab.files();
+    let lock = fs::File::open(lab.path("var/lib/opensource-agent")).unwrap();
+    lock.lock().unwrap();
+    assert_eq!(lab.run().code, 1);
+    let status: Value = serde_json::from_str(&lab.stdout_of(&["status", "--json"])).unwrap();
+    let nginx = json!({"ok": true, "state": "active", "last_apply": "success"});
+    assert_eq!(status["services"]["nginx"], nginx);
+    assert_eq!(lab.files(), before);
+    lock.unlock().unwrap();
+
+    let mut stored: Value = serde_json::from_str(&lab.read(LAST_RUN)).unwrap();
+    stored["uptime_seconds"] = json!(stored["uptime_seconds"].as_i64().unwrap() - 180);
+    lab.write(LAST_RUN, &stored.to_string());
+    assert_status(&lab, 3, "no run has finished for");
+    lab.write(LAST_RUN, "{");
+    assert_status(&lab, 1, "");
+
+    lab.write("dnsmasq-refuses", "");
+    lab.configure_site(|site| site["dhcp_range"] = json!("10.0.0.100,10.0.0.150"));
+    lab.run();
+    assert_status(&lab, 3, "dnsmasq: bad option");
+    assert_metric(&lab, "service_ok{service=\"dnsmasq\"} 0");
+    assert_metric(&lab, "service_ok{service=\"nginx\"} 1");
+}
