@@ -164,6 +164,19 @@ impl ReleaseKeys {
         Ok(manifest)
     }
 
+    /// The IDs of the release keys with a valid signature on the envelope.
+    #[doc(hidden)]
+    pub fn signer_ids(&self, signed: &SignedManifest) -> Vec<KeyId> {
+        let bytes = pae(&signed.payload_type, &signed.payload);
+        let has_signed = |key: &&VerifyingKey| {
+            (signed.signatures.iter().take(MANIFEST_SIGNATURES_MAX))
+                .filter_map(|signature| <[u8; 64]>::try_from(&*signature.sig).ok())
+                .any(|signature| key.verify(&bytes, &Signature(signature)))
+        };
+        let signers = self.keys.iter().filter(has_signed);
+        signers.map(VerifyingKey::key_id).collect()
+    }
+
     /// Verifies the envelope's signature and parses its payload.
     fn open(&self, signed: &SignedManifest) -> Result<Verified<Manifest>, ManifestRejected> {
         if self.is_empty() {

@@ -86,6 +86,10 @@ pub const SHIPPED: &[Shipped] = &[
         text: include_str!("../storm-426.toml"),
     },
     Shipped {
+        name: "corrected-426",
+        text: include_str!("../corrected-426.toml"),
+    },
+    Shipped {
         name: "revocation-wave",
         text: include_str!("../revocation-wave.toml"),
     },
@@ -230,7 +234,7 @@ mod tests {
                 "there is no scenario `zzz`; there are steady, check-in-fleet, config-rollout, bad-config, \
                  manager-outage, flapping-etag, wrong-key-lockout, enrollment-storm, ramp-to-1000, rotation-wave, \
                  operations-mix, two-servers, portal-outage, lost-answers, slow-portal, clock-skew, \
-                 wave-429, storm-426, revocation-wave, hostile-portal, operations-under-faults, \
+                 wave-429, storm-426, corrected-426, revocation-wave, hostile-portal, operations-under-faults, \
                  restore-and-upgrade, failed-restores, damaged-servers, release-rollout, api-down, replay-after-restart, soak, \
                  muddled-portal, refused-tokens, large-fleet, rolling-deploy",
             ),

@@ -397,7 +397,9 @@ impl<'a> Node<'a> {
                 }
             }
             Task::FetchProgram(binary) => binaries.fetch(binary, &self.0.downloads).await?,
-            Task::CheckProgram(version) => binaries.check(version).await?,
+            Task::CheckProgram(version) => {
+                return Ok(TaskOutput::ProgramKeys(binaries.check(version).await?));
+            }
             Task::KeepProgram => binaries.save_previous()?,
             Task::ArmRollback { version, after_ms } => {
                 binaries.arm(version, *after_ms, state_dir, units).await?;

@@ -108,7 +108,7 @@ pub(crate) fn version_text() -> anyhow::Result<String> {
             .to_owned(),
         false => keys.join(", "),
     };
-    // A self-update reads the version from the second word.
+    // A self-update reads the version from the second word, and the keys from their line.
     let (version, details) = (version(), env!("BUILD_DETAILS"));
     Ok(format!(
         "pbx-agent {version}\nrelease keys: {keys}\n{details}"

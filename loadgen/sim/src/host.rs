@@ -47,11 +47,14 @@ use protocol::pbx::operation::Step;
 use protocol::pbx::sync::{BootReport, K3sReport, UnitState};
 use protocol::seal::{Sealed, SealingSecretKey};
 use protocol::sign::Signature;
+use protocol::verified::ReleaseKeys;
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 use scenario::internal::K3sFault;
 use sha2::{Digest as _, Sha256};
 
+#[doc(hidden)]
+pub use self::binaries::ProgramKeys;
 pub use self::binaries::{Defect, Defects};
 pub use self::costs::{Costs, TaskOverrides};
 pub use self::effects::{CrashScope, Interruption};
@@ -386,6 +389,17 @@ impl SimHost {
         self.server.quirks.programs.get(&hash).copied()
     }
 
+    /// Gives agent binaries release keys of their own (UPD-7).
+    #[doc(hidden)]
+    pub fn set_program_keys(&mut self, keys: Arc<ProgramKeys>) {
+        self.programs.keys = Some(keys);
+    }
+
+    /// The release keys of the installed agent binary, if it has its own.
+    pub(crate) fn release_keys(&self) -> Option<&Arc<ReleaseKeys>> {
+        self.programs.keys_of(self.programs.hash())
+    }
+
     /// When the rollback timer fires, if it is armed (UPD-1).
     pub fn rolls_back_at(&self) -> Option<Monotonic> {
         self.programs.fires_at()
@@ -685,8 +699,7 @@ impl SimHost {
                 Ok(TaskOutput::Plain)
             }
             Task::CheckProgram(version) => {
-                self.programs.check(version, &self.server.quirks.programs)?;
-                Ok(TaskOutput::Plain)
+                self.programs.check(version, &self.server.quirks.programs)
             }
             Task::KeepProgram => {
                 self.programs.back_up(effects)?;

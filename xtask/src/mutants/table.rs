@@ -279,6 +279,13 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         allowed_elsewhere: &[],
     },
     Mutant {
+        name: "ignores-a-corrected-426",
+        scenario: "corrected-426",
+        detected_by: UPDATED,
+        also_allowed: &[],
+        allowed_elsewhere: &[],
+    },
+    Mutant {
         name: "repeats-what-destroys",
         scenario: "restore-and-upgrade",
         detected_by: Invariant(2),

@@ -349,6 +349,7 @@ released_enum! {
     }
     from {
         internal::TaskOutput::Inspected { facts, .. } => Self::Inspected(facts),
+        internal::TaskOutput::ProgramKeys(_) => Self::Plain,
     }
 }
 

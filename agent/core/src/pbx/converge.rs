@@ -220,6 +220,11 @@ impl Converger {
         }
     }
 
+    /// Reports the applied document's status again, because a part of it has failed since.
+    pub(super) fn refresh_status(&mut self) {
+        self.status_reported = false;
+    }
+
     /// The time of the next retry, restart or reapply.
     pub(super) fn wake(&self, shared: &Shared) -> Option<Wake> {
         let conditions = shared.conditions.filter(|_| self.is_manifest_trusted())?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use protocol::hash::Sha256Hex;
-use protocol::id::{AddonName, AgentVersion, EntryName, NodeName, ServerId, SnapshotName};
+use protocol::id::{AddonName, AgentVersion, EntryName, KeyId, NodeName, ServerId, SnapshotName};
 use protocol::pbx::enroll::{EnrollResponse, S3Access};
 use protocol::pbx::operation::{DiagCollectResult, DrainOptions, ServerRejoinParams};
 use protocol::seal::{Kubeconfig, Sealed, SealingPublicKey};
@@ -110,7 +110,8 @@ pub enum Task {
     /// Downloads a new agent binary, verifies its size and hash, and stores it durably next to the
     /// running one (UPD-1).
     FetchProgram(Box<Program>),
-    /// Runs the downloaded binary and checks that it reports this version.
+    /// Runs the downloaded binary and checks that it reports this version. Returns [`TaskOutput::ProgramKeys`], or no output if the
+    /// host does not model release keys (UPD-7).
     CheckProgram(AgentVersion),
     /// Durably backs up the running binary (UPD-1).
     KeepProgram,
@@ -454,6 +455,8 @@ pub enum TaskOutput {
     Undone(Box<Undone>),
     /// From [`Task::CommitDatastore`]: the parts of the cluster that do not work yet.
     Committed(Vec<String>),
+    /// From [`Task::CheckProgram`]: the release keys that the binary trusts.
+    ProgramKeys(Vec<KeyId>),
 }
 
 impl TaskOutput {
@@ -485,6 +488,7 @@ impl TaskOutput {
             Self::K3sChecked(_) => "k3s checked",
             Self::Undone(_) => "undone",
             Self::Committed(_) => "committed",
+            Self::ProgramKeys(_) => "program keys",
         }
     }
 }

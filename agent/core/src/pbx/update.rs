@@ -1,10 +1,10 @@
-//! Self-update: replaces the agent's own binary (UPD-1 to UPD-6, ANS-6).
+//! Self-update: replaces the agent's own binary (UPD-1 to UPD-8, ANS-6).
 //!
 //! Each step is persisted before it starts and can be repeated.
 //!
 //! | Step | Action |
 //! |---|---|
-//! | fetch, check | The host downloads the new binary, verifies its hash, and checks that it runs |
+//! | fetch, check | The host downloads the new binary, verifies its hash, and checks that it runs and that it will [accept releases](trust) |
 //! | keep | The running binary is backed up |
 //! | arm | The rollback timer starts; from here on no operation begins |
 //! | swap | The new binary replaces the running one, which then exits |
@@ -17,12 +17,15 @@
 //! hours. The timer is rearmed before each swap, so that a trial always gets its full time.
 //!
 //! Releases are verified as for a document: a built-in key must have signed the manifest, and its
-//! floor must not be below the highest one seen. A release named by a 426 response is tried at most
-//! once in six hours.
+//! floor must not be below the highest one seen. Until the timer is armed, the newest instruction
+//! replaces the update, whether it is a document or a [426 response](too_old).
 //!
 //! An update blocks the rest of the document only until its first failure, so that Secrets do not
 //! depend on the artifact server. After three failed swaps the rollback timer cleans up. A version
 //! that received a 426 is banned too; otherwise the document would reinstall it in a loop.
+
+mod too_old;
+mod trust;
 
 use protocol::id::{AgentVersion, ReleaseVersion};
 use protocol::mutant;
@@ -30,9 +33,9 @@ use protocol::pbx::release::Manifest;
 use protocol::time::Timestamp;
 use protocol::verified::SignedManifest;
 
-use super::durable::{Ban, BanReason, RejectedRelease, SCHEMA, Update, UpdateStep};
+use self::too_old::Demand;
+use super::durable::{Ban, BanReason, SCHEMA, Update, UpdateStep};
 use super::host_task::{Task, TaskOutput};
-use super::manifest;
 use super::shared::Shared;
 use super::task::Program;
 use crate::backoff::Backoff;
@@ -49,8 +52,8 @@ pub(super) struct Updater {
     /// The binary that the document requires if it differs from the running one, or the reason why
     /// it is unavailable.
     target: Option<Box<Result<UpdateTarget, String>>>,
-    /// A release named by a 426 response, whose manifest must be requested.
-    pending_manifest: Option<Box<ReleaseVersion>>,
+    /// The release that the latest 426 response named.
+    demand: Option<Box<Demand>>,
     retry: Option<Box<Retry>>,
     jitter: SeededRng,
     /// This process has requested its own exit.
@@ -86,13 +89,22 @@ impl Updater {
         }
         let mut updater = Self {
             target: None,
-            pending_manifest: None,
+            demand: None,
             retry: None,
             jitter: seed.child(Purpose::UpdateRetryJitter),
             has_exited: false,
         };
         if let Some(document) = shared.journal.document.clone() {
-            updater.handle_document(shared, &document.release, &document.manifest);
+            updater.set_target(shared, &document.release, &document.manifest);
+            // An update that a 426 began is newer than the stored document.
+            if shared
+                .journal
+                .update
+                .as_deref()
+                .is_some_and(|it| !it.too_old)
+            {
+                updater.cancel_unless_target(shared);
+            }
         }
         updater
     }
@@ -105,6 +117,11 @@ impl Updater {
         release: &ReleaseVersion,
         signed: &SignedManifest,
     ) {
+        self.set_target(shared, release, signed);
+        self.cancel_unless_target(shared);
+    }
+
+    fn set_target(&mut self, shared: &Shared, release: &ReleaseVersion, signed: &SignedManifest) {
         self.target = None;
         if let Ok(manifest) = shared.facts.release_keys.verify(signed, release)
             && manifest.agent.version != shared.facts.agent_version
@@ -115,20 +132,39 @@ impl Updater {
             });
             self.target = Some(Box::new(target));
         }
-        // Cancel an earlier document's update if its timer has not been armed yet.
-        let target_binary = match self.target.as_deref() {
-            Some(Ok(target)) => Some(&target.program),
-            _ => None,
-        };
-        let is_obsolete = |update: &Update| {
-            !update.too_old
-                && update.step < UpdateStep::Arm
-                && Some(&update.program) != target_binary
-        };
-        if shared.journal.update.as_deref().is_some_and(is_obsolete) {
+    }
+
+    fn cancel_unless_target(&mut self, shared: &mut Shared) {
+        let is_target = matches!(
+            (self.target.as_deref(), shared.journal.update.as_deref()),
+            (Some(Ok(target)), Some(update)) if target.release == update.release && target.program == update.program
+        );
+        if !is_target {
+            self.cancel_if(shared, |_| true);
+        }
+    }
+
+    /// Cancels an obsolete update, unless its timer may be running (UPD-8).
+    fn cancel_if(&mut self, shared: &mut Shared, is_obsolete: impl FnOnce(&Update) -> bool) {
+        if !is_past_arming(shared) && shared.journal.update.as_deref().is_some_and(is_obsolete) {
             shared.journal.change().update = None;
             self.retry = None;
         }
+    }
+
+    /// The envelope of the update's release. That of a 426 is not stored, so it is missing after a restart.
+    fn manifest<'a>(&'a self, shared: &'a Shared) -> Option<&'a SignedManifest> {
+        let release = &shared.journal.update.as_deref()?.release;
+        let demanded = self
+            .demand
+            .as_deref()
+            .and_then(|it| it.manifest_of(release));
+        let document = shared
+            .journal
+            .document
+            .as_deref()
+            .filter(|it| it.release == *release);
+        demanded.or(document.map(|it| &*it.manifest))
     }
 
     /// Starts the required update, unless an update or operation is running or the version is
@@ -220,9 +256,12 @@ impl Updater {
         let limits = &shared.facts.limits;
         let task = match update.step {
             UpdateStep::Fetch => Task::FetchProgram(Box::new(update.program.clone())),
+            UpdateStep::Check if self.manifest(shared).is_none() => return None,
             UpdateStep::Check => Task::CheckProgram(update.program.version.clone()),
             // Require a recent response from the portal, or the trial could not succeed.
             UpdateStep::Keep if !shared.has_recent_response() => return None,
+            // A newer instruction may be about to replace this update.
+            UpdateStep::Keep if self.wants_manifest().is_some() => return None,
             UpdateStep::Keep => Task::KeepProgram,
             UpdateStep::Arm => Task::ArmRollback {
                 version: update.program.version.clone(),
@@ -239,12 +278,25 @@ impl Updater {
     pub(super) fn handle_result(
         &mut self,
         shared: &mut Shared,
+        update: &Update,
         result: Result<TaskOutput, TaskFailure>,
     ) {
-        let Some(update) = shared.journal.update.as_deref() else {
+        // The result of a replaced update says nothing about its successor.
+        if shared.journal.update.as_deref() != Some(update) {
             return;
-        };
+        }
         let (step, work) = (update.step, record_of(update).work);
+        if let Ok(TaskOutput::ProgramKeys(trusted)) = &result {
+            // A 426 has named another release meanwhile. If the update survives that, it is checked again.
+            let Some(signed) = self.manifest(shared) else {
+                return;
+            };
+            // The version is not banned, so that another release can correct its keys or signatures.
+            if let Err(message) = trust::check_new(&shared.facts.release_keys, trusted, signed) {
+                self.handle_task_failure(shared, step, work, message);
+                return;
+            }
+        }
         match result {
             Ok(_) => {
                 // These steps are repeated before each retry of arming or swapping, so they must
@@ -257,6 +309,7 @@ impl Updater {
             Err(failure) if step == UpdateStep::Check => {
                 let message = failure.message;
                 shared.log(LogEvent::TaskFailed { work, message });
+                self.retry = None;
                 give_up(shared, BanReason::DoesNotRun);
             }
             Err(failure) => self.handle_task_failure(shared, step, work, failure.message),
@@ -270,6 +323,17 @@ impl Updater {
         work: Work,
         message: String,
     ) {
+        // The process survived this step, so its restarts were not caused by the update.
+        if step < UpdateStep::Keep
+            && shared
+                .journal
+                .update
+                .as_deref()
+                .is_some_and(|it| it.resumes > 0)
+            && let Some(update) = &mut shared.journal.change().update
+        {
+            update.resumes = 0;
+        }
         let retry = self.retry.get_or_insert_with(|| {
             Box::new(Retry {
                 backoff: Backoff::default(),
@@ -300,10 +364,28 @@ impl Updater {
     /// Handles a successful sync: commits a binary on trial (UPD-2), and dates and expires bans by
     /// the portal's time.
     pub(super) fn handle_sync_success(&mut self, shared: &mut Shared) {
-        let is_trial = |update: &Update| update.step == UpdateStep::Trial;
-        let is_awaiting_sync = shared.journal.update.as_deref().is_some_and(is_trial);
-        if is_on_trial(shared) && is_awaiting_sync && !mutant!("never-keeps-a-new-program") {
-            set_step(shared, UpdateStep::Commit);
+        self.end_stalled_demand(shared);
+        let trial = shared
+            .journal
+            .update
+            .as_deref()
+            .filter(|it| it.step == UpdateStep::Trial);
+        if let Some(update) = trial
+            && is_on_trial(shared)
+            && !mutant!("never-keeps-a-new-program")
+        {
+            match trust::check_own(
+                &shared.facts.release_keys,
+                &update.release,
+                self.manifest(shared),
+            ) {
+                Ok(()) => set_step(shared, UpdateStep::Commit),
+                Err(cause) => {
+                    let work = record_of(update).work;
+                    let message = format!("{cause}; the timer will restore the previous version");
+                    shared.log(LogEvent::TaskFailed { work, message });
+                }
+            }
         }
         let Some(time) = shared.portal_time() else {
             return;
@@ -335,72 +417,6 @@ impl Updater {
             if needs_clamping(*until) {
                 *until = Some(latest);
             }
-        }
-    }
-}
-
-/// Handling of 426 responses, which mean that the protocol version is too old (ANS-6).
-impl Updater {
-    /// Handles a 426 response to a sync. An update in progress continues; in particular, a trial
-    /// neither ends nor fails.
-    pub(super) fn handle_too_old(&mut self, shared: &mut Shared, release: Option<&ReleaseVersion>) {
-        if shared.journal.update.is_some() || self.pending_manifest.is_some() {
-            return;
-        }
-        let Some(release) = release else {
-            return;
-        };
-        let rejected = shared.journal.tried.as_deref();
-        let is_rejected = |rejected: &RejectedRelease| rejected.release == *release;
-        if rejected.is_some_and(is_rejected) && !mutant!("asks-again-for-a-refused-release") {
-            return;
-        }
-        if shared.facts.release_keys.is_empty() {
-            // rule UPD-4
-            reject_release(shared, release, "no release key is built in".to_owned());
-            return;
-        }
-        self.pending_manifest = Some(Box::new(release.clone()));
-    }
-
-    /// The release whose manifest must be requested.
-    pub(super) fn wants_manifest(&self) -> Option<&ReleaseVersion> {
-        self.pending_manifest.as_deref()
-    }
-
-    /// Updates to the agent in this manifest regardless of the document, or blocks the release for
-    /// six hours.
-    pub(super) fn handle_manifest(
-        &mut self,
-        shared: &mut Shared,
-        release: &ReleaseVersion,
-        signed: &SignedManifest,
-    ) {
-        let is_pending = |is_pending: &mut Box<ReleaseVersion>| **is_pending == *release;
-        let Some(release) = self.pending_manifest.take_if(is_pending) else {
-            return;
-        };
-        match verified_binary(shared, &release, signed) {
-            Ok((program, floor)) => {
-                let durable = shared.journal.change();
-                durable.floor = durable.floor.max(floor);
-                begin(shared, *release, program, true);
-            }
-            Err(error) => reject_release(shared, &release, error),
-        }
-    }
-
-    /// Handles a failed manifest request. With a definite error `code` the release is blocked;
-    /// otherwise it is requested again after the next 426.
-    pub(super) fn handle_manifest_failure(
-        &mut self,
-        shared: &mut Shared,
-        release: &ReleaseVersion,
-        code: Option<String>,
-    ) {
-        let is_pending = |is_pending: &mut Box<ReleaseVersion>| **is_pending == *release;
-        if let (Some(release), Some(code)) = (self.pending_manifest.take_if(is_pending), code) {
-            reject_release(shared, &release, format!("the portal returned {code}"));
         }
     }
 }
@@ -541,42 +557,6 @@ fn ban(shared: &mut Shared, version: AgentVersion, reason: BanReason) {
 fn ban_of<'a>(shared: &'a Shared, version: &AgentVersion) -> Option<&'a Ban> {
     let mut bans = shared.journal.bans.iter();
     bans.find(|ban| ban.version == *version)
-}
-
-/// Blocks a release that a 426 response named (ANS-6).
-fn reject_release(shared: &mut Shared, release: &ReleaseVersion, error: String) {
-    shared.journal.change().tried = Some(Box::new(RejectedRelease {
-        release: release.clone(),
-        until: None,
-    }));
-    let release = release.clone();
-    shared.log(LogEvent::UpdateRefused {
-        release,
-        why: error,
-    });
-}
-
-/// Verifies the manifest of a release named by a 426 response, and returns its binary and rollback
-/// floor (ANS-6).
-fn verified_binary(
-    shared: &Shared,
-    release: &ReleaseVersion,
-    signed: &SignedManifest,
-) -> Result<(Program, u64), String> {
-    let manifest = manifest::verify(shared, release, signed)?;
-    let version = &manifest.agent.version;
-    if *version == shared.facts.agent_version {
-        return Err(format!(
-            "it contains agent {version}, which is already running"
-        ));
-    }
-    if let Some(ban) = ban_of(shared, version) {
-        return Err(format!(
-            "it contains agent {version}, which is blocked: {}",
-            ban.reason
-        ));
-    }
-    Ok((binary_of(shared, &manifest)?, manifest.floor))
 }
 
 /// Selects this node's binary from a release (UPD-1).

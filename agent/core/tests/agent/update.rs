@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::Task;
+use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Machine as _, WakeReason};
 use agent_core::pbx::durable::{BanReason, SCHEMA, UpdateStep};
@@ -15,12 +15,13 @@ use protocol::pbx::call::{Reply, ResponseBody};
 use protocol::pbx::release::{AgentArtifact, Manifest};
 use protocol::pbx::sync::DocumentResult;
 use protocol::problem::ProblemCode;
-use protocol::sign::SigningKey;
+use protocol::sign::{SigningKey, VerifyingKey};
 use protocol::verified::ReleaseKeys;
 
 use crate::operations::save;
 use crate::world::{
-    World, desired, enrolled, error_response, facts, failure, manifest, signed, signed_by,
+    World, desired, enrolled, error_response, facts, failure, manifest, release_key, signed,
+    signed_by,
 };
 
 /// A release with an agent for this architecture and another one.
@@ -656,4 +657,132 @@ fn ans_6_requests_release_again_after_six_hours() {
     world.respond_to_sync(None, None);
     reject_as_too_old(&mut world, Some("2026.12.1"));
     assert_eq!(world.call().endpoint(), Endpoint::Manifest);
+}
+
+/// Responds with a 426 that names a release, and then with its manifest.
+fn demand(world: &mut World, name: &str, agent: &str) {
+    reject_as_too_old(world, Some(name));
+    assert_eq!(world.call().endpoint(), Endpoint::Manifest);
+    world.respond(ResponseBody::Manifest(signed(&release(name, 2, agent))));
+}
+
+// rule UPD-7
+#[test]
+fn upd_7_new_binary_must_trust_a_signer() {
+    let keys = [release_key(), SigningKey::from_seed([66; 32])];
+    let manifest = release("2026.12.1", 2, "1.5.0");
+    // Columns: how many of the keys the running binary trusts, the keys of the new one, and the key that made a second
+    // signature, whose hint names key 1.
+    for (own, trusted, second_signer, is_installed) in [
+        (1, &[][..], None, false),
+        (1, &[1], None, false),
+        (2, &[1], None, false),
+        (2, &[1], Some(0), false),
+        (1, &[0], None, true),
+        (1, &[1, 0], None, true),
+        (2, &[1], Some(1), true),
+        (1, &[1], Some(1), true),
+    ] {
+        let mut envelope = Arc::unwrap_or_clone(signed(&manifest));
+        envelope.signatures[0].keyid = None;
+        envelope
+            .signatures
+            .extend(second_signer.map(|signer: usize| {
+                let mut signature = signed_by(&keys[signer], &manifest).signatures[0].clone();
+                signature.keyid = Some(keys[1].public().key_id().to_string());
+                signature
+            }));
+        let mut facts = facts();
+        let own_keys = keys[..own]
+            .iter()
+            .map(|it| VerifyingKey::parse(&it.public()).unwrap());
+        facts.release_keys = Arc::new(ReleaseKeys::new(own_keys).unwrap());
+        let mut world = World::with_facts(enrolled(), facts, 1);
+        world.node.block_on = Some("CheckProgram");
+        world.sync();
+        world.respond_to_sync(Some(&document(2, "2026.12.1", "1.5.0")), None);
+        world.respond(ResponseBody::Manifest(Arc::new(envelope)));
+        let ids = trusted.iter().map(|it: &usize| keys[*it].public().key_id());
+        world.unblock(Ok(TaskOutput::ProgramKeys(ids.collect())));
+        assert_eq!(
+            world.has_exited, is_installed,
+            "{own} {trusted:?} {second_signer:?}"
+        );
+    }
+}
+
+// rule UPD-7: a released agent installs such a binary without a check.
+#[test]
+fn upd_7_binary_that_rejects_its_release_does_not_commit() {
+    let foreign = || VerifyingKey::parse(&SigningKey::from_seed([66; 32]).public()).unwrap();
+    for (by_document, keys) in [(true, None), (true, Some(foreign())), (false, None)] {
+        let mut world = World::enrolled();
+        match by_document {
+            true => world.offer_1_5_0(),
+            false => demand(&mut world, "2026.12.1", "1.5.0"),
+        }
+        world.facts.release_keys = Arc::new(ReleaseKeys::new(keys).unwrap());
+        world.restart_as("1.5.0");
+        world.sync();
+        world.respond_to_sync(None, None);
+        assert_eq!(world.update_step(), Some(UpdateStep::Trial));
+    }
+}
+
+// rule UPD-8: the result of the first download must not count for the second binary.
+#[test]
+fn upd_8_newest_instruction_wins() {
+    let instruct = |world: &mut World, by_document, generation, name, agent| {
+        if by_document {
+            world.sync();
+            world.respond_to_sync(Some(&document(generation, name, agent)), None);
+            world.respond(ResponseBody::Manifest(signed(&release(name, 2, agent))));
+        } else {
+            demand(world, name, agent);
+        }
+    };
+    for (first, second) in [(true, true), (true, false), (false, true), (false, false)] {
+        for result in [Ok(TaskOutput::Plain), Err(failure("404 Not Found"))] {
+            let mut world = World::enrolled();
+            world.node.block_on = Some("FetchProgram");
+            instruct(&mut world, first, 2, "2026.12.1", "1.5.0");
+            instruct(&mut world, second, 3, "2026.12.2", "1.5.1");
+            world.unblock(result);
+            assert!(world.tasks().ends_with(&SWAP), "{first} {second}");
+            let update = world.disk.update.as_deref().unwrap();
+            assert_eq!(update.program.version.as_str(), "1.5.1");
+        }
+    }
+}
+
+// rule UPD-8
+#[test]
+fn upd_8_successful_sync_ends_only_a_failing_426_update() {
+    let mut world = World::enrolled();
+    world.node.block_on = Some("FetchProgram");
+    demand(&mut world, "2026.12.1", "1.5.0");
+    reject_as_too_old(&mut world, Some("2026.12.1"));
+    assert_eq!(world.call().endpoint(), Endpoint::Sync);
+    world.respond_to_sync(None, None);
+    assert_eq!(world.update_step(), Some(UpdateStep::Fetch));
+    world.sync();
+    world.unblock(Err(failure("404 Not Found")));
+    world.respond_to_sync(None, None);
+    assert_eq!(world.update_step(), None);
+}
+
+// rule ANS-6
+#[test]
+fn ans_6_blocks_end_without_a_successful_sync() {
+    let mut world = World::enrolled();
+    demand(&mut world, "2026.12.1", "1.5.0");
+    world.roll_back();
+    demand(&mut world, "2026.12.1", "1.5.0");
+    world.advance_ms(5 * 3_600_000);
+    reject_as_too_old(&mut world, Some("2026.12.1"));
+    assert_eq!(world.call().endpoint(), Endpoint::Sync);
+    world.unreachable();
+    world.advance_ms(3_600_000);
+    demand(&mut world, "2026.12.1", "1.5.0");
+    assert!(world.has_exited);
 }

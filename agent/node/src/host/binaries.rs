@@ -15,7 +15,7 @@ use agent_core::pbx::task::Program;
 use agent_drive::crash_point;
 use agent_drive::files::{self, Durability, Root, replace};
 use protocol::hash::Sha256Hex;
-use protocol::id::AgentVersion;
+use protocol::id::{AgentVersion, KeyId};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::process::Command;
@@ -138,8 +138,8 @@ impl AgentBinaries {
         Ok(())
     }
 
-    /// Runs the downloaded binary and checks the version that it prints.
-    pub(super) async fn check(&self, version: &AgentVersion) -> Result<(), BinaryError> {
+    /// Runs the downloaded binary, checks the version that it prints, and returns its release keys.
+    pub(super) async fn check(&self, version: &AgentVersion) -> Result<Vec<KeyId>, BinaryError> {
         let path = self.path(NEW);
         let version_error = |outcome: String| BinaryError::Says {
             path: path.clone(),
@@ -147,11 +147,11 @@ impl AgentBinaries {
             expected: version.clone(),
         };
         let printed = printed_version(&path).await.map_err(version_error)?;
-        match printed == version.as_str() {
-            true => Ok(()),
+        match printed.version == version.as_str() {
+            true => Ok(printed.keys),
             false => Err(version_error(format!(
                 "printed {}",
-                printed.chars().take(80).collect::<String>()
+                printed.version.chars().take(80).collect::<String>()
             ))),
         }
     }
@@ -232,7 +232,7 @@ impl AgentBinaries {
     async fn installed_during(&self, trial: &Trial) -> Option<AgentVersion> {
         let running = self.path(RUNNING);
         let printed = timeout(VERSION_TIMEOUT, printed_version(&running)).await;
-        let version: AgentVersion = printed.ok()?.ok()?.parse().ok()?;
+        let version: AgentVersion = printed.ok()?.ok()?.version.parse().ok()?;
         let previous = hash_file(&self.path(PREVIOUS)).ok();
         let is_other = |path: &Path| hash_file(path).is_ok_and(|hash| Some(hash) != previous);
         // The swap consumes the download. An interrupted rollback leaves the previous binary there.
@@ -320,20 +320,38 @@ impl AgentBinaries {
     }
 }
 
+/// The parts of the output of `pbx-agent version` that are the same in every release.
+struct PrintedVersion {
+    version: String,
+    keys: Vec<KeyId>,
+}
+
+impl PrintedVersion {
+    fn parse(text: &str) -> Self {
+        let keys = text.lines().find_map(|it| it.strip_prefix("release keys:"));
+        let keys = keys.unwrap_or_default().split(',');
+        Self {
+            version: text
+                .split_whitespace()
+                .nth(1)
+                .unwrap_or("nothing")
+                .to_owned(),
+            keys: keys.filter_map(|it| it.trim().parse().ok()).collect(),
+        }
+    }
+}
+
 /// The version that a binary prints, or a description of its failure.
-async fn printed_version(binary: &Path) -> Result<String, String> {
+async fn printed_version(binary: &Path) -> Result<PrintedVersion, String> {
     let mut command = Command::new(binary);
     let result = child::output(command.arg("version").env_clear(), child::LINES_MAX).await;
     let output = result.map_err(|error| format!("does not run: {error}"))?;
     if !output.status.success() {
         return Err(format!("ended with {}", output.status));
     }
-    let text = String::from_utf8_lossy(&output.stdout);
-    Ok(text
-        .split_whitespace()
-        .nth(1)
-        .unwrap_or("nothing")
-        .to_owned())
+    Ok(PrintedVersion::parse(&String::from_utf8_lossy(
+        &output.stdout,
+    )))
 }
 
 /// The version that the timer rolled back, if any (UPD-3).
@@ -497,8 +515,32 @@ mod tests {
                 .await
                 .unwrap();
             let printed = printed_version(&self.binaries.path(RUNNING)).await;
-            assert_eq!(printed.unwrap(), version);
+            assert_eq!(printed.unwrap().version, version);
             assert!(self.is_active(AGENT_UNIT).await && !self.is_active(ROLLBACK_TIMER).await);
+        }
+    }
+
+    // rule UPD-7
+    #[test]
+    fn reads_the_keys_that_released_binaries_print() {
+        for (keys, count) in [
+            (
+                "none: it believes no release, and never updates itself or the node",
+                0,
+            ),
+            (
+                "none; this build rejects every release, and never updates itself or the node\nbuild 0123456789abcdef",
+                0,
+            ),
+            ("0123456789abcdef", 1),
+            (
+                "0123456789abcdef, fedcba9876543210\nbuild 0123456789abcdef",
+                2,
+            ),
+        ] {
+            let printed =
+                PrintedVersion::parse(&format!("pbx-agent 1.4.0\nrelease keys: {keys}\n"));
+            assert_eq!((&*printed.version, printed.keys.len()), ("1.4.0", count));
         }
     }
 

@@ -41,7 +41,9 @@ use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse};
 use protocol::pbx::operation::{Role, ServerRejoinParams, Step};
 use protocol::pbx::sync::BootReport;
 use protocol::seal::{Sealed, seal};
+use protocol::sign::VerifyingKey;
 use protocol::time::Timestamp;
+use protocol::verified::ReleaseKeys;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
@@ -190,7 +192,7 @@ struct SimulatedHost {
 }
 
 impl SimulatedHost {
-    fn new() -> Self {
+    fn new(lab: &Lab) -> Self {
         let cluster = Arc::default();
         let server = Server {
             node: NODE.parse().unwrap(),
@@ -207,8 +209,16 @@ impl SimulatedHost {
             agent_version: "1.4.0".parse().unwrap(),
             quirks: Arc::default(),
         };
+        let mut host = SimHost::new(server, Arc::clone(&cluster));
+        let key = VerifyingKey::parse(&lab.portal.control().release_keys()[0].public).unwrap();
+        let binary = Sha256Hex::of(
+            lab.agent_script(REAL_BINARY, "0.01", "1.5.0", "")
+                .as_bytes(),
+        );
+        let keys = Arc::new(ReleaseKeys::new([key]).unwrap());
+        host.set_program_keys(Arc::new([(binary, keys)].into()));
         Self {
-            host: SimHost::new(server, Arc::clone(&cluster)),
+            host,
             cluster,
             now: Monotonic::from_ms(1_000),
         }
@@ -368,6 +378,7 @@ fn comparable(output: &TaskOutput) -> String {
         | TaskOutput::Evicted { .. }
         | TaskOutput::Accounts(_)
         | TaskOutput::Applications(_)
+        | TaskOutput::ProgramKeys(_)
         | TaskOutput::NodesForgotten(_) => format!("{output:?}"),
         TaskOutput::Undone(it) => format!("{}: {:?}", it.cause, it.datastore),
         TaskOutput::K3sChecked(it) => {
@@ -771,7 +782,7 @@ fn simulated_host_matches_real_host_for_every_task() {
     lab.install_machine();
     let state_dir = StateDir::open(&Root::new(lab.path(""))).unwrap();
     let real = run_scenario(&mut RealHost::new(&lab, &state_dir), &lab);
-    let simulated = run_scenario(&mut SimulatedHost::new(), &lab);
+    let simulated = run_scenario(&mut SimulatedHost::new(&lab), &lab);
     let both = real.iter().zip(&simulated);
     let differences: Vec<_> = both.filter(|(real, simulated)| real != simulated).collect();
     assert!(

@@ -5,17 +5,23 @@
 //! reboot.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use agent_core::internal::pbx::TaskOutput;
 use agent_core::pbx::task::Program;
 use agent_core::time::Monotonic;
 use protocol::hash::Sha256Hex;
 use protocol::id::AgentVersion;
+use protocol::verified::ReleaseKeys;
 pub use scenario::timeline::Defect;
 
 use super::effects::{EffectCounter, TaskError};
 
 /// The defects of agent binaries, by hash. Unlisted binaries work correctly.
 pub type Defects = BTreeMap<Sha256Hex, Defect>;
+
+/// The release keys of agent binaries, by hash. Unlisted binaries have those of the preinstalled one.
+pub type ProgramKeys = BTreeMap<Sha256Hex, Arc<ReleaseKeys>>;
 
 /// A binary on the disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +40,7 @@ pub(super) struct Binaries {
     new: Option<Box<Binary>>,
     trial: Option<Trial>,
     timer: Option<Timer>,
+    pub(super) keys: Option<Arc<ProgramKeys>>,
 }
 
 /// The node's record of a version on trial.
@@ -75,6 +82,7 @@ impl Binaries {
             new: None,
             trial: None,
             timer: None,
+            keys: None,
         }
     }
 
@@ -84,6 +92,10 @@ impl Binaries {
 
     pub(super) fn hash(&self) -> Option<Sha256Hex> {
         self.running.sha256
+    }
+
+    pub(super) fn keys_of(&self, sha256: Option<Sha256Hex>) -> Option<&Arc<ReleaseKeys>> {
+        self.keys.as_ref()?.get(&sha256?)
     }
 
     pub(super) fn rolled_back_from(&self) -> Option<AgentVersion> {
@@ -139,13 +151,19 @@ impl Binaries {
         Ok(())
     }
 
-    pub(super) fn check(&self, version: &AgentVersion, defects: &Defects) -> Result<(), TaskError> {
+    pub(super) fn check(
+        &self,
+        version: &AgentVersion,
+        defects: &Defects,
+    ) -> Result<TaskOutput, TaskError> {
         let new = self.new.as_ref().ok_or(NO_NEW_BINARY)?;
         let defect = new.sha256.and_then(|sha256| defects.get(&sha256));
         match defect {
             Some(Defect::DoesNotRun) => Err("pbx-agent.new version: exec format error".into()),
             _ if new.version != *version => Err(format!("it reports {}", new.version).into()),
-            _ => Ok(()),
+            _ => Ok(self.keys_of(new.sha256).map_or(TaskOutput::Plain, |keys| {
+                TaskOutput::ProgramKeys(keys.ids().collect())
+            })),
         }
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use agent_core::journal::Work;
 use agent_core::limits::{Limits, SIGN_AGAIN_MS};
 use agent_core::machine::{Call, KeyHandle, Stamp, Wake, WakeReason};
-use agent_core::pbx::durable::Durable;
+use agent_core::pbx::durable::{Durable, UpdateStep};
 use agent_core::time::Monotonic;
 use foldhash::fast::FixedState;
 use protocol::endpoint::Endpoint;
@@ -146,6 +146,18 @@ impl PacingChecker {
                 Work::Update { .. } => self.update_failed = Some(now),
                 Work::Enrollment { .. } | Work::Document { .. } => self.host_failed = Some(now),
             },
+            // The agent can refuse the keys that a successful check returns (UPD-7).
+            Event::Ended { began: task, .. }
+                if matches!(
+                    task.record.work,
+                    Work::Update {
+                        step: UpdateStep::Check,
+                        ..
+                    }
+                ) =>
+            {
+                self.update_failed = Some(now);
+            }
             Event::Waits(wake) => self.on_wake(*wake, recorder),
             _ => {}
         }

@@ -1,6 +1,8 @@
 //! Fault injection: sets planned crashes, freezes, API pauses and clocks, and draws the random
 //! fault for each injection site.
 
+use std::sync::Arc;
+
 use agent_core::time::Monotonic;
 use protocol::pbx::operation::Step;
 
@@ -10,7 +12,7 @@ use super::{
     CrashPoint, Observer, PlannedCrash, RandomFault, RandomFaults, Simulation, Site, crash_plan,
 };
 use crate::clock::NodeClock;
-use crate::host::Interruption;
+use crate::host::{Interruption, ProgramKeys};
 
 /// Freeze durations: below the renewal deadline, above it, and above the Lease duration.
 const FROZEN_MS: [u64; 4] = [3_000, 60_000, 120_000, 300_000];
@@ -79,6 +81,12 @@ impl<O: Observer> Simulation<O> {
     /// Replaces an agent's clock.
     pub fn set_clock(&mut self, agent: usize, clock: NodeClock) {
         self.nodes[agent].clock = clock;
+    }
+
+    /// Gives an agent's binaries release keys of their own (UPD-7).
+    #[doc(hidden)]
+    pub fn set_program_keys(&mut self, agent: usize, keys: Arc<ProgramKeys>) {
+        self.nodes[agent].host.set_program_keys(keys);
     }
 
     /// Draws the fault, if any, for this injection site.

@@ -216,6 +216,9 @@ impl SimNode {
         let mut facts = self.facts.clone();
         facts.agent_version = self.host.agent_version().clone();
         facts.rolled_back_from = self.host.rolled_back_from();
+        if let Some(keys) = self.host.release_keys() {
+            facts.release_keys.clone_from(keys);
+        }
         if self.host.token_dropped() {
             facts.config.token = None;
         }

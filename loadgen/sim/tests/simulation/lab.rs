@@ -298,7 +298,7 @@ pub(crate) fn quirks(agent_defect: Option<Defect>) -> Arc<Quirks> {
     })
 }
 
-fn binary_hash(version: &str) -> Sha256Hex {
+pub(crate) fn binary_hash(version: &str) -> Sha256Hex {
     Sha256Hex::of(format!("agent {version}").as_bytes())
 }
 

@@ -1,13 +1,17 @@
-//! The agent's self-update, with defective binaries and a crash at every point (UPD-1 to UPD-5).
+//! The agent's self-update, with defective binaries and a crash at every point (UPD-1 to UPD-8).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use agent_core::pbx::durable::BanReason;
 use fleet_sim::disk::InFlight;
 use fleet_sim::host::{CrashScope, Defect, Interruption};
 use fleet_sim::simulation::{CrashPoint, CrashTiming, Nodes, Settings, Site};
+use protocol::sign::{SigningKey, VerifyingKey};
+use protocol::verified::ReleaseKeys;
+use serde_json::json;
 
-use crate::lab::{Lab, quirks};
+use crate::lab::{AGENTS, Lab, binary_hash, quirks};
 use crate::seeds::print_counts;
 
 /// A node that runs agent 1.4.0; the next document names 1.6.0, which may have a defect.
@@ -145,4 +149,87 @@ fn upd_5_crash_at_any_update_point_leaves_working_binary() {
     let counts = BTreeMap::from([("points".to_owned(), points)]);
     print_counts("a crash at every point of the agent's own update", &counts);
     assert!(points > 150, "{points} points");
+}
+
+/// A node whose 1.6.0 trusts these keys: 0 is the portal's, and any other number is a foreign one.
+fn lab_with_keys(numbers: &[u8]) -> Lab {
+    let mut lab = lab(None);
+    let keys = numbers.iter().map(|number| match number {
+        0 => lab.simulation.control().release_keys()[0].public,
+        _ => SigningKey::from_seed([*number; 32]).public(),
+    });
+    let keys = ReleaseKeys::new(keys.map(|it| VerifyingKey::parse(&it).unwrap())).unwrap();
+    let keys = [(binary_hash("1.6.0"), Arc::new(keys))];
+    lab.simulation.set_program_keys(0, Arc::new(keys.into()));
+    lab
+}
+
+fn assert_invariants_hold(lab: &Lab) {
+    for report in lab.reports() {
+        assert_eq!(report.breaches, 0, "{report:?}");
+    }
+}
+
+// rule UPD-7
+#[test]
+fn upd_7_no_update_is_the_last_one() {
+    for keys in [&[][..], &[7], &[0], &[7, 0]] {
+        let mut lab = lab_with_keys(keys);
+        lab.set_document();
+        lab.run_until_minute(10).unwrap();
+        let is_installed = lab.simulation.host(0).agent_version().as_str() == "1.6.0";
+        assert_eq!(is_installed, keys.contains(&0), "{keys:?}");
+        let report = &lab.simulation.watch_of(0).last_report;
+        assert_eq!(report.contains("trusts no key"), !is_installed, "{report}");
+        lab.set_document();
+        assert_eq!(settled_version(&mut lab, &format!("{keys:?}")), "1.5.0");
+        assert_invariants_hold(&lab);
+    }
+}
+
+// rules ANS-6, UPD-7, UPD-8
+#[test]
+fn upd_8_corrected_426_is_followed_after_any_crash() {
+    let name = |lab: &Lab, release: &str| {
+        let problem = json!({"code": "protocol_too_old", "release": release});
+        let rule = json!({"fault": {"problem": problem}, "when": {"endpoint": "sync"}});
+        lab.simulation.control().clear_faults();
+        lab.simulation.control().add_fault(&rule).unwrap();
+    };
+    for defect in [Some(Defect::OtherHash), Some(Defect::DoesNotRun), None] {
+        for site in [Site::Task, Site::Store, Site::Call] {
+            for passes in 0..12 {
+                let case = format!("{defect:?}, crash after {site:?} {passes}");
+                let mut lab = defect.map_or_else(|| lab_with_keys(&[]), |_| lab(defect));
+                let leaves = Interruption {
+                    effects: 0,
+                    fall: CrashScope::Program,
+                };
+                let point = CrashPoint {
+                    site,
+                    passes,
+                    moment: CrashTiming::After,
+                    leaves,
+                    write: InFlight::Lost,
+                };
+                lab.simulation.crash_at(0, point);
+                name(&lab, AGENTS[1].0);
+                lab.run_until_minute(7).unwrap();
+                assert_eq!(
+                    lab.simulation.host(0).agent_version().as_str(),
+                    "1.4.0",
+                    "{case}"
+                );
+                name(&lab, AGENTS[2].0);
+                let is_installed = (8..30).any(|minute| {
+                    lab.run_until_minute(minute).unwrap();
+                    lab.simulation.host(0).agent_version().as_str() == "1.5.0"
+                });
+                assert!(is_installed, "{case}");
+                lab.simulation.control().clear_faults();
+                assert_eq!(settled_version(&mut lab, &case), "1.5.0", "{case}");
+                assert_invariants_hold(&lab);
+            }
+        }
+    }
 }

@@ -164,7 +164,7 @@ impl Agent {
                 }
                 self.operate.handle_result(shared, result);
             }
-            TaskOwner::Update => self.update.handle_result(shared, result),
+            TaskOwner::Update(update) => self.update.handle_result(shared, &update, result),
         }
     }
 

@@ -101,7 +101,8 @@ impl Agent {
             return None;
         }
         let task = self.update.task(&self.shared)?;
-        Some(self.perform(TaskOwner::Update, task, Resume::Run))
+        let owner = TaskOwner::Update(self.shared.journal.update.clone()?);
+        Some(self.perform(owner, task, Resume::Run))
     }
 
     fn start_lease_call(&mut self) -> Option<Action<Self>> {

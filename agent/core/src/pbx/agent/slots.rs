@@ -7,7 +7,7 @@ use protocol::pbx::call::Request;
 
 use crate::journal::Work;
 use crate::machine::{Deadline, KeyHandle, Ticket};
-use crate::pbx::durable::AcceptedDocument;
+use crate::pbx::durable::{AcceptedDocument, Update};
 use crate::pbx::task::DocumentStep;
 use crate::time::Monotonic;
 
@@ -63,6 +63,7 @@ impl RunningTask {
 pub(super) enum TaskOwner {
     Enrollment,
     Document(Arc<AcceptedDocument>, DocumentStep),
-    Update,
+    /// The update as it was when the task began.
+    Update(Box<Update>),
     Operation,
 }

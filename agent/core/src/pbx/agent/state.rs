@@ -66,10 +66,14 @@ impl Agent {
         let shared = &mut self.shared;
         self.update.plan(shared);
         shared.update_comes_first = self.update.comes_first(shared);
-        shared.update_error = self
+        let error = self
             .update
             .error_message(shared)
             .map(String::into_boxed_str);
+        if error.is_some() && error != shared.update_error {
+            self.converge.refresh_status();
+        }
+        shared.update_error = error;
     }
 
     /// Fails an operation that needs a manifest which the portal has permanently rejected (ANS-2).
