@@ -17,6 +17,8 @@ pub(crate) const LINES_MAX: usize = 200;
 /// Like [`Command::output`], but keeps only `lines_max` lines of each stream, from its start and its end.
 pub(crate) async fn output(command: &mut Command, lines_max: usize) -> io::Result<Output> {
     let mut child = command
+        // systemd logs a warning for each notification from a child.
+        .env_remove("NOTIFY_SOCKET")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

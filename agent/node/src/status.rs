@@ -5,7 +5,12 @@
 //! writes nothing to disk. The stored state takes precedence over the report, because it is current
 //! even while the portal is unreachable.
 
+mod heartbeat;
+mod metrics;
 mod phase;
+mod process_file;
+mod progress;
+mod watchdog;
 mod writer;
 
 use std::fs;
@@ -14,14 +19,22 @@ use std::sync::Arc;
 use agent_core::pbx::durable::{Durable, EnrollStep, IdleReason};
 use agent_drive::files::Root;
 use protocol::id::{AgentId, AgentVersion};
-use protocol::pbx::sync::{ApiState, DocumentReport, DocumentResult, OperationReport, SyncReport};
+use protocol::pbx::sync::{
+    ApiState, DesiredState, DocumentReport, DocumentResult, OperationReport, SyncReport,
+};
 use protocol::text::mask_urls;
 use protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::heartbeat::HEARTBEAT;
+#[doc(hidden)]
+pub use self::heartbeat::Heartbeat;
 pub(crate) use self::phase::PHASE;
 #[doc(hidden)]
 pub use self::phase::Phase;
+pub(crate) use self::progress::PROGRESS;
+use self::progress::Progress;
+pub(crate) use self::watchdog::WATCHDOG_DROP_IN;
 pub use self::writer::StatusWriter;
 use crate::config::Config;
 use crate::host::binaries;
@@ -72,6 +85,23 @@ pub struct Status {
     pub problems: Vec<String>,
 }
 
+/// A [`Status`] with the conclusions that `status --wait` and the metrics need.
+#[doc(hidden)]
+#[derive(Debug, Serialize)]
+pub struct Health {
+    #[serde(flatten)]
+    pub status: Status,
+    /// The agent's process exists, but its heartbeat is overdue.
+    stale: bool,
+    #[serde(skip)]
+    pub phase: Option<Phase>,
+    /// The newest document is applied, and its agent version runs and is committed.
+    #[serde(skip)]
+    pub is_applied: bool,
+    #[serde(skip)]
+    has_update_failed: bool,
+}
+
 /// The content of the report file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct LastSync {
@@ -89,6 +119,26 @@ impl Status {
         version: AgentVersion,
         config: Result<Config, String>,
     ) -> Result<Self, StateError> {
+        Health::of(root, version, config).map(|health| health.status)
+    }
+}
+
+impl Health {
+    pub fn is_ready(&self) -> bool {
+        self.phase == Some(Phase::Ready)
+            && !self.stale
+            && self.status.enrolled
+            && self.status.idle_code.is_none()
+    }
+
+    /// See [`Status::of`].
+    pub fn of(
+        root: &Root,
+        version: AgentVersion,
+        config: Result<Config, String>,
+    ) -> Result<Self, StateError> {
+        // The phase is read first, so that the rest is at least as recent.
+        let phase = Phase::read(root);
         let RecoveredState {
             durable,
             mut problems,
@@ -162,7 +212,33 @@ impl Status {
         if is_running == Some(false) {
             problems.push(NOT_RUNNING.to_owned());
         }
-        Ok(Self {
+        let overdue = heartbeat::overdue(root).filter(|_| is_running != Some(false));
+        problems.extend(overdue.map(|age| {
+            format!(
+                "the agent has not responded for {} s; see `systemctl status pbx-agent`",
+                age.as_secs()
+            )
+        }));
+        let progress: Progress = process_file::read(root, PROGRESS).unwrap_or_default();
+        let document = progress
+            .document(&durable)
+            .or_else(|| document(&durable, report.as_ref().map(|report| &report.document)));
+        let running = report.as_ref().map_or(&version, |it| &it.agent_version);
+        let wanted = durable
+            .document
+            .as_ref()
+            .and_then(|it| DesiredState::of(&it.raw).ok())
+            .map(|it| it.agent_version);
+        let is_applied = wanted.as_ref() == Some(running)
+            && durable.update.is_none()
+            && document
+                .as_ref()
+                .is_some_and(|it| it.result == DocumentResult::Applied);
+        let update_failure = progress
+            .update_failure
+            .or_else(|| describe_ban(&durable, &wanted.filter(|it| it != running)?));
+        problems.extend(update_failure.clone());
+        let status = Status {
             version,
             agent_id: identity.map(|identity| identity.agent_id.clone()),
             cluster_id: config.as_ref().map(|it| it.agent.cluster_id.to_string()),
@@ -172,12 +248,14 @@ impl Status {
             idle_reason,
             idle_code,
             leader: is_running != Some(false)
+                && overdue.is_none()
                 && idle_code.is_none()
                 && report.as_ref().is_some_and(|report| report.leader),
             last_sync: answered_at,
-            document: document(&durable, report.as_ref().map(|report| &report.document)),
+            document,
             operation: durable.operation_report(),
-            update: binaries::describe_trial(root),
+            update: binaries::describe_trial(root)
+                .or_else(|| update_failure.as_deref().map(mask_urls)),
             clock_offset_ms: report.as_ref().map(|report| report.clock_offset_ms),
             keys_created_at: identity.map(|identity| identity.active.created_at),
             undelivered_events: durable
@@ -186,8 +264,20 @@ impl Status {
                 .map(|outbox| outbox.events.len())
                 .sum(),
             problems: problems.iter().map(|it| mask_urls(it)).collect(),
+        };
+        Ok(Self {
+            status,
+            stale: overdue.is_some(),
+            phase,
+            is_applied,
+            has_update_failed: update_failure.is_some(),
         })
     }
+}
+
+fn describe_ban(durable: &Durable, wanted: &AgentVersion) -> Option<String> {
+    let ban = durable.bans.iter().find(|ban| ban.version == *wanted)?;
+    Some(format!("update to {wanted} failed: {}", ban.reason))
 }
 
 fn idle_code(reason: &IdleReason) -> &'static str {

@@ -18,7 +18,7 @@ use crate::host::systemd::{UNITS, UnitError, Units};
 use crate::records;
 use crate::server_id::Binding;
 use crate::state::{self, StateDir, StateError};
-use crate::status::{FAILURE, PHASE, REPORT};
+use crate::status::{FAILURE, HEARTBEAT, PHASE, PROGRESS, REPORT, WATCHDOG_DROP_IN};
 
 pub use crate::deprecated::in_uninstall::*;
 
@@ -82,7 +82,16 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
         .into_iter()
         .filter(|path| path.symlink_metadata().is_ok());
     // A later agent on this node must not see this one's report.
-    let report = [REPORT, FAILURE, PHASE, RUNNING_CONFIG].map(|path| root.path(path));
+    let report = [
+        REPORT,
+        FAILURE,
+        PHASE,
+        PROGRESS,
+        HEARTBEAT,
+        WATCHDOG_DROP_IN,
+        RUNNING_CONFIG,
+    ]
+    .map(|path| root.path(path));
     let report = report.into_iter().filter(|path| path.exists());
     // The hooks go first, because they would restore the other items.
     let hooks = ETC_BACKUP_FILES.into_iter().map(|path| root.path(path));

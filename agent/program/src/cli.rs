@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use command_line::LogFormat;
 use console::options::{EXIT_CODES, RunOptions, WorkerOptions, yes_or_no};
@@ -24,6 +24,7 @@ Exit codes:
 const STATUS: &str = "\
 Exit codes with --wait:
   0 ready   1 failed   2 wrong usage   4 idle until an operator acts   5 timed out
+  6 the desired state was rejected (only with --applied)
 Without --wait, the exit code is 0 in every state of the agent.";
 
 const SIMULATE: &str = "\
@@ -103,6 +104,8 @@ pub(crate) enum AgentCommand {
         /// TOML file that describes how the portal's wire format differs from the default (docs/dialect.md).
         #[arg(long, value_name = "FILE", env = "PBX_AGENT_DIALECT")]
         dialect: Option<PathBuf>,
+        #[command(flatten)]
+        monitoring: Monitoring,
     },
     /// Print the agent's status as JSON, without secrets.
     #[command(after_help = STATUS)]
@@ -110,6 +113,9 @@ pub(crate) enum AgentCommand {
         /// First wait until the agent is enrolled and has synced with k3s running, or is idle.
         #[arg(long, env = "PBX_AGENT_WAIT", value_parser = yes_or_no())]
         wait: bool,
+        /// Also wait for the next sync, and until its desired state is applied or rejected.
+        #[arg(long, requires = "wait", env = "PBX_AGENT_APPLIED", value_parser = yes_or_no())]
+        applied: bool,
         /// Longest wait, such as 90s or 1h30m; 0s checks once.
         #[arg(
             long,
@@ -147,6 +153,32 @@ pub(crate) enum AgentCommand {
     },
     /// Print the manual page.
     Man,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Monitoring {
+    /// Write pbx-agent.prom to DIR, for node_exporter's textfile collector.
+    #[arg(long, value_name = "DIR", env = "PBX_AGENT_METRICS_DIR")]
+    pub metrics_dir: Option<PathBuf>,
+    /// Have systemd restart the agent if it is frozen for this long; 0s turns that off.
+    #[arg(
+        long,
+        value_name = "DURATION",
+        default_value = "3m",
+        allow_hyphen_values = true,
+        env = "PBX_AGENT_WATCHDOG",
+        value_parser = watchdog_timeout
+    )]
+    pub watchdog: Duration,
+}
+
+/// A shorter timeout would restart a healthy agent on a busy node.
+fn watchdog_timeout(text: &str) -> Result<Duration, Box<dyn std::error::Error + Send + Sync>> {
+    let timeout = scenario::read_duration(text)?;
+    match timeout.is_zero() || timeout >= Duration::from_secs(10) {
+        true => Ok(timeout),
+        false => Err("use at least 10s, or 0s for no watchdog".into()),
+    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 mod build;
 mod cli;
+mod monitoring;
 mod run;
 mod simulate;
 mod status;
@@ -38,6 +39,8 @@ enum Failure {
     Idle(anyhow::Error),
     /// Exit code 5.
     TimedOut(anyhow::Error),
+    /// Exit code 6.
+    Rejected(anyhow::Error),
 }
 
 const FAILED: u8 = 1;
@@ -45,6 +48,7 @@ const USAGE: u8 = 2;
 const UNSAFE: u8 = 3;
 const IDLE: u8 = 4;
 const TIMED_OUT: u8 = 5;
+const REJECTED: u8 = 6;
 
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
@@ -87,6 +91,7 @@ fn main() -> ExitCode {
         Err(Failure::Unsafe(error)) => (error, UNSAFE),
         Err(Failure::Idle(error)) => (error, IDLE),
         Err(Failure::TimedOut(error)) => (error, TIMED_OUT),
+        Err(Failure::Rejected(error)) => (error, REJECTED),
     };
     // A failure to write to stderr cannot be reported.
     let _ = writeln!(
@@ -101,14 +106,21 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
     // Make new files private to their owner by default.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     match command {
-        AgentCommand::Run { dialect } => {
+        AgentCommand::Run {
+            dialect,
+            monitoring,
+        } => {
             require_root("run", root)?;
-            run::run(root, dialect.as_deref())
+            run::run(root, dialect.as_deref(), &monitoring)
         }
-        AgentCommand::Status { wait, timeout } => {
+        AgentCommand::Status {
+            wait,
+            applied,
+            timeout,
+        } => {
             require_root("status", root)?;
             match wait {
-                true => status::wait(root, timeout),
+                true => status::wait(root, applied, timeout),
                 false => status::show(root),
             }
         }

@@ -27,9 +27,15 @@ use agent_node::trust::{self, CaFile};
 use anyhow::Context as _;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::cli::Monitoring;
+use crate::monitoring::monitored;
 use crate::{Failure, build, read_config, runtime};
 
-pub(crate) fn run(root: &Root, dialect: Option<&Path>) -> Result<(), Failure> {
+pub(crate) fn run(
+    root: &Root,
+    dialect: Option<&Path>,
+    monitoring: &Monitoring,
+) -> Result<(), Failure> {
     let dialect = dialect
         .map(read_dialect)
         .transpose()
@@ -47,15 +53,18 @@ pub(crate) fn run(root: &Root, dialect: Option<&Path>) -> Result<(), Failure> {
         release_keys: Arc::new(build::release_keys()?.with_dialect(&dialect)),
     };
 
-    runtime()?.block_on(drive(
-        root,
-        &state_dir,
-        config,
-        facts,
-        DialectHeaders::new(dialect),
-        records,
-        stored_state,
-    ))?;
+    runtime()?.block_on(monitored(root, monitoring, async |status| {
+        drive(
+            root,
+            &state_dir,
+            config,
+            facts,
+            DialectHeaders::new(dialect),
+            (records, stored_state),
+            status,
+        )
+        .await
+    }))?;
     Ok(())
 }
 
@@ -65,8 +74,8 @@ async fn drive<'a>(
     config: Config,
     facts: BootFacts,
     dialect_headers: DialectHeaders,
-    records: Records<'a>,
-    stored_state: RecoveredState,
+    (records, stored_state): (Records<'a>, RecoveredState),
+    status: StatusWriter,
 ) -> anyhow::Result<()> {
     let tls = trust::client_config(CaFile::of(root, &config))?;
     let RecoveredState {
@@ -104,7 +113,7 @@ async fn drive<'a>(
         host: Port(node.clone()),
         store: Port(node.clone()),
         clock: NodeClock::start(),
-        watch: Port(StatusWriter::of(root)),
+        watch: Port(status),
     };
     let seed = random_bytes().context("cannot read the system's random source")?;
     let seed = Seed(u64::from_ne_bytes(seed));

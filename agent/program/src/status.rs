@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use agent_drive::files::Root;
-use agent_node::status::{Phase, Status};
+use agent_node::state::StateError;
+use agent_node::status::{Health, Phase};
 use anyhow::{Context as _, anyhow};
 use protocol::dialect::Dialect;
+use protocol::pbx::sync::DocumentResult;
 use protocol::text::escape_controls_in_lines;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -13,12 +15,12 @@ use crate::{Failure, build, print_line, read_config, runtime};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-fn read(root: &Root) -> Result<Status, Failure> {
+pub(crate) fn read(root: &Root) -> Result<Health, StateError> {
     let config = read_config(root, &Dialect::default()).map_err(|error| format!("{error:#}"));
-    Ok(Status::of(root, build::version(), config)?)
+    Health::of(root, build::version(), config)
 }
 
-fn print(status: &Status) -> Result<(), Failure> {
+fn print(status: &Health) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(status).context("cannot serialize the status")?;
     // JSON itself escapes only the ASCII control characters.
     print_line(&escape_controls_in_lines(&text))
@@ -29,30 +31,68 @@ pub(crate) fn show(root: &Root) -> Result<(), Failure> {
 }
 
 /// Prints the status once the agent is ready or idle, or after `timeout`.
-pub(crate) fn wait(root: &Root, timeout: Duration) -> Result<(), Failure> {
+pub(crate) fn wait(root: &Root, needs_document: bool, timeout: Duration) -> Result<(), Failure> {
+    let earlier_sync = read(root)?.status.last_sync;
     runtime()?.block_on(async {
         let (started, mut polls) = (Instant::now(), interval(POLL_INTERVAL));
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             polls.tick().await;
-            // The phase is read first, so that the status is at least as recent.
-            let (phase, status) = (Phase::read(root), read(root)?);
-            let outcome = match (phase, &status.idle_reason) {
-                (Some(Phase::Ready), None) if status.enrolled => Ok(()),
-                (Some(Phase::Idle), Some(reason)) => {
-                    Err(Failure::Idle(anyhow!("the agent is idle: {reason}")))
-                }
-                _ if started.elapsed() < timeout => continue,
-                _ => Err(Failure::TimedOut(anyhow!(
-                    "the agent is not ready after {} s: {}",
-                    timeout.as_secs_f64(),
-                    match status.problems.is_empty() {
-                        true => "it has not synced since it started".to_owned(),
-                        false => status.problems.join("; "),
-                    }
-                ))),
+            let health = read(root)?;
+            let outcome = outcome(&health, needs_document, timeout);
+            let is_final = match outcome {
+                Err(Failure::TimedOut(_)) => false,
+                Err(Failure::Idle(_)) => true,
+                // The caller may just have changed the document, which the agent learns at its next sync.
+                _ => !needs_document || health.status.last_sync != earlier_sync,
             };
-            return print(&status).and(outcome);
+            if is_final || started.elapsed() >= timeout {
+                return print(&health).and(outcome);
+            }
+        }
+    })
+}
+
+/// The result of a wait that ends now.
+fn outcome(health: &Health, needs_document: bool, timeout: Duration) -> Result<(), Failure> {
+    let (status, seconds) = (&health.status, timeout.as_secs_f64());
+    if let (Some(Phase::Idle), Some(reason)) = (health.phase, &status.idle_reason) {
+        return Err(Failure::Idle(anyhow!("the agent is idle: {reason}")));
+    }
+    if !health.is_ready() {
+        let cause = match status.problems.is_empty() {
+            true => "it has not synced since it started".to_owned(),
+            false => status.problems.join("; "),
+        };
+        return Err(Failure::TimedOut(anyhow!(
+            "the agent is not ready after {seconds} s: {cause}"
+        )));
+    }
+    if !needs_document || health.is_applied {
+        return Ok(());
+    }
+    let timed_out = |cause: &str| {
+        Failure::TimedOut(anyhow!(
+            "the desired state is not applied after {seconds} s: {cause}"
+        ))
+    };
+    let document = status
+        .document
+        .as_ref()
+        .filter(|it| it.seen_generation.0 > 0 || it.message.is_some());
+    let document = document.ok_or_else(|| timed_out("the portal has sent none"))?;
+    let cause = match &document.message {
+        Some(message) => format!("{}: {message}", document.result),
+        None => document.result.to_string(),
+    };
+    Err(match document.result {
+        DocumentResult::Applied => timed_out("the agent's update is not finished"),
+        DocumentResult::Pending | DocumentResult::Failed => timed_out(&cause),
+        DocumentResult::ManifestRejected
+        | DocumentResult::UnsealedSecret
+        | DocumentResult::UnopenableSecret
+        | DocumentResult::StaleDocument => {
+            Failure::Rejected(anyhow!("the desired state was rejected: {cause}"))
         }
     })
 }

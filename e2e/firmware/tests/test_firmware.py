@@ -201,7 +201,7 @@ def test_package_removal_takes_the_hooks_and_a_reinstalled_agent_resumes(node):
 
 def test_install_replaces_the_released_unit_but_not_an_edited_or_masked_one(node):
     unit = f"{UNITS}/pbx-agent.service"
-    node.run(f"sed -i '/^#/d; /^After=/s/ dbus.service//' {unit}; {PACKAGE}/install")
+    node.run(f"sed -i '/^#/d; /^NotifyAccess=/d; /^Watchdog/d; /^After=/s/ dbus.service//' {unit}; {PACKAGE}/install")
     assert "dbus.service" in node.show("pbx-agent", "After").split()
     assert "was edited" in node.run(f"echo '# mine' >> {unit}; {PACKAGE}/install")
     assert node.run(f"tail -n 1 {unit}") == "# mine"

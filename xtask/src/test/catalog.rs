@@ -275,6 +275,8 @@ pub(super) const TIERS: &[Tier] = &[
             PYTEST,
             LOADGEN,
             PORTAL,
+            PBX_AGENT,
+            SITE_AGENT,
             Files("e2e/dashboards"),
             Files("dashboards"),
             Files("loadgen/tests/fixtures"),
@@ -282,7 +284,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Exclusive,
         minutes: 3,
         is_default: true,
-        min_count: 14,
+        min_count: 17,
         run: pytest::dashboards,
     },
     Tier {

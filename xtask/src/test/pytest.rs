@@ -108,10 +108,18 @@ pub(super) fn shipped_scenarios(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn dashboards(project: &Project) -> Result<Outcome> {
+    Build::Plain.binary(project, "pbx-agent")?;
+    Build::Plain.binary(project, "opensource-agent")?;
     with_loadgen(
         project,
         "dashboards",
-        &["chromium", "chromedriver", "prometheus", "promtool"],
+        &[
+            "chromium",
+            "chromedriver",
+            "prometheus",
+            "promtool",
+            "prometheus-node-exporter",
+        ],
         &tools::DASHBOARDS,
         &[DASHBOARDS],
     )

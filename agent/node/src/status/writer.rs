@@ -18,7 +18,8 @@ use protocol::text::printable;
 use protocol::time::Timestamp;
 
 use super::phase::{Phase, PhaseFile};
-use super::{FAILURE, LastSync, REPORT};
+use super::progress::{PROGRESS, Progress};
+use super::{FAILURE, Heartbeat, LastSync, REPORT, process_file};
 
 /// Writes the last successful sync report, the last failure and the agent's phase to files for `status`.
 #[derive(Debug)]
@@ -31,6 +32,18 @@ pub struct StatusWriter {
     rechecks_revocation: bool,
     /// The failure file is about a step of the enrollment.
     has_failed_step: bool,
+    progress: Progress,
+    /// Written after the progress that its response causes, so that `status` never pairs it with an earlier document.
+    unwritten_sync: Option<LastSync>,
+    is_updating: bool,
+    heartbeat: Option<Arc<Heartbeat>>,
+}
+
+impl Drop for StatusWriter {
+    fn drop(&mut self) {
+        self.write_sync();
+        self.set_waiting(false);
+    }
 }
 
 impl StatusWriter {
@@ -45,9 +58,22 @@ impl StatusWriter {
             phase_file: phase_file.ok(),
             rechecks_revocation: false,
             has_failed_step: false,
+            progress: Progress::default(),
+            unwritten_sync: None,
+            is_updating: false,
+            heartbeat: None,
         };
         writer.clear_failure();
+        let _ = fs::remove_file(root.path(PROGRESS));
         writer
+    }
+
+    /// Also tells `heartbeat` what the agent is doing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_heartbeat(mut self, heartbeat: Arc<Heartbeat>) -> Self {
+        self.heartbeat = Some(heartbeat);
+        self
     }
 
     /// For a process that stays idle without running the engine.
@@ -85,7 +111,35 @@ impl StatusWriter {
         let _ = fs::remove_file(self.root.path(FAILURE));
     }
 
+    fn write_sync(&mut self) {
+        let Some(last_sync) = self.unwritten_sync.take() else {
+            return;
+        };
+        // The portal accepts this version, and nothing is being retried. A ban is in the stored state.
+        if !self.is_updating && self.progress.update_failure.take().is_some() {
+            process_file::write(&self.root, PROGRESS, &self.progress);
+        }
+        let text = serde_json::to_vec(&last_sync).expect("a report serializes to JSON");
+        self.write(REPORT, &text);
+    }
+
+    fn set_waiting(&self, is_waiting: bool) {
+        if let Some(heartbeat) = &self.heartbeat {
+            heartbeat.set_waiting(is_waiting);
+        }
+    }
+
+    fn handle_state(&mut self, durable: &Durable) {
+        self.is_updating = durable.update.is_some();
+        if let Some(heartbeat) = &self.heartbeat {
+            heartbeat.set_operation(durable.operation.is_some());
+        }
+    }
+
     fn handle_event(&mut self, now: Now, event: &LogEvent) {
+        if self.progress.handle_event(event) {
+            process_file::write(&self.root, PROGRESS, &self.progress);
+        }
         match event {
             LogEvent::BackedOff {
                 endpoint,
@@ -128,11 +182,15 @@ impl StatusWriter {
 impl Watch<Agent> for StatusWriter {
     fn boot(&mut self, _: Now, durable: &Durable) {
         self.rechecks_revocation = matches!(durable.idle, Some(IdleReason::Revoked { .. }));
+        self.handle_state(durable);
     }
 
     fn action(&mut self, now: Now, action: &Action<Agent>) {
         match action {
+            Action::Observe(_) => self.set_waiting(true),
+            Action::Store(_, durable) => self.handle_state(durable),
             Action::Call(ticket, call) => {
+                self.set_waiting(true);
                 if let Request::Sync(report) = &call.request {
                     self.in_flight = Some((*ticket, Arc::clone(report)));
                 }
@@ -143,6 +201,9 @@ impl Watch<Agent> for StatusWriter {
     }
 
     fn input(&mut self, _: Now, input: &Input<Agent>) {
+        if matches!(input, Input::Observed(..) | Input::Reply(..)) {
+            self.set_waiting(false);
+        }
         if self.has_failed_step && matches!(input, Input::Performed(_, Ok(_))) {
             self.clear_failure();
         }
@@ -163,16 +224,15 @@ impl Watch<Agent> for StatusWriter {
         if report.k3s.api == ApiState::Up {
             self.phase = Phase::Ready;
         }
-        let last_sync = LastSync {
+        self.unwritten_sync = Some(LastSync {
             answered_at: response.portal_time,
             report,
-        };
-        let text = serde_json::to_vec(&last_sync).expect("a report serializes to JSON");
-        self.write(REPORT, &text);
+        });
     }
 
     /// By now the engine has logged all consequences of its input.
     fn wake(&mut self, _: Now, _: Option<Wake>) {
+        self.write_sync();
         self.write_phase();
     }
 }

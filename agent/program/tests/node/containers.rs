@@ -3,6 +3,8 @@
 //!
 //! The test process serves the portal and the other APIs at the container's gateway address.
 
+mod watchdog;
+
 use std::collections::BTreeSet;
 use std::ops::Deref;
 

@@ -36,7 +36,7 @@ impl Lab {
     }
 
     /// Waits for a problem that contains `text`, and returns it.
-    fn problem(&self, text: &str) -> String {
+    pub(crate) fn problem(&self, text: &str) -> String {
         let found = std::cell::OnceCell::new();
         self.until(text, |lab| {
             let status = lab.status();

@@ -212,6 +212,15 @@ impl Lab {
         format!("http://{}/{name}", self.file_server.address)
     }
 
+    #[cfg(feature = "lab")]
+    pub(crate) fn remove_served_file(&self, name: &str) {
+        self.file_server
+            .files
+            .lock()
+            .unwrap()
+            .remove(&format!("/{name}"));
+    }
+
     /// Waits until `condition` is true.
     pub(crate) fn until(&self, description: &str, condition: impl Fn(&Self) -> bool) {
         self.until_with_log(description, || condition(self), || self.read("agent.log"));

@@ -26,6 +26,8 @@ mod lifecycle;
 #[cfg(feature = "lab")]
 mod machine;
 #[cfg(feature = "lab")]
+mod monitoring;
+#[cfg(feature = "lab")]
 mod power;
 #[cfg(feature = "lab")]
 mod releases;

@@ -79,7 +79,14 @@ impl Lab {
         entry
     }
 
-    fn publish(&self, release: &str, version: &str, script: String, k3s: &str, images: &[Value]) {
+    pub(crate) fn publish(
+        &self,
+        release: &str,
+        version: &str,
+        script: String,
+        k3s: &str,
+        images: &[Value],
+    ) {
         let manifest = json!({
             "version": release,
             "created_at": "2026-12-01T00:00:00Z",

@@ -1,0 +1,69 @@
+//! The status as metrics for node_exporter's textfile collector (CMD-12).
+
+use std::io;
+use std::path::Path;
+
+use agent_core::port::Clock as _;
+use agent_drive::NodeClock;
+use protocol::time::Timestamp;
+
+use super::Health;
+use crate::textfile::Textfile;
+
+impl Health {
+    /// Replaces `pbx-agent.prom` in `directory`.
+    ///
+    /// # Errors
+    /// Fails if the directory is missing or cannot be written.
+    pub fn write_metrics(&self, directory: &Path) -> io::Result<()> {
+        let status = &self.status;
+        let count = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
+        let mut file = Textfile::default();
+        file.gauge(
+            "pbx_agent_info",
+            "The running version.",
+            &[("version", status.version.as_str())],
+            1,
+        );
+        for (name, help, value) in [
+            (
+                "pbx_agent_heartbeat_timestamp_seconds",
+                "When the agent last wrote these metrics.",
+                NodeClock::start().now().wall.unix_ms() / 1_000,
+            ),
+            (
+                "pbx_agent_last_sync_timestamp_seconds",
+                "The last successful sync since boot, or 0.",
+                status.last_sync.map_or(0, Timestamp::unix_seconds),
+            ),
+            (
+                "pbx_agent_ready",
+                "Whether the latest sync succeeded with the Kubernetes API up.",
+                self.is_ready().into(),
+            ),
+            (
+                "pbx_agent_idle",
+                "Whether the agent sends nothing until an operator acts.",
+                status.idle_code.is_some().into(),
+            ),
+            (
+                "pbx_agent_document_applied",
+                "Whether the newest desired state is applied.",
+                self.is_applied.into(),
+            ),
+            (
+                "pbx_agent_update_failed",
+                "Whether the required self-update has failed.",
+                self.has_update_failed.into(),
+            ),
+            (
+                "pbx_agent_problems",
+                "The number of problems in the status.",
+                count(status.problems.len()),
+            ),
+        ] {
+            file.gauge(name, help, &[], value);
+        }
+        file.write(&directory.join("pbx-agent.prom"))
+    }
+}
