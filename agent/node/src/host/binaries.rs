@@ -344,7 +344,10 @@ impl PrintedVersion {
 /// The version that a binary prints, or a description of its failure.
 async fn printed_version(binary: &Path) -> Result<PrintedVersion, String> {
     let mut command = Command::new(binary);
-    let result = child::output(command.arg("version").env_clear(), child::LINES_MAX).await;
+    // A test build takes its keys from the environment, as it will when it runs. Published builds ignore the variable.
+    let keys = std::env::vars_os().filter(|(name, _)| name == "PBX_RELEASE_KEYS");
+    command.arg("version").env_clear().envs(keys);
+    let result = child::output(&mut command, child::LINES_MAX).await;
     let output = result.map_err(|error| format!("does not run: {error}"))?;
     if !output.status.success() {
         return Err(format!("ended with {}", output.status));

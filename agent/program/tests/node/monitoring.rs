@@ -20,7 +20,8 @@ impl Lab {
     }
 
     fn script_without_keys(&self, version: &str) -> String {
-        self.script(version).replace("PBX_RELEASE_KEYS=", "UNUSED=")
+        self.script(version)
+            .replace("PBX_RELEASE_KEYS=", "PBX_RELEASE_KEYS= UNUSED=")
     }
 
     fn start_installed(&self, script: &str) -> Agent {

@@ -192,7 +192,8 @@ fn upd_7_no_update_is_the_last_one() {
 fn upd_8_corrected_426_is_followed_after_any_crash() {
     let name = |lab: &Lab, release: &str| {
         let problem = json!({"code": "protocol_too_old", "release": release});
-        let rule = json!({"fault": {"problem": problem}, "when": {"endpoint": "sync"}});
+        let rule =
+            json!({"name": "too-old", "fault": {"problem": problem}, "when": {"endpoint": "sync"}});
         lab.simulation.control().clear_faults();
         lab.simulation.control().add_fault(&rule).unwrap();
     };

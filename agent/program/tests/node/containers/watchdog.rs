@@ -70,7 +70,7 @@ impl Node {
 fn spares_an_outage_a_restore_and_an_older_binary() {
     let node = Node::with_watchdog("");
     assert_eq!(node.status_of(&["test", "-e", DROP_IN]), Some(1));
-    let outage = serde_json::json!({"fault": {"problem": {"code": "internal"}}});
+    let outage = serde_json::json!({"name": "outage", "fault": {"problem": {"code": "internal"}}});
     node.lab.portal.control().add_fault(&outage).unwrap();
     node.assert_keeps_running("a portal outage");
     node.lab.portal.control().clear_faults();
