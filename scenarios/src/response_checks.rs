@@ -1,15 +1,22 @@
 //! The user's own checks on responses: the `[[check]]` tables of a scenario, and their expressions.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
+mod compare;
+mod evaluate;
+mod methods;
+mod syntax;
 
-use minijinja::value::{Serde, ValueKind};
-use minijinja::{Environment, ErrorKind, Expression, UndefinedBehavior, Value};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use minijinja::Value;
+use minijinja::value::{Enumerator, Object, Serde};
 use protocol::endpoint::Endpoint;
 use record::evaluation::{Bound, Evaluation, Quantity, ViolationDetails};
 use record::internal::CheckCounts;
 use record::{Verdict, invariant};
 
+use self::evaluate::is_true;
+use self::syntax::{Mistake, Node, Parser};
 use crate::form::leaf::Name;
 use crate::form::{Located, Reader, Slot, form};
 use crate::share::Share;
@@ -17,23 +24,6 @@ use crate::validation::sanitize;
 
 const CHECKS_MAX: usize = 50;
 const EXPRESSION_CHARS_MAX: usize = 1_000;
-/// The budget of one evaluation. A unit pays for an instruction or for 64 bytes, so this bounds both time and memory.
-const FUEL: u64 = 20_000;
-
-const VARIABLES: [&str; 8] = [
-    "status", "headers", "body", "text", "request", "endpoint", "node", "cluster",
-];
-
-/// A missing field is an error, so that a misspelled name cannot make a check pass.
-static STRICT: LazyLock<Environment<'static>> =
-    LazyLock::new(|| environment(UndefinedBehavior::Strict));
-
-fn environment(undefined: UndefinedBehavior) -> Environment<'static> {
-    let mut environment = Environment::new();
-    environment.set_undefined_behavior(undefined);
-    environment.set_fuel(Some(FUEL));
-    environment
-}
 
 form! {
     /// A check on the responses of a live run (docs/response-checks.md).
@@ -109,35 +99,12 @@ fn validate(source: &Located<String>, reader: &mut Reader) {
         let message = format!("is longer than {EXPRESSION_CHARS_MAX} characters; split the check");
         return reader.report_at(source, message, None);
     }
-    let describe = |error: minijinja::Error| {
-        let detail = error
-            .detail()
-            .map_or_else(|| error.kind().to_string(), sanitize);
-        format!("is not a valid expression: {detail}")
-    };
-    let lenient = environment(UndefinedBehavior::Chainable);
-    let expression = match lenient.compile_expression_owned(source.value.clone()) {
-        Ok(expression) => expression,
-        Err(error) => return reader.report_at(source, describe(error), None),
-    };
-    let used = BTreeSet::from_iter(expression.undeclared_variables(false));
-    let is_known =
-        |name: &str| VARIABLES.contains(&name) || lenient.globals().any(|it| it.0 == name);
-    if let Some(name) = used.iter().find(|it| !is_known(it)) {
-        return reader.report_unknown(source, "variable", &sanitize(name), VARIABLES);
-    }
-    if used.is_empty() {
-        let message = "does not depend on the response; use status, headers, body or text";
-        return reader.report_at(source, message, None);
-    }
-    // Filters and tests are looked up only when they run.
-    if let Err(error) = expression.eval(Value::from_pairs([("status", 200)]))
-        && matches!(
-            error.kind(),
-            ErrorKind::UnknownFilter | ErrorKind::UnknownTest | ErrorKind::OutOfFuel
-        )
-    {
-        reader.report_at(source, describe(error), None);
+    match Parser::default().parse(&source.value) {
+        Ok(_) => {}
+        Err(Mistake::Unknown(kind, name, known)) => {
+            reader.report_unknown(source, kind, &sanitize(&name), known)
+        }
+        Err(Mistake::Other(message)) => reader.report_at(source, message, None),
     }
 }
 
@@ -218,7 +185,10 @@ impl CheckedResponse<'_> {
                     let value = String::from_utf8_lossy(value);
                     headers.entry(name).or_default().push(value);
                 }
-                Value::from_pairs(headers.into_iter().map(|(name, it)| (name, it.join(", "))))
+                let joined = headers
+                    .into_iter()
+                    .map(|(name, it)| (name.to_owned(), it.join(", ").into()));
+                Value::from_object(Headers(joined.collect()))
             }
             "body" => json(self.body),
             "text" => String::from_utf8_lossy(self.body).into_owned().into(),
@@ -230,6 +200,23 @@ impl CheckedResponse<'_> {
     }
 }
 
+/// Headers by name in lower case. A lookup ignores case, and accepts `_` for `-`.
+#[derive(Debug)]
+struct Headers(BTreeMap<String, Value>);
+
+impl Object for Headers {
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        let name = key.as_str()?.to_ascii_lowercase();
+        (self.0.get(&name))
+            .or_else(|| self.0.get(&name.replace('_', "-")))
+            .cloned()
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Values(self.0.keys().map(|it| it.as_str().into()).collect())
+    }
+}
+
 /// The checks of a scenario, ready to run.
 #[derive(Debug)]
 pub struct CompiledChecks(Vec<Compiled>);
@@ -238,34 +225,38 @@ pub struct CompiledChecks(Vec<Compiled>);
 struct Compiled {
     name: String,
     endpoint: Option<Endpoint>,
-    when: Option<Expression<'static, 'static>>,
-    that: Expression<'static, 'static>,
+    when: Option<Node>,
+    that: Node,
     /// Only these are computed, so that a check on the status does not parse the body.
-    variables: Vec<&'static str>,
+    variables: BTreeSet<&'static str>,
+    names: BTreeSet<String>,
 }
 
 impl CompiledChecks {
     pub fn new(checks: &[ResponseCheck]) -> Self {
         let compile = |check: &ResponseCheck| {
-            let expression = |source: &String| {
-                let compiled = LazyLock::force(&STRICT).compile_expression_owned(source.clone());
-                compiled.expect("expressions are validated when the scenario is parsed")
+            let mut parser = Parser::default();
+            let mut parse = |source: &String| {
+                parser
+                    .parse(source)
+                    .expect("expressions are validated when the scenario is parsed")
             };
-            let (when, that) = (check.when.as_ref().map(expression), expression(&check.that));
-            let used = when.iter().chain([&that]);
-            let used = BTreeSet::from_iter(used.flat_map(|it| it.undeclared_variables(false)));
+            let (when, that) = (check.when.as_ref().map(&mut parse), parse(&check.that));
             Compiled {
                 name: check.name.clone(),
                 endpoint: check.endpoint,
-                variables: VARIABLES
-                    .into_iter()
-                    .filter(|it| used.contains(*it))
-                    .collect(),
+                variables: parser.variables,
+                names: parser.names,
                 when,
                 that,
             }
         };
         Self(checks.iter().map(compile).collect())
+    }
+
+    /// The strings in all expressions, which include the names of the headers and fields that they read.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().flat_map(|it| &it.names).map(String::as_str)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -277,7 +268,7 @@ impl CompiledChecks {
         let checks =
             || (self.0.iter()).filter(|it| it.endpoint.is_none_or(|it| it == response.endpoint));
         let used = BTreeSet::from_iter(checks().flat_map(|it| it.variables.iter().copied()));
-        let context = Value::from_pairs(used.into_iter().map(|it| (it, response.variable(it))));
+        let context = BTreeMap::from_iter(used.into_iter().map(|it| (it, response.variable(it))));
         let outcomes = checks().filter_map(|check| {
             let outcome = match check.when.as_ref().map(|it| is_true(it, &context)) {
                 Some(Ok(false)) => return None,
@@ -289,24 +280,10 @@ impl CompiledChecks {
                 },
             };
             let (status, endpoint) = (response.status, response.endpoint);
-            let locate = |cause| format!("{cause} for an HTTP {status} response to {endpoint}");
+            let locate = |cause| format!("for an HTTP {status} response to {endpoint}, {cause}");
             Some((check.name.as_str(), outcome.map_err(locate)))
         });
         outcomes.collect()
-    }
-}
-
-fn is_true(expression: &Expression<'_, '_>, context: &Value) -> Result<bool, String> {
-    const MISSING: &str = "uses a missing field or header";
-    match expression.eval(context.clone()) {
-        Ok(value) if value.kind() == ValueKind::Bool => Ok(value.is_true()),
-        Ok(value) if value.is_undefined() => Err(MISSING.to_owned()),
-        Ok(value) => Err(format!("gives a {} instead of true or false", value.kind())),
-        Err(error) => Err(match error.kind() {
-            ErrorKind::UndefinedError => MISSING.to_owned(),
-            ErrorKind::OutOfFuel => "exceeds its cost limit".to_owned(),
-            kind => format!("cannot be evaluated ({kind})"),
-        }),
     }
 }
 

@@ -3,6 +3,7 @@
 mod evaluation;
 mod parsing;
 mod populations;
+mod response_checks;
 mod schedule;
 mod trends;
 mod validation;

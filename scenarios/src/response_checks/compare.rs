@@ -1,0 +1,139 @@
+//! Comparisons that fail if the types of their operands alone would decide them.
+
+use std::cmp::Ordering;
+
+use minijinja::Value;
+use minijinja::value::ValueKind;
+
+/// The type of a value, as messages name it.
+pub(super) fn type_name(value: &Value) -> &'static str {
+    match value.kind() {
+        ValueKind::String => "text",
+        ValueKind::Number => "a number",
+        ValueKind::Bool => "a boolean",
+        ValueKind::None => "null",
+        ValueKind::Seq | ValueKind::Iterable => "a list",
+        ValueKind::Undefined => "a missing value",
+        _ => "an object",
+    }
+}
+
+pub(super) fn is_list(value: &Value) -> bool {
+    matches!(value.kind(), ValueKind::Seq | ValueKind::Iterable)
+}
+
+pub(super) fn not_boolean(value: &Value) -> String {
+    format!(
+        "gives {} instead of true or false; compare it, or add `is defined`",
+        type_name(value)
+    )
+}
+
+/// `None` if `test` is not a comparison.
+pub(super) fn apply(test: &str, left: &Value, right: &Value) -> Option<Result<bool, String>> {
+    Some(match test {
+        "==" | "eq" | "equalto" => equal(left, right),
+        "!=" | "ne" => equal(left, right).map(|it| !it),
+        "<" | "lt" | "lessthan" => order(left, right).map(Ordering::is_lt),
+        "<=" | "le" => order(left, right).map(Ordering::is_le),
+        ">" | "gt" | "greaterthan" => order(left, right).map(Ordering::is_gt),
+        ">=" | "ge" => order(left, right).map(Ordering::is_ge),
+        "in" => contains(right, left),
+        "not in" => contains(right, left).map(|it| !it),
+        _ => return None,
+    })
+}
+
+fn mismatch(left: &Value, right: &Value) -> String {
+    let has = |kind| left.kind() == kind || right.kind() == kind;
+    let remedy = if has(ValueKind::Undefined) {
+        "use `is defined` or `default`"
+    } else if has(ValueKind::None) {
+        "test it with `is not none` first"
+    } else if has(ValueKind::String) && has(ValueKind::Number) {
+        "convert the text with `| int` or `| float`, or the number with `| string`"
+    } else if has(ValueKind::Bool) {
+        "write `true` for a JSON boolean, and `'true'` for text"
+    } else {
+        "compare one of its items, or its `| length`"
+    };
+    format!(
+        "compares {} with {}; {remedy}",
+        type_name(left),
+        type_name(right)
+    )
+}
+
+fn items(list: &Value) -> impl Iterator<Item = Value> {
+    list.try_iter().into_iter().flatten()
+}
+
+/// Any value may be compared with null.
+fn equal(left: &Value, right: &Value) -> Result<bool, String> {
+    let is_comparable = type_name(left) == type_name(right) || left.is_none() || right.is_none();
+    if !is_comparable || left.is_undefined() || right.is_undefined() {
+        return Err(mismatch(left, right));
+    }
+    if !is_list(left) || !is_list(right) {
+        return Ok(left == right);
+    }
+    for (left, right) in items(left).zip(items(right)) {
+        if !equal(&left, &right)? {
+            return Ok(false);
+        }
+    }
+    Ok(items(left).count() == items(right).count())
+}
+
+fn order(left: &Value, right: &Value) -> Result<Ordering, String> {
+    if is_list(left) && is_list(right) {
+        let mut orders = items(left)
+            .zip(items(right))
+            .map(|(left, right)| order(&left, &right));
+        let by_length = || Ok(items(left).count().cmp(&items(right).count()));
+        return orders
+            .find(|it| *it != Ok(Ordering::Equal))
+            .unwrap_or_else(by_length);
+    }
+    if left.kind() != right.kind() || !matches!(left.kind(), ValueKind::Number | ValueKind::String)
+    {
+        return Err(mismatch(left, right));
+    }
+    let numbers = |it: &Value| -> Option<Vec<u64>> {
+        it.as_str()?
+            .trim_start_matches('v')
+            .split('.')
+            .map(|it| it.parse().ok())
+            .collect()
+    };
+    match (numbers(left), numbers(right)) {
+        (Some(a), Some(b)) if a.cmp(&b) != left.cmp(right) => Err(
+            "orders numbers as text; convert both with `| float`, or versions with `| split('.') | map('int')`".to_owned(),
+        ),
+        _ => Ok(left.cmp(right)),
+    }
+}
+
+fn contains(container: &Value, item: &Value) -> Result<bool, String> {
+    if let (Some(text), Some(part)) = (container.as_str(), item.as_str()) {
+        return Ok(text.contains(part));
+    }
+    if container.kind() == ValueKind::Map {
+        if container.get_item(item).is_ok_and(|it| !it.is_undefined()) {
+            return Ok(true);
+        }
+    } else if !is_list(container) {
+        return Err(mismatch(item, container));
+    }
+    // A list may mix types, as long as one of them fits.
+    let (mut error, mut has_same_type) = (None, false);
+    for other in items(container) {
+        match equal(item, &other) {
+            Ok(true) => return Ok(true),
+            Ok(false) => has_same_type |= !other.is_none(),
+            Err(cause) if other.is_undefined() => return Err(cause),
+            Err(cause) => error = Some(cause),
+        }
+    }
+    error.filter(|_| !has_same_type).map_or(Ok(false), Err)
+}
