@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::file::{DialectError, DialectFile, is_header_name};
+use super::format::Encoding;
 
 /// Headers that the HTTP client sets or interprets.
 const TRANSPORT_HEADERS: [&str; 15] = [
@@ -22,6 +23,8 @@ const TRANSPORT_HEADERS: [&str; 15] = [
     "upgrade",
     "user-agent",
 ];
+/// Headers whose hash is base64, by RFC 9530 and RFC 3230.
+const DIGEST_HEADERS: [&str; 3] = ["content-digest", "repr-digest", "digest"];
 const HEADERS_MAX: usize = 16;
 
 /// A value that a header can carry.
@@ -210,6 +213,17 @@ pub(super) fn compile(file: &DialectFile) -> Result<Vec<HeaderTemplate>, Dialect
         );
     }
     for (name, template) in &file.headers {
+        if DIGEST_HEADERS
+            .iter()
+            .any(|it| it.eq_ignore_ascii_case(name))
+            && template.contains("{body_sha256}")
+            && file.body_hash_encoding != Encoding::Base64
+        {
+            return Err(DialectError::new(
+                &["headers", name],
+                r#"this header's digest must be base64 (RFC 9530); set body_hash_encoding = "base64""#,
+            ));
+        }
         headers.push(
             HeaderTemplate::parse(name, template, &headers)
                 .map_err(|reason| DialectError::new(&["headers", name], reason))?,
