@@ -41,3 +41,12 @@ pub fn choose(name: String) {
 pub fn is(name: &str) -> bool {
     CHOSEN.get().is_some_and(|chosen| chosen == name)
 }
+
+/// The name of the active mutant.
+#[doc(hidden)]
+pub fn chosen() -> Option<&'static str> {
+    #[cfg(any(debug_assertions, mutants))]
+    return CHOSEN.get().map(String::as_str);
+    #[cfg(not(any(debug_assertions, mutants)))]
+    None
+}

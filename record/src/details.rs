@@ -45,6 +45,9 @@ pub struct Details {
     /// One entry for each machine of a live run.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub cpu_pressure: Vec<CpuPressure>,
+    /// The deliberate defect that `--mutant` enabled.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub mutant: Option<String>,
 }
 
 /// The body bytes of the requests that got a response, in a live run.
@@ -60,6 +63,7 @@ impl Details {
     pub fn add(&mut self, other: Self) {
         self.traffic.add(&other.traffic);
         self.requests.add(other.requests);
+        self.mutant = self.mutant.take().or(other.mutant);
         for (name, counts) in other.checks {
             self.checks.entry(name).or_default().add(counts);
         }

@@ -101,6 +101,7 @@ impl Scenario {
             }
         }
         evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));
+        findings.no_data.extend(outcomes.untested_fleet(result));
         let mut decision = decide(&findings);
         let slowdown = slowdown::in_run(result, &self.fault_periods(result))
             .filter(|_| findings.overloaded.is_empty());

@@ -7,7 +7,7 @@ use record::internal::{
     shared_secrets_clause,
 };
 use record::responses::Violation;
-use record::{Evaluation, Label as _, RunResult, Verdict, invariant, summary};
+use record::{Evaluation, Label as _, Outcome, RunResult, Verdict, invariant, summary};
 
 use crate::evaluation::{describe_violations, without_verdict};
 use crate::expect::expectation::Expected;
@@ -172,6 +172,18 @@ impl<'a> Outcomes<'a> {
             exchanges,
         });
         reason
+    }
+
+    /// Describes a run that only its declarations keep from failing, although no agent ever worked.
+    pub(crate) fn untested_fleet(&self, result: &RunResult) -> Option<String> {
+        let has_synced = [Endpoint::Sync, Endpoint::CheckIn]
+            .into_iter()
+            .any(|it| result.account.endpoint(it).ended[Outcome::Ok] > 0);
+        let is_excused = self.failed.iter().any(|it| it.expected.is_some());
+        (is_excused && result.fleet.enrolled == 0 && !has_synced).then(|| {
+            "no agent enrolled or checked in, so declared failures cannot make the run pass"
+                .to_owned()
+        })
     }
 
     /// Stores the failed checks and the notes about declarations. Returns the text that follows the reason of any verdict.

@@ -451,6 +451,13 @@ impl<'a> RunTotals<'a> {
             "virtual time: {wire}; unlike in a live run, {DIFFERENCES_FROM_LIVE}"
         ));
         result.notes.insert(format!("digest: {digest}"));
+        if let Some(name) = protocol::mutant::chosen() {
+            result.details.mutant = Some(name.to_owned());
+            result
+                .released
+                .notes
+                .insert(format!("this run had a deliberate defect: --mutant {name}"));
+        }
         let decision = self.scenario.evaluate(&mut result);
         outcome::SimulationOutcome {
             result,

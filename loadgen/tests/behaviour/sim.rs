@@ -49,6 +49,25 @@ fn every_shipped_scenario_passes() {
     }
 }
 
+#[cfg(debug_assertions)]
+#[test]
+fn result_names_the_mutant() {
+    let dir = TestDir::new();
+    dir.call(&[
+        "sim",
+        "steady",
+        "--agents=1",
+        "--mutant=skips-a-step",
+        "--out=out",
+    ]);
+    assert!(
+        dir.result()
+            .notes
+            .iter()
+            .any(|it| it.ends_with("--mutant skips-a-step"))
+    );
+}
+
 // Random variation is larger in small fleets.
 #[test]
 fn shipped_scenarios_do_not_fail_with_few_agents() {
