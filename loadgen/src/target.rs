@@ -14,7 +14,12 @@ pub(crate) struct TargetArgs {
     #[arg(long, value_name = "URL", group = "target", env = "LOADGEN_PORTAL")]
     portal: Option<String>,
     /// About 50 unused enrollment tokens, in the formats of `run` [default: create them with --control].
-    #[arg(long, value_name = "FILE|cmd:…|http:…", env = "LOADGEN_TOKENS")]
+    #[arg(
+        long,
+        value_name = "FILE|cmd:…|http:…",
+        env = "LOADGEN_TOKENS",
+        hide_env_values = true
+    )]
     tokens: Option<TokenSource>,
     /// Public keys that sign the portal's releases: one or two base64 lines, or a mock portal's ready line.
     #[arg(long, value_name = "FILE", env = "LOADGEN_RELEASE_KEY")]

@@ -7,7 +7,7 @@ use std::io::Read as _;
 use std::net::{IpAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
-use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, USER_AGENT};
+use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use protocol::dialect::{Dialect, DialectFile};
 use rustls::ClientConfig;
@@ -189,8 +189,8 @@ impl Client {
             ..Settings::default()
         };
         let signed = self.dialect.signature_headers().iter();
-        let mut reserved = Vec::from_iter(signed.filter_map(|it| it.name().parse().ok()));
-        reserved.extend(self.id_headers()?.into_iter().map(|(name, _)| name));
+        let reserved = Vec::from_iter(signed.filter_map(|it| it.name().parse().ok()));
+        let id_names = Vec::from_iter(self.id_headers()?.into_iter().map(|(name, _)| name));
         Transport::customized(
             base,
             &self.tls()?,
@@ -198,7 +198,7 @@ impl Client {
             self.headers()?,
             self.source_addresses.clone(),
         )
-        .map(|it| it.rereading("--header", &self.header_sources, reserved))
+        .map(|it| it.rereading("--header", &self.header_sources, reserved, id_names))
         .map_err(|error| error.to_string())
     }
 
@@ -218,22 +218,22 @@ impl Client {
     }
 
     fn headers(&self) -> Result<HeaderMap, String> {
-        let mut headers = parse_headers("--header", &self.headers)?;
+        let all = parse_headers("--header", &self.headers)?;
         for name in self.dialect.signature_headers().iter().map(|it| it.name()) {
-            if headers.contains_key(name) {
+            if all.contains_key(name) {
                 return Err(format!(
                     "--header: each agent sets {name} itself; remove it"
                 ));
             }
         }
-        for (name, _) in self.id_headers()? {
-            headers.remove(name);
-        }
+        let mut headers = without_placeholders(&all);
         if let Some(text) = &self.user_agent {
             let value = text
                 .parse()
                 .map_err(|_| "--user-agent: expected one line of printable text")?;
-            headers.entry(USER_AGENT).or_insert(value);
+            if !all.contains_key(USER_AGENT) {
+                headers.insert(USER_AGENT, value);
+            }
         }
         Ok(headers)
     }
@@ -275,7 +275,7 @@ impl ControlHeaders {
 
     /// Makes a new transport, which has the initial headers, reread their files.
     pub fn reread_by(&self, transport: Transport) -> Transport {
-        transport.rereading(Self::OPTION, &self.sources, Vec::new())
+        transport.rereading(Self::OPTION, &self.sources, Vec::new(), Vec::new())
     }
 }
 
@@ -292,6 +292,44 @@ pub(crate) fn has_placeholder(text: &str) -> bool {
     text.contains(REQUEST_ID) || text.contains(TRACEPARENT)
 }
 
+/// The headers that are the same for every request.
+pub(crate) fn without_placeholders(headers: &HeaderMap) -> HeaderMap {
+    let fixed = headers
+        .iter()
+        .filter(|it| !has_placeholder(&String::from_utf8_lossy(it.1.as_bytes())));
+    fixed
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
+}
+
+/// The first name in braces that is not a placeholder. JSON, a GUID and braces inside a password are only text.
+fn misspelt_placeholder(value: &str) -> Option<String> {
+    let is_name_char = |it: char| it.is_ascii_alphabetic() || "_-. ".contains(it);
+    value.match_indices('{').find_map(|(at, _)| {
+        let (before, inner) = (&value[..at], &value[at + 1..]);
+        let after = inner.trim_start_matches(is_name_char);
+        let name = &inner[..inner.len() - after.len()];
+        let is_similar = ["request", "trace"]
+            .iter()
+            .any(|it| name.to_ascii_lowercase().contains(it));
+        let Some(after) = after.strip_prefix('}') else {
+            return (is_similar && !after.contains('}')).then(|| format!("{{{name}"));
+        };
+        let written = format!("{{{name}}}");
+        if has_placeholder(&written) {
+            return match before.chars().last()? {
+                '$' => Some(format!("${written}")),
+                '{' => Some(format!("{{{written}}}")),
+                _ => None,
+            };
+        }
+        let is_in_word =
+            before.ends_with(char::is_alphanumeric) || after.starts_with(char::is_alphanumeric);
+        (is_similar || (!is_in_word && (2..=20).contains(&name.trim().len()))).then_some(written)
+    })
+}
+
+/// Also registers the values as secrets.
 pub(crate) fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap, String> {
     let parse = |line: &str| -> Option<(HeaderName, HeaderValue)> {
         let (name, value) = line.split_once(':')?;
@@ -306,6 +344,20 @@ pub(crate) fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap,
             return Err(format!(
                 "{option}: the HTTP client sets {name} itself; remove it"
             ));
+        }
+        let text = String::from_utf8_lossy(value.as_bytes());
+        if let Some(unknown) = misspelt_placeholder(&text) {
+            return Err(format!(
+                "{option}: {name} has the unknown placeholder {unknown}; --header accepts {REQUEST_ID} and {TRACEPARENT}"
+            ));
+        }
+        if has_placeholder(&text) && (option == ControlHeaders::OPTION || name == HOST) {
+            return Err(format!(
+                "{option}: {name} cannot have a placeholder; use a fixed value"
+            ));
+        }
+        for part in text.split(REQUEST_ID).flat_map(|it| it.split(TRACEPARENT)) {
+            crate::secrets::add_header(name.as_str(), part);
         }
         value.set_sensitive(true);
         headers
@@ -387,6 +439,11 @@ mod tests {
         for (text, line, cause) in [
             ("\n\nbase_path = 'x'", 3, "must begin with /"),
             ("\nsigned_string = '{path}'", 2, "add {method}"),
+            (
+                "[headers]\nContent-Digest = 'sha-256=:{body_sha256}:'",
+                2,
+                "must be base64",
+            ),
             ("\nkey_encoding = 'b64'", 2, "base64, base64url"),
             (
                 "[success_statuses]\nsync = [200]\nenroll = [401]",

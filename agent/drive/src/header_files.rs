@@ -1,6 +1,5 @@
 //! Rereads the `@FILE` values of a header option when they change, because access tokens expire during long runs.
 
-use std::collections::VecDeque;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,10 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use http::{HeaderMap, HeaderName};
 use serde::{Deserialize, Serialize};
 
-use crate::client::{has_placeholder, parse_headers, read_text};
-
-/// How many replaced sets of headers are remembered, so that their values can still be redacted.
-const VERSIONS_MAX: usize = 64;
+use crate::client::{has_placeholder, parse_headers, read_text, without_placeholders};
 
 /// One value of a header option.
 #[derive(Clone, Serialize, Deserialize)]
@@ -42,9 +38,16 @@ impl HeaderSource {
 
 fn read_lines(option: &str, path: &Path) -> Result<Vec<String>, String> {
     let text = read_text(option, path)?;
-    let lines = text.lines().map(str::trim);
+    let lines = text.split(['\n', '\r']).map(str::trim);
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    Ok(lines.map(str::to_owned).collect())
+    let lines = Vec::from_iter(lines.map(str::to_owned));
+    match lines.is_empty() {
+        true => Err(format!(
+            "{option} {}: the file has no header; write one 'Name: value' per line",
+            path.display()
+        )),
+        false => Ok(lines),
+    }
 }
 
 /// The identity, size and change time of a file; none if it is missing or not a regular file.
@@ -74,7 +77,6 @@ struct State {
     /// Empty before the first request, because a file may have changed since it was read.
     versions: Vec<Version>,
     headers: Arc<HeaderMap>,
-    replaced: VecDeque<Arc<HeaderMap>>,
     error: Option<String>,
 }
 
@@ -95,7 +97,6 @@ impl HeaderFiles {
                 sources: sources.to_vec(),
                 versions: Vec::new(),
                 headers,
-                replaced: VecDeque::new(),
                 error: None,
             }),
         })
@@ -121,39 +122,36 @@ impl HeaderFiles {
         let mut sources = state.sources.clone();
         for HeaderSource { file, lines } in &mut sources {
             let Some(path) = file else { continue };
-            let new = match path.is_file() {
-                true => read_lines(self.option, path)?,
-                false => Vec::new(),
-            };
-            if new.is_empty() && !lines.is_empty() {
-                let (option, path) = (self.option, path.display());
-                return Err(format!("{option} {path}: the file is missing or empty"));
+            if !path.is_file() {
+                return Err(format!(
+                    "{} {}: the file is missing",
+                    self.option,
+                    path.display()
+                ));
             }
-            *lines = new;
+            *lines = read_lines(self.option, path)?;
         }
-        let lines = sources.iter().flat_map(|it| &it.lines);
-        let lines = Vec::from_iter(lines.filter(|it| !has_placeholder(it)).cloned());
-        let mut headers = parse_headers(self.option, &lines)?;
+        let lines = Vec::from_iter(sources.into_iter().flat_map(|it| it.lines));
+        let mut headers = without_placeholders(&parse_headers(self.option, &lines)?);
         if let Some(name) = self.reserved.iter().find(|it| headers.contains_key(*it)) {
             return Err(format!("{}: {name} cannot be set", self.option));
         }
         for (name, value) in state.headers.iter().filter(|it| !it.1.is_sensitive()) {
             headers.entry(name).or_insert(value.clone());
         }
-        state.sources = sources;
-        if headers != *state.headers {
-            let previous = std::mem::replace(&mut state.headers, Arc::new(headers));
-            state.replaced.push_front(previous);
-            state.replaced.truncate(VERSIONS_MAX);
+        state.headers = Arc::new(headers);
+        let initial = state.sources.iter().flat_map(|it| &it.lines);
+        let is_template = |line: &&String| has_placeholder(line);
+        match initial
+            .filter(is_template)
+            .eq(lines.iter().filter(is_template))
+        {
+            true => Ok(()),
+            false => Err(format!(
+                "{}: a line with a placeholder is read only once; put a changing value on its own line",
+                self.option
+            )),
         }
-        Ok(())
-    }
-
-    /// The current headers and those that they replaced.
-    pub(crate) fn all_versions(&self) -> Vec<Arc<HeaderMap>> {
-        let state = self.lock();
-        let all = state.replaced.iter().chain([&state.headers]);
-        all.cloned().collect()
     }
 
     /// Why the latest change was not applied.
@@ -193,7 +191,9 @@ mod tests {
             assert_eq!(headers["x-key"], "Bearer second");
             assert_eq!(transport.header_file_error().is_none(), is_valid, "{text}");
         }
-        let secrets = transport.header_secrets();
-        assert!(["first", "second"].iter().all(|it| secrets.contains(*it)));
+        assert_eq!(
+            crate::secrets::redact("Bearer first, second"),
+            "Bearer [redacted], [redacted]"
+        );
     }
 }

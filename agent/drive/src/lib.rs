@@ -22,6 +22,8 @@ mod keep_alive;
 pub mod meter;
 pub mod observe;
 mod race;
+#[doc(hidden)]
+pub mod secrets;
 mod tcp;
 pub mod tls;
 pub mod transport;

@@ -13,7 +13,6 @@
 mod active;
 mod stream;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -173,6 +172,8 @@ struct Shared {
     headers: Arc<HeaderMap>,
     /// Takes the place of `headers` if some of them come from a file.
     header_files: Option<HeaderFiles>,
+    /// The headers that carry a request's ID. Those of the same name in `headers` are added to them.
+    id_names: Vec<HeaderName>,
     /// Source addresses for round-robin assignment, and the index of the next one.
     sources: (Vec<IpAddr>, AtomicUsize),
     secure: Option<TlsTarget>,
@@ -228,6 +229,7 @@ impl Transport {
             base,
             headers: Arc::new(headers),
             header_files: None,
+            id_names: Vec::new(),
             sources: (sources, AtomicUsize::new(0)),
             secure,
             timeouts: settings.time_outs,
@@ -268,8 +270,10 @@ impl Transport {
         option: &'static str,
         sources: &[HeaderSource],
         reserved: Vec<HeaderName>,
+        id_names: Vec<HeaderName>,
     ) -> Self {
         let shared = Arc::get_mut(&mut self.shared).expect("a new transport is not shared");
+        shared.id_names = id_names;
         shared.header_files =
             HeaderFiles::new(option, sources, reserved, Arc::clone(&shared.headers));
         self
@@ -280,23 +284,6 @@ impl Transport {
     pub fn headers(&self) -> Arc<HeaderMap> {
         let files = self.shared.header_files.as_ref();
         files.map_or_else(|| Arc::clone(&self.shared.headers), HeaderFiles::current)
-    }
-
-    /// The words of the user's current and earlier header values, which may be credentials.
-    #[doc(hidden)]
-    pub fn header_secrets(&self) -> BTreeSet<String> {
-        let files = self.shared.header_files.iter();
-        let mut secrets = BTreeSet::new();
-        for headers in files
-            .flat_map(HeaderFiles::all_versions)
-            .chain([Arc::clone(&self.shared.headers)])
-        {
-            for value in headers.values().filter(|it| it.is_sensitive()) {
-                let value = String::from_utf8_lossy(value.as_bytes());
-                secrets.extend(value.split([' ', '=', ';']).map(str::to_owned));
-            }
-        }
-        secrets
     }
 
     /// Why the latest change of a header file was not applied.
@@ -536,7 +523,7 @@ impl Shared {
         *request.headers_mut() = exchange.headers;
         let reread = self.header_files.as_ref().map(HeaderFiles::current);
         let headers = reread.as_deref().unwrap_or(&self.headers);
-        for name in headers.keys() {
+        for name in headers.keys().filter(|it| !self.id_names.contains(it)) {
             request.headers_mut().remove(name);
         }
         for (name, value) in headers {

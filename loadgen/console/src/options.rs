@@ -96,7 +96,8 @@ pub struct RunOptions {
         long,
         value_name = "FILE|cmd:…|http:…",
         requires = "portal",
-        env = "LOADGEN_TOKENS"
+        env = "LOADGEN_TOKENS",
+        hide_env_values = true
     )]
     pub tokens: Option<TokenSource>,
     /// Directory that stores agent identities for reuse. An agent with a stored identity needs no token and ignores the seed.
@@ -204,7 +205,7 @@ const EXTERNAL: &str = "External target";
 pub struct ExternalArgs {
     /// Adapter that creates tokens, sets documents, queues operations, publishes releases and revokes agents: a URL such as
     /// a mock portal's lab_url, or cmd:COMMAND. Without it, such steps are skipped.
-    #[arg(long, value_name = "URL|cmd:…", requires = "target", env = "LOADGEN_CONTROL", help_heading = EXTERNAL)]
+    #[arg(long, value_name = "URL|cmd:…", requires = "target", env = "LOADGEN_CONTROL", help_heading = EXTERNAL, hide_env_values = true)]
     control: Option<ControlSource>,
     /// Header for requests to --control, or @FILE with one header per line, reread when it changes. Repeatable.
     #[arg(long, value_name = "NAME: VALUE", requires = "control", env = "LOADGEN_CONTROL_HEADER", help_heading = EXTERNAL, hide_env_values = true)]

@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
+use agent_drive::secrets::scrub;
 use command_line::StdoutError;
 use protocol::text::{escape_controls_in_lines, mask_urls};
 use record::Exit;
@@ -65,7 +66,7 @@ pub fn one_line(text: &str) -> String {
 /// Prints a diagnostic line to stderr, or buffers it. Write errors are ignored, because they cannot
 /// be reported.
 pub fn print_diagnostic(line: &str) {
-    let line = &escape_controls_in_lines(&mask_urls(line));
+    let line = &escape_controls_in_lines(&mask_urls(&scrub(line)));
     match &mut *lock_buffer() {
         Some(buffer) => buffer.push(line),
         None => {
@@ -111,11 +112,10 @@ pub struct LogWriter;
 
 impl Write for LogWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let text = scrub(&String::from_utf8_lossy(event));
         match &mut *lock_buffer() {
-            Some(buffer) => String::from_utf8_lossy(event)
-                .lines()
-                .for_each(|line| buffer.push(line)),
-            None => io::stderr().write_all(event)?,
+            Some(buffer) => text.lines().for_each(|line| buffer.push(line)),
+            None => io::stderr().write_all(text.as_bytes())?,
         }
         Ok(event.len())
     }
@@ -133,10 +133,10 @@ static STDOUT_LOST: AtomicBool = AtomicBool::new(false);
 
 /// Prints a line to stdout, with control characters replaced.
 pub fn print_line(line: &str) {
-    print_bytes(format!("{}\n", one_line(line)).as_bytes());
+    print_bytes(format!("{}\n", one_line(&scrub(line))).as_bytes());
 }
 
-/// Writes bytes to stdout.
+/// Writes bytes to stdout as they are, including any credentials.
 pub fn print_bytes(bytes: &[u8]) {
     let is_written = command_line::print_if_open(bytes).unwrap_or_else(|error| {
         let _ = STDOUT_ERROR.set(error);

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use agent_drive::files::{Durability, replace};
+use agent_drive::secrets::scrub;
 use record::RunResult;
 use record::internal::{Details, har};
 use report::FaultBand;
@@ -36,7 +37,12 @@ pub(crate) fn write(
 ) -> io::Result<()> {
     let write = |name: &str, text: String| {
         let file = directory.join(name);
-        match replace(&file, 0o666, text.as_bytes(), Durability::ProgramEnd) {
+        match replace(
+            &file,
+            0o666,
+            scrub(&text).as_bytes(),
+            Durability::ProgramEnd,
+        ) {
             Ok(()) => Ok(file),
             Err(error) => Err(io::Error::new(error.kind(), format!("{name}: {error}"))),
         }

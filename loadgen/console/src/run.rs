@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
 use agent_drive::files::{Durability, replace, set_aside};
+use agent_drive::secrets::scrub;
 use fleet::credentials::TokenCommand;
 use fleet::run::{ExternalOptions, NotStarted, Options, Run};
 use fleet::usage::check_thread_capacity;
@@ -415,6 +416,15 @@ pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
     }
 }
 
+/// Text from other programs is already redacted. A password that is also the name of a node must not make the file unreadable.
+fn without_credentials(result: String) -> String {
+    let scrubbed = scrub(&result);
+    match scrubbed != result && record::internal::RunResult::read(scrubbed.as_bytes()).is_ok() {
+        true => scrubbed,
+        false => result,
+    }
+}
+
 /// The outcome of writing the result file.
 #[derive(Debug)]
 pub struct SavedResult {
@@ -430,7 +440,7 @@ impl SavedResult {
         let file = out.join(RESULT);
         // A result that appeared since this run started belongs to a concurrent run.
         set_result_aside(out);
-        let text = result.to_text() + "\n";
+        let text = without_credentials(result.to_text()) + "\n";
         let written = replace(&file, 0o666, text.as_bytes(), Durability::PowerLoss);
         let mut har_files = Vec::new();
         if written.is_ok()

@@ -165,10 +165,6 @@ impl Checker {
         self.findings.source = source;
     }
 
-    pub(crate) fn owners(&self) -> &Owners {
-        &self.owners
-    }
-
     /// Takes parts of an external portal's response, including fields that agents ignore.
     pub(crate) fn search_later(&mut self, agent: usize, parts: Value) {
         self.search(agent);

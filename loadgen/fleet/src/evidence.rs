@@ -4,6 +4,7 @@
 //! run, each metrics collector has a [`Store`] of recent captures, and a violation refers to one by its [`Source`].
 
 mod capture;
+mod error_page;
 mod offences;
 mod pool;
 mod public_values;
@@ -11,6 +12,7 @@ mod redactor;
 mod store;
 
 pub(crate) use self::capture::Capture;
+pub(crate) use self::error_page::error_text;
 pub(crate) use self::offences::{Offences, Source};
 pub(crate) use self::pool::build_pool;
 pub(crate) use self::redactor::Redactor;

@@ -1,6 +1,7 @@
 //! Everything that is known before a run starts: its agents, their credentials, and the resources that it needs.
 
 pub(crate) mod check_in;
+pub(crate) mod command_log;
 pub mod credentials;
 pub mod forecast;
 pub mod identities;

@@ -22,7 +22,7 @@ use self::child::Child;
 use self::exchange::Exchange;
 use self::monitor::{Checks, Monitor};
 use self::node::Node;
-use crate::plan::secrets::redact;
+use crate::plan::secrets::register;
 
 /// `RestartSec` of the pbx unit (FILE-2).
 const RESTART_DELAY: Duration = Duration::from_secs(5);
@@ -51,6 +51,8 @@ pub(crate) enum Event {
 impl Supervisor {
     pub(crate) fn new(node: Node, secrets: &[String], origin: Instant, start: Instant) -> Self {
         let spec = &node.spec;
+        register(secrets);
+        agent_drive::secrets::add(&spec.credential);
         let monitor = Monitor::new(spec.tempo, spec.site, node.release_keys.clone(), secrets);
         Self {
             child: None,
@@ -120,10 +122,9 @@ impl Supervisor {
 
     /// Quotes the last line that the latest process printed, or the cause of its failure.
     pub(crate) fn quote_output(&self, has_failed: bool) -> String {
-        let credential = self.node.spec.credential.as_str();
-        (self.node.output).quote(has_failed, |it| {
-            self.monitor.redact(&redact(it, [credential]))
-        })
+        self.node
+            .output
+            .quote(has_failed, agent_drive::secrets::redact)
     }
 
     /// Sends SIGKILL. The agent does not start again before `until`.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use agent_drive::secrets::{mask_command, scrub};
 use clap::Args;
 use console::options::yes_or_no;
 use console::output::{print_diagnostic, print_line};
@@ -152,6 +153,12 @@ impl Table {
         if counted.is_empty() && !self.entries.is_empty() {
             decision.exit = Exit::Held;
         }
+        let cannot_enroll = (self.cases.iter().zip(&self.entries))
+            .any(|(case, entry)| case.id == "enroll" && entry.verdict() == Verdict::Fail);
+        if decision.exit == Exit::Held && cannot_enroll {
+            decision.exit = Exit::NothingToJudge;
+            decision.reason += ", no agent enrolled";
+        }
         let is_used = |name: &String| {
             self.entries
                 .iter()
@@ -189,7 +196,11 @@ impl Table {
             });
             if let Err(error) = std::fs::write(
                 path,
-                report::junit::timed_suite("conformance", &self.durations, tests),
+                scrub(&report::junit::timed_suite(
+                    "conformance",
+                    &self.durations,
+                    tests,
+                )),
             ) {
                 decision = report_write_failure("JUnit report", path, &error, decision);
             }
@@ -273,7 +284,7 @@ fn write_har(directory: &Path, case: &Row, outcome: &CaseOutcome) -> Option<Path
 /// A file that cannot be written is reported, and does not change the verdict.
 fn write_evidence(directory: &Path, name: &str, text: &str) -> Option<PathBuf> {
     let path = directory.join(name);
-    match std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&path, text)) {
+    match std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&path, scrub(text))) {
         Ok(()) => Some(path),
         Err(error) => {
             print_diagnostic(&format!(
@@ -400,7 +411,10 @@ fn repeat_command(case: &Row) -> String {
             (Some("--header" | "--control-header"), header) if may_be_secret(header) => {
                 format!("{}: …", header.split(':').next().unwrap_or_default())
             }
-            (Some("--command"), command) => protocol::text::mask_urls(command),
+            (Some("--command"), command) => mask_command(command),
+            (_, source) if source.starts_with("cmd:") => {
+                format!("cmd:{}", mask_command(&source["cmd:".len()..]))
+            }
             (_, url) if url.starts_with("http") && url.contains(['@', '?']) => "…".to_owned(),
             _ => protocol::text::mask_urls(&argument),
         };

@@ -50,7 +50,12 @@ pub(super) fn proxy(options: Proxy) -> Result<(), Failure> {
     }
     let upstream = client
         .load()
-        .and_then(|client| client.transport(base, RESPONSE_BYTES_MAX));
+        .and_then(|client| match client.id_headers()?.first() {
+            Some((name, _)) => Err(format!(
+                "--header: {name} has a placeholder, which only loadgen fills in; use a fixed value"
+            )),
+            None => client.transport(base, RESPONSE_BYTES_MAX),
+        });
     run_server(config, Some(upstream.map_err(usage)?))
 }
 

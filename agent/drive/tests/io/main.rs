@@ -3,4 +3,5 @@
 mod driver;
 mod http_portal;
 mod portal;
+mod secrets;
 mod transport;

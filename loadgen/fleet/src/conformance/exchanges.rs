@@ -20,14 +20,8 @@ impl ExchangeLog {
         entries.push_back((sender, capture));
     }
 
-    pub(super) fn redacted(
-        &self,
-        redactor: &Redactor,
-        secrets: &[String],
-    ) -> Vec<RecordedExchange> {
-        let record = |(sender, capture): &(String, Capture)| {
-            redactor.record(capture, sender, secrets.iter().map(String::as_str))
-        };
+    pub(super) fn redacted(&self, redactor: &Redactor) -> Vec<RecordedExchange> {
+        let record = |(sender, capture): &(String, Capture)| redactor.record(capture, sender);
         self.0.lock().iter().map(record).collect()
     }
 }

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::{Check, ensure, failed};
 use crate::content::{Secrets, unseal};
+use crate::evidence::error_text;
 
 /// The seed of a signing key and a sealing key.
 #[derive(Clone, Copy, PartialEq)]
@@ -35,12 +36,17 @@ impl Keys {
 
     /// Replaces each sealed value that this pair opens with its plain text.
     pub(super) fn unseal(self, message: &mut Value) -> Secrets {
-        unseal(message, &mut |sealed| {
+        let secrets = unseal(message, &mut |sealed| {
             sealed
                 .iter()
                 .map(|it| self.sealing().open(it).ok().map(Into::into))
                 .collect()
-        })
+        });
+        secrets
+            .iter()
+            .filter_map(|it| it.1.as_deref())
+            .for_each(agent_drive::secrets::add);
+        secrets
     }
 
     /// Checks that the secrets at these JSON pointers open with this pair.
@@ -137,6 +143,7 @@ impl Response {
             .as_str()
             .map(str::to_owned)
             .or_else(|| self.raw.describe_obstacle())
+            .or_else(|| error_text(self.raw.status, &self.raw.body).map(str::to_owned))
             .map(|it| format!(": {it}"))
             .unwrap_or_default();
         ensure(

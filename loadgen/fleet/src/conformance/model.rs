@@ -146,7 +146,6 @@ fn search(portal: &mut Session) -> BTreeMap<Topic, Check<Option<Counterexample>>
             .collect(),
         failed: RefCell::default(),
         token_groups: token_groups.map(RefCell::new),
-        secrets: RefCell::default(),
         trials: Cell::new(portal.trials),
         steps: Cell::new(0),
         longest_lag: Cell::default(),
@@ -220,8 +219,7 @@ fn search(portal: &mut Session) -> BTreeMap<Topic, Check<Option<Counterexample>>
         (*topic, outcome)
     };
     let outcomes = context.selected.iter().map(outcome).collect();
-    let (secrets, trials) = (context.secrets.take(), context.trials.get());
-    portal.secrets.extend(secrets);
+    let trials = context.trials.get();
     portal.trials = trials;
     outcomes
 }

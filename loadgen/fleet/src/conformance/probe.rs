@@ -26,7 +26,6 @@ use super::session::{Agent, wire};
 use super::{Check, Finding, Session, failed, precondition, state, untested};
 use crate::live::options::{ExternalOptions, Options};
 use crate::plan::NotStarted;
-use crate::plan::secrets::canaries;
 
 /// A portal that is ready to be probed.
 pub struct Probe {
@@ -50,13 +49,7 @@ impl Probe {
     ) -> Result<Self, NotStarted> {
         let session = Session::open_for(Some(1), options, external)?;
         Ok(Self {
-            mask: Mask::new(
-                session
-                    .secrets
-                    .iter()
-                    .cloned()
-                    .chain(canaries(&session.scenario)),
-            ),
+            mask: Mask::default(),
             session,
             print,
             requests: 0,
@@ -120,7 +113,6 @@ impl Probe {
 
     fn enroll(&mut self) -> Check<Agent> {
         let node = self.session.node()?;
-        self.mask.add(node.token.token.expose());
         let request = Request::post("/enroll", node.enrollment());
         let variants = variants::for_enrollment(&self.session.dialect);
         let raw = self.first_accepted(Endpoint::Enroll, variants, |_| request.clone())?;
@@ -274,7 +266,7 @@ impl Probe {
         let mut redacted = request.clone();
         if let Ok(mut body) = serde_json::from_str::<Value>(&request.body) {
             if let Some(token) = body.get_mut("token") {
-                *token = json!(mask::REDACTED);
+                *token = json!(agent_drive::secrets::REDACTED);
                 redacted.body = body.to_string();
             }
             lines.push(format!(
@@ -296,7 +288,10 @@ impl Probe {
             (self.print)(&self.mask.own(&line));
         }
         let raw = self.session.transmit(request)?;
-        let body = self.mask.body(&raw.body);
+        let body = match crate::evidence::error_text(raw.status, &raw.body) {
+            Some(text) => self.mask.message(text),
+            None => self.mask.body(&raw.body),
+        };
         let header = |name| {
             raw.headers
                 .get(name)

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use agent_core::port::Clock as _;
+use agent_drive::secrets::redact;
 use agent_drive::{SystemClock, Transport};
 use portal_core::control::TokenLine;
 use protocol::dialect::Dialect;
@@ -33,7 +34,6 @@ use crate::evidence::Redactor;
 use crate::live::external::{ValidatedTarget, run_id};
 use crate::live::options::{ExternalOptions, Options};
 use crate::plan::population::{AgentSeed, artifact_hash, first_release};
-use crate::plan::secrets::redact;
 use crate::plan::{NotStarted, preflight_failed};
 use crate::target::control::ControlResult;
 use crate::target::external::calls::ControlClient;
@@ -64,7 +64,6 @@ pub struct Session {
     signatures: Locked<BTreeSet<String>>,
     /// The signatures that [`Self::send`] has sent.
     sent: Locked<BTreeSet<String>>,
-    pub(super) secrets: Vec<String>,
     shared: Option<Check<Agent>>,
     clock: SystemClock,
     /// The portal's clock minus ours.
@@ -195,7 +194,6 @@ impl Session {
                 .address
                 .transport_with(&target.client)
                 .map_err(preflight_failed)?,
-            secrets: target.client.secrets().map(str::to_owned).collect(),
             tokens: portal.tokens.is_some().then_some(target.tokens),
             used_tokens: 0,
             scenario,
@@ -272,7 +270,7 @@ impl Session {
         }
         if let Err(Finding::Failed { expected, received }) = &outcome.check {
             let redactor = Redactor::new(&self.transport, &self.dialect);
-            outcome.exchanges = self.log.redacted(&redactor, &self.secrets);
+            outcome.exchanges = self.log.redacted(&redactor);
             if let Some(last) = outcome.exchanges.last_mut() {
                 last.problem = Some(format!("expected {expected}; received {received}"));
             }
@@ -285,7 +283,7 @@ impl Session {
     /// Shortens text that came from the portal, and removes secrets from it.
     pub(super) fn redact(&self, text: &str) -> String {
         let text = &text[..text.floor_char_boundary(4_096)];
-        let redacted = redact(text, self.secrets.iter().map(String::as_str));
+        let redacted = redact(text);
         redacted.chars().take(300).collect()
     }
 
@@ -393,7 +391,6 @@ impl Session {
         let token = token.ok_or_else(|| {
             untested("no token is left; provide more with --tokens, or use --control")
         })?;
-        self.secrets.push(token.token.expose().to_owned());
         Ok(self.node_with(token))
     }
 

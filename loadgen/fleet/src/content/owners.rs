@@ -124,11 +124,6 @@ impl Owners {
         violation
     }
 
-    /// Whether `text` has a known secret in clear.
-    pub(crate) fn has_secret(&self, text: &str) -> bool {
-        self.lock().owner_in(text).is_some()
-    }
-
     /// Describes the first known secret that `message` has in clear text.
     pub(crate) fn find_in_clear(&self, message: &Value) -> Option<String> {
         self.lock().search("", message)
@@ -145,6 +140,7 @@ impl Registry {
         if secret.len() < SEARCHED_BYTES_MIN {
             return true;
         }
+        agent_drive::secrets::add(secret);
         if self.lengths.len() < LENGTHS_MAX {
             self.lengths.insert(secret.len());
         }

@@ -2,9 +2,11 @@
 
 use std::fmt;
 
+use agent_drive::secrets::redact_known;
 use agent_drive::{Exchange, RawResponse};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method};
+use protocol::text::printable;
 use protocol::time::Timestamp;
 use record::Micros;
 use serde_json::Value;
@@ -110,6 +112,17 @@ impl Capture {
             response: response.map_err(String::clone),
             ..self.clone()
         }
+    }
+
+    /// A phrase with the request's ID, or else with the portal's.
+    pub(super) fn describe_id(&self) -> Option<String> {
+        Some(match &self.request_id {
+            Some(id) => format!("request ID {id}"),
+            None => format!(
+                "the portal's request ID {}",
+                printable(&redact_known(self.portal_request_id()?))
+            ),
+        })
     }
 
     /// The portal's ID for the request, unless it only echoes ours. It is not redacted.

@@ -1,10 +1,11 @@
 //! Finds the values of a message that may be shown: those in fields that the protocol defines as public.
 //!
-//! A portal can put a secret into any other field, so all other values are hidden.
+//! A portal can put a secret into any other field, so all other values are hidden unless one of the user's checks reads them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use agent_drive::secrets::is_sensitive_name;
 use protocol::dialect::{Dialect, Message};
 use serde_json::Value;
 
@@ -33,6 +34,9 @@ const IDENTIFIERS: [&str; 8] = [
 
 /// The public fields of the check-in protocol, which has no table of fields.
 const CHECK_IN: [&str; 6] = ["siteId", "hostname", "version", "code", "message", "status"];
+
+/// The fields in which gateways and frameworks explain their own errors.
+const GATEWAY_ERROR: [&str; 4] = ["message", "error", "error.message", "title"];
 
 /// The wrappers in which the control adapter's bodies contain protocol fields.
 const CONTROL_WRAPPERS: [&str; 2] = ["tokens[].", "last_report."];
@@ -67,7 +71,12 @@ pub(super) struct Values {
 
 impl Values {
     /// Sorts the values of `wire`, which is in `dialect`.
-    pub(super) fn of(body: Body, dialect: &Dialect, wire: &[u8]) -> Self {
+    pub(super) fn of(
+        body: Body,
+        dialect: &Dialect,
+        checked: &BTreeSet<String>,
+        wire: &[u8],
+    ) -> Self {
         let mut values = Self::default();
         let canonical = match body {
             Body::Of(Message::SyncResponse) => {
@@ -78,7 +87,7 @@ impl Values {
         };
         let parsed = serde_json::from_slice(canonical.as_deref().unwrap_or(wire));
         let mut json = parsed.unwrap_or_default();
-        values.sort(body, "", &mut json);
+        values.sort(body, checked, "", &mut json);
         // The dialect may spell the public values differently.
         if let Body::Of(message) = body
             && dialect.translates(message)
@@ -90,26 +99,33 @@ impl Values {
     }
 
     /// Also replaces the private values with null.
-    fn sort(&mut self, body: Body, path: &str, value: &mut Value) {
+    fn sort(&mut self, body: Body, checked: &BTreeSet<String>, path: &str, value: &mut Value) {
         let text = match value {
             Value::Object(fields) => {
                 return fields.iter_mut().for_each(|(name, it)| {
                     // Otherwise a field named `host.ingress_mode` would count as a known one.
                     let name = name.replace('.', " ");
-                    self.sort(body, format!("{path}.{name}").trim_start_matches('.'), it);
+                    self.sort(
+                        body,
+                        checked,
+                        format!("{path}.{name}").trim_start_matches('.'),
+                        it,
+                    );
                 });
             }
             Value::Array(items) => {
                 return items.iter_mut().for_each(|it| match it {
-                    Value::Object(_) => self.sort(body, &format!("{path}[]"), it),
-                    _ => self.sort(body, path, it),
+                    Value::Object(_) => self.sort(body, checked, &format!("{path}[]"), it),
+                    _ => self.sort(body, checked, path, it),
                 });
             }
             Value::String(text) => text.clone(),
             Value::Number(number) => number.to_string(),
             Value::Null | Value::Bool(_) => return,
         };
-        if !body.is_public(path) {
+        if !body.is_public(path) && is_checked(path, checked) {
+            self.public.insert(text);
+        } else if !body.is_public(path) {
             self.private
                 .extend(value.take().is_string().then_some(text));
         } else if IDENTIFIERS.iter().any(|it| path.ends_with(it)) {
@@ -130,9 +146,25 @@ impl Values {
     }
 }
 
+/// A name without its case and separators, so that it is the same in most dialects.
+pub(super) fn normalize(name: &str) -> String {
+    name.to_lowercase()
+        .replace(|it: char| !it.is_alphanumeric(), "")
+}
+
+/// Whether the checks name every part of the path, and none suggests a secret.
+fn is_checked(path: &str, checked: &BTreeSet<String>) -> bool {
+    path.split('.').all(|name| {
+        let name = name.trim_end_matches("[]");
+        let is_private = PRIVATE.contains(&name) || ["", "sealed", "params"].contains(&name);
+        checked.contains(&normalize(name)) && !is_private && !is_sensitive_name(name)
+    })
+}
+
 impl Body {
     fn is_public(self, path: &str) -> bool {
         match self {
+            Self::Of(Message::Error) if GATEWAY_ERROR.contains(&path) => true,
             Self::Of(message) => PUBLIC_FIELDS[&message].iter().any(|it| it == path),
             Self::CheckIn => CHECK_IN.contains(&path.trim_start_matches("error.")),
             // The adapter's bodies are parts of the protocol's messages.

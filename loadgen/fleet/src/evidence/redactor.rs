@@ -1,24 +1,26 @@
-//! Removes secrets from a captured exchange. A value is shown only if it is known to be public.
+//! Removes secrets from a captured exchange. A value is shown only if it is known to be public, or explains a failure.
 
 use std::collections::BTreeSet;
 
 use agent_drive::Transport;
+use agent_drive::secrets::{REDACTED, SecretSet, is_sensitive_name, redact, redact_known};
 use http::{HeaderMap, HeaderName};
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Endpoint, route};
 use protocol::internal::HeaderField;
-use protocol::text::mask_url;
+use protocol::text::{mask_url, printable};
 use record::internal::{RecordedExchange, RecordedMessage};
 use serde_json::Value;
 
 use super::capture::{Capture, ID_HEADERS};
-use super::public_values::{Body, Values};
-use crate::plan::secrets::{REDACTED, redact, redact_known};
+use super::error_text;
+use super::public_values::{Body, Values, normalize};
 
 /// The headers whose values are shown, besides request IDs.
 const PUBLIC_HEADERS: &str = "accept age allow cache-control connection content-encoding content-length content-type date etag \
                               expires host if-none-match keep-alive last-modified retry-after server strict-transport-security \
-                              transfer-encoding user-agent vary via x-content-type-options x-frame-options";
+                              transfer-encoding user-agent vary via x-content-type-options x-frame-options www-authenticate \
+                              x-amzn-errortype x-cache x-ratelimit-limit x-ratelimit-remaining x-ratelimit-reset";
 
 /// The base URL under which calls to the control adapter are shown. Its real URL may be a credential, and a command has none.
 const CONTROL_URL: &str = "http://control-adapter.invalid";
@@ -31,65 +33,39 @@ const OUTPUT_BYTES_MAX: usize = 16 << 10;
 pub(crate) struct Redactor {
     transport: Transport,
     dialect: Dialect,
+    /// The normalized names of the headers and fields that the user's checks read.
+    checked: BTreeSet<String>,
 }
 
-/// The secrets that apply to one exchange.
-struct Mask<'a> {
-    secrets: Vec<&'a str>,
-    has_secret: &'a dyn Fn(&str) -> bool,
-}
+/// The private values of one exchange, which its public text must not quote.
+struct Mask(SecretSet);
 
 impl Redactor {
     pub(crate) fn new(transport: &Transport, dialect: &Dialect) -> Self {
         Self {
             transport: transport.clone(),
             dialect: dialect.clone(),
+            checked: BTreeSet::new(),
         }
     }
 
-    /// A phrase with the request's ID, or else with the portal's.
-    pub(super) fn describe_id(&self, capture: &Capture) -> Option<String> {
-        if let Some(id) = &capture.request_id {
-            return Some(format!("request ID {id}"));
+    /// Also shows the headers and fields of these names, unless they hold credentials.
+    pub(crate) fn showing<'a>(self, names: impl Iterator<Item = &'a str>) -> Self {
+        Self {
+            checked: names.map(normalize).collect(),
+            ..self
         }
-        let (id, secrets) = (capture.portal_request_id()?, self.header_secrets());
-        Some(format!(
-            "the portal's request ID {}",
-            redact_known(id, secrets.iter().map(String::as_str))
-        ))
     }
 
-    /// The words of all values that `--header` has had.
-    pub(crate) fn header_secrets(&self) -> BTreeSet<String> {
-        self.transport.header_secrets()
-    }
-
-    /// `secrets` are removed even from public fields, as are the values of `--header` and of the exchange's private fields.
-    pub(crate) fn record<'a>(
-        &self,
-        capture: &Capture,
-        sender: &str,
-        secrets: impl IntoIterator<Item = &'a str>,
-    ) -> RecordedExchange {
-        self.record_hiding(capture, sender, secrets, &|_| false)
-    }
-
-    /// Like [`Self::record`], and also hides every text for which `has_secret` is true.
-    pub(crate) fn record_hiding<'a>(
-        &self,
-        capture: &Capture,
-        sender: &str,
-        secrets: impl IntoIterator<Item = &'a str>,
-        has_secret: &dyn Fn(&str) -> bool,
-    ) -> RecordedExchange {
+    /// Registered secrets and the values of the exchange's private fields are removed even from public fields.
+    pub(crate) fn record(&self, capture: &Capture, sender: &str) -> RecordedExchange {
         let response = capture.response.as_ref().ok();
         let (request_kind, response_kind) = self.kinds(capture);
-        let sent = Values::of(request_kind, &self.dialect, &capture.body);
-        let received = response.map(|it| Values::of(response_kind, &self.dialect, &it.body));
+        let sent = Values::of(request_kind, &self.dialect, &self.checked, &capture.body);
+        let received =
+            response.map(|it| Values::of(response_kind, &self.dialect, &self.checked, &it.body));
         let received = received.unwrap_or_default();
-        let header_secrets = self.transport.header_secrets();
-        let mut known = Vec::from_iter(header_secrets.iter().map(String::as_str));
-        known.extend(secrets.into_iter().map(|it| -> &str { it }));
+        let mut known = SecretSet::default();
         // An unknown field may repeat a public value, such as the node's name.
         let is_public = |text: &String| {
             [&sent, &received]
@@ -98,19 +74,24 @@ impl Redactor {
         };
         let private = sent.private.iter().chain(&received.private);
         known.extend(private.filter(|it| !is_public(it)).map(String::as_str));
-        let mask = Mask {
-            secrets: known,
-            has_secret,
-        };
+        let mask = Mask(known);
         let (base, shared) = match capture.is_control {
             true => (CONTROL_URL.to_owned(), Default::default()),
             false => (
-                redact(&self.transport.base().to_string(), []),
+                redact(&self.transport.base().to_string()),
                 self.transport.headers(),
             ),
         };
         let own = capture.headers.iter();
-        let own = own.filter(|(name, _)| !shared.contains_key(*name));
+        let has_id = |value: &str| {
+            capture
+                .request_id
+                .as_ref()
+                .is_some_and(|it| value.contains(it))
+        };
+        let own = own.filter(|(name, value)| {
+            !shared.contains_key(*name) || value.to_str().is_ok_and(has_id)
+        });
         let request_headers = shared.iter().chain(own).map(|(name, value)| {
             let text = value.to_str().ok().filter(|_| !value.is_sensitive());
             self.header(name, text, capture, &mask)
@@ -133,7 +114,15 @@ impl Redactor {
             ),
             status: response.map(|it| it.status),
             response: response.map_or_else(RecordedMessage::default, |it| {
-                let body = mask.body(&it.body, &received);
+                let body = match error_text(it.status, &it.body) {
+                    Some(text) if text.len() < it.body.trim_ascii().len() => format!(
+                        "{} (from a page of {} bytes)",
+                        mask.text(text),
+                        it.body.len()
+                    ),
+                    Some(text) => mask.text(text),
+                    None => mask.body(&it.body, &received),
+                };
                 RecordedMessage::new(response_headers(&it.headers), &body, it.body.len())
             }),
             error: capture.response.as_ref().err().map(|it| mask.text(it)),
@@ -169,7 +158,7 @@ impl Redactor {
         name: &HeaderName,
         value: Option<&str>,
         capture: &Capture,
-        mask: &Mask<'_>,
+        mask: &Mask,
     ) -> (String, String) {
         let name = name.as_str();
         let mut signed = self.dialect.signature_headers().iter();
@@ -190,22 +179,25 @@ impl Redactor {
                 Some(mask.identifier(value))
             }
             _ if name == "location" => Some(mask.text(&mask_url(value))),
+            _ if self.checked.contains(&normalize(name))
+                && signed.is_none()
+                && !is_sensitive_name(name) =>
+            {
+                Some(mask.text(value))
+            }
             _ => (PUBLIC_HEADERS.split(' ').any(|it| it == name)).then(|| mask.text(value)),
         });
-        (redact(name, []), shown.unwrap_or(REDACTED.to_owned()))
+        (redact(name), shown.unwrap_or(REDACTED.to_owned()))
     }
 }
 
-impl Mask<'_> {
+impl Mask {
     fn identifier(&self, text: &str) -> String {
-        match (self.has_secret)(text) {
-            true => REDACTED.to_owned(),
-            false => redact_known(text, self.secrets.iter().copied()),
-        }
+        printable(&self.0.redact(&redact_known(text)))
     }
 
     fn text(&self, text: &str) -> String {
-        redact(&self.identifier(text), [])
+        redact(&self.identifier(text))
     }
 
     /// Replaces values in the JSON text itself, which keeps the order of its fields and any duplicates.
@@ -244,8 +236,8 @@ impl Mask<'_> {
         let is_word = name
             .bytes()
             .all(|it| it.is_ascii_alphabetic() || it == b'_');
-        match is_word && !self.secrets.contains(&name) && !(self.has_secret)(name) {
-            true => name.to_owned(),
+        match is_word && self.0.redact(name) != REDACTED {
+            true => redact_known(name),
             false => self.text(name),
         }
     }
@@ -317,7 +309,8 @@ mod tests {
             body: received.1.to_owned().into(),
         };
         let capture = Capture::of_request(&exchange, AT).finish(Micros(1), Ok(response));
-        let record = redactor(dialect).record(&capture, "n1", ["hunter2-known"]);
+        agent_drive::secrets::add("hunter2-known");
+        let record = redactor(dialect).record(&capture, "n1");
         assert!(!format!("{record:?}").contains("hunter2"), "{record:?}");
         record
     }
@@ -350,7 +343,7 @@ mod tests {
             record(&dialect, path, sent, (401, error)).response.body,
             r#"{"code":"invalid_token","detail":"[redacted], [redacted] or [redacted]"}"#
         );
-        let page = record(&dialect, path, sent, (500, "<p>hunter2"));
+        let page = record(&dialect, path, sent, (200, "<p>hunter2"));
         assert_eq!(
             page.response.body,
             "[redacted] (10 bytes that are not JSON)"
@@ -376,7 +369,7 @@ mod tests {
         let tokens = json!({"tokens": [{"node_name": "n1", "token": "hunter2"}]});
         let capture =
             Capture::of_control_call(("PUT", "/x", &document), AT, Micros(1), Ok((200, &tokens)));
-        let record = redactor(&Dialect::default()).record(&capture, "adapter", []);
+        let record = redactor(&Dialect::default()).record(&capture, "adapter");
         for (shown, body) in [(record.request, document), (record.response, tokens)] {
             assert_eq!(shown.body, body.to_string().replace("hunter2", REDACTED));
         }

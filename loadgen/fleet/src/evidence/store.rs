@@ -173,14 +173,11 @@ impl Store {
     }
 
     fn source(&self, stored: &Arc<StoredCapture>) -> Option<Source> {
+        self.recording.as_ref()?;
         Some(Source {
             agent: stored.agent(),
             number: Some(stored.number),
-            request_id: self
-                .recording
-                .as_ref()?
-                .redactor
-                .describe_id(&stored.capture),
+            request_id: stored.capture.describe_id(),
             capture: Some(Arc::clone(stored)),
         })
     }

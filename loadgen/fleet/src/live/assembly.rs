@@ -12,7 +12,7 @@ use scenario::internal::Scenario;
 use super::backend::External;
 use super::external::{ConnectedTarget, ValidatedTarget};
 use super::shard::setup::Setup;
-use super::shard::{Roster, Shard, TargetAddress, UseExternal};
+use super::shard::{Roster, Shard, ShareSecrets, TargetAddress, UseExternal};
 use super::shard_handle::{ShardHandle, Target};
 use crate::plan::population::split;
 use crate::plan::preflight::{ResourcePlan, SHARDS_MAX};
@@ -151,6 +151,8 @@ impl Assembly<'_> {
                     target,
                 )
                 .await?;
+            let secrets = ShareSecrets(agent_drive::secrets::export());
+            shard.agents.send(secrets).await.map_err(preflight_failed)?;
             let prepared = shard
                 .agents
                 .send(UseExternal(Box::new(validated.client.clone())))

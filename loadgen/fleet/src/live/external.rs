@@ -22,7 +22,7 @@ use super::options::{ExternalOptions, ExternalPortal, Options};
 use crate::plan::credentials::read_release_keys;
 use crate::plan::identities::Identities;
 use crate::plan::population::AgentSeed;
-use crate::plan::secrets::canaries;
+use crate::plan::secrets::{canaries, register};
 use crate::plan::{NotStarted, preflight_failed};
 use crate::target::address::TargetAddress;
 use crate::target::external::adapter::{Adapter, ControlSource};
@@ -155,6 +155,9 @@ impl ValidatedTarget {
         }
         let control_url = match &external.control {
             Some(ControlSource::Url(url)) => Some(url.clone()),
+            Some(ControlSource::Command(_)) if !external.control_headers.is_empty() => {
+                return Err(usage("--control-header: a `cmd:` adapter gets no headers; pass the value in its environment".to_owned()));
+            }
             _ => None,
         };
         for (option, url) in [
@@ -198,6 +201,7 @@ impl ValidatedTarget {
                     );
                     return Err(preflight_failed(error));
                 }
+                agent_drive::secrets::add_credential(&key);
                 Some(key)
             }
         };
@@ -253,6 +257,7 @@ impl ValidatedTarget {
         scenario: &Scenario,
         within: Duration,
     ) -> Result<(Option<ControlClient>, Unavailable), NotStarted> {
+        register(&canaries(scenario));
         wait_until_reachable(
             &self
                 .address
@@ -261,7 +266,7 @@ impl ValidatedTarget {
             within,
         )
         .await?;
-        let control = self.open_control(scenario).await?;
+        let control = self.open_control().await?;
         let unavailable = unavailable(&self.address, control.as_ref(), scenario);
         Ok((control, unavailable))
     }
@@ -310,22 +315,13 @@ impl ValidatedTarget {
         })
     }
 
-    async fn open_control(
-        &mut self,
-        scenario: &Scenario,
-    ) -> Result<Option<ControlClient>, NotStarted> {
+    async fn open_control(&mut self) -> Result<Option<ControlClient>, NotStarted> {
         let Some((source, headers)) = self.control.take() else {
             return Ok(None);
         };
-        let mut secrets = canaries(scenario);
-        let values = headers
-            .initial
-            .values()
-            .filter_map(|value| value.to_str().ok());
-        secrets.extend(values.flat_map(str::split_whitespace).map(str::to_owned));
         let adapter = Adapter::open(&source, &headers, &self.client)
             .map_err(|error| preflight_failed(format!("--control: {error}")))?;
-        ControlClient::connect(adapter, secrets)
+        ControlClient::connect(adapter)
             .await
             .map(Some)
             .map_err(preflight_failed)

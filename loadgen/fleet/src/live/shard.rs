@@ -34,7 +34,7 @@ use tokio::task::JoinSet;
 
 pub use self::capacity::{CloseWindow, OpenWindow, Resize, StartPaused, UnfinishedRequests};
 pub(super) use self::content::{CollectContent, ConfirmRevocation, ExpectContent};
-pub(super) use self::evidence::{CollectExchanges, FailedChecks};
+pub(super) use self::evidence::{CollectExchanges, FailedChecks, ShareSecrets};
 pub use self::external::{UpdateRelay, UseExternal};
 pub(super) use self::lifecycle::Drain;
 pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
@@ -354,6 +354,7 @@ worker_commands! {
         OnTheirWay,
         Report,
         UseExternal,
+        ShareSecrets,
         UpdateRelay,
         ExpectRevocation,
         ActiveOperations,

@@ -87,8 +87,6 @@ pub struct MetricsCollector {
     intent: Intent,
     exported: Option<record::exposition::Exposition>,
     is_external: bool,
-    /// Values to remove from the target's messages.
-    secrets: Arc<[String]>,
 }
 
 /// Empty memory for a copy of the agents' records. Agents wait for the copy, and new pages would be most of its time.
@@ -118,6 +116,7 @@ impl MetricsCollector {
         violation_conditions: impl IntoIterator<Item = ViolationRule>,
         context: Context,
     ) -> Self {
+        crate::plan::secrets::register(&context.canaries);
         Self {
             recorder: Recorder::new(window).with_windows(excerpts),
             fleet: Fleet {
@@ -135,7 +134,6 @@ impl MetricsCollector {
             intent: Intent::default(),
             exported: None,
             is_external: false,
-            secrets: context.canaries.iter().cloned().collect(),
             content: Checker::default(),
             evidence: Store::default(),
             has_release_keys: !context.release_keys.is_empty(),
@@ -180,15 +178,8 @@ impl MetricsCollector {
         collector
     }
 
-    /// Marks the target as external, and adds the credentials that are sent to it to the secrets.
-    pub(crate) fn use_external(&mut self, credentials: &[String]) {
+    pub(crate) fn use_external(&mut self) {
         self.is_external = true;
-        self.secrets = self.secrets.iter().chain(credentials).cloned().collect();
-    }
-
-    /// The values to remove from the target's messages.
-    pub(crate) fn secrets(&self) -> Arc<[String]> {
-        Arc::clone(&self.secrets)
     }
 
     /// Records that the scenario intends this agent to be rejected.
@@ -237,7 +228,6 @@ impl MetricsCollector {
             intent: self.intent.clone(),
             exported: None,
             is_external: self.is_external,
-            secrets: Arc::clone(&self.secrets),
         }
     }
 

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use agent_drive::client::Client;
+use agent_drive::secrets::{self, mask_command};
 use protocol::sign::{SigningPublicKey, VerifyingKey};
 use protocol::text::{describe_compression, describe_redirect, mask_url, mask_urls};
 use protocol::verified::ReleaseKeys;
@@ -22,6 +23,7 @@ use serde::Deserialize;
 
 use portal_core::control::TokenLine;
 
+use crate::plan::command_log::CommandLog;
 use crate::plan::token_file::{decode, parse_tokens};
 
 /// The timeout for fetching tokens over HTTP.
@@ -109,9 +111,16 @@ impl TokenSource {
             .saturating_mul(TOKEN_BYTES_MAX)
             .saturating_add(TOKENS_BASE_BYTES_MAX);
         let (origin, text) = match self {
-            Self::File(path) => (path.display().to_string(), read_file(path, bytes_max)?),
+            Self::File(path) => {
+                let name = path.display().to_string();
+                // It may be a command without its `cmd:`.
+                if !path.exists() {
+                    secrets::add_command(&name);
+                }
+                (name, read_file(path, bytes_max)?)
+            }
             Self::Command(command) => (
-                format!("cmd:{command}"),
+                format!("cmd:{}", mask_command(command)),
                 running.run_command(command, bytes_max)?,
             ),
             Self::Url(url) => (mask_url(url), fetch_text(url, bytes_max, client)?),
@@ -173,9 +182,12 @@ impl TokenCommand {
     }
 
     fn run_command(&self, command: &str, bytes_max: usize) -> Result<String, CredentialError> {
-        let to_error = |reason: String| CredentialError::new(format!("cmd:{command}"), reason);
+        let to_error =
+            |reason: String| CredentialError::new(format!("cmd:{}", mask_command(command)), reason);
         let failed = |error: io::Error| to_error(error.to_string());
-        let (mut child, leader) = self.start(command).map_err(failed)?;
+        secrets::add_command(command);
+        let (_log, stderr) = CommandLog::start().map_err(failed)?;
+        let (mut child, leader) = self.start(command, stderr.into()).map_err(failed)?;
         let stdout = child.stdout.take().expect("stdout is piped");
         let output = read_at_most(stdout, bytes_max);
         if output.is_err() {
@@ -190,7 +202,7 @@ impl TokenCommand {
         decode(&output).ok_or_else(|| to_error("its output is not UTF-8".to_owned()))
     }
 
-    fn start(&self, command: &str) -> io::Result<(Child, Pid)> {
+    fn start(&self, command: &str, stderr: Stdio) -> io::Result<(Child, Pid)> {
         // The lock is held until the group is recorded, or a concurrent cancellation would miss it.
         let mut running = self.lock();
         if let CommandState::Cancelled = *running {
@@ -200,7 +212,7 @@ impl TokenCommand {
             .args(["-c", command])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
-            .stderr(Stdio::inherit())
+            .stderr(stderr)
             .process_group(0)
             .spawn()?;
         let leader = Pid::from_child(&child);
@@ -280,6 +292,7 @@ async fn fetch(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<Vec
 }
 
 fn fetch_text(url: &str, bytes_max: usize, client: &Client) -> Result<String, CredentialError> {
+    secrets::add_url(url);
     let to_error = |reason: String| CredentialError {
         origin: mask_url(url),
         reason,

@@ -321,6 +321,7 @@ pub(crate) fn token(fields: &Value) -> Result<TokenLine, String> {
             invisible_clause("a field name", &keys)
         )
     };
+    agent_drive::secrets::add(fields["token"].as_str().unwrap_or_default());
     Ok(TokenLine {
         token: field(fields, "token", "the token as the portal issued it")?
             .ok_or_else(|| missing("token"))?,

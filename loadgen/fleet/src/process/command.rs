@@ -13,7 +13,7 @@ use record::result::Protocol;
 use super::placeholders::{expand, is_plain};
 use crate::plan::NotStarted;
 
-const PBX: &[&str] = &[
+pub(super) const PBX: &[&str] = &[
     "url",
     "token",
     "cluster",
@@ -26,7 +26,7 @@ const PBX: &[&str] = &[
     "binary",
     "tempo",
 ];
-const CHECK_IN: &[&str] = &[
+pub(super) const CHECK_IN: &[&str] = &[
     "url", "site_id", "api_key", "node", "ca_file", "dir", "binary", "tempo",
 ];
 const BINARY_BYTES_MAX: u64 = 256 << 20;
@@ -61,6 +61,7 @@ impl BuildOptions {
 
     fn read_files(self, protocol: Protocol) -> Result<Build, String> {
         if let Some(command) = &self.command {
+            agent_drive::secrets::add_command(command);
             expand(command, setting_names(protocol), |name| match name {
                 "binary" if self.install.is_none() => {
                     Err("--command: {binary} needs --install FILE".to_owned())

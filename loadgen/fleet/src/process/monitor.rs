@@ -25,7 +25,6 @@ use record::agents::IdleWhy;
 use record::result::Protocol;
 
 use super::exchange::Exchange;
-use crate::plan::secrets::redact;
 
 /// The invariants that traffic can show, with their numbers.
 #[derive(Debug, Clone, Copy)]
@@ -218,7 +217,7 @@ impl Monitor {
     }
 
     pub(crate) fn redact(&self, text: &str) -> String {
-        redact(text, self.secrets.iter().map(String::as_str))
+        agent_drive::secrets::redact(text)
     }
 
     /// Whether the current run has sent a check-in.

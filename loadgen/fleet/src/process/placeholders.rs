@@ -3,6 +3,8 @@
 //! Only values without a special character are inserted. They need no quoting, so they stay text in any position: inside quotes, in
 //! a here-document, and in the script of a nested shell.
 
+use super::command::{CHECK_IN, PBX};
+
 /// Whether no shell gives any character of `text` a meaning inside a word.
 pub(super) fn is_plain(text: &str) -> bool {
     // Base64 padding cannot make an argument an assignment with a value.
@@ -11,7 +13,23 @@ pub(super) fn is_plain(text: &str) -> bool {
     !unpadded.is_empty() && unpadded.chars().all(is_plain)
 }
 
-/// Replaces each `{name}` by its value. Other braces belong to the shell, unless they look like a misspelling of one of `names`.
+/// Whether `name` is a setting of either protocol but for a typing error, or extends one, as `state_dir` does.
+fn resembles_setting(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    PBX.iter().chain(CHECK_IN).any(|setting| {
+        let is_typo = name.get(..1) == setting.get(..1)
+            && strsim::osa_distance(&name, setting) <= 1 + setting.len() / 7;
+        is_typo || name.split(['_', '-', '.']).any(|it| it == *setting)
+    })
+}
+
+/// Whether the next word is the unquoted value of a long option or a variable. Other languages' braces are not found there.
+fn expects_value(script: &str) -> bool {
+    let last = script.split_whitespace().next_back().unwrap_or_default();
+    (last.starts_with("--") || last.ends_with('=')) && !last.contains(['\'', '"'])
+}
+
+/// Replaces each `{name}` by its value. Other braces belong to the shell or to a program such as awk, unless they look like a mistake.
 pub(super) fn expand(
     command: &str,
     names: &[&str],
@@ -36,13 +54,17 @@ pub(super) fn expand(
                 (false, None) => !rest.starts_with([',', ':']),
             };
         match tail.filter(|_| !is_variable && name.starts_with(char::is_alphabetic)) {
+            // A variable of `curl --write-out`, which also has `%{url}`.
+            _ if previous.ends_with('%') => script.extend(["{", part]),
             _ if is_misspelt => {
                 return Err(format!(
                     "--command: the placeholder {name} is misspelt; write {{{name}}}"
                 ));
             }
             Some(tail) if is_known => script.extend([&value(name)?, tail]),
-            Some(_) if !name.contains("..") => {
+            Some(_)
+                if !name.contains("..") && (resembles_setting(name) || expects_value(&script)) =>
+            {
                 return Err(format!(
                     "--command: unknown placeholder {{{name}}}; use {}, or put a space after the brace",
                     names.join(", ")
@@ -65,7 +87,7 @@ mod tests {
 
     #[test]
     fn shell_syntax_is_kept() {
-        let shell = "${HOME} {1,2} {a..c} {} { node a.js; } dir=b; ${dir} '{\"node\":1}'";
+        let shell = "%{http_code} %{dir} awk '{print}' {print} jq '{code}' ${HOME} {1,2} {a..c} {} { node a.js; } dir=b; ${dir} '{\"node\":1}'";
         assert_eq!(
             expanded(&format!("{{dir}}/x \"{{dir}}\" {shell}")),
             Ok(format!("/a/x \"/a\" {shell}"))
@@ -77,6 +99,9 @@ mod tests {
         for command in [
             "{dri}",
             "{DIR}",
+            "{state_dir}",
+            "{site_id}",
+            "--port {port}",
             "{dir2}",
             "{ca.file}",
             "{ dir }",

@@ -162,7 +162,7 @@ fn no_option_prints_url_password() {
         let help = help.env("LOADGEN_TOKENS", url).output().unwrap().stdout;
         let help = String::from_utf8(help).unwrap();
         assert!(
-            help.contains("127.0.0.1:1") && !help.contains("hunter2"),
+            help.contains("LOADGEN_TOKENS") && !help.contains("hunter2"),
             "{help}"
         );
     }

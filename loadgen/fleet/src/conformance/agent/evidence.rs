@@ -14,18 +14,15 @@ use crate::target::address::TargetAddress;
 pub(super) struct Evidence {
     log: ExchangeLog,
     sender: String,
-    secrets: Vec<String>,
     address: TargetAddress,
     dialect: Dialect,
 }
 
 impl Evidence {
-    pub(super) fn new(node: &Node, ca_pem: Option<String>, mut secrets: Vec<String>) -> Self {
-        secrets.push(node.spec.credential.clone());
+    pub(super) fn new(node: &Node, ca_pem: Option<String>) -> Self {
         Self {
             log: ExchangeLog::default(),
             sender: node.spec.name.to_string(),
-            secrets,
             address: TargetAddress {
                 url: node.url().to_owned(),
                 // The captured paths are complete, as a Manager's are.
@@ -71,7 +68,7 @@ impl Evidence {
         let Some(transport) = problem.as_ref().and_then(|_| self.address.transport().ok()) else {
             return Vec::new();
         };
-        let mut exchanges = log.redacted(&Redactor::new(&transport, &self.dialect), &self.secrets);
+        let mut exchanges = log.redacted(&Redactor::new(&transport, &self.dialect));
         if let Some(last) = exchanges.last_mut() {
             last.problem = problem;
         }

@@ -39,7 +39,6 @@ pub(super) struct Context<'a> {
     pub(super) failed: RefCell<BTreeSet<Topic>>,
     /// With `--tokens`, those of each unused cluster.
     pub(super) token_groups: Option<RefCell<Vec<Vec<TokenLine>>>>,
-    pub(super) secrets: RefCell<Vec<String>>,
     pub(super) trials: Cell<u32>,
     pub(super) steps: Cell<usize>,
     pub(super) longest_lag: Cell<Duration>,

@@ -410,6 +410,6 @@ mod tests {
         assert_ne!(secret("a"), secret("b"));
         assert_eq!(tags(&secret("a")).count(), 1);
         assert!(secret("a").contains(SECRET_PREFIX));
-        assert!(!crate::plan::secrets::redact(&secret("a"), []).contains(TAG_PREFIX));
+        assert!(!agent_drive::secrets::redact(&secret("a")).contains(TAG_PREFIX));
     }
 }

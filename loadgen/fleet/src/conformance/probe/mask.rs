@@ -3,16 +3,12 @@
 //! An unknown portal can send a secret in clear under any name. A string of a response is therefore shown only if it is a time
 //! or its field is known to be public.
 
-use std::collections::BTreeSet;
-
+use agent_drive::secrets::{REDACTED, SecretSet, redact, redact_known};
 use protocol::text::escape_controls;
 use protocol::time::Timestamp;
 use serde_json::Value;
 
 use super::responses::normalize;
-use crate::plan::secrets::redact;
-
-pub(super) const REDACTED: &str = "[redacted]";
 
 /// Normalized names of fields whose strings are shown.
 const PUBLIC: &str = "agentid agentversion arch code days detail error id ingressmode k3sversion keyid kind message name nodeid \
@@ -31,32 +27,19 @@ const PRIVATE: [&str; 9] = [
     "params",
 ];
 
-/// Shorter values would match ordinary text.
-const SECRET_BYTES_MIN: usize = 6;
-
 const ITEMS_MAX: usize = 3;
 const TEXT_CHARS_MAX: usize = 500;
 const BODY_BYTES_MAX: usize = 3_000;
 
 /// The secrets that a probe has seen.
+#[derive(Default)]
 pub(super) struct Mask {
-    secrets: BTreeSet<String>,
+    secrets: SecretSet,
     /// All strings that were not shown. A parser's error could quote one.
-    hidden: BTreeSet<String>,
+    hidden: SecretSet,
 }
 
 impl Mask {
-    pub(super) fn new(secrets: impl IntoIterator<Item = String>) -> Self {
-        Self {
-            secrets: secrets.into_iter().collect(),
-            hidden: BTreeSet::new(),
-        }
-    }
-
-    pub(super) fn add(&mut self, secret: &str) {
-        self.secrets.insert(secret.to_owned());
-    }
-
     /// Remembers the secrets in a message, in case the portal quotes them.
     pub(super) fn add_all(&mut self, message: &Value) {
         self.collect(message, Context::Other);
@@ -64,14 +47,7 @@ impl Mask {
 
     /// Redacts text that the probe wrote. Its hashes, public keys and signatures stay readable.
     pub(super) fn own(&self, text: &str) -> String {
-        let secrets = self
-            .secrets
-            .iter()
-            .rev()
-            .filter(|it| it.len() >= SECRET_BYTES_MIN);
-        escape_controls(&secrets.fold(text.to_owned(), |text, secret| {
-            text.replace(secret, REDACTED)
-        }))
+        escape_controls(&self.secrets.redact(&redact_known(text)))
     }
 
     /// Redacts text from the portal.
@@ -81,7 +57,7 @@ impl Mask {
 
     /// Redacts an error message that may quote a response.
     pub(super) fn message(&self, text: &str) -> String {
-        redact_and_truncate(text, self.secrets.union(&self.hidden))
+        redact_and_truncate(text, &self.hidden)
     }
 
     /// Renders a redacted response body on one line.
@@ -101,8 +77,11 @@ impl Mask {
                 .iter()
                 .for_each(|(name, it)| self.collect(it, context.enter(name))),
             Value::Array(items) => items.iter().for_each(|it| self.collect(it, context)),
-            Value::String(text) if context == Context::Private => self.add(text),
-            Value::String(text) if !context.shows(text) => drop(self.hidden.insert(text.clone())),
+            Value::String(text) if !context.shows(text) => {
+                self.hidden.extend([text.as_str()]);
+                self.secrets
+                    .extend((context == Context::Private).then_some(text.as_str()));
+            }
             _ => {}
         }
     }
@@ -159,9 +138,9 @@ impl Context {
 }
 
 /// Redacts and escapes. It truncates afterwards, so that no part of a secret remains.
-fn redact_and_truncate<'a>(text: &str, secrets: impl IntoIterator<Item = &'a String>) -> String {
+fn redact_and_truncate(text: &str, secrets: &SecretSet) -> String {
     let text = &text[..text.floor_char_boundary(16 * TEXT_CHARS_MAX)];
-    redact(text, secrets.into_iter().map(String::as_str))
+    redact(&secrets.redact(&redact_known(text)))
         .chars()
         .take(TEXT_CHARS_MAX)
         .collect()
@@ -175,7 +154,8 @@ mod tests {
 
     #[test]
     fn only_public_strings_are_shown() {
-        let mut mask = Mask::new(["my-token".to_owned()]);
+        agent_drive::secrets::add("my-token");
+        let mut mask = Mask::default();
         let body = json!({
             "at": "2026-11-30T01:02:03Z",
             "detail": "my-token or hunter2\u{1b}[2J\u{9b}",
@@ -199,7 +179,7 @@ mod tests {
         let fields: serde_json::Map<_, _> = (0..10_000)
             .map(|it| (it.to_string(), json!([1, 2, 3, 4])))
             .collect();
-        let line = Mask::new([]).body(json!(fields).to_string().as_bytes());
+        let line = Mask::default().body(json!(fields).to_string().as_bytes());
         assert!(
             line.starts_with(r#"{"0":[1,2,3,…],"#) && line.len() < 3_100,
             "{line}"

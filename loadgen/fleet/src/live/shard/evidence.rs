@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use agent_drive::secrets::{self, SecretSet};
 use protocol::dialect::Dialect;
 use record::agents::AgentName;
 use record::internal::ExchangePool;
@@ -16,13 +17,29 @@ use crate::worker::Command;
 impl Shard {
     /// Makes the agents capture their exchanges with the shard's current transport.
     pub(super) fn start_recording(&self, dialect: &Dialect) {
+        if let Some(key) = &self.address.api_key {
+            secrets::add_credential(key);
+        }
+        let checks = CompiledChecks::new(&self.scenario.checks);
         let recording = Arc::new(Recording {
-            redactor: Redactor::new(&self.transport, dialect),
-            checks: CompiledChecks::new(&self.scenario.checks),
+            redactor: Redactor::new(&self.transport, dialect).showing(checks.names()),
+            checks,
         });
         for collector in &self.collectors {
             lock(collector).evidence.recording = Some(Arc::clone(&recording));
         }
+    }
+}
+
+/// Gives a shard the secrets that only the coordinator has read.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ShareSecrets(pub(crate) SecretSet);
+
+impl Command<Shard> for ShareSecrets {
+    type Response = ();
+
+    async fn run(self, _: &mut Shard) {
+        secrets::import(self.0);
     }
 }
 
@@ -40,24 +57,16 @@ impl Command<Shard> for CollectExchanges {
 
     async fn run(mut self, shard: &mut Shard) -> Self::Response {
         let mut captures = std::mem::take(&mut shard.offending_captures);
-        let (mut owners, mut shared) = (Vec::new(), None);
+        let mut shared = None;
         for collector in &shard.collectors {
             let collector = lock(collector);
             captures.extend(collector.evidence.captures());
             self.offences.add(&collector.evidence.offences);
-            owners.push(collector.content.owners().clone());
-            shared = (collector.evidence.recording.clone()).map(|it| (it, collector.secrets()));
+            shared.clone_from(&collector.evidence.recording);
         }
-        let pool = shared.map(|(recording, secrets)| {
-            let has_secret = |text: &str| owners.iter().any(|it| it.has_secret(text));
+        let pool = shared.map(|recording| {
             build_pool(captures, &self.offences, &self.agents, |capture, sender| {
-                let secrets = secrets
-                    .iter()
-                    .map(String::as_str)
-                    .chain(shard.address.api_key.as_deref());
-                recording
-                    .redactor
-                    .record_hiding(capture, sender, secrets, &has_secret)
+                recording.redactor.record(capture, sender)
             })
         });
         (

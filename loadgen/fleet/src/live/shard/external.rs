@@ -32,18 +32,13 @@ impl Command<Shard> for UseExternal {
         let (client, scenario) = (self.0, &shard.scenario);
         shard.transport = shard.address.transport_with(&client)?;
         shard.start_recording(client.dialect());
-        let credentials: Vec<String> = client
-            .secrets()
-            .map(str::to_owned)
-            .chain(shard.address.api_key.clone())
-            .collect();
         let release_keys = shard.address.release_keys().map_err(|it| it.to_string())?;
         shard.release_keys = Arc::new(release_keys.with_dialect(client.dialect()));
         let mut owners = None;
         for collector in &shard.collectors {
             lock(collector).content.use_external(&mut owners);
             lock(collector).use_release_keys(&shard.release_keys);
-            lock(collector).use_external(&credentials);
+            lock(collector).use_external();
         }
         let rules = scenario.fault_rules();
         let relay = rules

@@ -144,7 +144,12 @@ impl Command<Shard> for CollectDetails {
         for collector in &shard.collectors {
             let collector = lock(collector);
             details.traffic.add(&collector.traffic);
-            details.requests.add(collector.request_log.clone());
+            let mut log = collector.request_log.clone();
+            for request in log.failed.iter_mut().chain(&mut log.slowest) {
+                let id = &mut request.trace.portal_request_id;
+                *id = id.as_deref().map(agent_drive::secrets::redact_known);
+            }
+            details.requests.add(log);
             for (name, counts) in collector.evidence.checks.clone() {
                 details.checks.entry(name).or_default().add(counts);
             }

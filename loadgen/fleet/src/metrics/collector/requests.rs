@@ -1,6 +1,7 @@
 //! Requests, their errors, and protocol violations in their responses.
 
 use agent_core::machine::Unreachable;
+use agent_drive::secrets::{SecretSet, redact};
 use protocol::endpoint::Endpoint;
 use protocol::id::EnrollmentToken;
 use protocol::pbx::call::Reply;
@@ -13,7 +14,6 @@ use record::{Label as _, Micros, Outcome, Sample};
 use super::{Interference, MetricsCollector, Origin};
 use crate::evidence::Source;
 use crate::metrics::GRACE;
-use crate::plan::secrets::redact;
 
 impl MetricsCollector {
     /// Records the start of a request.
@@ -199,17 +199,10 @@ impl MetricsCollector {
             .token
             .as_ref()
             .map(EnrollmentToken::expose);
-        // A header file may have changed since the run started.
-        let recording = self.evidence.recording.iter();
-        let headers = Vec::from_iter(recording.flat_map(|it| it.redactor.header_secrets()));
-        redact(
-            text,
-            self.secrets
-                .iter()
-                .chain(&headers)
-                .map(String::as_str)
-                .chain(token),
-        )
+        // The embedded portal's tokens are not registered, because simulations make too many.
+        let mut own = SecretSet::default();
+        own.extend(token);
+        redact(&own.redact(text))
     }
 }
 

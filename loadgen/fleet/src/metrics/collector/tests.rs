@@ -384,7 +384,7 @@ fn uninjected_rate_limiting_adds_to_deficit() {
 #[test]
 fn agents_without_a_document_count_against_convergence() {
     let mut collector = new_collector(2);
-    collector.use_external(&[]);
+    collector.use_external();
     collector.document_received(0, Some(Generation(7)), seconds(5));
     collector.agents[0].reported_generation = Generation(7);
     for agent in 0..2 {
@@ -401,7 +401,8 @@ fn agents_without_a_document_count_against_convergence() {
 #[test]
 fn followed_history_starts_before_selection_and_has_no_secrets() {
     let mut collector = new_collector(1);
-    collector.use_external(&["hunter2-secret".to_owned()]);
+    collector.use_external();
+    agent_drive::secrets::add("hunter2-secret");
     let request = Sample {
         endpoint: Endpoint::Sync,
         outcome: Outcome::Status5xx,

@@ -17,6 +17,8 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
+use crate::evidence::error_text;
+use crate::plan::command_log::CommandLog;
 use crate::plan::credentials::kill_group;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,7 +60,7 @@ pub(super) struct Call {
     pub(super) body: Value,
 }
 
-/// A control response. A body that is not JSON reads as null.
+/// A control response. A body that is not JSON reads as null, or as the `detail` of an error.
 #[derive(Deserialize)]
 pub(super) struct Response {
     pub(super) status: u16,
@@ -95,6 +97,7 @@ pub(crate) struct Process {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
+    _log: CommandLog,
 }
 
 impl Adapter {
@@ -209,10 +212,15 @@ impl HttpAdapter {
             _ => failure.to_string().into(),
         })?;
         let status = response.status;
+        if let (401 | 403, Some(error)) = (status, self.transport.header_file_error()) {
+            return Err(format!("status {status} with the previous headers; {error}").into());
+        }
         let body = match response.describe_obstacle() {
             Some(obstacle) if (200..300).contains(&status) => return Err(obstacle.into()),
             Some(obstacle) => json!({"detail": obstacle}),
-            None => serde_json::from_slice(&response.body).unwrap_or_default(),
+            None => serde_json::from_slice(&response.body).unwrap_or_else(|_| {
+                error_text(status, &response.body).map_or(Value::Null, |it| json!({"detail": it}))
+            }),
         };
         Ok(Response { status, body })
     }
@@ -220,18 +228,23 @@ impl HttpAdapter {
 
 impl Process {
     fn start(command: &str) -> Result<Self, String> {
+        agent_drive::secrets::add_command(command);
+        let failed = |error| format!("cannot start the command: {error}");
+        let (log, stderr) = CommandLog::start().map_err(failed)?;
         // In its own group it survives Ctrl-C, so the run can still look up operations for its report.
         let mut child = Command::new("sh")
             .args(["-c", command])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
+            .stderr(stderr)
             .process_group(0)
             .spawn()
-            .map_err(|error| format!("cannot start the command: {error}"))?;
+            .map_err(failed)?;
         Ok(Self {
             input: child.stdin.take().expect("stdin is piped"),
             output: BufReader::new(child.stdout.take().expect("stdout is piped")),
             child,
+            _log: log,
         })
     }
 

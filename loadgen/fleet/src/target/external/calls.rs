@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
+use agent_drive::secrets::redact;
 use futures_util::{StreamExt as _, stream};
 use portal_core::control::TokenLine;
 use protocol::checkin::EntityTag;
@@ -20,7 +21,6 @@ use super::adapter::{Adapter, Call, Response};
 use crate::content::audit::StoredOperation;
 use crate::plan::names::scenario_names;
 use crate::plan::population::{artifact_hash, first_release};
-use crate::plan::secrets::redact;
 use crate::plan::token_file;
 use crate::target::control::{
     ControlError, ControlResult, DescribeSites, Lookup, NewOperation, PortalOperation,
@@ -33,8 +33,6 @@ const CONCURRENCY: usize = 8;
 /// Typed control calls.
 pub(crate) struct ControlClient {
     adapter: Adapter,
-    /// Values to remove from the adapter's error messages.
-    secrets: Vec<String>,
     /// None if the adapter has no `GET /capabilities`.
     declared: Option<Vec<Feature>>,
     /// The clusters of the tokens that this client created.
@@ -62,10 +60,9 @@ fn call(method: &'static str, path: impl Into<String>, body: Value) -> Call {
 
 impl ControlClient {
     /// Reads the adapter's capabilities, which also proves that it is reachable.
-    pub(crate) async fn connect(adapter: Adapter, secrets: Vec<String>) -> ControlResult<Self> {
+    pub(crate) async fn connect(adapter: Adapter) -> ControlResult<Self> {
         let mut client = Self {
             adapter,
-            secrets,
             declared: None,
             clusters: Mutex::default(),
         };
@@ -320,10 +317,7 @@ impl ControlClient {
     }
 
     fn error(&self, call: &Call, reason: &str) -> ControlError {
-        let reason = redact(
-            &reason[..reason.floor_char_boundary(4_096)],
-            self.secrets.iter().map(String::as_str),
-        );
+        let reason = redact(&reason[..reason.floor_char_boundary(4_096)]);
         let reason: String = reason
             .chars()
             .filter(|c| !c.is_control())

@@ -32,6 +32,9 @@ impl RequestIds {
         );
         let hash = Sha256Hex::of(unique.as_bytes()).to_string();
         let (id, span) = (&hash[..32], &hash[32..48]);
+        for (name, _) in &self.templates {
+            headers.remove(name);
+        }
         for (name, template) in &self.templates {
             let value = template
                 .replace(REQUEST_ID, id)

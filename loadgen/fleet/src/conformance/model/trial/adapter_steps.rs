@@ -68,10 +68,6 @@ impl Trial<'_> {
         {
             return Ok(index);
         }
-        self.context
-            .secrets
-            .borrow_mut()
-            .push(token.token.expose().to_owned());
         let known = self
             .world
             .clusters

@@ -1,0 +1,132 @@
+//! The registry of this process's secrets, and their removal from text.
+//!
+//! A secret is registered where it is read. Text from another program passes through [`redact`] before it is shortened or stored, and
+//! finished output passes through [`scrub`]. The state is global, because every thread prints and a header file can change at any time.
+
+mod decode;
+mod recognize;
+mod set;
+
+use std::sync::{LazyLock, PoisonError, RwLock, RwLockReadGuard};
+
+use protocol::text::printable;
+
+pub use self::recognize::is_sensitive_name;
+pub use self::set::SecretSet;
+
+pub const REDACTED: &str = "[redacted]";
+
+/// A shorter value that may not be a credential at all, such as the `1` of a debug header, would match ordinary text.
+const VALUE_BYTES_MIN: usize = 6;
+const CREDENTIAL_BYTES_MIN: usize = 4;
+/// Bounds the memory for the secrets that a portal chooses. The user's credentials are always added.
+const HASHES_MAX: usize = 1 << 22;
+
+#[derive(Default)]
+struct Registry {
+    all: SecretSet,
+    /// The user's credentials that cannot be a word, a field name or a number of our own output.
+    distinctive: SecretSet,
+}
+
+static REGISTRY: LazyLock<RwLock<Registry>> = LazyLock::new(RwLock::default);
+
+fn registry() -> RwLockReadGuard<'static, Registry> {
+    REGISTRY.read().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Registers a value that another program might quote.
+pub fn add(value: &str) {
+    let mut registry = REGISTRY.write().unwrap_or_else(PoisonError::into_inner);
+    if registry.all.hashes() < HASHES_MAX {
+        registry.all.extend([value]);
+    }
+}
+
+/// Registers one of the user's credentials.
+pub fn add_credential(value: &str) {
+    let mut registry = REGISTRY.write().unwrap_or_else(PoisonError::into_inner);
+    if value.len() >= CREDENTIAL_BYTES_MIN {
+        registry.all.insert(value);
+    }
+    let is_word = value.len() < 32 && value.chars().all(|it| it.is_ascii_lowercase() || it == '_');
+    if value.len() >= 8 && !is_word && value.contains(char::is_alphabetic) {
+        registry.distinctive.insert(value);
+    }
+}
+
+/// Registers the value of a header that the user has set, unless its name shows that it is harmless.
+pub(crate) fn add_header(name: &str, value: &str) {
+    let register = match is_sensitive_name(name) {
+        true => add_credential,
+        false if recognize::is_harmless_header(name) => return,
+        false => add,
+    };
+    for part in recognize::in_header(value) {
+        register(&part);
+    }
+}
+
+/// Registers the credentials in a URL.
+pub fn add_url(url: &str) {
+    for value in recognize::in_url(url) {
+        add_credential(&value);
+    }
+}
+
+/// Registers the credentials in a shell command, and in the environment that it inherits.
+pub fn add_command(command: &str) {
+    for value in recognize::in_command(command) {
+        add_credential(&value);
+    }
+    for (name, value) in std::env::vars_os() {
+        let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+        if recognize::is_credential(&name, &value) {
+            add(&value);
+        }
+        recognize::in_url(&value).iter().for_each(|it| add(it));
+    }
+}
+
+/// The registered secrets, for a worker process. Only the same binary computes the same hashes.
+pub fn export() -> SecretSet {
+    registry().all.clone()
+}
+
+/// Registers the secrets of the process that started this one.
+pub fn import(secrets: SecretSet) {
+    let mut registry = REGISTRY.write().unwrap_or_else(PoisonError::into_inner);
+    registry.all.merge(secrets);
+}
+
+/// A shell command with `…` in place of its credentials, however short they are.
+pub fn mask_command(command: &str) -> String {
+    let mut credentials = SecretSet::default();
+    for value in recognize::in_command(command) {
+        credentials.insert(&value);
+    }
+    let masked = credentials.replace(command, "…");
+    // Quotes in the middle of a value keep it from being found.
+    let remaining = recognize::in_command(&masked);
+    match remaining.iter().all(|it| it.contains('…')) {
+        true => protocol::text::mask_urls(&masked),
+        false => "…".to_owned(),
+    }
+}
+
+/// For text from another program: removes the registered secrets and whatever looks like one, and escapes control characters.
+pub fn redact(text: &str) -> String {
+    let mut ranges = registry().all.find(text);
+    ranges.extend(recognize::in_text(text));
+    printable(&set::replace_ranges(text, ranges, REDACTED))
+}
+
+/// Removes only the registered secrets, for an identifier or a log whose hashes must stay readable.
+pub fn redact_known(text: &str) -> String {
+    registry().all.redact(text)
+}
+
+/// Removes the user's credentials from finished output, which may be JSON, XML or HTML.
+pub fn scrub(output: &str) -> String {
+    registry().distinctive.redact(output)
+}

@@ -1,0 +1,147 @@
+//! Reverses the encodings in which programs quote a value, and remembers where each byte came from.
+//!
+//! Encoders disagree about which characters to escape, so the text is decoded instead of the secret being encoded.
+
+use std::ops::Range;
+
+/// For example, a URL in a JSON string in an HTML page.
+const NESTING_MAX: usize = 3;
+
+const NAMED: [(&[u8], char); 10] = [
+    (b"&amp;", '&'),
+    (b"&lt;", '<'),
+    (b"&gt;", '>'),
+    (b"&quot;", '"'),
+    (b"&apos;", '\''),
+    (br"'\''", '\''),
+    (br#"'"'"'"#, '\''),
+    (br"\n", '\n'),
+    (br"\r", '\r'),
+    (br"\t", '\t'),
+];
+
+#[derive(Default)]
+pub(super) struct Decoded {
+    pub(super) bytes: Vec<u8>,
+    /// The position of each byte in the original text, and of their end. Empty if nothing was decoded.
+    positions: Vec<usize>,
+}
+
+impl Decoded {
+    /// The text itself, and the text after each round of removing escapes.
+    pub(super) fn layers(text: &str) -> impl Iterator<Item = Self> {
+        let plain = Self {
+            bytes: text.into(),
+            positions: Vec::new(),
+        };
+        std::iter::successors(Some(plain), Self::unescaped).take(1 + NESTING_MAX)
+    }
+
+    pub(super) fn origin(&self, range: Range<usize>) -> Range<usize> {
+        self.position(range.start)..self.position(range.end)
+    }
+
+    fn position(&self, at: usize) -> usize {
+        self.positions.get(at).copied().unwrap_or(at)
+    }
+
+    fn unescaped(&self) -> Option<Self> {
+        (0..self.bytes.len()).find_map(|at| escape(&self.bytes[at..]))?;
+        let (mut next, mut at) = (Self::default(), 0);
+        while let Some(&byte) = self.bytes.get(at) {
+            let position = self.position(at);
+            if let Some((bytes, length)) = escape(&self.bytes[at..]) {
+                next.bytes.extend(bytes);
+                at += length;
+            } else {
+                next.bytes.push(byte);
+                at += 1;
+            }
+            next.positions.resize(next.bytes.len(), position);
+        }
+        next.positions.push(self.position(at));
+        Some(next)
+    }
+
+    /// Each run of base64 or hex digits that can hold `bytes_min`, decoded at every alignment.
+    pub(super) fn binary_words(&self, bytes_min: usize) -> impl Iterator<Item = Self> {
+        let hex: fn(u8) -> Option<u32> = |it| char::from(it).to_digit(16);
+        let encodings = [(hex, 4, 2), (base64_digit, 6, 4)].into_iter();
+        encodings.flat_map(move |(digit, bits, alignments)| {
+            let words = self.bytes.split(move |it| digit(*it).is_none());
+            let ranges = words.scan(0, |start, word| {
+                let range = *start..*start + word.len();
+                *start = range.end + 1;
+                Some(range)
+            });
+            ranges
+                .flat_map(move |it| (0..alignments).map(move |skip| it.start + skip..it.end))
+                .filter(move |it| it.len() * bits >= bytes_min * 8)
+                .map(move |it| self.decode_digits(it, digit, bits))
+        })
+    }
+
+    fn decode_digits(
+        &self,
+        range: Range<usize>,
+        digit: fn(u8) -> Option<u32>,
+        bits: usize,
+    ) -> Self {
+        let (mut word, mut buffer, mut filled) = (Self::default(), 0_u32, 0);
+        for digit in self.bytes[range.clone()].iter().filter_map(|it| digit(*it)) {
+            (buffer, filled) = ((buffer << bits) | digit, filled + bits);
+            if filled >= 8 {
+                filled -= 8;
+                let at = range.start + word.bytes.len() * 8 / bits;
+                word.positions.push(self.position(at));
+                word.bytes.push((buffer >> filled).to_le_bytes()[0]);
+            }
+        }
+        word.positions.push(self.position(range.end));
+        word
+    }
+}
+
+/// Accepts the standard and the URL alphabet.
+fn base64_digit(byte: u8) -> Option<u32> {
+    Some(u32::from(match byte {
+        b'A'..=b'Z' => byte - b'A',
+        b'a'..=b'z' => byte - b'a' + 26,
+        b'0'..=b'9' => byte - b'0' + 52,
+        b'+' | b'-' => 62,
+        b'/' | b'_' => 63,
+        _ => return None,
+    }))
+}
+
+/// The meaning and the length of the URL, string, HTML or shell escape at the start of `text`.
+fn escape(text: &[u8]) -> Option<(Vec<u8>, usize)> {
+    let number = |digits: Range<usize>, radix| {
+        u32::from_str_radix(str::from_utf8(text.get(digits)?).ok()?, radix).ok()
+    };
+    let byte = |at: usize| Some((vec![number(at..at + 2, 16)?.try_into().ok()?], at + 2));
+    let delimited = |start: usize, radix, last: u8| {
+        let end = text.iter().take(12).position(|it| *it == last)?;
+        Some((char::from_u32(number(start..end, radix)?)?, end + 1))
+    };
+    let (char, length) = match text {
+        [b'%', ..] => return byte(1),
+        [b'\\', b'x', ..] => return byte(2),
+        [b'\\', b'u', b'{', ..] => delimited(3, 16, b'}')?,
+        [b'\\', b'u', ..] => {
+            let units = [2..6, 8..12].into_iter();
+            let units = units.map_while(|it| u16::try_from(number(it, 16)?).ok());
+            let char = char::decode_utf16(units).next()?.ok()?;
+            (char, 6 * char.len_utf16())
+        }
+        [b'\\', next, ..] if next.is_ascii_punctuation() || *next == b' ' => (char::from(*next), 2),
+        [b'&', b'#', b'x' | b'X', ..] => delimited(3, 16, b';')?,
+        [b'&', b'#', ..] => delimited(2, 10, b';')?,
+        [b'&' | b'\'' | b'\\', ..] => {
+            let (name, char) = NAMED.iter().find(|it| text.starts_with(it.0))?;
+            (*char, name.len())
+        }
+        _ => return None,
+    };
+    Some((char.to_string().into_bytes(), length))
+}

@@ -1,0 +1,265 @@
+//! Recognizes credentials by their name, their position or their shape.
+
+use std::ops::Range;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+/// The ends of the words that mark a name as that of a credential, as in `PGPASSWORD`.
+const SENSITIVE: &str = "auth authentication authorization bearer cookie credential credentials creds jwt key pass passphrase passwd \
+                         password pw pwd secret secrets session sessionid sig signature token";
+/// The words of a name that only describes a credential.
+const DESCRIPTIVE: &str = "cluster count desktop dir file host method mode name path port stdin timeout ttl type url user username version";
+const HARMLESS_HEADERS: &str = "accept cache content env environment host origin proto version";
+/// Short options that take a password, after the start of their program's name.
+const PASSWORD_OPTIONS: [(&str, &str); 6] = [
+    ("login", "-p"),
+    ("mariadb", "-p"),
+    ("mongo", "-p"),
+    ("mysql", "-p"),
+    ("redis-cli", "-a"),
+    ("sshpass", "-p"),
+];
+/// From this length on, a word that mixes letters and digits is treated as a key.
+const OPAQUE_BYTES_MIN: usize = 32;
+
+fn has_word(name: &str, list: &str, matches: fn(&str, &str) -> bool) -> bool {
+    let name = name.to_ascii_lowercase();
+    let mut words = name.split(|it: char| !it.is_ascii_alphabetic());
+    words.any(|word| list.split(' ').any(|it| matches(word, it)))
+}
+
+/// Whether a header, field, option or variable of this name probably holds a credential.
+pub fn is_sensitive_name(name: &str) -> bool {
+    let last = name.rsplit(['-', '_', '.']).next().unwrap_or(name);
+    has_word(name, SENSITIVE, |word, end| word.ends_with(end))
+        && !has_word(last, DESCRIPTIVE, str::eq)
+}
+
+pub(super) fn is_harmless_header(name: &str) -> bool {
+    name == "user-agent" || has_word(name, HARMLESS_HEADERS, str::eq)
+}
+
+/// Whether a setting is a credential itself, and not a switch, a public key or the name of a file.
+pub(super) fn is_credential(name: &str, value: &str) -> bool {
+    let is_file = || value.contains(['/', '.']) && Path::new(value).exists();
+    is_sensitive_name(name)
+        && !name.starts_with("--no-")
+        && !(has_word(name, "public release", str::eq) && has_word(name, "key", str::eq))
+        && !["", "0", "1", "true", "false", "none"].contains(&value)
+        && !is_file()
+}
+
+/// The parts of a header's value that a server might quote, without a scheme such as `Bearer` and the names of parameters.
+pub(super) fn in_header(value: &str) -> Vec<String> {
+    let value = value.trim();
+    let (scheme, value) = match value.split_once(' ') {
+        Some((scheme, rest))
+            if has_word(scheme, "apikey basic bearer digest token", str::eq)
+                && scheme.len() <= 6 =>
+        {
+            (scheme, rest.trim())
+        }
+        _ => ("", value),
+    };
+    let mut parts = vec![value.to_owned()];
+    for word in value.split([' ', '\t', ';', ',']) {
+        let word = word.trim_end_matches('=');
+        let word = word
+            .split_once('=')
+            .map_or(word, |it| it.1)
+            .trim_matches(['"', '\'']);
+        let password = word.split_once(':').map(|it| it.1);
+        let long = password
+            .into_iter()
+            .chain([word])
+            .filter(|it| it.len() >= super::VALUE_BYTES_MIN);
+        parts.extend(long.map(str::to_owned));
+    }
+    if scheme.eq_ignore_ascii_case("basic")
+        && let Ok(pair) = STANDARD.decode(value)
+    {
+        parts.push(password_of(&String::from_utf8_lossy(&pair)).to_owned());
+    }
+    parts
+}
+
+/// Some services take a key as the user name, without a password.
+fn password_of(pair: &str) -> &str {
+    let pair = pair.trim_end_matches(':');
+    pair.split_once(':').map_or(pair, |it| it.1)
+}
+
+/// The password and the sensitive query parameters of a URL.
+pub(super) fn in_url(url: &str) -> Vec<String> {
+    let Some((scheme, rest)) = url.split_once("://") else {
+        return Vec::new();
+    };
+    let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let user = address.rsplit_once('@').map(|it| it.0).filter(|it| {
+        protocol::text::mask_urls(url).contains("…@")
+            && (it.contains(':') || scheme.contains("http"))
+    });
+    let parameters = query.split('&').filter_map(|it| it.split_once('='));
+    let values = parameters
+        .filter(|it| is_sensitive_name(it.0))
+        .map(|it| it.1);
+    values
+        .chain(user.map(password_of))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// The literal credentials in a shell command, without their quotes.
+pub(super) fn in_command(command: &str) -> Vec<String> {
+    let mut found = in_script(command);
+    found.retain(|value| {
+        let is_expanded = value.starts_with(['$', '`']) && !command.contains(&format!("'{value}"));
+        let braced = value.strip_prefix('{').and_then(|it| it.split_once('}'));
+        let is_placeholder =
+            braced.is_some_and(|it| it.0.chars().all(|it| it.is_ascii_lowercase() || it == '_'));
+        !value.is_empty() && !is_expanded && !is_placeholder
+    });
+    found
+}
+
+fn in_script(script: &str) -> Vec<String> {
+    let words = shlex::split(script)
+        .unwrap_or_else(|| script.split_whitespace().map(str::to_owned).collect());
+    let (mut found, mut password_option) = (Vec::new(), None);
+    for (at, word) in words.iter().enumerate() {
+        let word = word.trim_end_matches(';');
+        let next = words
+            .get(at + 1)
+            .filter(|it| !it.starts_with(['-', '|', '>', '<']) && *it != "&&");
+        let next = next.map_or("", |it| it.trim_end_matches(';'));
+        let argument_of = |option: &str| match word.strip_prefix(option)? {
+            "" => Some(next),
+            attached => Some(attached.trim_start_matches('=')),
+        };
+        let user = ["-u", "--user", "--proxy-user"]
+            .into_iter()
+            .find_map(argument_of);
+        // `docker run -u 1000:1000` names a group.
+        let user = user.filter(|it| {
+            it.contains(':') && !it.contains("://") && it.contains(char::is_alphabetic)
+        });
+        let mut values = Vec::from_iter(user.map(password_of));
+        values.extend(password_option.and_then(argument_of));
+        if word.starts_with('-') && word.chars().all(is_name_char) && is_credential(word, next) {
+            values.push(next);
+        }
+        // A quoted word may be the script of a nested shell, or a connection string.
+        let is_script = word.contains(char::is_whitespace) && word.len() < script.len();
+        for (name, value) in settings(word, '=') {
+            let value = &word[value..];
+            let first = value.split([';', '&', ' ']).next().unwrap_or(value);
+            let is_whole = !is_script
+                || script.contains(&format!("{name}='"))
+                || script.contains(&format!("{name}=\""))
+                || script.contains("\\ ");
+            if is_whole && is_credential(name, value) {
+                values.push(value);
+                values.extend(Some(first).filter(|it| it.len() >= super::VALUE_BYTES_MIN));
+            }
+        }
+        // A bare argument that looks like a key.
+        if is_opaque(word)
+            && !word.starts_with('-')
+            && !Path::new(word).exists()
+            && at > 0
+            && !has_word(&words[at - 1], "public release", str::eq)
+        {
+            values.push(word);
+        }
+        found.extend(values.into_iter().map(str::to_owned));
+        for (name, value) in settings(word, ':') {
+            // A header or a JSON field, and not a host with its port or an image with its tag.
+            let value = &word[value..];
+            let is_header = at > 0 && ["-H", "--header"].contains(&words[at - 1].as_str());
+            if is_sensitive_name(name) && (is_header || value.starts_with([' ', '"'])) {
+                let mut quoted = value.trim_start_matches([' ', '"']).split(['"', '\'']);
+                found.extend(in_header(quoted.next().unwrap_or_default()));
+            }
+        }
+        found.extend(if is_script {
+            in_script(word)
+        } else {
+            in_url(word)
+        });
+        let program = word.rsplit('/').next().unwrap_or(word);
+        let known = PASSWORD_OPTIONS.iter().find(|it| program.starts_with(it.0));
+        password_option = known
+            .map(|it| it.1)
+            .or(password_option.filter(|it| !word.starts_with(it)));
+    }
+    found
+}
+
+fn is_name_char(char: char) -> bool {
+    char.is_ascii_alphanumeric() || "_-.".contains(char)
+}
+
+/// The name before each `separator`, and the position after it.
+fn settings(text: &str, separator: char) -> impl Iterator<Item = (&str, usize)> {
+    text.match_indices(separator).filter_map(|(at, _)| {
+        let before = text[..at].trim_end_matches(['"', '\'']);
+        Some((before.rsplit(|it| !is_name_char(it)).next()?, at + 1))
+    })
+}
+
+fn is_key_char(char: char) -> bool {
+    char.is_ascii_alphanumeric() || "+/_-".contains(char)
+}
+
+/// Base64 has slashes too, but rarely two lower-case words between them.
+fn is_path(word: &str) -> bool {
+    let is_name = |it: &&str| {
+        it.len() >= 3
+            && it
+                .chars()
+                .all(|it| it.is_ascii_lowercase() || "_-".contains(it))
+    };
+    word.split('/').filter(is_name).count() >= 2
+}
+
+fn is_opaque(word: &str) -> bool {
+    word.len() >= OPAQUE_BYTES_MIN
+        && word.trim_end_matches('=').chars().all(is_key_char)
+        && word.contains(|it: char| it.is_ascii_digit())
+        && word.contains(|it: char| it.is_ascii_alphabetic())
+        && !is_path(word)
+}
+
+/// The places in a message that look like a key, or like `password=VALUE` or `"password": "VALUE"`.
+pub(super) fn in_text(text: &str) -> Vec<Range<usize>> {
+    let words = text
+        .split(|it| !is_key_char(it))
+        .filter(|it| it.len() >= OPAQUE_BYTES_MIN);
+    let keys = words
+        .flat_map(|it| it.split('/').chain([it]))
+        .filter(|it| is_opaque(it));
+    let fields = settings(text, ':').filter(|it| text[..it.1 - 1].ends_with(['"', '\'']));
+    let named = settings(text, '=')
+        .chain(fields)
+        .filter(|it| is_sensitive_name(it.0));
+    let values = named.filter_map(|(_, at)| {
+        let value = text[at..].trim_start();
+        match value.chars().next()? {
+            quote @ ('"' | '\'') => value[1..].split(quote).next(),
+            _ if text[..at].ends_with(':') => None,
+            _ => text[at..]
+                .split(|it: char| it.is_whitespace() || "&;,<\"'".contains(it))
+                .next(),
+        }
+    });
+    let place = |part: &str| {
+        let start = part.as_ptr().addr() - text.as_ptr().addr();
+        start..start + part.len()
+    };
+    keys.chain(values)
+        .filter(|it| !it.is_empty())
+        .map(place)
+        .collect()
+}

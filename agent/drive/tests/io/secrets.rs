@@ -1,0 +1,194 @@
+//! The registry of secrets, and the header options that feed it. The tests share it, so each has its own values.
+
+use agent_drive::client::{ClientOptions, ControlHeaders, read_headers};
+use agent_drive::secrets::{
+    add, add_command, add_credential, mask_command, redact, redact_known, scrub,
+};
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+
+#[test]
+fn secret_is_found_in_each_encoding() {
+    let secret = "Zq7 \"p'/&%41ü🚀";
+    add(secret);
+    let hex = secret.bytes().map(|it| format!("{it:02X}"));
+    for form in [
+        secret,
+        r#"Zq7 \"p'\/\u0026%41\u00fc\ud83d\ude80"#,
+        r#"Zq7 \\\"p'/&%41ü\\u{1f680}"#,
+        r#"Zq7 "p\'/&%41\xc3\xbc\xf0\x9f\x9a\x80"#,
+        r#"Zq7 "p'\''/&%41ü🚀"#,
+        "Zq7+%22p%27%2f%26%2541%C3%BC%F0%9F%9A%80",
+        "Zq7%2520%2522p'/%2526%252541ü🚀",
+        "Zq7 &quot;p&#39;&#x2f;&amp;%41ü🚀",
+        &URL_SAFE_NO_PAD.encode(secret),
+        &String::from_iter(hex),
+    ] {
+        assert_eq!(redact_known(&format!("é <{form}> %")), "é <[redacted]> %");
+    }
+    for prefix in ["a", "ab", "abc"] {
+        let shown = redact_known(&STANDARD.encode(format!("{prefix}{secret}")));
+        assert!(
+            shown.trim_end_matches('=').ends_with("[redacted]"),
+            "{shown}"
+        );
+    }
+}
+
+#[test]
+fn overlapping_secrets_leave_nothing() {
+    ["abc123-def", "def-456xyz", "abc123"]
+        .into_iter()
+        .for_each(add);
+    assert_eq!(redact("abc123-def-456xyz!"), "[redacted]!");
+}
+
+#[test]
+fn unknown_secret_is_recognized_by_its_shape() {
+    assert_eq!(
+        redact("Y+cc12Dg66zk6yZf/E87WVRhAqDI1DB7lnAPPHjDt1X8 user=a password=b {'apiKey': 'c d'}"),
+        "[redacted] user=a password=[redacted] {'apiKey': '[redacted]'}"
+    );
+}
+
+#[test]
+fn header_credentials_are_registered_in_parts() {
+    let basic = format!("Authorization: Basic {}", STANDARD.encode("me:part-one"));
+    let lines = [
+        &basic,
+        r#"X-Auth: Token token="part-two", a=b"#,
+        "Cookie: theme=1; sid=part%2Fthree",
+        "X-Gate: part-four",
+    ];
+    read_headers("--header", &lines.map(str::to_owned)).unwrap();
+    assert_eq!(
+        redact("part-one part-two part/three part-four "),
+        "[redacted] ".repeat(4)
+    );
+}
+
+#[test]
+fn harmless_text_stays() {
+    let lines = [
+        "Authorization: Bearer 9f-harmless",
+        "X-Api-Version: 2026-11",
+        "Accept: text/plain",
+        "X-Debug: 1",
+    ];
+    read_headers("--header", &lines.map(str::to_owned)).unwrap();
+    add_command("PGPASSWORD=heal PGHOST=db.example ./adapter");
+    add("redacted");
+    for text in [
+        "no healthy upstream at db.example",
+        "expected 1 Bearer token: text/plain is not 2026-11",
+        "POST /agent/v1/operations/op_0123456789abcdef/events still got HTTP 503",
+        "addons[1].secret_options.acme_key is [redacted]",
+        r"100% \u12 &#; %zz \",
+    ] {
+        assert_eq!(redact(text), text);
+    }
+}
+
+#[test]
+fn weak_password_does_not_damage_our_own_output() {
+    ["exit_code", "12345678", "PASS", "Strong-pw\\"]
+        .into_iter()
+        .for_each(add_credential);
+    let json = r#"{"exit_code":12345678,"verdict":"PASS","a":"Strong-pw\\"}"#;
+    assert_eq!(scrub(json), json.replace(r"Strong-pw\\", "[redacted]"));
+    assert_eq!(redact("bad 12345678"), "bad [redacted]");
+}
+
+#[test]
+fn command_is_shown_without_its_credentials() {
+    for masked in [
+        "PGPASSWORD=… ./adapter",
+        "export DB_PASS='…'; ./adapter",
+        "./agent --api-key … --token {token}",
+        "./agent --client-secret=\"…\" -v",
+        "docker run -e AWS_SECRET_ACCESS_KEY=… image",
+        "ssh host 'MYSQL_PWD=… ./adapter --all'",
+        "psql 'host=db password=… user=me'",
+        "sshpass -p … ssh -p 22 host",
+        "curl -u me:… localhost",
+        "curl -H 'Authorization: Bearer …' localhost",
+        "curl -H X-Api-Key:… localhost",
+        r#"curl -d '{"user":"me","password":"…"}' localhost"#,
+    ] {
+        for secret in ["x9", "made-up/pa55+word=="] {
+            assert_eq!(mask_command(&masked.replace('…', secret)), masked);
+        }
+    }
+    for (command, masked) in [
+        (r"PW='it'\''s a; b' run", "PW='…' run"),
+        ("mysql -uroot -pmade-up db", "mysql -uroot -p… db"),
+        ("mysql -px9 db", "…"),
+        ("PW='$ecret' run", "PW='…' run"),
+        ("PW=ab\"cd\"ef run", "…"),
+        ("psql postgres://me:p%40ss@db/x", "psql postgres://…@db/x"),
+        ("run 0123456789abcdef0123456789abcdef", "run …"),
+    ] {
+        assert_eq!(mask_command(command), masked);
+    }
+}
+
+#[test]
+fn command_without_credentials_is_unchanged() {
+    for command in [
+        "agent --token {token} --key {dir}/key --api-key \"$LAB_API_KEY\"",
+        "TOKEN=$(cat token) agent --token-file t --token-ttl 60 --no-auth run",
+        "AUTH=true agent --key Cargo.toml --release-key 0123456789abcdef0123456789abcdef",
+        "docker run -p 80:80 -u 1000:1000 auth:latest",
+        "python3 -u manage.py make_token server-1",
+        "it's unbalanced",
+    ] {
+        assert_eq!(mask_command(command), command);
+    }
+}
+
+#[test]
+fn misspelt_header_placeholder_is_named() {
+    let load = |value: &str| {
+        let headers = vec![format!("Accept: {value}")];
+        ClientOptions {
+            headers,
+            ..ClientOptions::default()
+        }
+        .load()
+    };
+    for value in [
+        "{request-id}",
+        "{requestId}",
+        "{ request_id }",
+        "{{request_id}}",
+        "${request_id}",
+        "{request_id",
+        "{uuid}",
+    ] {
+        assert!(load(value).unwrap_err().contains(value), "{value}");
+    }
+    for value in [
+        r#"{"id":"{request_id}"}"#,
+        "{3F2504E0-4F89}",
+        "pa{ss}word",
+        "{}",
+        "a{traceparent}",
+    ] {
+        load(value).unwrap();
+    }
+    assert!(ControlHeaders::read(&["X-Id: {request_id}".to_owned()]).is_err());
+}
+
+#[test]
+fn header_file_is_read_completely_or_rejected() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (text, count) in [
+        ("# a\rA: 1\rA: 2\r", Some(2)),
+        ("", None),
+        ("\u{feff}\n# a\n", None),
+    ] {
+        std::fs::write(&file, text).unwrap();
+        let headers = read_headers("--header", &[format!("@{}", file.path().display())]);
+        assert_eq!(headers.ok().map(|it| it.len()), count, "{text:?}");
+    }
+}
