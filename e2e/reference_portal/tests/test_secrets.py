@@ -128,7 +128,7 @@ def test_adapter_command_has_a_password(lab: Any, server: Any, output: str) -> N
 
 def test_agent_command_has_a_password(lab: Any, server: Any) -> None:
     command = f"--command={LOGS_PASSWORD} echo %{{http_code}} {{token}} $PGPASSWORD | awk '{{print}}'; exit 1"
-    text = outputs(lab, "conformance", "agent", command, "--case=sync", "--junit=junit.xml", exits=4)
+    text = outputs(lab, "conformance", "agent", command, "--case=sync", "--junit=junit.xml", exits=5)
     assert "%{http_code} [redacted] [redacted]" in text
 
 

@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use agent_drive::secrets::scrub;
+use agent_drive::secrets::{redact_known, scrub};
 use command_line::StdoutError;
 use protocol::text::{escape_controls_in_lines, mask_urls};
 use record::Exit;
@@ -112,7 +112,8 @@ pub struct LogWriter;
 
 impl Write for LogWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        let text = scrub(&String::from_utf8_lossy(event));
+        // Agents log the portal's messages as they are.
+        let text = redact_known(&String::from_utf8_lossy(event));
         match &mut *lock_buffer() {
             Some(buffer) => text.lines().for_each(|line| buffer.push(line)),
             None => io::stderr().write_all(text.as_bytes())?,
