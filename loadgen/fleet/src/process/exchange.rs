@@ -205,7 +205,7 @@ impl fmt::Display for Exchange {
                 document.seen_generation, document.result
             )?;
             if let Some(message) = &document.message {
-                write!(f, ": {message:.200}")?;
+                write!(f, ": {:.200}", agent_drive::secrets::redact(message))?;
             }
         }
         Ok(())

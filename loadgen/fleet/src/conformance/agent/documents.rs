@@ -92,10 +92,8 @@ impl Bench {
             &report.document.result,
             report.document.message.as_deref().unwrap_or_default(),
         );
-        let received = self
-            .agent
-            .monitor
-            .redact(format!("`{result}` {message:.300}").trim_end());
+        let message = self.agent.monitor.redact(message);
+        let received = format!("`{result}` {message:.300}").trim_end().to_owned();
         ensure(
             *result == expected,
             format!("the result `{expected}`"),

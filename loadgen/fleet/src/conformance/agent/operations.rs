@@ -65,10 +65,10 @@ impl Bench {
             .rev()
             .find_map(|it| it.message.as_deref())
             .unwrap_or_default();
-        let received = self
-            .agent
-            .monitor
-            .redact(format!("{} {message:.300}", json!(stored.state)).trim_end());
+        let message = self.agent.monitor.redact(message);
+        let received = format!("{} {message:.300}", json!(stored.state))
+            .trim_end()
+            .to_owned();
         ensure(
             stored.state == expected,
             format!("the state {}", json!(expected)),

@@ -26,7 +26,7 @@ fn ensure_field<T: Serialize>(name: &str, received: T, expected: T) -> Check {
     ensure(
         received == expected,
         format!("`{name}` to be {expected}"),
-        received,
+        agent_drive::secrets::redact_known(&received.to_string()),
     )
 }
 
