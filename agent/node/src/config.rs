@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use agent_drive::BaseUrl;
 use protocol::dialect::Dialect;
-use protocol::id::{ClusterId, EnrollmentToken, NodeName};
+use protocol::id::{ClusterId, EnrollmentToken, NodeName, ServerId};
 use serde_json::{Map, Value};
 
 pub use crate::deprecated::in_config::*;
@@ -34,6 +34,16 @@ pub struct Config {
     pub proxy: Option<String>,
     /// Overrides the URL of the provider's metadata service.
     pub metadata_url: Option<String>,
+}
+
+/// The successor of [`Config`], with the keys that were added after its release.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeConfig {
+    pub base: Config,
+    /// Replaces the metadata service (ENR-2).
+    pub server_id: Option<ServerId>,
 }
 
 /// An invalid configuration. The message never quotes a value from the file.
@@ -82,6 +92,7 @@ const KEYS: &[&str] = &[
     "ca_file",
     "proxy",
     "metadata_url",
+    "server_id",
 ];
 
 /// The error omits the value, which may contain a password.
@@ -114,6 +125,16 @@ fn metadata_url(text: String) -> Result<String, ConfigError> {
     }
 }
 
+/// Accepts a quoted number too, because templates often quote every value. An empty value is an error, so that a template's
+/// unset variable does not send the agent to the metadata service.
+fn server_id(value: &Value) -> Result<ServerId, ConfigError> {
+    let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
+    number.map(ServerId).ok_or(ConfigError::Value {
+        key: "server_id",
+        why: "it must be a whole number that identifies this server at the portal, such as 1001",
+    })
+}
+
 fn quoted_list(keys: &[&str]) -> String {
     let keys: Vec<String> = keys.iter().map(|key| format!("`{key}`")).collect();
     keys.join(", ")
@@ -127,6 +148,20 @@ impl Config {
 
     /// Like [`Config::parse`], for a portal whose URL may end in the base path of `dialect`.
     pub fn parse_for(text: &str, dialect: &Dialect) -> Result<Self, ConfigError> {
+        let config = NodeConfig::parse(text, dialect)?;
+        match config.server_id {
+            None => Ok(config.base),
+            Some(_) => Err(ConfigError::Value {
+                key: "server_id",
+                why: "this program does not support it; use `metadata_url`",
+            }),
+        }
+    }
+}
+
+impl NodeConfig {
+    /// Parses the file's content, stopping at the first error.
+    pub fn parse(text: &str, dialect: &Dialect) -> Result<Self, ConfigError> {
         let mut fields = parse_fields(text)?;
         let unknown = fields.keys().find(|key| !KEYS.contains(&key.as_str()));
         if let Some(key) = unknown {
@@ -169,7 +204,7 @@ impl Config {
             // Check that the token can be removed now, before it is used up (ENR-5).
             without_token(text)?;
         }
-        Ok(Self {
+        let base = Config {
             portal,
             agent: agent_core::pbx::facts::Config {
                 cluster_id,
@@ -179,7 +214,9 @@ impl Config {
             ca_file: take_string("ca_file")?.map(PathBuf::from),
             proxy: take_string("proxy")?.map(proxy).transpose()?,
             metadata_url: take_string("metadata_url")?.map(metadata_url).transpose()?,
-        })
+        };
+        let server_id = fields.get("server_id").map(server_id).transpose()?;
+        Ok(Self { base, server_id })
     }
 }
 

@@ -134,6 +134,8 @@ struct NodeInner<'a> {
     cluster_id: ClusterId,
     name: NodeName,
     metadata_url: String,
+    /// If set, the metadata service is never queried.
+    server_id: Option<ServerId>,
     agent_version: AgentVersion,
     /// Problems found at startup.
     problems: Vec<String>,
@@ -192,6 +194,34 @@ impl<'a> Node<'a> {
         agent_version: AgentVersion,
         downloads: Downloads,
     ) -> Result<Self, NodeOpenError> {
+        let config = config::NodeConfig {
+            base: config.clone(),
+            server_id: None,
+        };
+        Self::open_configured(
+            root,
+            state_dir,
+            records,
+            problems,
+            &config,
+            agent_version,
+            downloads,
+        )
+        .await
+    }
+
+    /// Like [`Node::open`], with every key of the configuration file.
+    #[doc(hidden)]
+    pub async fn open_configured(
+        root: &Root,
+        state_dir: &'a StateDir,
+        records: Records<'a>,
+        problems: Vec<String>,
+        config: &config::NodeConfig,
+        agent_version: AgentVersion,
+        downloads: Downloads,
+    ) -> Result<Self, NodeOpenError> {
+        let (server_id, config) = (config.server_id, &config.base);
         let (units, binaries) = (Units::of(root).await?, AgentBinaries::of(root));
         let abandoned = binaries.disarm_if_abandoned(state_dir, &units).await.err();
         let abandoned = abandoned.map(|error| format!("cannot end an abandoned update: {error}"));
@@ -202,6 +232,7 @@ impl<'a> Node<'a> {
             cluster_id: config.agent.cluster_id.clone(),
             name: config.agent.node_name.clone(),
             metadata_url: (config.metadata_url.clone()).unwrap_or_else(|| METADATA.to_owned()),
+            server_id,
             slots: Slots::of(root),
             agent_version,
             problems: problems.into_iter().chain(abandoned).collect(),
@@ -247,6 +278,9 @@ impl<'a> Node<'a> {
     }
 
     async fn read_server_id(&self) -> Result<ServerId, TaskError> {
+        if let Some(id) = self.0.server_id {
+            return Ok(id);
+        }
         let url = &self.0.metadata_url;
         let text = self.0.downloads.fetch_metadata(url).await?;
         text.parse().map(ServerId).map_err(|_| {

@@ -12,7 +12,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use agent_drive::files::Root;
-use agent_node::config::{self, Config};
+use agent_node::config::{self, NodeConfig};
 use agent_node::host::binaries::AgentBinaries;
 use agent_node::host::slots;
 use agent_node::host::systemd::Units;
@@ -163,7 +163,7 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
 }
 
 /// Reads the node's configuration file.
-fn read_config(root: &Root, dialect: &Dialect) -> anyhow::Result<Config> {
+fn read_config(root: &Root, dialect: &Dialect) -> anyhow::Result<NodeConfig> {
     let path = root.path(config::PATH);
     let display_path = || path.display().to_string();
     let metadata = fs::metadata(&path).with_context(|| match path.try_exists() {
@@ -173,7 +173,7 @@ fn read_config(root: &Root, dialect: &Dialect) -> anyhow::Result<Config> {
     // A FIFO or device could be read forever.
     anyhow::ensure!(metadata.is_file(), "{}: not a regular file", display_path());
     let text = fs::read_to_string(&path).with_context(display_path)?;
-    Config::parse_for(&text, dialect).with_context(display_path)
+    NodeConfig::parse(&text, dialect).with_context(display_path)
 }
 
 fn uninstall(root: &Root, yes: bool) -> Result<(), Failure> {

@@ -15,7 +15,7 @@ use agent_drive::driver::{Driver, World};
 use agent_drive::files::Root;
 use agent_drive::http_portal::{DialectHeaders, HttpPortal};
 use agent_drive::transport::{Settings, Transport};
-use agent_node::config::Config;
+use agent_node::config::NodeConfig;
 use agent_node::host::download::Downloads;
 use agent_node::host::{Node, binaries, random_bytes};
 use agent_node::portal_errors::PortalErrors;
@@ -39,7 +39,7 @@ pub(crate) fn run(root: &Root, dialect: Option<&Path>) -> Result<(), Failure> {
     let state_dir = StateDir::open(root)?;
     let (records, stored_state) = Records::open(&state_dir).map_err(anyhow::Error::from)?;
     let facts = BootFacts {
-        config: config.agent.clone(),
+        config: config.base.agent.clone(),
         agent_version: build::version(),
         rolled_back_from: binaries::rolled_back_from(&state_dir)?,
         arch: build::ARCH,
@@ -62,13 +62,13 @@ pub(crate) fn run(root: &Root, dialect: Option<&Path>) -> Result<(), Failure> {
 async fn drive<'a>(
     root: &Root,
     state_dir: &'a StateDir,
-    config: Config,
+    config: NodeConfig,
     facts: BootFacts,
     dialect_headers: DialectHeaders,
     records: Records<'a>,
     stored_state: RecoveredState,
 ) -> anyhow::Result<()> {
-    let tls = trust::client_config(CaFile::of(root, &config))?;
+    let tls = trust::client_config(CaFile::of(root, &config.base))?;
     let RecoveredState {
         mut durable,
         problems,
@@ -76,12 +76,13 @@ async fn drive<'a>(
     for problem in &problems {
         tracing::warn!("{problem}");
     }
-    let downloads = Downloads::with_tls(&tls, config.proxy.as_deref())?;
+    let downloads = Downloads::with_tls(&tls, config.base.proxy.as_deref())?;
     let version = facts.agent_version.clone();
-    let node = Node::open(
+    let node = Node::open_configured(
         root, state_dir, records, problems, &config, version, downloads,
     )
     .await?;
+    let config = config.base;
     node.review_enrollment(&mut durable, &config, dialect_headers.dialect());
     let settings = Settings {
         proxy: config

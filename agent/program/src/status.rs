@@ -14,7 +14,9 @@ use crate::{Failure, build, print_line, read_config, runtime};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 fn read(root: &Root) -> Result<Status, Failure> {
-    let config = read_config(root, &Dialect::default()).map_err(|error| format!("{error:#}"));
+    let config = read_config(root, &Dialect::default())
+        .map(|it| it.base)
+        .map_err(|error| format!("{error:#}"));
     Ok(Status::of(root, build::version(), config)?)
 }
 

@@ -19,8 +19,12 @@ impl Node<'_> {
         // The request has the same placeholder for an unknown image, and each observation reports the cause.
         let _ = self.0.slots.identify();
         let hash = |values: Value| Sha256Hex::of(values.to_string().as_bytes());
+        let id_source = match self.0.server_id {
+            Some(id) => json!(id),
+            None => json!(self.0.metadata_url),
+        };
         let settings = EnrollmentSettings {
-            credentials: hash(json!([token.expose(), self.0.metadata_url])),
+            credentials: hash(json!([token.expose(), id_source])),
             request: hash(json!([
                 config.portal.to_string(),
                 config.proxy,

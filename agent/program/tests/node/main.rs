@@ -73,6 +73,45 @@ fn new_node_enrolls_configures_k3s_and_syncs() {
     assert_eq!(agent.stop(), Some(0));
 }
 
+// rules ENR-2, ENR-12, FILE-15
+#[test]
+fn configured_server_id_replaces_the_metadata_service() {
+    let (lab, path) = (Lab::new(), "etc/pbx-agent/config.yaml");
+    let metadata = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    metadata.set_nonblocking(true).unwrap();
+    let configure = |id: &str| {
+        let (config, address) = (lab.read(path), metadata.local_addr().unwrap());
+        let (others, _) = config.split_once("metadata_url").unwrap();
+        lab.write(
+            path,
+            &format!("{others}metadata_url: http://{address}/\nserver_id: {id}\n"),
+        );
+    };
+    for invalid in ["", "-1", "1.5", "i-0abc", "[42]", "18446744073709551616"] {
+        configure(invalid);
+        let problems = lab.status()["problems"].to_string();
+        assert!(
+            problems.contains("invalid `server_id`"),
+            "{invalid}: {problems}"
+        );
+    }
+    let run_until = |id: &str, condition: fn(&Lab) -> bool| {
+        configure(id);
+        let agent = lab.start();
+        lab.until(id, condition);
+        assert_eq!(agent.stop(), Some(0));
+    };
+    // The token is bound to server 42.
+    run_until("7", |lab| lab.path("run/pbx-agent/failure").exists());
+    run_until("42", |lab| lab.status()["enrolled"] == true);
+    run_until("43", |lab| lab.status()["idle_code"] == "cloned_disk");
+    run_until("'42'", |lab| lab.status()["idle_code"].is_null());
+    assert!(
+        metadata.accept().is_err(),
+        "the metadata service was contacted"
+    );
+}
+
 #[test]
 fn agent_uses_configured_dialect() {
     let dialect = serde_json::json!({"base_path": "/v2", "header_signature": "X-Sig"});
