@@ -193,6 +193,10 @@ class Hunt:
                 case.body = {"match": {}} if chance.random() < 0.3 else case.body
                 if operation.path.endswith("/wait"):
                     case.body |= {"timeout_seconds": 0, "since": 0}
+            if not wrong and operation.path.endswith("/releases/signed") and chance.random() < 0.8:
+                # A manifest in base64 cannot be guessed.
+                example = operation.definition.raw["requestBody"]["content"]["application/json"]["example"]
+                case.body = example if chance.random() < 0.5 else case.body | {"payload": example["payload"]}
             if not wrong and chance.random() < 0.8:
                 known = next((value for path, value in agent.known().items() if path in operation.path), None)
                 case.path_parameters = known or case.path_parameters

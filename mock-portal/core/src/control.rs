@@ -14,7 +14,7 @@ pub use request::{AgentsQuery, AgentsState, ClockInput, OperationInput, TokensIn
 pub use response::{
     AgentDetail, AgentKey, AgentState, AgentSummary, AgentsPage, Census, ClockView, CounterLine,
     Counters, DesiredSet, DesiredView, FaultView, OperationPosted, OperationStatus, OperationView,
-    ReleaseKeyView, ReleasePublished, ReleaseView, TokenLine, TokensMade,
+    ReleaseKeyView, ReleasePublished, ReleaseView, SignedReleasePublished, TokenLine, TokensMade,
 };
 
 use std::collections::BTreeMap;
@@ -22,11 +22,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId, ServerId};
+use protocol::dialect::Message;
+use protocol::id::{
+    AgentId, ClusterId, Generation, NodeName, OperationId, ReleaseVersion, ServerId,
+};
 use protocol::internal::Kind;
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::pbx::operation::ParamsError;
-use protocol::verified::sign_manifest;
+use protocol::verified::{SignedManifest, sign_manifest};
 use scenario::fault::FaultId;
 use scenario::internal::{ActiveRule, FaultRule, Injection};
 use serde::Serialize;
@@ -355,31 +358,69 @@ impl<'a> Control<'a> {
     ) -> Result<(ReleasePublished, Changes), ControlError> {
         let manifest = releases::parse_manifest(payload).map_err(ControlError::Manifest)?;
         let key = &self.portal.settings().release_key;
-        let signed = Arc::new(sign_manifest(key, payload));
-        let response_body =
-            serde_json::to_vec(&self.portal.sign_in_dialect(payload.to_vec())).unwrap_or_default();
-        let response_body = (self.portal.settings().dialect)
-            .to_wire(protocol::dialect::Message::ManifestResponse, response_body);
-        check_size("manifest, signed,", response_body.len(), BODY_BYTES_MAX)?;
-        let mut releases = self.portal.releases_mut();
-        let mut warnings = Vec::new();
-        if releases.manifest(&manifest.version).is_some() {
-            warnings.push(format!(
-                "release {} already existed and was replaced",
-                manifest.version
-            ));
-        }
-        releases.publish(Arc::clone(&signed));
+        self.check_envelope_size(&self.portal.sign_in_dialect(payload.to_vec()))?;
+        let (warnings, changes) =
+            self.store_release(&manifest.version, sign_manifest(key, payload));
         let published = ReleasePublished {
             version: manifest.version,
             key_id: key.public().key_id(),
             warnings,
         };
-        Ok((
-            published,
-            self.portal
-                .assign_sequence(vec![Change::ReleasePublished { signed }]),
-        ))
+        Ok((published, changes))
+    }
+
+    /// `POST /releases/signed`: publishes an envelope unchanged. Only agents know which keys to trust, so its signatures are
+    /// not verified.
+    #[doc(hidden)]
+    pub fn publish_signed_release(
+        &self,
+        body: &[u8],
+    ) -> Result<(SignedReleasePublished, Changes), ControlError> {
+        let dialect = &self.portal.settings().dialect;
+        let signed: SignedManifest = protocol::json::parse(body)
+            .or_else(|_| {
+                protocol::json::parse(&dialect.to_canonical(Message::ManifestResponse, body)?)
+            })
+            .map_err(|error| {
+                ControlError::invalid(
+                    "envelope",
+                    format!("{error}; expected the output of `pbx-release sign`"),
+                )
+            })?;
+        let manifest = releases::parse_either_form(&signed.payload, dialect)
+            .map_err(ControlError::Manifest)?;
+        self.check_envelope_size(&signed)?;
+        let (version, is_unsigned) = (manifest.version, signed.signatures.is_empty());
+        let (mut warnings, changes) = self.store_release(&version, signed);
+        if is_unsigned {
+            warnings.push("the envelope has no signature, so agents will reject it".to_owned());
+        }
+        Ok((SignedReleasePublished { version, warnings }, changes))
+    }
+
+    fn check_envelope_size(&self, signed: &SignedManifest) -> Result<(), ControlError> {
+        let body = serde_json::to_vec(signed).unwrap_or_default();
+        let body = (self.portal.settings().dialect).to_wire(Message::ManifestResponse, body);
+        check_size("manifest, signed,", body.len(), BODY_BYTES_MAX)
+    }
+
+    /// Returns the warnings and the changes.
+    fn store_release(
+        &self,
+        version: &ReleaseVersion,
+        signed: SignedManifest,
+    ) -> (Vec<String>, Changes) {
+        let signed = Arc::new(signed);
+        let mut releases = self.portal.releases_mut();
+        let mut warnings = Vec::new();
+        if releases.manifest(version).is_some() {
+            warnings.push(format!(
+                "release {version} already existed and was replaced"
+            ));
+        }
+        releases.publish(Arc::clone(&signed), &self.portal.settings().dialect);
+        let changes = vec![Change::ReleasePublished { signed }];
+        (warnings, self.portal.assign_sequence(changes))
     }
 
     /// The public release signing keys.

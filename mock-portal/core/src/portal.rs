@@ -270,7 +270,8 @@ impl Portal {
                     self.registry().apply(change);
                 }
                 (None, Change::ReleasePublished { signed }) => {
-                    self.releases_mut().publish(Arc::clone(signed));
+                    self.releases_mut()
+                        .publish(Arc::clone(signed), &self.settings.dialect);
                 }
                 (None, Change::ClockSet { setting }) => *self.clock_mut() = *setting,
                 (None, Change::HetznerServerPut { .. } | Change::HetznerForgotten) => {
@@ -567,13 +568,20 @@ impl Portal {
         version: &ReleaseVersion,
     ) -> Result<Arc<protocol::verified::SignedManifest>, Box<Rejection>> {
         let stored = self.releases().signed(version);
-        let in_dialect =
-            stored.map(
-                |signed| match self.settings.dialect.translates(Message::Manifest) {
-                    true => Arc::new(self.sign_in_dialect(signed.payload.to_vec())),
-                    false => signed,
-                },
-            );
+        // A release that was signed elsewhere is served unchanged.
+        let is_own = |signed: &protocol::verified::SignedManifest| {
+            *signed
+                == protocol::verified::sign_manifest(
+                    &self.settings.release_key,
+                    Arc::clone(&signed.payload),
+                )
+        };
+        let in_dialect = stored.map(|signed| {
+            match self.settings.dialect.translates(Message::Manifest) && is_own(&signed) {
+                true => Arc::new(self.sign_in_dialect(signed.payload.to_vec())),
+                false => signed,
+            }
+        });
         in_dialect.ok_or_else(|| {
             let actual = format!("release {version}");
             Rejection::new(

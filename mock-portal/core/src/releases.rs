@@ -1,8 +1,9 @@
-//! Release manifests, which are signed on publication. A new portal has one release, `2026.11.1`.
+//! Release manifests, which are signed on publication or elsewhere. A new portal has one release, `2026.11.1`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use protocol::dialect::{Dialect, Message};
 use protocol::hash::Sha256Hex;
 use protocol::id::{AddonName, AgentVersion, Arch, EntryName, ReleaseVersion};
 use protocol::json::{self, JsonError};
@@ -61,9 +62,9 @@ impl Releases {
             .map(|release| &release.manifest)
     }
 
-    /// Publishes a manifest that this portal signed. An invalid payload is ignored.
-    pub(crate) fn publish(&mut self, signed: Arc<SignedManifest>) {
-        if let Ok(manifest) = parse_manifest(&signed.payload)
+    /// Publishes a signed manifest. An invalid payload is ignored.
+    pub(crate) fn publish(&mut self, signed: Arc<SignedManifest>, dialect: &Dialect) {
+        if let Ok(manifest) = parse_either_form(&signed.payload, dialect)
             && !mutant!("publishes-nothing")
         {
             self.latest = manifest.version.clone();
@@ -92,6 +93,12 @@ impl Releases {
 /// Parses a manifest as strictly as an agent does.
 pub(crate) fn parse_manifest(payload: &[u8]) -> Result<Manifest, JsonError> {
     json::parse(payload)
+}
+
+/// The portal's own payloads are canonical, and those that were signed elsewhere are in its dialect.
+pub(crate) fn parse_either_form(payload: &[u8], dialect: &Dialect) -> Result<Manifest, JsonError> {
+    parse_manifest(payload)
+        .or_else(|_| parse_manifest(&dialect.to_canonical(Message::Manifest, payload)?))
 }
 
 /// Release `2026.11.1`: the example manifest from the protocol, plus add-ons for testing documents.

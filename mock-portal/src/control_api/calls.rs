@@ -13,13 +13,14 @@ use portal_core::ControlError;
 use portal_core::control::{
     AgentSummary, AgentsPage, AgentsState, ClockInput, ClockView, DesiredInput, DesiredSet,
     DesiredView, FaultView, HetznerServer, OperationInput, OperationPosted, OperationView,
-    ReleasePublished, TokensInput, TokensMade,
+    ReleasePublished, SignedReleasePublished, TokensInput, TokensMade,
 };
 use portal_core::internal::{MailInput, MailView};
 use portal_core::manager::site::SiteInput;
 use portal_core::manager::{KeyInput, KeyMade, SiteView};
 use protocol::id::{AgentId, ClusterId, OperationId, ServerId};
 use protocol::pbx::release::Manifest;
+use protocol::verified::SignedManifest;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -364,6 +365,19 @@ pub const CALLS: &[Call] = &[
         does: "signs and publishes a release manifest, byte for byte",
         answer: schema_of::<ReleasePublished>,
         handler: releases::publish_release,
+    },
+    Call {
+        verb: Verb::Post,
+        path: "/releases/signed",
+        id: None,
+        query: &[],
+        body: Body::Json {
+            example: r#"{"payloadType": "application/vnd.pbx.release+json", "payload": "eyJ2ZXJzaW9uIjoiMjAyNi4xMi4xIiwiY3JlYXRlZF9hdCI6IjIwMjYtMTItMDFUMDA6MDA6MDBaIiwiZmxvb3IiOjEzLCJ0ZW1wbGF0ZV9lbmdpbmUiOiJtaW5pamluamEiLCJhZ2VudCI6eyJ2ZXJzaW9uIjoiMS41LjAiLCJhcnRpZmFjdHMiOltdfSwiaW1hZ2UiOnsiazNzX3ZlcnNpb24iOiJ2MS4zNC4yK2szczEiLCJhcnRpZmFjdHMiOltdfSwiYWRkb25zIjpbXX0=", "signatures": []}"#,
+            schema: schema_of::<SignedManifest>,
+        },
+        does: "publishes a manifest that was signed elsewhere, without verifying its signatures",
+        answer: schema_of::<SignedReleasePublished>,
+        handler: releases::publish_signed_release,
     },
     Call {
         verb: Verb::Get,

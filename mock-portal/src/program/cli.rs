@@ -14,6 +14,8 @@ use mock_portal::journal::Match;
 use protocol::hash::Sha256Hex;
 use protocol::id::{ClusterId, NodeName};
 
+use super::resources::{DocumentCommand, OperationCommand, ReleaseCommand};
+
 /// A strict mock portal and Manager for testing agents, with fault injection.
 #[derive(Debug, Parser)]
 #[command(name = "mock-portal", version = env!("BUILD_VERSION"), after_help = EXAMPLES)]
@@ -46,6 +48,7 @@ Examples:
   mock-portal serve                                   agents on 127.0.0.1:8470, control API on :8471
   mock-portal serve --listen 127.0.0.1:0 --tls self-signed
   mock-portal token --cluster c1 --node n1 --count 3  create three enrollment tokens
+  mock-portal document set c1 document.json           set a cluster's desired state
   mock-portal journal --follow                        watch requests and rejections
   mock-portal keys make test-keys                     a release key and TLS files
   mock-portal fault add down refuse --lasts 30s       inject a 30 s outage
@@ -68,6 +71,15 @@ pub(super) enum Command {
     Keys(Keys),
     /// Create enrollment tokens in a running portal and print them as JSON Lines.
     Token(Token),
+    /// Set or show a cluster's desired state in a running portal.
+    #[command(subcommand)]
+    Document(DocumentCommand),
+    /// Queue or show an operation in a running portal.
+    #[command(subcommand)]
+    Operation(OperationCommand),
+    /// Publish or list the releases of a running portal.
+    #[command(subcommand)]
+    Release(ReleaseCommand),
     /// Add, list or clear the fault rules of a running portal.
     #[command(subcommand, after_help = FAULT_EXAMPLES)]
     Fault(FaultCommand),

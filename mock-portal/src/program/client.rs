@@ -54,6 +54,10 @@ impl Client {
         self.call(Method::POST, path, Some(body))
     }
 
+    pub(super) fn put(&self, path: &str, body: &impl Serialize) -> anyhow::Result<Value> {
+        self.call(Method::PUT, path, Some(body))
+    }
+
     pub(super) fn delete(&self, path: &str) -> anyhow::Result<Value> {
         self.call(Method::DELETE, path, None::<&()>)
     }

@@ -11,6 +11,7 @@ mod fault;
 mod journal;
 mod keys;
 mod openapi;
+mod resources;
 mod serve;
 mod token;
 
@@ -61,6 +62,9 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Proxy(options) => serve::proxy(options),
         Command::Keys(command) => keys::run(command),
         Command::Token(options) => token::run(options),
+        Command::Document(command) => resources::document(command),
+        Command::Operation(command) => resources::operation(command),
+        Command::Release(command) => resources::release(command),
         Command::Fault(command) => fault::run(command),
         Command::Profiles => {
             let describe_behaviour = |profile| {
@@ -129,7 +133,7 @@ fn print_bytes(bytes: &[u8]) -> anyhow::Result<()> {
     command_line::print(bytes).map_err(|error| anyhow::anyhow!("{}", StdoutError(&error)))
 }
 
-/// The size limit for key, certificate chain and dialect files.
+/// The size limit for input files.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Reads a file. `option` names the command-line option in error messages.

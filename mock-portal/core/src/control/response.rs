@@ -266,6 +266,17 @@ pub struct ReleasePublished {
     pub warnings: Vec<String>,
 }
 
+/// Response of `POST /releases/signed`.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SignedReleasePublished {
+    /// The release.
+    pub version: ReleaseVersion,
+    /// Warnings about accepted input.
+    pub warnings: Vec<String>,
+}
+
 /// A public release signing key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReleaseKeyView {

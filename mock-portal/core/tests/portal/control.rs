@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use portal_core::ControlError;
 use portal_core::control::{AgentState, AgentsQuery, TokensInput};
+use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, ReleaseVersion};
 use protocol::pbx::call::{Request, ResponseBody};
 use protocol::problem::ProblemCode;
-use protocol::sign::VerifyingKey;
-use protocol::verified::ReleaseKeys;
+use protocol::sign::{SigningKey, VerifyingKey};
+use protocol::verified::{ReleaseKeys, sign_manifest};
 use serde_json::{Value, json};
 
 use crate::lab::*;
@@ -309,6 +310,31 @@ fn upd_4_serves_signed_releases_by_version() {
             .publish_release(payload)
             .unwrap_err();
         assert_eq!(error.status(), 400, "{error}");
+    }
+}
+
+#[test]
+fn release_signed_elsewhere_is_served_unchanged() {
+    for dialect in [
+        json!({}),
+        json!({"fields": {"manifest": {"floor": "minimum"}}}),
+    ] {
+        let dialect: Dialect = serde_json::from_value(dialect).unwrap();
+        let mut lab = Lab::with(|settings| settings.dialect = dialect.clone());
+        let agent = lab.agent("clu_a", "n", 1);
+        let manifest = portal_core::first_release();
+        let payload = dialect.to_wire(
+            Message::Manifest,
+            serde_json::to_vec_pretty(&manifest).unwrap(),
+        );
+        let signed = sign_manifest(&SigningKey::from_seed([99; 32]), payload);
+        let body = serde_json::to_vec(&signed).unwrap();
+        lab.portal
+            .control(lab.now)
+            .publish_signed_release(&body)
+            .unwrap();
+        let response = lab.call(&agent, &Request::Manifest(manifest.version));
+        assert_eq!(response.encode(&dialect).body, body);
     }
 }
 

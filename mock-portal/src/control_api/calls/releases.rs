@@ -17,6 +17,15 @@ pub(super) fn publish_release(
     json_with_changes(&published, changes)
 }
 
+pub(super) fn publish_signed_release(
+    api: &ControlApi,
+    request: &ControlRequest,
+) -> Result<CallOutput, ControlApiError> {
+    let (published, changes) = api.control().publish_signed_release(&request.body)?;
+    tracing::info!(release = %published.version, "signed release published");
+    json_with_changes(&published, changes)
+}
+
 /// The response of `GET /releases`.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ReleasesView {
