@@ -13,6 +13,12 @@ pub mod pbx {
     pub use crate::pbx::verification::{ClusterStatus, K3sStatus, KubeletStatus};
 }
 
+pub mod release {
+    pub use crate::pbx::manifest::{PROGRAM_BYTES_MAX, boot_entry};
+    pub use crate::pbx::release_review::{Finding, Rollout, review};
+    pub use crate::pbx::uki::{UKI_HEADER_BYTES_MAX, UkiDefect, check_uki};
+}
+
 pub mod checkin {
     pub use crate::checkin::host_task::{
         CertificateDetails, HostState, InspectRequest, Task, TaskOutput,

@@ -20,6 +20,7 @@ pub mod render;
 mod table;
 mod wait;
 
+pub(super) use order::Requirements;
 pub(super) use plan::AddonReconciler;
 
 pub use crate::deprecated::in_pbx_addon::*;

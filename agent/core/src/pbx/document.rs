@@ -512,11 +512,6 @@ fn verified_floor(
     signed: &SignedManifest,
 ) -> Result<u64, String> {
     let manifest = manifest::verify(shared, &desired.release, signed)?;
-    if manifest.agent.version != desired.agent_version {
-        return Err(format!(
-            "it contains agent {}, but the document requires {}",
-            manifest.agent.version, desired.agent_version
-        ));
-    }
+    manifest::check_agent_version(&manifest, &desired.agent_version)?;
     Ok(manifest.floor)
 }

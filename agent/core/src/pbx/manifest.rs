@@ -3,12 +3,20 @@
 //!
 //! Each caller validates the content that it uses.
 
-use protocol::id::ReleaseVersion;
+use protocol::id::{AgentVersion, Arch, ReleaseVersion};
 use protocol::mutant;
-use protocol::pbx::release::Manifest;
+use protocol::pbx::release::{Manifest, TemplateEngine};
 use protocol::verified::{ManifestRejected, SignedManifest, Verified};
 
 use super::shared::Shared;
+
+/// The size limit for an agent binary, which is downloaded into memory.
+pub const PROGRAM_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// The name that an image's boot entry must have.
+pub fn boot_entry(release: &ReleaseVersion, arch: Arch) -> String {
+    format!("pbx-{release}-{arch}.efi")
+}
 
 /// Verifies that a built-in key signed the manifest, that it is for `release`, and that its
 /// rollback floor is not below the highest one seen. The error is a message for users.
@@ -25,11 +33,37 @@ pub(super) fn verify(
         verified => verified,
     };
     let manifest = verified.map_err(|rejected| rejected.to_string())?;
-    let (floor, highest) = (manifest.floor, shared.journal.floor);
+    check_floor(manifest.floor, shared.journal.floor)?;
+    Ok(manifest)
+}
+
+pub(super) fn check_floor(floor: u64, highest: u64) -> Result<(), String> {
     if floor < highest {
         return Err(format!(
             "its rollback floor {floor} is below {highest}, the highest seen so far"
         ));
     }
-    Ok(manifest)
+    Ok(())
+}
+
+pub(super) fn check_agent_version(
+    manifest: &Manifest,
+    required: &AgentVersion,
+) -> Result<(), String> {
+    let version = &manifest.agent.version;
+    if version != required {
+        return Err(format!(
+            "it contains agent {version}, but the document requires {required}"
+        ));
+    }
+    Ok(())
+}
+
+pub(super) fn check_template_engine(manifest: &Manifest) -> Result<(), String> {
+    if let TemplateEngine::Unknown(engine) = &manifest.template_engine {
+        return Err(format!(
+            "its template is written for {engine}, which this agent does not know"
+        ));
+    }
+    Ok(())
 }

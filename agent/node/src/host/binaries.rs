@@ -11,6 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use agent_core::internal::release::PROGRAM_BYTES_MAX;
 use agent_core::pbx::task::Program;
 use agent_drive::crash_point;
 use agent_drive::files::{self, Durability, Root, replace};
@@ -44,7 +45,6 @@ const NEW: &str = "pbx-agent.new";
 
 const TRIAL: &str = "trial.json";
 
-const PROGRAM_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// A binary that hangs must not hold up its rollback.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
 

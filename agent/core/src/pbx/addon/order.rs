@@ -6,10 +6,10 @@ use protocol::id::AddonName;
 use protocol::pbx::release::AddonTemplate;
 
 /// The dependency graph of a release's add-ons. Add-ons that the release lacks are ignored.
-pub(super) struct Requirements<'a>(BTreeMap<&'a AddonName, &'a AddonTemplate>);
+pub(in crate::pbx) struct Requirements<'a>(BTreeMap<&'a AddonName, &'a AddonTemplate>);
 
 impl<'a> Requirements<'a> {
-    pub(super) fn new(addons: &'a [AddonTemplate]) -> Self {
+    pub(in crate::pbx) fn new(addons: &'a [AddonTemplate]) -> Self {
         // If a name occurs twice, the first entry wins.
         Self(
             addons
@@ -41,7 +41,7 @@ impl<'a> Requirements<'a> {
     }
 
     /// The shortest dependency cycle through an add-on, such as `a b a`.
-    pub(super) fn cycle(&self, name: &AddonName) -> Option<Vec<AddonName>> {
+    pub(in crate::pbx) fn cycle(&self, name: &AddonName) -> Option<Vec<AddonName>> {
         let mut predecessors: BTreeMap<&AddonName, Option<&AddonName>> = BTreeMap::new();
         let mut next: VecDeque<(Option<&AddonName>, &AddonName)> = self
             .dependencies(name)

@@ -21,7 +21,7 @@ use std::hash::{Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use protocol::id::AddonName;
-use protocol::pbx::release::{AddonTemplate, Manifest, TemplateEngine};
+use protocol::pbx::release::{AddonTemplate, Manifest};
 use protocol::pbx::sync::{AddonReport, AddonSpec, AddonState, DesiredState};
 use protocol::verified::Verified;
 use serde_json::{Map, Value};
@@ -42,6 +42,7 @@ use crate::log_event::LogEvent;
 use crate::machine::TaskFailure;
 use crate::pbx::durable::AcceptedDocument;
 use crate::pbx::host_task::{Task, TaskOutput};
+use crate::pbx::manifest::check_template_engine;
 use crate::pbx::shared::Shared;
 use crate::pbx::task::DeletionTarget;
 
@@ -830,12 +831,8 @@ impl Round {
         let Some(manifest) = &self.manifest else {
             return Err("the release has no manifest".to_owned());
         };
-        if let TemplateEngine::Unknown(engine) = &manifest.template_engine {
-            // rule WIRE-5: only the add-ons fail, not the whole document.
-            return Err(format!(
-                "its template is written for {engine}, which this agent does not know"
-            ));
-        }
+        // rule WIRE-5: only the add-ons fail, not the whole document.
+        check_template_engine(manifest)?;
         let (Some(template), Some(spec)) = (self.template(name), spec(desired, name)) else {
             return Err("the release has no such add-on".to_owned());
         };

@@ -29,6 +29,7 @@ use crate::pbx::durable::{Durable, PreUpgradeState, RunningOperation, StepData, 
 use crate::pbx::events::OperationOutcome;
 use crate::pbx::facts::BootFacts;
 use crate::pbx::host_task::{Task, TaskOutput};
+use crate::pbx::manifest::boot_entry;
 
 const UNIDENTIFIED: &str = "cannot identify the booted image; see the node's problems";
 
@@ -108,7 +109,7 @@ pub(in crate::pbx) fn image_of(manifest: &Manifest, arch: Arch) -> Result<Image,
             "release {release} has no image for {arch}"
         )));
     };
-    let expected = format!("pbx-{release}-{arch}.efi");
+    let expected = boot_entry(release, arch);
     if artifact.entry.as_str() != expected {
         let message = format!("its boot entry is {}, not {expected}", artifact.entry);
         return Err(rejected(message));
@@ -341,7 +342,7 @@ fn check_version_step(from: &str, to: &str) -> Result<(), String> {
 }
 
 /// The major and minor numbers of a version such as `v1.34.1+k3s1`.
-fn minor_of(version: &str) -> Option<(u32, u32)> {
+pub(in crate::pbx) fn minor_of(version: &str) -> Option<(u32, u32)> {
     let mut numbers = version.strip_prefix('v')?.split('.');
     let major = numbers.next()?.parse().ok()?;
     let minor = numbers.next()?.parse().ok()?;

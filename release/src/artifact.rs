@@ -1,0 +1,63 @@
+//! The files that agents download.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Read as _};
+use std::path::Path;
+
+use agent_core::internal::release::UKI_HEADER_BYTES_MAX;
+use anyhow::{Context as _, Result, ensure};
+use protocol::hash::Sha256Hex;
+use protocol::id::Arch;
+use sha2::{Digest as _, Sha256};
+use url::Url;
+
+pub(crate) struct Artifact {
+    pub(crate) size: u64,
+    pub(crate) sha256: Sha256Hex,
+    /// The start of the file.
+    pub(crate) headers: Vec<u8>,
+}
+
+impl Artifact {
+    /// Reads a file of any size in bounded memory.
+    pub(crate) fn read(path: &Path) -> Result<Self> {
+        let read = || {
+            ensure!(path.metadata()?.is_file(), "not a regular file");
+            let (mut file, mut headers) = (BufReader::new(File::open(path)?), Vec::new());
+            (&mut file)
+                .take(UKI_HEADER_BYTES_MAX)
+                .read_to_end(&mut headers)?;
+            let (mut hash, mut size) = (Sha256::new_with_prefix(&headers), headers.len() as u64);
+            while let length @ 1.. = file.fill_buf()?.len() {
+                hash.update(file.buffer());
+                file.consume(length);
+                size += length as u64;
+            }
+            let sha256 = Sha256Hex::from_bytes(hash.finalize().into());
+            Ok(Self {
+                size,
+                sha256,
+                headers,
+            })
+        };
+        read().with_context(|| path.display().to_string())
+    }
+
+    /// Whether this is a script, or an ELF file whose `e_machine` is `arch`.
+    pub(crate) fn is_executable_on(&self, arch: Arch) -> bool {
+        let machine: u16 = match arch {
+            Arch::Amd64 => 62,
+            Arch::Arm64 => 183,
+        };
+        let is_native = self.headers.get(18..20) == Some(&machine.to_le_bytes());
+        self.headers.starts_with(b"#!") || self.headers.starts_with(b"\x7fELF") && is_native
+    }
+}
+
+/// Parses a URL from which an agent can download.
+pub(crate) fn parse_url(text: &str) -> Result<Url> {
+    let url = Url::parse(text)
+        .ok()
+        .filter(|it| matches!(it.scheme(), "http" | "https"));
+    url.context("expected an https:// or http:// URL")
+}

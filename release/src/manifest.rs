@@ -1,0 +1,223 @@
+//! `pbx-release manifest`: describes agent binaries, images and add-ons.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use agent_core::internal::release::{UkiDefect, boot_entry, check_uki};
+use anyhow::{Context as _, Result, bail, ensure};
+use protocol::dialect::Message;
+use protocol::id::{AddonName, AgentVersion, Arch, ReleaseVersion};
+use protocol::pbx::release::{
+    AddonTemplate, AgentArtifact, AgentRelease, DeploymentRef, HealthCheck, ImageArtifact,
+    ImageRelease, Manifest, TemplateEngine,
+};
+use protocol::time::Timestamp;
+use serde::Deserialize;
+use url::Url;
+
+use crate::artifact::{Artifact, parse_url};
+use crate::input;
+use crate::wire::DialectOption;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// The release's version, such as 2027.1.1.
+    release: ReleaseVersion,
+    /// Rollback floor. An agent that has accepted this release rejects all releases with a lower one.
+    #[arg(long, value_name = "N")]
+    floor: u64,
+    /// URL of the directory from which agents download the binaries and images, by their file names.
+    #[arg(long, value_name = "URL", value_parser = parse_url)]
+    base_url: Url,
+    /// Output directory of `cargo xtask dist`, with the files pbx-agent-VERSION-linux-ARCH.
+    #[arg(long, value_name = "DIR", default_value = "target/dist")]
+    dist: PathBuf,
+    /// The agent's version [default: the only one in --dist].
+    #[arg(long, value_name = "VERSION")]
+    agent_version: Option<AgentVersion>,
+    /// Unified kernel image. Repeat it for each architecture.
+    #[arg(long, value_name = "FILE", requires = "k3s_version")]
+    image: Vec<PathBuf>,
+    /// The k3s version in the images, such as v1.34.1+k3s1.
+    #[arg(long, value_name = "VERSION")]
+    k3s_version: Option<String>,
+    /// Directory that is named after an add-on, with template.yaml and an optional addon.toml. Repeatable.
+    #[arg(long, value_name = "DIR")]
+    addon: Vec<PathBuf>,
+    /// Creation time in RFC 3339, for a reproducible manifest [default: now].
+    #[arg(long, value_name = "TIME")]
+    created_at: Option<Timestamp>,
+    #[command(flatten)]
+    dialect: DialectOption,
+}
+
+/// The content of `addon.toml`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct AddonSettings {
+    requires: Vec<AddonName>,
+    conflicts: Vec<AddonName>,
+    deployments: Option<Vec<DeploymentRef>>,
+}
+
+pub(crate) fn run(options: &Options) -> Result<()> {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this program is not part of a simulation"
+    )]
+    let now = Timestamp::from_unix_ms(jiff::Timestamp::now().as_second() * 1000);
+    let images = options.image.iter().map(|file| image(options, file));
+    let manifest = Manifest {
+        version: options.release.clone(),
+        created_at: options.created_at.unwrap_or(now),
+        floor: options.floor,
+        template_engine: TemplateEngine::Minijinja,
+        agent: agent(options)?,
+        image: ImageRelease {
+            k3s_version: options.k3s_version.clone().unwrap_or_default(),
+            artifacts: images.collect::<Result<_>>()?,
+        },
+        addons: options
+            .addon
+            .iter()
+            .map(|it| addon(it))
+            .collect::<Result<_>>()?,
+    };
+    let images = &manifest.image.artifacts;
+    ensure_unique(
+        "images have the architecture",
+        images.iter().map(|it| it.arch.as_str()),
+    )?;
+    ensure_unique(
+        "images have the URL",
+        images.iter().map(|it| it.url.as_str()),
+    )?;
+    ensure_unique(
+        "add-ons have the name",
+        manifest.addons.iter().map(|it| it.name.as_str()),
+    )?;
+    let mut bytes =
+        (options.dialect.read()?).to_wire(Message::Manifest, serde_json::to_vec_pretty(&manifest)?);
+    bytes.push(b'\n');
+    crate::print(&bytes)
+}
+
+fn ensure_unique<'a>(description: &str, values: impl Iterator<Item = &'a str>) -> Result<()> {
+    let mut seen = BTreeSet::new();
+    for value in values {
+        ensure!(seen.insert(value), "two {description} {value}");
+    }
+    Ok(())
+}
+
+fn agent(options: &Options) -> Result<AgentRelease> {
+    let dist = options.dist.display();
+    let mut binaries = Vec::new();
+    for entry in fs::read_dir(&options.dist).with_context(|| format!("--dist {dist}"))? {
+        let path = entry?.path();
+        if let Some((version, arch)) = parse_binary_name(&path)
+            && options
+                .agent_version
+                .as_ref()
+                .is_none_or(|it| *it == version)
+        {
+            binaries.push((path, version, arch));
+        }
+    }
+    binaries.sort_by(|a, b| a.0.cmp(&b.0));
+    let Some((_, version, _)) = binaries.first() else {
+        let version = options
+            .agent_version
+            .as_ref()
+            .map_or("VERSION", AgentVersion::as_str);
+        bail!("{dist} has no pbx-agent-{version}-linux-ARCH; run `cargo xtask dist`");
+    };
+    let mut artifacts = Vec::new();
+    for (path, other, arch) in &binaries {
+        ensure!(
+            other == version,
+            "{dist} has agents {version} and {other}; choose one with --agent-version"
+        );
+        let Artifact { size, sha256, .. } = Artifact::read(path)?;
+        artifacts.push(AgentArtifact {
+            arch: *arch,
+            url: url_of(options, path)?,
+            sha256,
+            size,
+        });
+    }
+    Ok(AgentRelease {
+        version: version.clone(),
+        artifacts,
+    })
+}
+
+fn parse_binary_name(path: &Path) -> Option<(AgentVersion, Arch)> {
+    let name = file_name(path).ok()?.strip_prefix("pbx-agent-")?;
+    let (version, arch) = name.rsplit_once("-linux-")?;
+    Some((version.parse().ok()?, arch.parse().ok()?))
+}
+
+fn image(options: &Options, path: &Path) -> Result<ImageArtifact> {
+    let Artifact {
+        size,
+        sha256,
+        headers,
+    } = Artifact::read(path)?;
+    for &arch in Arch::ALL {
+        match check_uki(&headers, size, arch) {
+            Err(UkiDefect::Architecture(..)) => continue,
+            result => result.with_context(|| {
+                format!("{} is not a complete unified kernel image", path.display())
+            })?,
+        }
+        return Ok(ImageArtifact {
+            arch,
+            url: url_of(options, path)?,
+            sha256,
+            size,
+            entry: boot_entry(&options.release, arch).parse()?,
+            // A node reports the hash of the file that it booted.
+            image_sha256: sha256,
+        });
+    }
+    bail!("{} is built for neither amd64 nor arm64", path.display())
+}
+
+fn addon(directory: &Path) -> Result<AddonTemplate> {
+    let template = input::text(&directory.join("template.yaml"), |text| {
+        Ok(text.replace("\r\n", "\n"))
+    })?;
+    let settings = directory.join("addon.toml");
+    let settings = match settings.is_symlink() || settings.try_exists()? {
+        true => input::toml(&settings)?,
+        false => AddonSettings::default(),
+    };
+    Ok(AddonTemplate {
+        name: file_name(&std::path::absolute(directory)?)?
+            .parse()
+            .context("rename the add-on's directory")?,
+        requires: settings.requires,
+        conflicts: settings.conflicts,
+        template,
+        health: settings
+            .deployments
+            .map(|deployments| HealthCheck { deployments }),
+    })
+}
+
+fn file_name(path: &Path) -> Result<&str> {
+    let name = path.file_name().and_then(|it| it.to_str());
+    name.with_context(|| format!("{} does not end in a UTF-8 name", path.display()))
+}
+
+fn url_of(options: &Options, path: &Path) -> Result<String> {
+    let mut url = options.base_url.clone();
+    url.path_segments_mut()
+        .ok()
+        .context("--base-url has no path")?
+        .pop_if_empty()
+        .push(file_name(path)?);
+    Ok(url.into())
+}
