@@ -20,7 +20,7 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
-    # loadgen and mock-portal link glibc dynamically, so build them on Debian 12.
+    # The tools link glibc dynamically, so build them on Debian 12.
     container: rust:1.95-bookworm
     env:
       PBX_RELEASE_KEYS: ${{ vars.PBX_RELEASE_KEYS }}
@@ -35,14 +35,15 @@ jobs:
             echo "::error::the tag is $GITHUB_REF_NAME, but Cargo.toml has version $version"
             exit 1
           fi
-      - run: cargo xtask dist
+      - run: cargo xtask dist --require-release-keys
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
           path: |
             target/dist/*.deb
             target/dist/*.tar.gz
-            target/dist/loadgen-*
+            target/dist/*-linux-amd64
+            target/dist/*-linux-arm64
           if-no-files-found: error
 
   draft:

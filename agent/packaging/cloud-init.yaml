@@ -1,19 +1,31 @@
 #cloud-config
-# Sets up a new server. The image must contain k3s and its unit. Take the URL, cluster ID and token from the portal.
+# Sets up a new server. Replace each word between two at signs, as docs/fleet.md shows.
+# The image must contain k3s, its unit and curl. Only /var and /etc are written, because /usr may be read-only.
+runcmd:
+  - |
+    (
+      set -eu
+      case $(uname -m) in
+        x86_64) arch=amd64 sha256=@SHA256_AMD64@ ;;
+        aarch64) arch=arm64 sha256=@SHA256_ARM64@ ;;
+        *) sha256= ;;
+      esac
+      [ -n "$sha256" ] || { echo "this release has no pbx-agent for $(uname -m)" >&2; exit 1; }
+      unpacked=$(mktemp -d -p /var/lib)
+      trap 'rm -rf "$unpacked"' EXIT
+      cd "$unpacked"
+      curl -fsSL --retry 60 --retry-delay 5 --retry-all-errors --connect-timeout 20 --speed-time 30 \
+        -o pbx-agent.tar.gz "@BASE_URL@/pbx-agent-@VERSION@-linux-$arch.tar.gz"
+      echo "$sha256  pbx-agent.tar.gz" | sha256sum --check
+      tar -xzf pbx-agent.tar.gz
+      usr/lib/pbx-agent/install
+      /var/lib/pbx-agent/bin/pbx-agent status --wait
+    )
 write_files:
   - path: /etc/pbx-agent/config.yaml
     permissions: "0600"
     content: |
-      portal: https://agents.example.com
-      cluster_id: clu_01j9
-      node_name: server-1
-      enrollment_token: pbx_enroll_REPLACE
-runcmd:
-  # /usr is read-only on the node image, so only /var and /etc are written. Take the hash from the release's SHA256SUMS.
-  - curl -fsSLo /run/pbx-agent.tar.gz https://releases.example.com/pbx-agent-linux-amd64.tar.gz
-  - |
-    unpacked=$(mktemp -d -p /var/lib) &&
-    echo "REPLACE  /run/pbx-agent.tar.gz" | sha256sum --check &&
-    tar -xzf /run/pbx-agent.tar.gz -C "$unpacked" &&
-    "$unpacked/usr/lib/pbx-agent/install" &&
-    rm -r "$unpacked"
+      portal: "@PORTAL@"
+      cluster_id: "@CLUSTER@"
+      node_name: "@NODE@"
+      enrollment_token: "@TOKEN@"

@@ -20,6 +20,8 @@ pub(crate) enum Build {
     Plain,
     /// Statically linked like the released agents, with the test hooks of the `lab` feature.
     Lab,
+    /// Statically linked and stripped agents, without the `lab` feature.
+    Static,
     /// With coverage instrumentation for libFuzzer.
     Fuzz,
 }
@@ -36,6 +38,13 @@ impl Build {
                 cargo.args(LAB_FEATURES);
                 "lab"
             }
+            Self::Static => {
+                // The setting also makes cargo store these two binaries apart from the plain ones.
+                for agent in ["pbx-agent", "opensource-agent"] {
+                    cargo.arg(format!("--config=profile.dev.package.{agent}.strip=true"));
+                }
+                "static"
+            }
             Self::Fuzz => {
                 cargo.args(["--features", "fuzz/libfuzzer"]);
                 "fuzz"
@@ -45,10 +54,10 @@ impl Build {
             .arg("--target-dir")
             .arg(project.target.join(name))
             .env("CARGO_BUILD_BUILD_DIR", &project.target);
-        // Cargo keeps the artifacts of different workspace wrappers apart. The lab wrapper changes only binaries with the `lab`
-        // feature, so as a plain wrapper it reuses all other crates.
+        // Cargo keeps the artifacts of different workspace wrappers apart. The lab and static wrappers change only the agents'
+        // binaries, so as plain wrappers they reuse all other crates.
         let variable = match self {
-            Self::Lab => "RUSTC_WRAPPER",
+            Self::Lab | Self::Static => "RUSTC_WRAPPER",
             _ => "RUSTC_WORKSPACE_WRAPPER",
         };
         cargo.env(variable, project.root.join("xtask/rustc").join(name));

@@ -1,5 +1,5 @@
 //! `cargo xtask dist`: builds the release files. Each agent is a static binary with its units, manual page and completions, as a
-//! Debian package and as a tarball. `loadgen` and `mock-portal` share an archive.
+//! Debian package and as a tarball, and the bare binary for a release manifest. The tools share an archive.
 //!
 //! `PBX_RELEASE_KEYS` sets the release keys that pbx-agent trusts (UPD-4). `PBX_AGENT_VERSION` overrides its version.
 
@@ -11,9 +11,10 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
+use crate::binaries::Build;
 use crate::mutants::ensure_no_mutants;
 use crate::project::Project;
-use crate::release::{LOADGEN, MOCK_PORTAL};
+use crate::release::{LOADGEN, MOCK_PORTAL, PBX_RELEASE};
 use crate::test_hooks;
 
 const AMD64: &str = "x86_64-unknown-linux-gnu";
@@ -31,9 +32,18 @@ pub(crate) struct Options {
     /// Rust target. A cross build makes the agents only, and needs the target's GCC and qemu-user.
     #[arg(long, default_value = TARGET, value_parser = [AMD64, ARM64])]
     target: String,
-    /// Skip loadgen and mock-portal.
+    /// Skip loadgen, mock-portal and pbx-release.
     #[arg(long)]
     agents_only: bool,
+    /// Package development builds of the agents only, to rehearse a release. Do not publish them.
+    #[arg(long, env = "XTASK_DIST_QUICK", value_parser = clap::builder::FalseyValueParser::new())]
+    quick: bool,
+    /// Directory for the files [default: target/dist, or target/dist-quick with --quick].
+    #[arg(long, value_name = "DIR")]
+    output: Option<PathBuf>,
+    /// Fail, instead of warning, if PBX_RELEASE_KEYS has no key.
+    #[arg(long)]
+    require_release_keys: bool,
 }
 
 fn debian_arch(target: &str) -> &'static str {
@@ -175,13 +185,22 @@ fn build_agent(project: &Project, name: &str, target: &str) -> Result<PathBuf> {
     let binary = project.target.join(target).join("dist").join(name);
     ensure_no_mutants(project, &binary)?;
     test_hooks::ensure_absent(name, &binary)?;
+    ensure_static(project, &binary)?;
+    Ok(binary)
+}
+
+fn ensure_static(project: &Project, binary: &Path) -> Result<()> {
     let mut readelf = Command::new("readelf");
-    readelf.arg("--program-headers").arg(&binary);
+    readelf.arg("--program-headers").arg(binary);
     let headers = project
         .run("readelf", &mut readelf)?
         .ensure_success("readelf failed")?;
-    ensure!(!headers.text.contains("INTERP"), "{name} is not static");
-    Ok(binary)
+    ensure!(
+        !headers.text.contains("INTERP"),
+        "{} is not static",
+        binary.display()
+    );
+    Ok(())
 }
 
 /// Whether this C library, such as `glibc 2.36`, can start a static binary with packed relocations.
@@ -191,7 +210,7 @@ fn supports_packed_relocations(library: &str) -> bool {
     minor.is_some_and(|minor| minor >= 36)
 }
 
-/// Packs `loadgen` and `mock-portal`. Returns the names of the bare `loadgen` and of the archive.
+/// Packs `loadgen`, `mock-portal` and `pbx-release`. Returns the names of the bare `loadgen` and of the archive.
 fn pack_tools(project: &Project, dist_dir: &Path) -> Result<[String; 2]> {
     let (loadgen, portal) = (
         LOADGEN.build_with_pgo(project)?,
@@ -204,12 +223,13 @@ fn pack_tools(project: &Project, dist_dir: &Path) -> Result<[String; 2]> {
     );
     let (bare, name) = (format!("loadgen-{suffix}"), format!("pbx-lab-{suffix}"));
     fs::copy(&loadgen, dist_dir.join(&bare)).with_context(|| format!("write {bare}"))?;
-    let tree = dist_dir.join("tree").join(&name);
+    let staging = staging_dir(project)?;
+    let tree = staging.path().join(&name);
     fs::create_dir_all(&tree)?;
     for file in ["README.md", "LICENSE-APACHE", "LICENSE-MIT"]
         .map(|it| project.root.join(it))
         .into_iter()
-        .chain([loadgen, portal])
+        .chain([loadgen, portal, PBX_RELEASE.build(project)?])
     {
         fs::copy(&file, tree.join(file.file_name().context("no file name")?))?;
     }
@@ -217,18 +237,34 @@ fn pack_tools(project: &Project, dist_dir: &Path) -> Result<[String; 2]> {
     tar(
         project,
         &dist_dir.join(&archive),
-        &dist_dir.join("tree"),
+        staging.path(),
         &name,
+        false,
     )?;
     Ok([bare, archive])
 }
 
-fn tar(project: &Project, archive: &Path, directory: &Path, entry: &str) -> Result<()> {
+/// A directory for the content of an archive, which is removed on drop.
+fn staging_dir(project: &Project) -> Result<tempfile::TempDir> {
+    tempfile::tempdir_in(&project.target).context("create a staging directory")
+}
+
+fn tar(
+    project: &Project,
+    archive: &Path,
+    directory: &Path,
+    entry: &str,
+    quick: bool,
+) -> Result<()> {
     let mut command = Command::new("tar");
     command
         .args([
             "--create",
-            "--gzip",
+            if quick {
+                "--use-compress-program=gzip --fast"
+            } else {
+                "--gzip"
+            },
             "--owner=0",
             "--group=0",
             "--sort=name",
@@ -244,14 +280,39 @@ fn tar(project: &Project, archive: &Path, directory: &Path, entry: &str) -> Resu
         .map(drop)
 }
 
+const NO_RELEASE_KEYS: &str = "PBX_RELEASE_KEYS has no key, so pbx-agent will reject every document and update; \
+                               create one with `pbx-release keygen` (docs/fleet.md)";
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the compiler reads the same variable"
+)]
+fn has_release_keys() -> bool {
+    let keys = std::env::var("PBX_RELEASE_KEYS").unwrap_or_default();
+    keys.split(',').any(|key| !key.trim().is_empty())
+}
+
 /// Builds all release files and `SHA256SUMS`. Fails if an agent exceeds the size limit.
 pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> Result<()> {
-    let dist_dir = project.target.join("dist");
+    if !has_release_keys() {
+        ensure!(!options.require_release_keys, NO_RELEASE_KEYS);
+        eprintln!("xtask: warning: {NO_RELEASE_KEYS}");
+    }
+    if options.quick {
+        ensure!(options.target == TARGET, "--quick builds only for {TARGET}");
+        eprintln!("xtask: warning: quick builds contain test hooks; do not publish them");
+    }
+    let dist_dir = match &options.output {
+        Some(directory) => std::path::absolute(directory)?,
+        None if options.quick => project.target.join("dist-quick"),
+        None => project.target.join("dist"),
+    };
+    fs::create_dir_all(&dist_dir).with_context(|| format!("create {}", dist_dir.display()))?;
     let mut packed = Vec::new();
     for agent in [&PBX_AGENT, &OPENSOURCE_AGENT] {
-        packed.extend(pack(project, agent, &options.target, &dist_dir, out)?);
+        packed.extend(pack(project, agent, options, &dist_dir, out)?);
     }
-    if options.target == TARGET && !options.agents_only {
+    if options.target == TARGET && !options.agents_only && !options.quick {
         packed.extend(pack_tools(project, &dist_dir)?);
     }
     // Keep the checksums of files that earlier runs built for other targets.
@@ -305,39 +366,50 @@ fn parse_version(version_output: &str) -> Result<&str> {
         .context("no version")
 }
 
-/// Builds and packages an agent. Returns the file names of the tarball and the Debian package.
+/// Builds and packages an agent. Returns the file names of the bare binary, the tarball and the Debian package.
 fn pack(
     project: &Project,
     agent: &Agent,
-    target: &str,
+    options: &Options,
     dist_dir: &Path,
     out: &mut dyn Write,
-) -> Result<[String; 2]> {
-    let name = agent.name;
-    let binary = build_agent(project, name, target)?;
+) -> Result<[String; 3]> {
+    let (name, target) = (agent.name, &options.target);
+    let binary = match options.quick {
+        true => {
+            let binary = Build::Static.binary(project, name)?;
+            ensure_static(project, &binary)?;
+            binary
+        }
+        false => build_agent(project, name, target)?,
+    };
     let size = fs::metadata(&binary)?.len();
     ensure!(
-        size <= BINARY_BYTES_MAX,
+        options.quick || size <= BINARY_BYTES_MAX,
         "{name} has {size} bytes, more than {BINARY_BYTES_MAX}"
     );
     let version_output = stdout_of(&binary, target, agent.version_args)?;
     writeln!(out, "{}\n{size} bytes, static", version_output.trim_end())?;
-    pack_binary(
+    let version = parse_version(&version_output)?;
+    let bare = format!("{name}-{version}-linux-{}", debian_arch(target));
+    fs::copy(&binary, dist_dir.join(&bare)).with_context(|| format!("write {bare}"))?;
+    let [tarball, package] = pack_binary(
         project,
         agent,
         &binary,
-        parse_version(&version_output)?,
+        version,
         target,
         dist_dir,
-        &[],
-    )
+        options.quick,
+    )?;
+    Ok([bare, tarball, package])
 }
 
 /// Packages a static binary of this machine for a test, and returns the path of the Debian package.
 pub(crate) fn test_package(project: &Project, agent: &Agent, binary: &Path) -> Result<PathBuf> {
     let directory = project.target.join("xtask/package");
     let version = stdout_of(binary, TARGET, agent.version_args)?;
-    // Compressing a debug build would take longer than the test.
+    fs::create_dir_all(&directory)?;
     let [_, package] = pack_binary(
         project,
         agent,
@@ -345,7 +417,7 @@ pub(crate) fn test_package(project: &Project, agent: &Agent, binary: &Path) -> R
         parse_version(&version)?,
         TARGET,
         &directory,
-        &["-Znone"],
+        true,
     )?;
     Ok(directory.join(package))
 }
@@ -355,6 +427,7 @@ fn debian_version(version: &str) -> String {
     version.replace('-', "~")
 }
 
+/// With `quick` it hardly compresses, which would take long for a development build.
 fn pack_binary(
     project: &Project,
     agent: &Agent,
@@ -362,14 +435,12 @@ fn pack_binary(
     version: &str,
     target: &str,
     dist_dir: &Path,
-    deb_options: &[&str],
+    quick: bool,
 ) -> Result<[String; 2]> {
     let (name, arch) = (agent.name, debian_arch(target));
 
-    let tree = dist_dir.join("tree").join(name);
-    if tree.is_dir() {
-        fs::remove_dir_all(&tree).with_context(|| format!("remove {}", tree.display()))?;
-    }
+    let staging = staging_dir(project)?;
+    let tree = staging.path().join(name);
     let install = |destination: &Path, mode: u32, content: &[u8]| {
         let file = tree.join(destination);
         let parent = file
@@ -402,7 +473,7 @@ fn pack_binary(
     }
 
     let tarball = format!("{name}-{version}-linux-{arch}.tar.gz");
-    tar(project, &dist_dir.join(&tarball), &tree, "usr")?;
+    tar(project, &dist_dir.join(&tarball), &tree, "usr", quick)?;
 
     let (epoch, version) = (agent.epoch, debian_version(version));
     let doc_dir = Path::new("usr/share/doc").join(name);
@@ -435,7 +506,7 @@ fn pack_binary(
     let package = format!("{name}_{version}_{arch}.deb");
     let mut deb = Command::new("dpkg-deb");
     deb.args(["--build", "--root-owner-group"])
-        .args(deb_options)
+        .args(quick.then_some("-Znone"))
         .args([&tree, &dist_dir.join(&package)]);
     project
         .run("package", &mut deb)?

@@ -42,7 +42,7 @@ enum Command {
     Bench(bench::Options),
     /// Run the extended tests in resumable parts and write docs/proofs.md.
     Prove(extended_tests::Options),
-    /// Build the release files: Debian packages and tarballs of both agents, and an archive of loadgen and mock-portal.
+    /// Build the release files: binaries, Debian packages and tarballs of both agents, and an archive of the tools.
     Dist(dist::Options),
     /// Regenerate the dashboard pictures in docs/pictures.
     Pictures,

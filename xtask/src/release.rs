@@ -52,6 +52,13 @@ pub(crate) const MOCK_PORTAL: ReleaseBuild = ReleaseBuild {
     training_runs: &[],
 };
 
+pub(crate) const PBX_RELEASE: ReleaseBuild = ReleaseBuild {
+    name: "pbx-release",
+    package: "pbx-release",
+    cargo_args: &["build", "--release", "--bin", "pbx-release"],
+    training_runs: &[],
+};
+
 impl ReleaseBuild {
     /// Builds the binary without PGO.
     pub(crate) fn build(&self, project: &Project) -> Result<PathBuf> {

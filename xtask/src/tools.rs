@@ -76,6 +76,12 @@ pub(crate) const DASHBOARDS: PythonEnvironment = PythonEnvironment {
     packages: "e2e/dashboards/requirements.txt",
 };
 
+/// An independent DSSE library, a test runner and linters.
+pub(crate) const RELEASE: PythonEnvironment = PythonEnvironment {
+    home: "python-release",
+    packages: "e2e/release/requirements.txt",
+};
+
 /// The k3s stand-in, its test runner and its linters.
 pub(crate) const CLUSTER: PythonEnvironment = PythonEnvironment {
     home: "python-cluster",

@@ -86,8 +86,7 @@ pub(crate) fn limits() -> Limits {
 }
 
 fn key_ids() -> anyhow::Result<Vec<String>> {
-    let keys = public_keys()?;
-    Ok(keys.iter().map(|key| key.key_id().to_string()).collect())
+    Ok(release_keys()?.ids().map(|id| id.to_string()).collect())
 }
 
 /// The output of `version --json`.

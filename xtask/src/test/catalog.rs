@@ -27,6 +27,7 @@ const LOADGEN: Input = Program("loadgen");
 const PORTAL: Input = Program("mock-portal");
 const PBX_AGENT: Input = Program("agent/program");
 const SITE_AGENT: Input = Program("agent/opensource");
+const RELEASE_TOOL: Input = Program("release");
 const COMMANDS: Input = Files("xtask/src/test/tiers.rs");
 const PYTEST: Input = Files("xtask/src/test/pytest.rs");
 
@@ -188,9 +189,13 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "python-client",
-        description: "a client in another language enrolls and syncs",
+        description: "a client in another language enrolls and syncs; pbx-release works with OpenSSL and securesystemslib",
         inputs: &[
             COMMANDS,
+            PYTEST,
+            RELEASE_TOOL,
+            Files("e2e/release"),
+            Files("e2e/reference_portal/all-different.toml"),
             PORTAL,
             Files("e2e/python"),
             Files("protocol/vectors"),
@@ -380,9 +385,15 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "real-node",
-        description: "both agents survive crashes, disk failures and power cuts under systemd (needs root and Docker)",
+        description: "both agents survive crashes, disk failures and power cuts under systemd; the fleet guide works (needs root and Docker)",
         inputs: &[
             COMMANDS,
+            PYTEST,
+            RELEASE_TOOL,
+            Files("docs/fleet.md"),
+            Files("dashboards/alerts.yml"),
+            Files("e2e/release"),
+            Files("agent/program/examples"),
             PORTAL,
             PBX_AGENT,
             SITE_AGENT,
@@ -397,7 +408,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("xtask/src/test_hooks.rs"),
         ],
         group: Nodes,
-        minutes: 20,
+        minutes: 26,
         is_default: false,
         min_count: 58,
         run: tiers::real_node,

@@ -17,6 +17,7 @@ const MUTATION: &str = "e2e/mutation";
 const FIRMWARE: &str = "e2e/firmware";
 const DASHBOARDS: &str = "e2e/dashboards";
 const CLUSTER: &str = "e2e/cluster";
+const RELEASE: &str = "e2e/release";
 
 pub(super) fn lint(project: &Project) -> Result<Outcome> {
     let packages = [
@@ -26,6 +27,7 @@ pub(super) fn lint(project: &Project) -> Result<Outcome> {
         (CLUSTER, &tools::CLUSTER),
         (DASHBOARDS, &tools::DASHBOARDS),
         (FIRMWARE, &tools::CLUSTER),
+        (RELEASE, &tools::RELEASE),
     ];
     let checks: [&[&str]; 3] = [
         &["ruff", "check"],
@@ -115,6 +117,31 @@ pub(super) fn dashboards(project: &Project) -> Result<Outcome> {
         &tools::DASHBOARDS,
         &[DASHBOARDS],
     )
+}
+
+/// Runs some of the tests of the release tools, and adds them to a tier's outcome so far.
+pub(super) fn add_release_tests(
+    project: &Project,
+    outcome: Outcome,
+    name: &str,
+    files: &[&str],
+) -> Result<Outcome> {
+    let Outcome::Ran(mut count) = outcome else {
+        return Ok(outcome);
+    };
+    Build::Plain.binary(project, "mock-portal")?;
+    let tool = Build::Plain.binary(project, "pbx-release")?;
+    let binaries = tool.parent().context("pbx-release has no directory")?;
+    let mut pytest = Command::new(tools::python(project, &tools::RELEASE)?);
+    pytest
+        // With captured output, the long test of the guide would look hung.
+        .args(["-m", "pytest", "--quiet", "--tb=short", "--capture=no"])
+        .args(files.iter().map(|file| format!("{RELEASE}/{file}")))
+        .arg(format!("--binaries={}", binaries.display()));
+    if let Outcome::Ran(added) = run(project, name, &mut pytest)? {
+        count.passed += added.passed;
+    }
+    Ok(Outcome::Ran(count))
 }
 
 pub(super) fn firmware(project: &Project) -> Result<Outcome> {

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, bail, ensure};
 
 use super::count::{self, Count};
-use super::{Outcome, features};
+use super::{Outcome, features, pytest};
 use crate::binaries::{Build, LAB_FEATURES, ensure_compiled};
 use crate::fuzz::{self, Fuzzer};
 use crate::mutants::{MUTANTS, MutantRunner, ensure_compiled_out, mutants_in_binary};
@@ -266,7 +266,9 @@ pub(super) fn python_client(project: &Project) -> Result<Outcome> {
         .arg("e2e/python/run.py")
         .arg("--portal-binary")
         .arg(Build::Plain.binary(project, "mock-portal")?);
-    checker_outcome(project.run("python-client", &mut client)?)
+    let outcome = checker_outcome(project.run("python-client", &mut client)?)?;
+    let files = ["test_signing.py", "test_verify.py", "test_portal.py"];
+    pytest::add_release_tests(project, outcome, "release-tools", &files)
 }
 
 pub(super) fn hostile_requests(project: &Project) -> Result<Outcome> {
@@ -359,7 +361,12 @@ pub(super) fn real_node(project: &Project) -> Result<Outcome> {
         show_failures(&output.text);
     }
     let parsed = count::cargo_test(&(output.text + &testcontainers_example(project)?.text));
-    parsed.map(Outcome::Ran).map_err(anyhow::Error::msg)
+    let outcome = Outcome::Ran(parsed.map_err(anyhow::Error::msg)?);
+    let mut k3s = Build::Plain.cargo(project, "build");
+    project
+        .run("build k3s example", k3s.args(["--example", "k3s"]))?
+        .ensure_success("cannot build the k3s example")?;
+    pytest::add_release_tests(project, outcome, "fleet-guide", &["test_guide.py"])
 }
 
 /// The manifest of a package outside the workspace.

@@ -315,7 +315,12 @@ fn cloud_init_installs_with_read_only_usr_and_resolves_without_nss() {
     let (_, script) = include_str!("../../../packaging/cloud-init.yaml")
         .split_once("  - |\n")
         .unwrap();
-    node.exec(&["sh", "-c", &script.replace("REPLACE", &hash[..64])]);
+    let (script, _) = script.split_once("write_files:").unwrap();
+    let script = script.replace("@SHA256_AMD64@", &hash[..64]);
+    let script = script.replace("@SHA256_ARM64@", &hash[..64]);
+    // The test of the fleet guide covers the download.
+    let curl = "curl() { cp /run/pbx-agent.tar.gz .; }";
+    node.exec(&["sh", "-c", &format!("{curl}\n{script}")]);
     node.wait_until("the first sync", |node| node.report()["k3s"]["api"] == "up");
 }
 
