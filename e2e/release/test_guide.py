@@ -77,3 +77,20 @@ def test_dist_can_require_release_keys() -> None:
     dist = f"env -C '{CHECKOUT}' PBX_RELEASE_KEYS=' ,' cargo xtask dist --quick --require-release-keys --output \"$PWD/files\""
     assert "PBX_RELEASE_KEYS has no key" in sh(dist, 1)
     assert not Path("files").exists()
+
+
+def test_cloud_init_selects_the_architecture_and_checks_the_hash() -> None:
+    template = (CHECKOUT / "agent/packaging/cloud-init.yaml").read_text()
+    script = template.split("  - |\n")[1].split("write_files:")[0].replace("/var/lib", str(Path.cwd()))
+    sh("install -D /bin/true usr/lib/pbx-agent/install; install -D /bin/echo pbx-agent/bin/pbx-agent")
+    digest = sh("tar -cz usr | tee pbx-agent-1-linux-arm64.tar.gz | sha256sum")[:64]
+    script = script.replace("@BASE_URL@", Path.cwd().as_uri()).replace("@VERSION@", "1")
+    for machine, sha256, code, expected in [
+        ("aarch64", digest, 0, "status --wait"),
+        ("aarch64", "0" * 64, 1, "FAILED"),
+        ("aarch64", "", 1, "no pbx-agent for aarch64"),
+        ("riscv64", digest, 1, "no pbx-agent for riscv64"),
+    ]:
+        Path("runcmd").write_text(f"uname() {{ echo {machine}; }}\n" + script.replace("@SHA256_ARM64@", sha256))
+        assert expected in sh("sh runcmd", code)
+        assert not list(Path().glob("tmp.*"))

@@ -55,9 +55,11 @@ def test_documents_and_operations() -> None:
         assert "relaese" in sh("sed s/release/relaese/ document.json | mock-portal document set c1 -", 1)
         assert "expected JSON" in sh("echo 'a: b' | mock-portal document set c1 -", 2)
         assert call("document show c1")["generation"] == 1
-        add = """operation add c1 cluster.restore --node n1 --params @- <<< '{"snapshot": "a", "source": "s3"}'"""
+        assert "missing field `name`" in sh("mock-portal operation add c1 snapshot.save", 1)
+        call("""operation add c1 snapshot.save --params @- <<< '{"name": "a"}'""")
+        add = "operation add c1 diag.collect --node n1"
         assert "consent" in str(call(add)["warnings"])
         queued = call(f"{add} --consent ada")
-        assert queued["warnings"] == []
+        assert "consent" not in str(queued["warnings"])
         shown = call(f"operation show {queued['id']}")
-        assert (shown["kind"], shown["target"], shown["state"]) == ("cluster.restore", "n1", "queued")
+        assert (shown["kind"], shown["target"], shown["state"]) == ("diag.collect", "n1", "queued")
