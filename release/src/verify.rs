@@ -117,12 +117,9 @@ fn check(options: &Options) -> Result<Vec<Finding>> {
     if let Err(rejected) = agent_keys.verify(&signed, release) {
         return Ok(vec![Finding::Rejected(rejected.to_string())]);
     }
-    let mut signers = trusted;
-    signers.retain(|key| {
-        let alone = ReleaseKeys::new([*key]);
-        alone.is_ok_and(|it| it.with_dialect(&dialect).verify(&signed, release).is_ok())
-    });
-    let ids: Vec<_> = signers.iter().map(|it| it.key_id().to_string()).collect();
+    let (mut signers, ids) = (trusted, agent_keys.signer_ids(&signed));
+    signers.retain(|key| ids.contains(&key.key_id()));
+    let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
     let mut findings = vec![Finding::Passed(format!(
         "release {release} with agent {} and floor {}, signed by {}",
         manifest.agent.version,
