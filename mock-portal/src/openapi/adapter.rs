@@ -14,8 +14,9 @@ pub fn document() -> Map<String, Value> {
     let mut generator = generator();
     let (text, any) = (json!({"type": "string"}), || json_schema!({}));
     let list = |items: Schema| json!({"type": "array", "items": items});
-    let node = json!({"cluster_id": text, "node_name": text, "boot_image_sha256": text});
+    let mut node = json!({"cluster_id": text, "node_name": text, "boot_image_sha256": text});
     let mut token = node.clone();
+    node["expires_in_seconds"] = json!({"type": "integer", "description": "The time within which the token must be used. Only sent with the `expiry` capability."});
     token["token"] = text.clone();
     let token = object(&token, &["token", "cluster_id", "node_name"]);
     let event = json!({
@@ -35,6 +36,7 @@ pub fn document() -> Map<String, Value> {
         "report",
         "restart",
         "clean_up",
+        "expiry",
     ];
     let report = json!({"type": ["object", "null"], "description": "The stored fields of the last sync request."});
     let calls = [
@@ -113,7 +115,7 @@ pub fn document() -> Map<String, Value> {
         let operation = &mut paths[path][verb.to_ascii_lowercase()];
         *operation = json!({
             "summary": summary, "tags": [capability],
-            "responses": {"2XX": {"description": "Done.", "content": content("application/json", &response)}},
+            "responses": {"200": {"description": "Done.", "content": content("application/json", &response)}},
         });
         if path.contains("{id}") {
             operation["parameters"] = json!([path_parameter(
@@ -142,9 +144,15 @@ pub fn document() -> Map<String, Value> {
         "http://127.0.0.1:8471/_lab/v1",
     );
     document.insert("paths".to_owned(), paths);
+    // Servers from openapi-generator reject a string where the schema is a union.
+    let mut schemas = Value::Object(generator.take_definitions(true));
+    let states = schemas["OperationStatus"]["oneOf"].as_array().into_iter().flatten();
+    let states: Vec<_> = states.map(|it| it["const"].clone()).collect();
+    schemas["OperationStatus"] = json!({"type": "string", "enum": states, "description": "An operation's state."});
+    schemas["ClearOrSealed"] = json!({"type": "string", "description": "A plaintext secret, which is sealed for each agent."});
     document.insert(
         "components".to_owned(),
-        json!({"schemas": generator.take_definitions(true)}),
+        json!({"schemas": schemas}),
     );
     document
 }
