@@ -34,7 +34,7 @@ use scenario::internal::{Action, Fault, Scenario};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub(crate) use self::compare::difference;
+pub(crate) use self::compare::{difference, differences};
 use self::documents::DocumentHistory;
 pub(crate) use self::findings::{Findings, Invariant, Unchecked};
 use self::operations::OperationHistory;
@@ -88,6 +88,8 @@ pub(crate) struct Checker {
     expects_documents: bool,
     queues_operations: bool,
     has_several_clusters: bool,
+    /// Only the embedded portal loses data on purpose.
+    is_external: bool,
     owners: Owners,
     /// By agent, a response to search for secrets once its own sealed values are known.
     unsearched: BTreeMap<usize, (Value, Option<Source>)>,
@@ -154,6 +156,7 @@ impl Checker {
     /// Prepares for an external portal. All checkers of a process share the `owners` of the first.
     pub(crate) fn use_external(&mut self, owners: &mut Option<Owners>) {
         self.owners = owners.get_or_insert_with(|| self.owners.clone()).clone();
+        self.is_external = true;
         self.reports = vec![RecentReports::default(); reports::SAMPLE];
         if self.queues_operations {
             self.idle_syncs = vec![IdleSyncs::default(); self.agents.len()];
@@ -269,6 +272,10 @@ impl Checker {
                 (document || operation).then_some(new(document, operation))
             }
             ResponseBody::Events(response) => {
+                let lost = history.operations.lost_events(response.accepted_sequence);
+                if self.is_external && lost.is_some() {
+                    self.findings.check(Invariant::Stored, lost);
+                }
                 history.operations.record_acknowledgement(
                     response.accepted_sequence,
                     self.findings.source.as_ref(),

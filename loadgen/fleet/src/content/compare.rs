@@ -1,4 +1,4 @@
-//! Finds the first value that a portal dropped or changed. Descriptions quote no string, because any string may be a secret.
+//! Finds the values that a portal dropped or changed. Descriptions quote no string, because any string may be a secret.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
@@ -12,6 +12,11 @@ const NAME_CHARS_MAX: usize = 60;
 
 /// Describes the first value of `expected` that `actual` lacks or has changed. `actual` may have more fields and add-ons.
 pub(crate) fn difference(expected: &Value, actual: &Value) -> Option<String> {
+    differences(expected, actual).into_iter().next()
+}
+
+/// Like [`difference`], for all values.
+pub(crate) fn differences(expected: &Value, actual: &Value) -> Vec<String> {
     compare("", expected, actual)
 }
 
@@ -37,14 +42,14 @@ pub(super) fn fingerprint(value: &(impl Hash + ?Sized)) -> u64 {
     hasher.finish()
 }
 
-fn compare(path: &str, expected: &Value, actual: &Value) -> Option<String> {
-    match (expected, actual) {
+fn compare(path: &str, expected: &Value, actual: &Value) -> Vec<String> {
+    let change = match (expected, actual) {
         _ if expected == actual => None,
         (Value::Null, _) => None,
         (Value::Object(fields), Value::Null) if fields.is_empty() => None,
         (_, Value::Null) => Some(format!("{path} is missing")),
-        (Value::Object(expected), Value::Object(actual)) => compare_fields(path, expected, actual),
-        (Value::Array(expected), Value::Array(actual)) => compare_items(path, expected, actual),
+        (Value::Object(expected), Value::Object(actual)) => return compare_fields(path, expected, actual),
+        (Value::Array(expected), Value::Array(actual)) => return compare_items(path, expected, actual),
         // A secret that cannot be decrypted is reported separately.
         (Value::String(_), Value::Object(sealed)) if sealed.contains_key("sealed") => None,
         (Value::String(expected), Value::String(actual)) if is_same_time(expected, actual) => None,
@@ -58,43 +63,48 @@ fn compare(path: &str, expected: &Value, actual: &Value) -> Option<String> {
             Some(format!("{path} is {actual} instead of {expected}"))
         }
         _ => Some(format!("{path} has another value")),
-    }
+    };
+    Vec::from_iter(change)
 }
 
 fn compare_fields(
     path: &str,
     expected: &Map<String, Value>,
     actual: &Map<String, Value>,
-) -> Option<String> {
-    expected.iter().find_map(|(name, expected)| {
+) -> Vec<String> {
+    let mut changes = Vec::new();
+    for (name, expected) in expected {
         let actual = actual.get(name).unwrap_or(&Value::Null);
-        (expected != actual).then(|| compare(&field_path(path, name), expected, actual))?
-    })
+        if expected != actual {
+            changes.extend(compare(&field_path(path, name), expected, actual));
+        }
+    }
+    changes
 }
 
-fn compare_items(path: &str, expected: &[Value], actual: &[Value]) -> Option<String> {
+fn compare_items(path: &str, expected: &[Value], actual: &[Value]) -> Vec<String> {
     match path {
-        "addons" => expected.iter().find_map(|addon| {
+        "addons" => Vec::from_iter(expected.iter().flat_map(|addon| {
             let matching = actual.iter().find(|it| it["name"] == addon["name"]);
             if matching.is_none() && addon["enabled"] == false {
-                return None;
+                return Vec::new();
             }
             let path = field_path(path, addon["name"].as_str().unwrap_or_default());
             compare(&path, addon, matching.unwrap_or(&Value::Null))
-        }),
+        })),
         "maintenance_window.days" => {
             let is_subset = |a: &[Value], b: &[Value]| a.iter().all(|day| b.contains(day));
-            (!is_subset(expected, actual) || !is_subset(actual, expected))
-                .then(|| format!("{path} has other days"))
+            let is_changed = !is_subset(expected, actual) || !is_subset(actual, expected);
+            Vec::from_iter(is_changed.then(|| format!("{path} has other days")))
         }
-        _ if expected.len() != actual.len() => Some(format!(
+        _ if expected.len() != actual.len() => vec![format!(
             "{path} has {} items instead of {}",
             actual.len(),
             expected.len()
-        )),
-        _ => (expected.iter().zip(actual).enumerate()).find_map(|(index, (expected, actual))| {
+        )],
+        _ => (expected.iter().zip(actual).enumerate()).flat_map(|(index, (expected, actual))| {
             compare(&format!("{path}[{index}]"), expected, actual)
-        }),
+        }).collect(),
     }
 }
 

@@ -86,8 +86,8 @@ struct Operations {
     receipts: Vec<Receipt>,
     /// The offer in the previous sync response.
     offer: Option<OperationOffer>,
-    /// The receipt of the latest events request.
-    reporting: Option<usize>,
+    /// The receipt of the latest events request, and its highest sequence number.
+    reporting: Option<(usize, u64)>,
 }
 
 impl Operations {
@@ -161,7 +161,8 @@ impl OperationHistory {
             return;
         }
         let index = operations.receipt(agent, operation);
-        operations.reporting = Some(index);
+        let last = body.events().iter().map(|it| it.sequence).max();
+        operations.reporting = Some((index, last.unwrap_or(0)));
         let receipt = &mut operations.receipts[index];
         for event in body.events() {
             receipt.ended_at = receipt.ended_at.or(event.is_final().then_some(now));
@@ -194,12 +195,26 @@ impl OperationHistory {
         }
     }
 
+    /// Describes the loss if the response to the latest events request takes back an acknowledgement. The agent then rebuilds the
+    /// events, so the portal's record at the end of the run would not show it.
+    pub(super) fn lost_events(&self, accepted: u64) -> Option<String> {
+        let operations = self.0.as_ref()?;
+        let (index, last_sent) = operations.reporting?;
+        let receipt = &operations.receipts[index];
+        (accepted < receipt.accepted.min(last_sent)).then(|| {
+            format!(
+                "{}: operation {}: acknowledged events were lost: accepted_sequence fell from {} to {accepted}",
+                receipt.agent, receipt.operation, receipt.accepted
+            )
+        })
+    }
+
     /// Records the response to the latest events request.
     pub(super) fn record_acknowledgement(&mut self, accepted: u64, source: Option<&Source>) {
         let Some(operations) = &mut self.0 else {
             return;
         };
-        if let Some(index) = operations.reporting.take() {
+        if let Some((index, _)) = operations.reporting.take() {
             let receipt = &mut operations.receipts[index];
             receipt.acknowledgement_source = source.map(Source::detached);
             // A sequence number beyond the last sent event does not acknowledge later events.
