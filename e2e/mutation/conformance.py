@@ -13,7 +13,7 @@ from pathlib import Path
 from mutants import Mutant, temporary_copy
 
 VERDICTS = {0: "pass", 1: "fail", 5: "untested"}
-# A check is busy during the model's search, and gets fewer steps done if it has to share a core.
+# A check is busiest at its start.
 START_INTERVAL_SECONDS = 1
 
 

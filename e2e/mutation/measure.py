@@ -157,7 +157,7 @@ def parse_options() -> argparse.Namespace:
     running.add_argument("--loadgen", type=absolute, required=True, help="path of the loadgen binary")
     running.add_argument("--only", type=lambda text: text.split(","), help="mutant IDs or variant names, separated by commas")
     running.add_argument("--jobs", type=positive, default=4, help="checks to run at a time (default: 4)")
-    running.add_argument("--timeout", type=positive, default=420, help="seconds that one check may take (default: 420)")
+    running.add_argument("--timeout", type=positive, default=1800, help="seconds that one check may take (default: 1800)")
     running.add_argument("arguments", nargs="*", help="further arguments for loadgen, after --")
 
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)

@@ -285,6 +285,46 @@ class LocalPortalTime(Portal):
         return {**super().enroll(request), "portal_time": time.strftime("%FT%TZ", time.gmtime(time.time() + 3600))}
 
 
+class RejectsLongMessages(Portal):
+    """Has a narrow column, and reports every database error as an outage."""
+
+    def store_event(self, operation: str, event: Json) -> None:
+        if len(event.get("message") or "") > 255:
+            raise Problem(503, "internal", "value too long for the column")
+        super().store_event(operation, event)
+
+
+class RevokesByName(Portal):
+    def __init__(self, db: sqlite3.Connection) -> None:
+        super().__init__(db)
+        db.executescript("""
+            CREATE TRIGGER IF NOT EXISTS by_name AFTER UPDATE OF revoked ON agents BEGIN
+                UPDATE agents SET revoked = 1 WHERE node = new.node;
+            END
+        """)
+
+
+class RequeuesAtStart(Portal):
+    """Starts interrupted operations over, as a job queue does."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        super().__init__(db)
+        db.executescript("""
+            BEGIN IMMEDIATE;
+            DELETE FROM events WHERE operation IN (SELECT id FROM operations WHERE state = 'running');
+            UPDATE operations SET state = 'queued' WHERE state = 'running';
+            COMMIT;
+        """)
+
+
+class ChangesTwoFields(Portal):
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        if desired := response["desired"]:
+            desired["maintenance_window"]["start"], desired["host"]["snapshot_retention"] = "04:30", 5
+        return response
+
+
 def let_others_run(seconds: float = 0.3) -> None:
     """Waits as for a remote database, without a transaction."""
     store.LOCK.release()

@@ -8,12 +8,12 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use console::Usage;
-use console::options::ExternalArgs;
+use console::options::{ExternalArgs, yes_or_no};
 use console::output::print_diagnostic;
-use console::run::{create_listener, interrupted, not_started, prepare, unless_interrupted};
-use fleet::conformance::{Basis, NOT_COVERED, Session, aliases, cases};
+use console::run::{SignalEffect, create_listener, interrupted, not_started, prepare};
+use fleet::conformance::{Basis, Case, NOT_COVERED, Session, aliases, cases};
 use fleet::credentials::TokenCommand;
-use fleet::internal::{MAX_LAG, ModelOptions, SEQUENCES, Steps};
+use fleet::internal::{MAX_LAG, ModelOptions, Steps};
 use fleet::run::NotStarted;
 use record::Exit;
 
@@ -48,16 +48,25 @@ pub(crate) struct Options {
     /// Run only these cases, separated by commas. `model` selects all that compare the portal with the model.
     #[arg(long, value_name = "ID", value_delimiter = ',', hide_possible_values = true, env = "LOADGEN_CASE", value_parser = PossibleValuesParser::new(case_ids().chain([MODEL])))]
     case: Vec<String>,
-    /// Seed for the random sequences of the model cases.
+    /// Seed for the order and the values of the model cases.
     #[arg(long, value_name = "N", default_value = "1", env = "LOADGEN_SEED")]
     seed: u64,
-    /// Number of random sequences. Each creates two clusters with up to three agents each.
-    #[arg(long, value_name = "N", default_value_t = SEQUENCES, value_parser = clap::value_parser!(u16).range(1..=256), env = "LOADGEN_SEQUENCES")]
-    sequences: u16,
+    /// Perform only the first N of the model's sequences, as a quick sample. The verdict gives their share. [default: all]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256), env = "LOADGEN_SEQUENCES")]
+    sequences: Option<u16>,
+    /// End the model's search after this time. If it is incomplete, cases without a difference are untested. [default: none]
+    #[arg(long, value_name = "D", value_parser = read_time_limit, env = "LOADGEN_TIME_LIMIT")]
+    time_limit: Option<Duration>,
+    /// Send at most N requests a second. The check also slows down when it gets a 429.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), env = "LOADGEN_MAX_RATE")]
+    max_rate: Option<u32>,
+    /// Do not restart the portal, even if its adapter can.
+    #[arg(long, env = "LOADGEN_NO_RESTART", value_parser = yes_or_no())]
+    no_restart: bool,
     /// Time that a new document, operation or report may take to appear, from 1s to 30s. [default: 15s]
     #[arg(long, value_name = "D", value_parser = read_max_lag, env = "LOADGEN_MAX_LAG")]
     max_lag: Option<Duration>,
-    /// Replay these steps of a failed model case instead of random sequences.
+    /// Replay these steps of a failed model case instead of searching.
     #[arg(long, value_name = "STEPS", requires = "case", env = "LOADGEN_STEPS")]
     steps: Option<Steps>,
     #[command(flatten)]
@@ -81,6 +90,13 @@ fn read_max_lag(text: &str) -> Result<Duration, &'static str> {
     Some(scenario::read_duration(text)?)
         .filter(|it| allowed.contains(it))
         .ok_or("it must be between 1s and 30s")
+}
+
+fn read_time_limit(text: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(24 * 3_600);
+    Some(scenario::read_duration(text)?)
+        .filter(|it| allowed.contains(it))
+        .ok_or("it must be between 1s and 24h")
 }
 
 fn case_ids() -> impl Iterator<Item = &'static str> {
@@ -121,7 +137,7 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
     }) else {
         return Ok(Exit::Held);
     };
-    let mut table = table.with_declarations(declarations.clone());
+    let table = table.with_declarations(declarations.clone());
     let listener = match create_listener() {
         Ok(listener) => listener,
         Err(error) => return Ok(not_started(vec![error], json)),
@@ -132,7 +148,8 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
         .into_options(*options.external, token_command.clone());
     let open_session = move || Session::open(&target, &external);
     let was_interrupted = || Ok(interrupted("interrupted before the last case ended", json));
-    let Some((opened, mut listener)) = prepare(listener, &token_command, open_session) else {
+    let Some((opened, (mut signals, runtime))) = prepare(listener, &token_command, open_session)
+    else {
         return was_interrupted();
     };
     let mut session = match opened {
@@ -144,26 +161,51 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
         seed: options.seed,
         sequences: options.sequences,
         steps: options.steps,
+        time_limit: options.time_limit,
+        may_restart: !options.no_restart,
         print_progress: |line| print_diagnostic(line),
     };
     let max_lag = options.max_lag.unwrap_or(MAX_LAG);
-    session.plan(&cases, model, max_lag, declarations);
-    for (index, &case) in cases.iter().enumerate() {
-        if case.id == "replay-late" {
+    session.plan(&cases, model, max_lag, options.max_rate, declarations);
+    let interrupt = session.interrupt();
+    let mut task = runtime.spawn_blocking(move || run_cases(session, &cases, table));
+    let ended = runtime.block_on(async {
+        loop {
+            tokio::select! {
+                ended = &mut task => return Some(ended),
+                effect = signals.next() => match (interrupt.send_replace(true), effect) {
+                    (false, _) => print_diagnostic("interrupted: reporting and cleaning up; interrupt again to exit immediately"),
+                    (true, SignalEffect::Harder) => return None,
+                    (true, SignalEffect::Gently) => {}
+                },
+            }
+        }
+    });
+    runtime.shutdown_background();
+    match ended {
+        Some(Ok(exit)) => Ok(exit),
+        Some(Err(panicked)) => std::panic::resume_unwind(panicked.into_panic()),
+        None => was_interrupted(),
+    }
+}
+
+fn run_cases(mut session: Session, cases: &[&Case], mut table: Table) -> Exit {
+    for (index, case) in cases.iter().enumerate() {
+        if case.id == "replay-late" && !table.is_interrupted {
             print_diagnostic("the next case waits for up to a minute");
         }
-        let run_case = move || (session.run_with_evidence(case), session);
-        let Some(result) = unless_interrupted(listener, &token_command, run_case) else {
-            return was_interrupted();
-        };
-        let outcome;
-        ((outcome, session), listener) = result;
+        let outcome = session.run_with_evidence(case);
+        table.is_interrupted = *session.interrupt().borrow();
         table.record(index, outcome);
     }
-    if let Some((Some(note), _)) =
-        unless_interrupted(listener, &token_command, move || session.clean_up())
-    {
+    table.coverage = session.coverage();
+    if let Some(note) = session.clean_up() {
         print_diagnostic(&note);
     }
-    Ok(table.conclude(NOT_COVERED))
+    let mut not_covered = match &table.coverage {
+        Some(coverage) => coverage.unavailable.clone(),
+        None => vec!["token expiry", "restarts"],
+    };
+    not_covered.push(NOT_COVERED);
+    table.conclude(&not_covered.join(", "))
 }

@@ -109,35 +109,35 @@ DEFECTS = {
     "replay-race": ("RacesOnSignatures", "HTTP 200 for one of 6 simultaneous requests"),
     "rotate-race": ("SyncUndoesRotation", "HTTP 401 bad_signature"),
 }
-# The former cases that the model covers, with the steps that its search finds. Replaying them is much quicker than searching.
+# The former cases that the model covers, with steps that show their defects. Replaying them is much quicker than searching.
 STEPS = {
     "document-cluster": "document.b1.0,document.a1.182340,sync.a1.229060",
     "document-content": "document.a1.238340,sync.a1.613760",
     "document-generation": "document.a1.238340,document.a1.292840",
-    "document-removal": "document.a1.182340,queue.a1.836240,finish.a1.291840,document.a1.436860,sync.a1.235740",
+    "document-removal": "document.a1.182340,sync.a1.0,document.a1.436860,sync.a1.235740",
     "document-update": "document.a1.238340,sync.a1.613760,document.a1.292840,sync.a1.539840",
     "enroll-cluster": "document.b1.0,enroll.a1.681700",
-    "events-gap": "queue.a1.374580,progress.a1.486440",
-    "events-other-agent": "queue.b2.509460,queue.a1.343540,misdirect.a2.965440",
-    "events-repeat": "queue.a1.482760,finish.a1.409660,progress.a1.823420",
-    "events-stored": "queue.a1.374580,progress.a1.486440,inspect.a1.351500",
-    "events-text": "queue.a2.159160,finish.a1.422720,inspect.a2.126740",
-    "manifest-content": "manifest.a1.82420",
-    "operation": "queue.a1.305360,progress.a1.149460",
-    "operation-added": "queue.a2.401680,finish.a1.463540",
-    "operation-cluster": "queue.b1.686720,sync.a1.613760",
-    "operation-content": "queue.a1.686720,sync.a1.759680",
-    "operation-repeat": "queue.a1.305360,progress.a1.149460,sync.a1.413380",
-    "operation-sealed": "queue.a1.686720,sync.a1.759680",
-    "operation-serial": "queue.a1.686720,sync.a1.759680,queue.a1.534180,sync.a1.440060",
-    "operation-target": "queue.a2.159160,sync.a1.155460",
-    "result-stored": "queue.a1.115940,finish.a1.956220,inspect.a1.886300",
+    "events-gap": "queue.a1.0,gap.a1.0",
+    "events-other-agent": "queue.a1.0,sync.a1.0,misdirect.a2.0",
+    "events-repeat": "queue.a1.0,finish.a1.0,resend.a1.0",
+    "events-stored": "queue.a1.0,progress.a1.20,inspect.a1.0",
+    "events-text": "queue.a1.0,finish.a1.4,inspect.a1.0",
+    "manifest-content": "manifest.a1.20",
+    "operation": "queue.a1.0,sync.a1.0",
+    "operation-added": "queue.a1.160,queue.a1.420,queue.a1.680,finish.a1.0,finish.a1.0,finish.a1.0",
+    "operation-cluster": "queue.b1.0,sync.a1.0",
+    "operation-content": "queue.a1.120,sync.a1.0",
+    "operation-repeat": "queue.a1.0,progress.a1.0,sync.a1.0",
+    "operation-sealed": "queue.a1.120,sync.a1.0",
+    "operation-serial": "queue.a1.0,sync.a1.0,queue.a1.20,sync.a1.0",
+    "operation-target": "queue.a2.0,sync.a1.0",
+    "result-stored": "queue.a1.0,finish.a1.0,inspect.a1.0",
     "revoked-order": "revoke.b1.839380,rotate.b1.369980.471",
     "revoked-token": "revoke.b1.839380,enroll.b1.588880",
 }
 CASES = [*EDITS, *DEFECTS]
-# A quarter of the default sequences, for portals that other tests check in full.
-FEW_SEQUENCES = "--sequences=8"
+# A sample of the search, for portals that other tests check in full.
+FEW_SEQUENCES = "--sequences=3"
 
 
 def check(lab, *options, exits):
@@ -150,16 +150,20 @@ def selection(case):
     return ["--case", case, "--max-lag=1s", *(["--steps", STEPS[case]] if case in STEPS else [])]
 
 
-def edited_portal(lab, old, new):
+def edited_portal(lab, old, new, more=()):
     sources = {path.name: path.read_text() for path in Path(__file__).parent.parent.glob("*.py")}
-    assert sum(text.count(old) for text in sources.values()) == 1
+    for before, after in {old: new, **dict(more)}.items():
+        assert sum(text.count(before) for text in sources.values()) == 1
+        sources = {name: text.replace(before, after) for name, text in sources.items()}
     for name, text in sources.items():
-        lab.write(name, text.replace(old, new))
+        lab.write(name, text)
     return lab.reference(sources=lab.directory)
 
 
 def test_the_reference_portal_passes(lab):
-    cases = json.loads(check(lab, *lab.reference("--workers=3").controlled, "--json", exits=0).stdout)["cases"]
+    result = json.loads(check(lab, *lab.reference("--workers=3", "--clean-up").controlled, "--json", exits=0).stdout)
+    cases = result["cases"]
+    assert "the model covered 100 %" in result["reason"] and "restarts" not in result["not_covered"]
     assert {case["status"] for case in cases} == {"pass"}
     untried = {case["id"] for case in cases} - set(CASES)
     assert len(untried) == 13 and all(case.startswith("model-") for case in untried)

@@ -1,7 +1,7 @@
 """`loadgen run` against portals that deliver in time, but with the wrong content."""
 
 import pytest
-from test_conformance import edited_portal
+from test_conformance import check, edited_portal
 from test_external import CONVERGED, ENROLLED, RESULTS, SAVE, control, scenario, tokens
 
 ADDON = 'addons = [{ name = "cert-manager", secret_options = { acme_key = "do-not-print-this" } }]'
@@ -87,6 +87,20 @@ def test_dropped_results_did_not_reach_the_portal(lab):
 def test_an_operation_that_is_never_stored_is_the_portals_failure(lab):
     portal = edited_portal(lab, 'return 200, {"id": operation}', 'db.rollback(); return 200, {"id": operation}')
     assert "but no longer knows it" in run(lab, portal.controlled, [SAVE]).verdict
+
+
+def test_events_that_a_restart_loses_fail_although_agents_rebuild_them(lab):
+    restart = 'once.requests = { endpoint = "events", count = 4 }, do.restart_portal = { with_data = true }'
+    text = scenario([ENROLLED], [SAVE, restart], seconds=20).replace('"20ms"', '"20ms", step_cost.save = "10s"')
+    done = lab.run(text, *lab.reference("--defect=RequeuesAtStart").controlled, exits=6)
+    assert "acknowledged events were lost" in done.verdict
+
+
+def test_a_placeholder_is_not_a_secret(lab):
+    fields = 'dict.fromkeys(["region", "bucket", "folder", "access_key", "secret_key"], "not-configured")'
+    target = edited_portal(lab, 'f"made-up-secret-{secret}"}', f"None, **{fields}}}").controlled
+    check(lab, *target, "--case=secret-owners", exits=0)
+    lab.run(scenario([ENROLLED], seconds=3), *target)
 
 
 def test_a_portal_may_add_defaults_and_fields(lab):

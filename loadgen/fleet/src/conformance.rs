@@ -1,6 +1,6 @@
 //! Checks a portal against its obligations in `docs/rules.md`, with one [`Case`] each.
 //!
-//! The listed cases send fixed requests, and those of `model` compare random sequences with `portal-core`.
+//! The listed cases send fixed requests, and those of `model` compare sequences of actions with `portal-core`.
 //! Cases use only identities that they enrolled. A case whose preconditions fail is untested, which is never a pass.
 
 #[cfg(feature = "portal")]
@@ -29,8 +29,9 @@ use serde::Serialize;
 use self::outcome::{CaseOutcome, Reproduction};
 pub use self::session::Session;
 
-/// Obligations that a client cannot check within a minute.
-pub const NOT_COVERED: &str = "token expiry, the Hetzner lookup, rate limits, a full replay cache, restarts, and key lifetimes";
+/// Obligations that a client cannot check.
+pub const NOT_COVERED: &str =
+    "the Hetzner lookup, rate limits, a full replay cache, and key lifetimes";
 
 /// The source of a requirement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

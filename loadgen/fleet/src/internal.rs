@@ -2,7 +2,7 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
-pub use crate::conformance::model::{ModelOptions, SEQUENCES, Steps};
+pub use crate::conformance::model::{Coverage, ModelOptions, Steps};
 pub use crate::conformance::outcome::{CaseOutcome, Reproduction};
 pub use crate::conformance::session::MAX_LAG;
 pub use crate::explore::SearchError;

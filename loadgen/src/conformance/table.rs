@@ -9,12 +9,12 @@ use console::options::yes_or_no;
 use console::output::{print_diagnostic, print_line};
 use console::run::{decision_json, print_verdict, report_write_failure};
 use fleet::conformance::{Basis, Finding, decide};
-use fleet::internal::CaseOutcome;
+use fleet::internal::{CaseOutcome, Coverage};
 use record::internal::{Declarations, ExpectedFailures, har, shared_secrets_clause};
 use record::{Decision, Exit, Verdict};
 use report::conformance::CaseReport;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 /// The number of a failure's last steps that are printed.
@@ -59,9 +59,13 @@ struct Entry {
     /// The reason, if the case is declared as an expected failure.
     declared: Option<String>,
     har: Option<PathBuf>,
+    /// The case's other differences.
+    others: Vec<Entry>,
 }
 
 pub(super) struct Table {
+    pub(super) coverage: Option<Coverage>,
+    pub(super) is_interrupted: bool,
     declarations: Declarations,
     options: OutputArgs,
     cases: Vec<Row>,
@@ -93,6 +97,8 @@ impl Table {
             (false, _) => {
                 return Some(Self {
                     options,
+                    coverage: None,
+                    is_interrupted: false,
                     cases,
                     declarations: Declarations::default(),
                     entries: Vec::new(),
@@ -115,15 +121,25 @@ impl Table {
     /// Records the outcome of a case, and prints those whose turn has come.
     pub(super) fn record(&mut self, index: usize, outcome: CaseOutcome) {
         self.waiting.insert(index, outcome);
-        while let Some((index, outcome)) = self.waiting.remove_entry(&self.entries.len()) {
+        while let Some((index, mut outcome)) = self.waiting.remove_entry(&self.entries.len()) {
             let case = &self.cases[index];
             let declared = self.declarations.cases.iter().find(|it| it.name == case.id);
-            let entry = Entry {
-                declared: declared.map(|it| it.reason.clone()),
-                har: write_har(&self.options.evidence, case, &outcome),
+            let directory = &self.options.evidence;
+            remove_hars(directory, case);
+            let other = |(outcome, number)| Entry {
+                declared: None,
+                har: write_har(directory, case, number, &outcome),
+                others: Vec::new(),
                 outcome,
             };
-            if !self.options.json {
+            let entry = Entry {
+                others: outcome.others.drain(..).zip(2..).map(other).collect(),
+                declared: declared.map(|it| it.reason.clone()),
+                har: write_har(directory, case, 1, &outcome),
+                outcome,
+            };
+            let was_cut_off = self.is_interrupted && entry.verdict() == Verdict::NoData;
+            if !self.options.json && !was_cut_off {
                 print_case(&self.cases, index, &format!("{:<9}", entry.status().0));
                 for line in entry.details(case) {
                     print_line(&format!("           {line}"));
@@ -170,6 +186,15 @@ impl Table {
         {
             decision.reason += &format!(", {clause}");
         }
+        if let Some(coverage) = &self.coverage {
+            decision.reason += &format!("; {coverage}");
+        }
+        if self.is_interrupted {
+            decision.exit = Exit::Interrupted;
+            decision
+                .reason
+                .insert_str(0, "interrupted before the last case ended: ");
+        }
         decision
     }
 
@@ -198,21 +223,15 @@ impl Table {
         if self.options.json {
             let mut output = decision_json(&decision, None);
             output["not_covered"] = json!(not_covered);
+            output["coverage"] = json!(self.coverage);
             output["report"] = json!(report.as_ref().map(|it| it.to_string_lossy()));
             output["cases"] = results()
                 .map(|(case, entry)| {
-                    let mut row = json!(case);
+                    let mut row = entry.with_finding(case, json!(case));
                     row["status"] = json!(entry.status().0);
-                    row["finding"] = json!(entry.outcome.check.as_ref().err());
-                    row["repeat"] = json!(entry.repeat_command(case));
-                    row["steps"] = json!(
-                        entry
-                            .outcome
-                            .reproduction
-                            .as_ref()
-                            .map(|it| &it.descriptions)
-                    );
-                    row["evidence"] = json!(entry.har.as_ref().map(|it| it.to_string_lossy()));
+                    row["other_findings"] = (entry.others.iter())
+                        .map(|it| it.with_finding(case, json!({})))
+                        .collect();
                     row["expected_failure"] = json!(entry.declared);
                     row
                 })
@@ -239,7 +258,8 @@ impl Table {
             requirement: format!("{} ({})", case.summary, case.rule),
             status: entry.status().0,
             details: entry.details(case),
-            evidence: (entry.har.as_ref()).map(|_| (har_name(case), &entry.outcome.exchanges[..])),
+            evidence: (entry.har.as_ref())
+                .map(|_| (har_name(case, 1), &entry.outcome.exchanges[..])),
         });
         let verdict = match decision.exit {
             Exit::Held => Verdict::Pass,
@@ -253,21 +273,36 @@ impl Table {
     }
 }
 
-fn har_name(case: &Row) -> String {
-    format!("{}.har", case.id)
+/// `number` counts the case's differences from 1.
+fn har_name(case: &Row, number: usize) -> String {
+    match number {
+        1 => format!("{}.har", case.id),
+        _ => format!("{}.{number}.har", case.id),
+    }
 }
 
-/// Writes the exchanges of a failed case, or removes those of an earlier check.
-fn write_har(directory: &Path, case: &Row, outcome: &CaseOutcome) -> Option<PathBuf> {
+/// Removes the files of an earlier check.
+fn remove_hars(directory: &Path, case: &Row) {
+    let mut number = 1;
+    while std::fs::remove_file(directory.join(har_name(case, number))).is_ok() {
+        number += 1;
+    }
+}
+
+fn write_har(
+    directory: &Path,
+    case: &Row,
+    number: usize,
+    outcome: &CaseOutcome,
+) -> Option<PathBuf> {
     if outcome.exchanges.is_empty() {
-        _ = std::fs::remove_file(directory.join(har_name(case)));
         return None;
     }
     let text = har(
         &format!("{}: {}", case.id, case.summary),
         &outcome.exchanges,
     );
-    write_evidence(directory, &har_name(case), &text)
+    write_evidence(directory, &har_name(case, number), &text)
 }
 
 /// A file that cannot be written is reported, and does not change the verdict.
@@ -318,6 +353,16 @@ impl Entry {
         }
     }
 
+    fn with_finding(&self, case: &Row, mut row: Value) -> Value {
+        let reproduction = self.outcome.reproduction.as_ref();
+        row["finding"] = json!(self.outcome.check.as_ref().err());
+        row["repeat"] = json!(self.repeat_command(case));
+        row["steps"] = json!(reproduction.map(|it| &it.descriptions));
+        row["note"] = json!(reproduction.and_then(|it| it.note));
+        row["evidence"] = json!(self.har.as_ref().map(|it| it.to_string_lossy()));
+        row
+    }
+
     fn details(&self, case: &Row) -> Vec<String> {
         let (expected, received) = match &self.outcome.check {
             Ok(()) => {
@@ -337,7 +382,12 @@ impl Entry {
             .reproduction
             .as_ref()
             .map_or(&[][..], |it| &it.descriptions);
-        let first = steps.len().saturating_sub(STEPS_SHOWN);
+        let reproduction = self.outcome.reproduction.as_ref();
+        // Most steps of a sequence that was not shrunk are unrelated.
+        let is_shrunk = reproduction.is_some_and(|it| it.steps.is_some());
+        let first = steps
+            .len()
+            .saturating_sub(if is_shrunk { STEPS_SHOWN } else { 1 });
         for (index, step) in steps.iter().enumerate().skip(first) {
             let heading = if index == first { "steps:" } else { "" };
             lines.push(format!("{heading:<10}{}. {step}", index + 1));
@@ -360,7 +410,16 @@ impl Entry {
                 last.sender
             ));
         }
+        lines.extend(
+            reproduction
+                .and_then(|it| it.note)
+                .map(|it| format!("note:     {it}")),
+        );
         lines.push(format!("repeat:   {}", self.repeat_command(case)));
+        for (other, number) in self.others.iter().zip(2..) {
+            lines.push(format!("difference {number} of {}:", self.others.len() + 1));
+            lines.extend(other.details(case));
+        }
         lines
     }
 
@@ -369,7 +428,7 @@ impl Entry {
             .outcome
             .reproduction
             .as_ref()
-            .map(|it| format!(" --steps {}", it.steps));
+            .and_then(|it| Some(format!(" --steps {}", it.steps.as_ref()?)));
         repeat_command(case) + &steps.unwrap_or_default()
     }
 }

@@ -17,7 +17,7 @@ fn check_portal(portal: &Portal, url: &str) -> ProcessOutput {
         &format!("--control={}", portal.running.lab_url),
         "--release-key=keys",
         "--case=enroll,signature-body,replay,model-documents,model-operations",
-        "--sequences=2",
+        "--sequences=1",
     ])
 }
 
@@ -25,9 +25,10 @@ fn check_portal(portal: &Portal, url: &str) -> ProcessOutput {
 fn correct_portal_conforms() {
     let portal = Portal::plain();
     let output = check_portal(&portal, &portal.running.manager_url);
-    assert_eq!(
-        output.assert_verdict(0, "PASS"),
-        "PASS 5 passed, 0 failed, 0 untested"
+    let verdict = output.assert_verdict(0, "PASS");
+    assert!(
+        verdict.starts_with("PASS 5 passed, 0 failed, 0 untested; the model covered 1 % ("),
+        "{verdict}"
     );
 }
 

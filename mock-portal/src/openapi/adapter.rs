@@ -146,14 +146,15 @@ pub fn document() -> Map<String, Value> {
     document.insert("paths".to_owned(), paths);
     // Servers from openapi-generator reject a string where the schema is a union.
     let mut schemas = Value::Object(generator.take_definitions(true));
-    let states = schemas["OperationStatus"]["oneOf"].as_array().into_iter().flatten();
+    let states = schemas["OperationStatus"]["oneOf"]
+        .as_array()
+        .into_iter()
+        .flatten();
     let states: Vec<_> = states.map(|it| it["const"].clone()).collect();
-    schemas["OperationStatus"] = json!({"type": "string", "enum": states, "description": "An operation's state."});
+    schemas["OperationStatus"] =
+        json!({"type": "string", "enum": states, "description": "An operation's state."});
     schemas["ClearOrSealed"] = json!({"type": "string", "description": "A plaintext secret, which is sealed for each agent."});
-    document.insert(
-        "components".to_owned(),
-        json!({"schemas": schemas}),
-    );
+    document.insert("components".to_owned(), json!({"schemas": schemas}));
     document
 }
 

@@ -20,6 +20,10 @@ impl ExchangeLog {
         entries.push_back((sender, capture));
     }
 
+    pub(super) fn clear(&self) {
+        self.0.lock().clear();
+    }
+
     pub(super) fn redacted(
         &self,
         redactor: &Redactor,

@@ -133,17 +133,23 @@ pub(super) struct Response {
 
 impl Response {
     pub(super) fn expect(&self, condition: bool, expected: &str) -> Check {
+        ensure(
+            condition,
+            format!("{expected} for {}", self.request),
+            self.summary(),
+        )
+    }
+
+    /// The status, with the code and detail of an error.
+    pub(super) fn summary(&self) -> String {
         let detail = self.json["detail"]
             .as_str()
             .map(str::to_owned)
             .or_else(|| self.raw.describe_obstacle())
             .map(|it| format!(": {it}"))
             .unwrap_or_default();
-        ensure(
-            condition,
-            format!("{expected} for {}", self.request),
-            format!("HTTP {} {}{detail}", self.raw.status, self.code).trim_end(),
-        )
+        let status = format!("HTTP {} {}", self.raw.status, self.code);
+        format!("{}{detail}", status.trim_end())
     }
 
     pub(super) fn accepted(&self) -> Check {

@@ -1,13 +1,16 @@
-//! Compares a portal with `portal-core`, on seeded random sequences of agent and adapter actions.
+//! Compares a portal with `portal-core`, on sequences of agent and adapter actions that cover a [`plan`].
 //!
-//! One search decides all `model-…` cases: each difference has a [`Topic`], and the first one of each topic is shrunk. The model
+//! One search decides all `model-…` cases: each difference has a [`Topic`]. The model
 //! decides every status, offer and content. Where the protocol leaves the outcome open, the steps avoid the situation or
 //! [`compare`] allows the alternatives.
 
 mod alteration;
 mod compare;
+mod findings;
 mod oracle;
+mod plan;
 mod shrink;
+mod state;
 mod step;
 mod topic;
 mod trial;
@@ -16,29 +19,27 @@ mod world;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use portal_core::control::TokenLine;
 use protocol::pbx::release::Manifest;
 use record::timeline::Capability;
+use serde::Serialize;
+use tokio::sync::RwLock;
 use tokio::time::Instant;
 
-use self::step::Generator;
+use self::findings::{Found, Repeats};
 pub use self::step::Steps;
+use self::step::{ACTIONS, Action};
 use self::topic::Topic;
 pub(super) use self::topic::{ALIASES, CASES};
-use self::trial::{Context, Counterexample, Limits, Results};
+use self::trial::{Context, Limits, Results};
 use super::session::delivery::pause;
-use super::{Case, Check, Reproduction, Session, failed, untested};
+use super::{Case, Check, Session, untested};
+use crate::target::external::calls::Feature;
 
-/// The default number of random sequences.
-pub const SEQUENCES: u16 = 32;
-const STEPS_PER_SEQUENCE: usize = 120;
-/// No step starts after this. One that has started may wait for a replica.
-const SEARCH_TIME: Duration = Duration::from_secs(50);
-/// Leaves time to confirm a shrunk sequence while the request of `replay-late` is still valid.
-const SHRINK_UNTIL: Duration = Duration::from_secs(75);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A topic with fewer comparisons is untested.
 const COMPARISONS_MIN: u32 = 10;
@@ -49,10 +50,35 @@ const TOKENS_MAX: usize = 24;
 #[derive(Clone)]
 pub struct ModelOptions {
     pub seed: u64,
-    pub sequences: u16,
-    /// Replaces the random sequences.
+    /// Performs only this many sequences of the plan.
+    pub sequences: Option<u16>,
+    pub time_limit: Option<Duration>,
+    pub may_restart: bool,
+    /// Replaces the plan.
     pub steps: Option<Steps>,
     pub print_progress: fn(&str),
+}
+
+/// How much of its plan a search has covered.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct Coverage {
+    pub covered: usize,
+    pub goals: usize,
+    pub steps: usize,
+    /// The subjects that the plan lacks, because the adapter or the options exclude them.
+    pub unavailable: Vec<&'static str>,
+}
+
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { covered, goals, .. } = self;
+        write!(
+            f,
+            "the model covered {} % ({covered} of {goals} goals)",
+            covered * 100 / goals.max(&1)
+        )
+    }
 }
 
 /// The options and, after the search, its outcomes.
@@ -60,14 +86,18 @@ pub(super) struct ModelState {
     options: ModelOptions,
     /// Empty if the cases are not known in advance.
     selected: BTreeSet<Topic>,
-    outcomes: Option<BTreeMap<Topic, Check<Option<Counterexample>>>>,
+    outcomes: BTreeMap<Topic, Check<Vec<Found>>>,
+    pub(super) coverage: Option<Coverage>,
 }
 
 impl Default for ModelState {
     fn default() -> Self {
         let options = ModelOptions {
             seed: 1,
-            sequences: SEQUENCES,
+            sequences: None,
+            time_limit: None,
+            // A program that calls `Session::run` has no way to decline.
+            may_restart: false,
             steps: None,
             print_progress: |_| {},
         };
@@ -80,33 +110,60 @@ impl ModelState {
         Self {
             options,
             selected: cases.iter().flat_map(|it| Topic::failing(it.id)).collect(),
-            outcomes: None,
+            outcomes: BTreeMap::new(),
+            coverage: None,
         }
+    }
+
+    pub(super) fn decides(case: &Case) -> bool {
+        Topic::failing(case.id).next().is_some()
     }
 }
 
 /// Runs the search if this is the first of its cases, and leaves the evidence of a failure in the session.
 fn check(portal: &mut Session, topic: Topic, case_id: &str) -> Check {
     is_testable(portal, topic)?;
-    if !(portal.model.outcomes.as_ref()).is_some_and(|it| it.contains_key(&topic)) {
+    if !portal.model.outcomes.contains_key(&topic) {
+        portal.ensure_running()?;
         if !portal.model.selected.contains(&topic) {
             portal.model.selected.extend(Topic::ALL);
         }
-        portal.model.outcomes = Some(search(portal));
+        search(portal);
     }
-    let outcome = |topic| portal.model.outcomes.as_ref()?.get(&topic).cloned();
-    let Some(example) = Topic::failing(case_id).find_map(|it| outcome(it)?.ok()?) else {
-        return outcome(topic).transpose().map(drop);
+    let outcome = |topic| portal.model.outcomes.get(&topic).cloned();
+    let found = Topic::failing(case_id)
+        .filter_map(|it| outcome(it)?.ok())
+        .flatten();
+    portal.differences = found.map(Found::into_report).collect();
+    match portal.differences.first() {
+        Some((finding, ..)) => Err(finding.clone()),
+        None => outcome(topic).transpose().map(drop),
+    }
+}
+
+/// Whether the adapter and the options allow an action.
+fn supports(portal: &Session, action: Action) -> bool {
+    let Ok(adapter) = portal.adapter() else {
+        return false;
     };
-    portal.log = example.log;
-    portal.reproduction = Some(Reproduction {
-        descriptions: example.descriptions,
-        steps: Steps(example.steps),
-    });
-    Err(failed(
-        example.difference.expected,
-        example.difference.received,
-    ))
+    // Clusters from `--tokens` may have real nodes, and have no spare tokens.
+    let owns_clusters = portal.tokens.is_none();
+    let is_allowed = match action {
+        Action::Document | Action::Copy => adapter.has(Capability::Document),
+        Action::Queue => adapter.has(Capability::Operation),
+        Action::QueueForLeader => owns_clusters && adapter.has(Capability::Operation),
+        Action::Revoke => adapter.has(Capability::Revoke),
+        Action::Join | Action::Replace => owns_clusters,
+        Action::Publish | Action::Republish => adapter.has(Capability::Release),
+        Action::Expire => owns_clusters && adapter.declares(Feature::Expiry) == Some(true),
+        Action::Delete => owns_clusters && adapter.declares(Feature::CleanUp) == Some(true),
+        Action::Restart => portal.model.options.may_restart && adapter.has(Capability::Restart),
+        _ => true,
+    };
+    is_allowed
+        && action
+            .precondition()
+            .is_none_or(|it| supports(portal, it.needs()))
 }
 
 fn is_testable(portal: &Session, topic: Topic) -> Check {
@@ -114,37 +171,17 @@ fn is_testable(portal: &Session, topic: Topic) -> Check {
     topic.needs().iter().try_for_each(|it| portal.needs(*it))
 }
 
-fn search(portal: &mut Session) -> BTreeMap<Topic, Check<Option<Counterexample>>> {
+fn search(portal: &mut Session) {
     super::signatures::prepare_late_replay(portal);
-    let started = Instant::now();
     let token_groups = take_token_groups(portal);
-    let (releases, unpublished) = publish_releases(portal);
-    let ModelOptions {
-        seed,
-        sequences,
-        steps,
-        print_progress,
-    } = portal.model.options.clone();
-    let is_replay = steps.is_some();
-    let mut generator = Generator::new(seed);
-    let count = token_groups
-        .as_ref()
-        .map_or(usize::MAX, |it| it.len().div_ceil(2))
-        .min(sequences.into());
-    let sequences = match steps {
-        Some(steps) => vec![steps.0],
-        None => (0..count)
-            .map(|_| generator.sequence(STEPS_PER_SEQUENCE))
-            .collect(),
-    };
-    let selected = portal.model.selected.iter().copied();
+    let (releases, published) = publish_releases(portal);
+    let options = portal.model.options.clone();
     let context = Context {
         session: portal,
         releases,
-        selected: selected
-            .filter(|it| is_testable(portal, *it).is_ok())
-            .collect(),
-        failed: RefCell::default(),
+        found: RefCell::default(),
+        restarts: RwLock::default(),
+        covered: Cell::new(0),
         token_groups: token_groups.map(RefCell::new),
         secrets: RefCell::default(),
         trials: Cell::new(portal.trials),
@@ -156,82 +193,163 @@ fn search(portal: &mut Session) -> BTreeMap<Topic, Check<Option<Counterexample>>
     };
     let limits = Limits {
         focus: None,
-        is_replay,
-        lag: portal.max_lag,
-        deadline: started + SEARCH_TIME,
+        is_patient: true,
+        deadline: options.time_limit.map(|it| Instant::now() + it),
     };
-    let planned: usize = sequences.iter().map(Vec::len).sum();
-    print_progress(&match is_replay {
-        true => format!("model: replaying {planned} steps"),
-        false => format!(
-            "model: comparing {count} random sequences with seed {seed}; this takes up to two minutes"
-        ),
-    });
-
-    let trials = join_all(sequences.iter().map(|it| trial::run(&context, it, limits)));
-    let progress = || format!("model: {} of {planned} steps", context.steps.get());
-    let mut results = portal.block_on(with_progress(trials, progress, print_progress));
-    print_progress(&format!(
-        "{} in {} s",
-        progress(),
-        started.elapsed().as_secs()
-    ));
+    let print = options.print_progress;
+    let (results, coverage) = if let Some(Steps(steps)) = &options.steps {
+        print(&format!("model: replaying {} steps", steps.len()));
+        (
+            vec![portal.block_on(trial::run(&context, steps, limits))],
+            None,
+        )
+    } else {
+        let (results, coverage) = cover_plan(&context, limits);
+        (results, Some(coverage))
+    };
     let omissions: Vec<_> = results.iter().flat_map(|it| &it.omissions).collect();
     if let Some(first) = omissions.first() {
         let first = portal.redact(first);
-        print_progress(&format!(
+        print(&format!(
             "model: {} steps were simplified or left out; the first because {first}",
             omissions.len()
         ));
     }
-
-    let endings: BTreeSet<_> = results.iter().filter_map(|it| it.ended_at).collect();
-    for topic in endings.difference(&context.selected) {
-        print_progress(&format!(
-            "model: sequences ended early at a difference that --case {} shows",
+    let mut selected = portal.model.selected.clone();
+    selected.retain(|it| is_testable(portal, *it).is_ok());
+    let differing: BTreeSet<_> = context.found.borrow().keys().map(|it| it.0).collect();
+    for topic in differing.difference(&selected) {
+        print(&format!(
+            "model: there is also a difference that --case {} shows",
             topic.case_id()
         ));
     }
-
-    let found = results.iter_mut().flat_map(|it| it.found.drain(..));
-    let mut found: Vec<_> = found
-        .filter(|it| context.selected.contains(&it.difference.topic))
-        .collect();
-    if !is_replay && !found.is_empty() {
-        let topics: Vec<_> = found
-            .iter()
-            .map(|it| it.difference.topic.case_id())
-            .collect();
-        let progress = || format!("model: shrinking the steps of {}", topics.join(", "));
-        print_progress(&progress());
-        let shrunk = found
-            .into_iter()
-            .map(|it| shrink::shrink(&context, it, started + SHRINK_UNTIL));
-        found = portal.block_on(with_progress(join_all(shrunk), progress, print_progress));
-    }
-    let minimum = if is_replay { 1 } else { COMPARISONS_MIN };
-    let outcome = |topic: &Topic| {
-        let example = found.iter().find(|it| it.difference.topic == *topic);
-        let outcome = match (example, &unpublished) {
-            (Some(example), _) => Ok(Some(example.clone())),
-            (None, Err(finding)) if *topic == Topic::Releases => Err(finding.clone()),
-            (None, _) => is_covered(*topic, &results, minimum, &context).map(|()| None),
-        };
-        (*topic, outcome)
+    let progress = || "model: shrinking and confirming the differences".to_owned();
+    let found = portal.block_on(with_progress(
+        findings::collect(&context, &selected, limits),
+        progress,
+        print,
+    ));
+    let outcome = |topic: Topic| {
+        let own = failures(topic, &found)?;
+        if own.is_empty() {
+            if topic == Topic::Releases {
+                published.clone()?;
+            }
+            is_covered(topic, &results, &context)?;
+        }
+        Ok(own)
     };
-    let outcomes = context.selected.iter().map(outcome).collect();
+    let outcomes = selected.iter().map(|it| (*it, outcome(*it))).collect();
     let (secrets, trials) = (context.secrets.take(), context.trials.get());
     portal.secrets.extend(secrets);
     portal.trials = trials;
-    outcomes
+    (portal.model.outcomes, portal.model.coverage) = (outcomes, coverage);
+    // Steps have published older releases since.
+    _ = publish_releases(portal);
+}
+
+fn cover_plan(context: &Context<'_>, limits: Limits<'_>) -> (Vec<Results>, Coverage) {
+    let (portal, started) = (context.session, Instant::now());
+    let options = &portal.model.options;
+    let available: BTreeSet<_> = ACTIONS
+        .iter()
+        .map(|it| it.0)
+        .filter(|it| supports(portal, *it))
+        .collect();
+    let mut sequences = plan::plan(options.seed, &available);
+    let goals = sequences.iter().map(Vec::len).sum();
+    sequences.truncate(options.sequences.map_or(usize::MAX, usize::from));
+    if let Some(groups) = &context.token_groups {
+        sequences.truncate(groups.borrow().len().div_ceil(2));
+    }
+    let warning = match available.contains(&Action::Restart) {
+        true => "; they restart the portal, unless you pass --no-restart",
+        false => "",
+    };
+    let print = options.print_progress;
+    print(&format!(
+        "model: comparing {} sequences with seed {}{warning}",
+        sequences.len(),
+        options.seed
+    ));
+    let progress = || {
+        let (covered, steps, differences) = (
+            context.covered.get(),
+            context.steps.get(),
+            context.found.borrow().len(),
+        );
+        format!("model: {covered} of {goals} goals, {steps} steps, {differences} differences")
+    };
+    let trials = join_all(
+        sequences
+            .iter()
+            .map(|it| trial::pursue(context, it, limits)),
+    );
+    let results = portal.block_on(with_progress(trials, progress, print));
+    print(&format!(
+        "{} in {} s",
+        progress(),
+        started.elapsed().as_secs()
+    ));
+    let optional = [
+        (Action::Expire, "token expiry"),
+        (Action::Restart, "restarts"),
+        (Action::Delete, "cluster deletion"),
+    ];
+    let unavailable = optional.iter().filter(|it| !available.contains(&it.0));
+    let coverage = Coverage {
+        covered: context.covered.get(),
+        goals,
+        steps: context.steps.get(),
+        unavailable: unavailable.map(|it| it.1).collect(),
+    };
+    (results, coverage)
+}
+
+/// A topic's differences. It is untested if none repeats alone, and an outage or a confirmed defect can explain them.
+fn failures(topic: Topic, found: &[Found]) -> Check<Vec<Found>> {
+    let own: Vec<_> = found
+        .iter()
+        .filter(|it| it.example.difference.topic == topic)
+        .cloned()
+        .collect();
+    let confirmed = found.iter().find(|it| it.is_confirmed());
+    let is_explained = |it: &Found| {
+        it.repeats == Repeats::No && (it.example.difference.is_server_error || confirmed.is_some())
+    };
+    let Some(first) = own.first().filter(|_| own.iter().all(is_explained)) else {
+        return Ok(own);
+    };
+    let remedy = confirmed.map_or("check the portal's logs and load".to_owned(), |it| {
+        format!("fix {} first", it.example.difference.topic.case_id())
+    });
+    Err(untested(format!(
+        "a difference did not repeat alone; {remedy}. Received: {}",
+        first.example.difference.received
+    )))
 }
 
 /// Whether the search shows enough for a topic without differences to pass.
-fn is_covered(topic: Topic, results: &[Results], minimum: u32, context: &Context<'_>) -> Check {
-    let untested_topics = || results.iter().flat_map(|it| &it.untested);
-    if let Some((_, reason)) = untested_topics().find(|it| it.0 == topic) {
+fn is_covered(topic: Topic, results: &[Results], context: &Context<'_>) -> Check {
+    if let Some((_, reason)) = results
+        .iter()
+        .flat_map(|it| &it.untested)
+        .find(|it| it.0 == topic)
+    {
         return Err(untested(reason));
     }
+    if let Some(reason) = results.iter().find_map(|it| it.incomplete.as_ref()) {
+        return Err(untested(format!("incomplete: {reason}")));
+    }
+    let (minimum, remedy) = match (&context.session.model.options.steps, &context.token_groups) {
+        (Some(_), _) => (1, "--steps has no step for it"),
+        (None, Some(_)) => (
+            COMPARISONS_MIN,
+            "provide more tokens, or omit --tokens so that --control creates them",
+        ),
+        (None, None) => (COMPARISONS_MIN, "raise or omit --sequences"),
+    };
     let count: u32 = results
         .iter()
         .filter_map(|it| it.comparisons.get(&topic))
@@ -239,23 +357,10 @@ fn is_covered(topic: Topic, results: &[Results], minimum: u32, context: &Context
     if count >= minimum {
         return Ok(());
     }
-    let failure = (results.iter().find_map(|it| it.ended_at))
-        .map(|it| format!("sequences ended at a difference in {}", it.case_id()));
-    let cause = (untested_topics().map(|it| it.1.clone()).next())
-        .or(failure)
-        .or_else(|| results.iter().find_map(|it| it.omissions.first().cloned()))
-        .unwrap_or_else(|| {
-            let cause = match (&context.session.model.options.steps, &context.token_groups) {
-                (Some(_), _) => "--steps has no step for it",
-                (None, Some(_)) => {
-                    "provide more tokens, or omit --tokens so that --control creates them"
-                }
-                (None, None) => {
-                    "raise --sequences, or if the portal is slow, select this case alone"
-                }
-            };
-            cause.to_owned()
-        });
+    let cause = results
+        .iter()
+        .find_map(|it| it.omissions.first())
+        .map_or(remedy, String::as_str);
     Err(untested(format!(
         "only {count} of at least {minimum} comparisons: {cause}"
     )))
@@ -280,7 +385,7 @@ fn publish_releases(portal: &Session) -> (Vec<Manifest>, Check) {
     let (mut releases, mut outcome) = (Vec::new(), Ok(()));
     if portal.needs(Capability::Release).is_ok() {
         // The sample release comes last, because a portal may take the last one for its latest.
-        for release in [values::old_release(), portal_core::first_release()] {
+        for release in [values::old_release(1), portal_core::first_release()] {
             outcome = portal
                 .control(async |it| it.publish(&release).await)
                 .map(drop);

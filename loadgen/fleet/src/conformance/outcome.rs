@@ -14,13 +14,18 @@ pub struct CaseOutcome {
     pub reproduction: Option<Reproduction>,
     /// The declared shared secrets that kept the case from failing.
     pub shared_secrets: BTreeSet<String>,
+    /// The other differences of a failed model case.
+    pub others: Vec<CaseOutcome>,
 }
 
 /// The steps that lead to a difference from the model.
 pub struct Reproduction {
     /// One for each action, including those that a step depends on.
     pub descriptions: Vec<String>,
-    pub steps: Steps,
+    /// Only steps that have shown the difference alone.
+    pub steps: Option<Steps>,
+    /// Why the steps are missing or unreliable.
+    pub note: Option<&'static str>,
 }
 
 impl From<Check> for CaseOutcome {
@@ -30,6 +35,7 @@ impl From<Check> for CaseOutcome {
             exchanges: Vec::new(),
             reproduction: None,
             shared_secrets: BTreeSet::new(),
+            others: Vec::new(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The connection to the portal under test, and the steps that cases share.
 
 pub(super) mod delivery;
+mod pacer;
 pub(super) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,14 +21,15 @@ use scenario::internal::Scenario;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-use self::delivery::{Availability, pause};
+use self::delivery::Availability;
+use self::pacer::Pacer;
 use super::exchanges::ExchangeLog;
 use super::locked::Locked;
 use super::message::{Keys, Request, Response};
-use super::model::{ModelOptions, ModelState};
+use super::model::{Coverage, ModelOptions, ModelState};
 use super::{Case, CaseOutcome, Check, Finding, Reproduction, failed, precondition, untested};
 use crate::evidence::Redactor;
 use crate::live::external::{ValidatedTarget, run_id};
@@ -75,11 +77,16 @@ pub struct Session {
     /// Whether the current case met a transient failure that it could not retry.
     pub(super) is_disturbed: Locked<bool>,
     last_enrollment: Locked<Option<Request>>,
+    /// Whether the current case failed with a status that also stands for an outage.
+    needs_confirmation: Locked<bool>,
+    restarted_at: Locked<Option<Instant>>,
+    interrupt: watch::Sender<bool>,
+    pacer: Pacer,
     in_flight: Semaphore,
     /// The exchanges of the current case.
     pub(super) log: ExchangeLog,
-    /// The steps of the current case, if the model has failed it.
-    pub(super) reproduction: Option<Reproduction>,
+    /// The differences of the current case, if the model has failed it.
+    pub(super) differences: Vec<(Finding, ExchangeLog, Reproduction)>,
     request_ids: Option<RequestIds>,
     /// The node and cluster of each agent ID.
     names: Locked<BTreeMap<String, String>>,
@@ -214,7 +221,11 @@ impl Session {
             last_enrollment: Locked::default(),
             in_flight: Semaphore::new(IN_FLIGHT_MAX),
             log: ExchangeLog::default(),
-            reproduction: None,
+            differences: Vec::new(),
+            needs_confirmation: Locked::default(),
+            restarted_at: Locked::default(),
+            interrupt: watch::Sender::new(false),
+            pacer: Pacer::default(),
             request_ids: RequestIds::new(
                 target.client.id_headers().map_err(preflight_failed)?,
                 run_id.clone(),
@@ -244,9 +255,10 @@ impl Session {
         cases: &[&Case],
         model: ModelOptions,
         max_lag: Duration,
+        max_rate: Option<u32>,
         declarations: Declarations,
     ) {
-        self.max_lag = max_lag;
+        (self.max_lag, self.pacer) = (max_lag, Pacer::new(max_rate));
         (self.model, self.declarations) = (ModelState::new(model, cases), declarations);
         self.wants_late_replay = cases.iter().any(|it| it.id == "replay-late");
     }
@@ -254,17 +266,76 @@ impl Session {
     /// Like [`Self::run`], with the evidence of a failure.
     #[doc(hidden)]
     pub fn run_with_evidence(&mut self, case: &Case) -> CaseOutcome {
-        let mut attempts = 0;
-        let mut outcome = loop {
+        let check = self.check(case);
+        let differences = std::mem::take(&mut self.differences).into_iter();
+        let mut outcomes = differences.map(|(finding, log, reproduction)| CaseOutcome {
+            reproduction: Some(reproduction),
+            ..self.outcome(Err(finding), &log)
+        });
+        let mut outcome = outcomes
+            .next()
+            .unwrap_or_else(|| self.outcome(check, &self.log));
+        outcome.others = outcomes.collect();
+        outcome.shared_secrets = std::mem::take(&mut self.shared_secrets);
+        outcome
+    }
+
+    /// Runs a case again if a transient failure may have decided it.
+    fn check(&mut self, case: &Case) -> Check {
+        if ModelState::decides(case) {
+            return (case.check)(self);
+        }
+        let (mut attempts, mut has_failed) = (0, false);
+        loop {
+            self.ensure_running()?;
             attempts += 1;
             self.log = ExchangeLog::default();
             self.is_disturbed.set(false);
+            self.needs_confirmation.set(false);
             let check = (case.check)(self);
-            let is_untested = matches!(check, Err(Finding::Untested { .. }));
-            if !(is_untested && self.is_disturbed.get() && attempts < CASE_ATTEMPTS) {
-                break CaseOutcome::from(check);
+            self.ensure_running()?;
+            match check {
+                Err(Finding::Untested { .. })
+                    if self.is_disturbed.get() && attempts < CASE_ATTEMPTS => {}
+                Err(Finding::Failed { .. }) if self.needs_confirmation.get() && !has_failed => {
+                    has_failed = true;
+                    self.reset_retries();
+                }
+                _ => return check,
             }
-        };
+        }
+    }
+
+    /// Sending `true` ends the current case. Later cases report only what the model has already found.
+    #[doc(hidden)]
+    pub fn interrupt(&self) -> watch::Sender<bool> {
+        self.interrupt.clone()
+    }
+
+    pub(super) fn ensure_running(&self) -> Check {
+        match *self.interrupt.borrow() {
+            true => Err(untested("interrupted")),
+            false => Ok(()),
+        }
+    }
+
+    async fn unless_interrupted<T>(&self, work: impl Future<Output = T>) -> Check<T> {
+        let mut interrupt = self.interrupt.subscribe();
+        tokio::select! {
+            biased;
+            _ = interrupt.wait_for(|it| *it) => Err(untested("interrupted")),
+            result = work => Ok(result),
+        }
+    }
+
+    /// What the model's search has covered, if it ran.
+    #[doc(hidden)]
+    pub fn coverage(&self) -> Option<Coverage> {
+        self.model.coverage.clone()
+    }
+
+    fn outcome(&self, check: Check, log: &ExchangeLog) -> CaseOutcome {
+        let mut outcome = CaseOutcome::from(check);
         if let Err(Finding::Failed { received: text, .. } | Finding::Untested { reason: text }) =
             &mut outcome.check
         {
@@ -272,13 +343,11 @@ impl Session {
         }
         if let Err(Finding::Failed { expected, received }) = &outcome.check {
             let redactor = Redactor::new(&self.transport, &self.dialect);
-            outcome.exchanges = self.log.redacted(&redactor, &self.secrets);
+            outcome.exchanges = log.redacted(&redactor, &self.secrets);
             if let Some(last) = outcome.exchanges.last_mut() {
                 last.problem = Some(format!("expected {expected}; received {received}"));
             }
         }
-        outcome.reproduction = self.reproduction.take();
-        outcome.shared_secrets = std::mem::take(&mut self.shared_secrets);
         outcome
     }
 
@@ -351,6 +420,7 @@ impl Session {
         &self,
         call: impl AsyncFnOnce(&ControlClient) -> ControlResult<T>,
     ) -> Check<T> {
+        let _turn = self.block_on(self.turn());
         self.block_on(call(self.adapter()?)).map_err(untested)
     }
 
@@ -486,7 +556,7 @@ impl Session {
     }
 
     pub(super) fn wait(&self, seconds: u64) {
-        self.block_on(pause(Duration::from_secs(seconds)));
+        self.block_on(self.pause(Duration::from_secs(seconds)));
     }
 
     /// Signs with a clock that is `skew` seconds ahead.

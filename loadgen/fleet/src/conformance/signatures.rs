@@ -150,9 +150,16 @@ pub(super) const CASES: &[Case] = &[
                 .to_replay
                 .take()
                 .filter(|it| it.1.elapsed().as_secs() < 100);
-            let accepted = prepared.map_or_else(|| accepted_sync(portal, LATE_SKEW), Ok)?;
-            portal.wait(62_u64.saturating_sub(accepted.1.elapsed().as_secs()));
-            replay(portal, accepted, LATE_SKEW)
+            let replay_late = |portal: &mut Session, accepted: (Request, Instant)| {
+                portal.wait(62_u64.saturating_sub(accepted.1.elapsed().as_secs()));
+                replay(portal, accepted, LATE_SKEW)
+            };
+            // A failure could come from the model's restarts, and would then not repeat.
+            if prepared.is_some_and(|it| replay_late(portal, it).is_ok()) {
+                return Ok(());
+            }
+            let accepted = accepted_sync(portal, LATE_SKEW)?;
+            replay_late(portal, accepted)
         },
     },
     Case {

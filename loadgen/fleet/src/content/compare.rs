@@ -48,8 +48,12 @@ fn compare(path: &str, expected: &Value, actual: &Value) -> Vec<String> {
         (Value::Null, _) => None,
         (Value::Object(fields), Value::Null) if fields.is_empty() => None,
         (_, Value::Null) => Some(format!("{path} is missing")),
-        (Value::Object(expected), Value::Object(actual)) => return compare_fields(path, expected, actual),
-        (Value::Array(expected), Value::Array(actual)) => return compare_items(path, expected, actual),
+        (Value::Object(expected), Value::Object(actual)) => {
+            return compare_fields(path, expected, actual);
+        }
+        (Value::Array(expected), Value::Array(actual)) => {
+            return compare_items(path, expected, actual);
+        }
         // A secret that cannot be decrypted is reported separately.
         (Value::String(_), Value::Object(sealed)) if sealed.contains_key("sealed") => None,
         (Value::String(expected), Value::String(actual)) if is_same_time(expected, actual) => None,
@@ -102,9 +106,11 @@ fn compare_items(path: &str, expected: &[Value], actual: &[Value]) -> Vec<String
             actual.len(),
             expected.len()
         )],
-        _ => (expected.iter().zip(actual).enumerate()).flat_map(|(index, (expected, actual))| {
-            compare(&format!("{path}[{index}]"), expected, actual)
-        }).collect(),
+        _ => (expected.iter().zip(actual).enumerate())
+            .flat_map(|(index, (expected, actual))| {
+                compare(&format!("{path}[{index}]"), expected, actual)
+            })
+            .collect(),
     }
 }
 

@@ -207,8 +207,16 @@ impl Registry {
 
 /// Whether `value` fills several of a cluster's cloud credentials, which no real credential does.
 fn is_placeholder(value: &str, secrets: &Secrets) -> bool {
-    const CREDENTIALS: [&str; 3] = ["secrets.hcloud_token", "secrets.s3.access_key", "secrets.s3.secret_key"];
-    let has_value = |name: &&str| secrets.iter().any(|(field, text)| field == name && text.as_deref() == Some(value));
+    const CREDENTIALS: [&str; 3] = [
+        "secrets.hcloud_token",
+        "secrets.s3.access_key",
+        "secrets.s3.secret_key",
+    ];
+    let has_value = |name: &&str| {
+        secrets
+            .iter()
+            .any(|(field, text)| field == name && text.as_deref() == Some(value))
+    };
     CREDENTIALS.into_iter().filter(has_value).count() > 1
 }
 

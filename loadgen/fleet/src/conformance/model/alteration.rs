@@ -26,6 +26,8 @@ const DECISIVE: [(&str, bool); 12] = [
     ("/sealing_key", true),
     ("/proof", true),
 ];
+/// No request has more alterations.
+pub(super) const ALTERATIONS_MAX: usize = 64;
 /// Far enough that no delay of a request brings it within the limit.
 const SKEW_SECONDS: i64 = 300;
 

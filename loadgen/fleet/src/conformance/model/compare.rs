@@ -2,6 +2,8 @@
 //!
 //! Descriptions quote no string from a response, because any string may be a secret.
 
+use std::collections::BTreeSet;
+
 use protocol::json::RawJson;
 use protocol::pbx::operation::OperationOffer;
 use protocol::pbx::sync::{DesiredState, DocumentError};
@@ -12,7 +14,12 @@ use super::oracle::Expected;
 use super::topic::Topic;
 use super::values::{SECRET_PREFIX, tags};
 use crate::conformance::message::{Keys, Response};
-use crate::content::{TEXT_FIELDS, added_parameter, difference, leftover};
+use crate::content::{
+    TEXT_FIELDS, added_parameter, difference, differences, leftover, report_difference,
+};
+
+/// With more changed fields, a message is probably another one, which is a single difference.
+const FIELDS_MAX: usize = 4;
 
 /// What a difference means for the rest of its sequence.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -30,6 +37,36 @@ pub(super) struct Difference {
     pub(super) effect: Effect,
     pub(super) expected: String,
     pub(super) received: String,
+    /// The same for the differences of a topic that are reported as one.
+    pub(super) kind: String,
+    /// An outage could cause it too, so it counts only if it repeats.
+    pub(super) is_server_error: bool,
+}
+
+impl Difference {
+    pub(super) fn key(&self) -> (Topic, String) {
+        (self.topic, self.kind.clone())
+    }
+
+    pub(super) fn of_kind(self, kind: impl ToString) -> Self {
+        Self {
+            kind: kind.to_string(),
+            ..self
+        }
+    }
+}
+
+/// A description without the numbers and names that vary between occurrences of one difference.
+pub(super) fn generalized(description: &str) -> String {
+    let words = description
+        .split(' ')
+        .filter(|it| !it.starts_with('(') && !matches!(*it, "true" | "false"));
+    let words = words.map(|word| match word.split('.').collect::<Vec<_>>()[..] {
+        ["addons", _, field, ..] => format!("addons.{field}"),
+        ["addons", _] => "addons".to_owned(),
+        _ => word.replace(|it: char| it.is_ascii_digit() || it == '-', ""),
+    });
+    words.collect::<Vec<_>>().join(" ")
 }
 
 impl Topic {
@@ -44,7 +81,31 @@ impl Topic {
             effect,
             expected: expected.to_string(),
             received: received.to_string(),
+            kind: generalized(&received.to_string()),
+            is_server_error: false,
         }
+    }
+
+    /// A difference for each changed field of a message.
+    pub(super) fn differs_in(
+        self,
+        effect: Effect,
+        expected: &str,
+        mut changes: Vec<String>,
+    ) -> Vec<Difference> {
+        let mut seen = BTreeSet::new();
+        changes.retain(|it| seen.insert(generalized(it)));
+        if changes.len() > FIELDS_MAX {
+            let received = format!("{} fields differ: {}", changes.len(), changes.join("; "));
+            return vec![
+                self.differs(effect, expected, received)
+                    .of_kind("many fields"),
+            ];
+        }
+        changes
+            .iter()
+            .map(|it| self.differs(effect, expected, it))
+            .collect()
     }
 }
 
@@ -105,17 +166,21 @@ pub(super) fn open(keys: Keys, message: &mut Value) -> Option<Difference> {
         .iter()
         .find(|(path, text)| text.is_none() && is_defined(path))?;
     let received = format!("{path} is sealed to another key");
-    Some(Topic::Sealed.differs(
-        Effect::None,
-        "secrets sealed to the key of the request's sender",
-        received,
-    ))
+    Some(
+        Topic::Sealed
+            .differs(
+                Effect::None,
+                "secrets sealed to the key of the request's sender",
+                received,
+            )
+            .of_kind("another key"),
+    )
 }
 
-/// Like [`difference`], which would take any sealed box for the expected text.
-fn plain_difference(expected: &Value, actual: &Value) -> Option<String> {
+/// Like [`differences`], which would take any sealed box for the expected text.
+fn plain_differences(expected: &Value, actual: &Value) -> Vec<String> {
     let renamed = actual.to_string().replace("{\"sealed\":", "{\"box\":");
-    difference(
+    differences(
         expected,
         &serde_json::from_str(&renamed).unwrap_or_default(),
     )
@@ -127,32 +192,32 @@ pub(super) fn document(
     earlier: Option<&Value>,
     expected: Option<&Value>,
     received: &Value,
-) -> Option<Difference> {
-    let differs = |received| {
-        Topic::Documents.differs(
+) -> Vec<Difference> {
+    let differs = |changes| {
+        Topic::Documents.differs_in(
             Effect::None,
             "the document that was set for the cluster",
-            received,
+            changes,
         )
     };
     match DesiredState::read(&RawJson::of(received)) {
         Ok(_) => {}
         Err(error @ DocumentError::UnsealedSecret { .. }) => {
-            return Some(Topic::Sealed.differs(
+            return vec![Topic::Sealed.differs(
                 Effect::None,
                 "every secret in a sealed box",
                 error,
-            ));
+            )];
         }
-        Err(error) => return Some(differs(error.to_string())),
+        Err(error) => return differs(vec![error.to_string()]),
     }
     let mut actual = received.clone();
     if let Some(difference) = open(keys, &mut actual) {
-        return Some(difference);
+        return vec![difference];
     }
     let expected = expected.unwrap_or(&Value::Null);
-    let changed =
-        plain_difference(expected, &actual).or_else(|| leftover(earlier?, expected, &actual));
+    let mut changes = plain_differences(expected, &actual);
+    changes.extend(earlier.and_then(|it| leftover(it, expected, &actual)));
     // A portal may keep the options of an add-on that is off.
     if let Some(addons) = actual["addons"].as_array_mut() {
         addons
@@ -160,9 +225,30 @@ pub(super) fn document(
             .filter(|it| it["enabled"] == false)
             .for_each(|it| _ = it.take());
     }
-    changed
-        .or_else(|| stray_value(expected, &actual))
-        .map(differs)
+    differs(or_stray_value(changes, expected, &actual))
+}
+
+fn or_stray_value(mut changes: Vec<String>, expected: &Value, actual: &Value) -> Vec<String> {
+    if changes.is_empty() {
+        changes.extend(stray_value(expected, actual));
+    }
+    changes
+}
+
+/// Compares the fields of a report that the adapter shows.
+pub(super) fn stored_report(expected: &Value, stored: &Value) -> Vec<String> {
+    let mut shown = stored.as_object().cloned().unwrap_or_default();
+    shown.retain(|name, _| expected.get(name).is_some());
+    let changes = report_difference(expected, stored).map_or_else(Vec::new, |first| {
+        // `arch` keeps a field that is never compared from counting as a missing report.
+        let alone = |(name, value): (&String, &Value)| {
+            report_difference(expected, &json!({"arch": expected["arch"], name: value}))
+        };
+        std::iter::once(first)
+            .chain(shown.iter().filter_map(alone))
+            .collect()
+    });
+    or_stray_value(changes, expected, &shown.into())
 }
 
 /// Compares two offers of the same operation, both with sealed secrets.
@@ -187,19 +273,23 @@ pub(super) fn offer(keys: Keys, expected: &Value, received: &Value) -> Vec<Diffe
             let error = offer.ignored_params().err()?;
             protocol::internal::Kind::of(&offer.kind).map(|_| error.to_string())
         };
-        let changed = (plain_difference(&expected, &actual))
-            .or_else(|| added_parameter(&expected, &actual))
-            .or_else(|| stray_value(&expected, &actual))
-            .or_else(unreadable);
-        found.extend(changed.map(|it| {
-            Topic::Operations.differs(Effect::None, "the operation as it was queued", it)
-        }));
+        let mut changes = plain_differences(&expected, &actual);
+        changes.extend(added_parameter(&expected, &actual));
+        let mut changes = or_stray_value(changes, &expected, &actual);
+        if changes.is_empty() {
+            changes.extend(unreadable());
+        }
+        found.extend(Topic::Operations.differs_in(
+            Effect::None,
+            "the operation as it was queued",
+            changes,
+        ));
     }
     found
 }
 
 /// Compares the adapter's view of an operation with the model's. It may omit `result`, `events`, and an event's text.
-pub(super) fn stored_operation(expected: &Value, stored: &Value) -> Option<String> {
+pub(super) fn stored_operation(expected: &Value, stored: &Value) -> Vec<String> {
     let state = expected["state"].as_str().unwrap_or_default();
     // The protocol does not say when an unfinished operation changes its state.
     let allowed: &[&str] = match state {
@@ -209,14 +299,14 @@ pub(super) fn stored_operation(expected: &Value, stored: &Value) -> Option<Strin
         _ => &[state],
     };
     if !allowed.iter().any(|it| stored["state"] == *it) {
-        return Some(format!("state is not {state}"));
+        return vec![format!("state is not {state}")];
     }
     let mut wanted = json!({"kind": expected["kind"]});
     let mut shown =
         json!({"kind": stored["kind"], "result": stored["result"], "events": stored["events"]});
     if let Some(result) = stored.get("result") {
         if expected["result"].is_null() && !result.is_null() && *result != json!({}) {
-            return Some("result is set, although none was sent".to_owned());
+            return vec!["result is set, although none was sent".to_owned()];
         }
         wanted["result"] = expected["result"].clone();
     }
@@ -239,7 +329,7 @@ pub(super) fn stored_operation(expected: &Value, stored: &Value) -> Option<Strin
         };
         wanted["events"] = sent.map(shown_fields).collect();
     }
-    difference(&wanted, &shown).or_else(|| stray_value(expected, &shown))
+    or_stray_value(differences(&wanted, &shown), expected, &shown)
 }
 
 #[cfg(test)]
@@ -274,7 +364,9 @@ mod tests {
             let mut stored = json!({"kind": "s3.verify", "state": "failed"});
             stored[field] = value;
             assert_eq!(
-                stored_operation(&expected, &stored).as_deref(),
+                stored_operation(&expected, &stored)
+                    .first()
+                    .map(String::as_str),
                 cause,
                 "{stored}"
             );

@@ -38,12 +38,16 @@ impl Oracle {
             now,
         };
         for release in releases {
-            let published = oracle
-                .control()
-                .publish_release(json!(release).to_string().as_bytes());
-            published.expect("the built-in releases are valid");
+            oracle.publish(release);
         }
         oracle
+    }
+
+    pub(super) fn publish(&self, release: &Manifest) {
+        let published = self
+            .control()
+            .publish_release(json!(release).to_string().as_bytes());
+        published.expect("the built-in releases are valid");
     }
 
     /// The monotonic clock stands still, so no signature or key expires.
@@ -87,9 +91,13 @@ impl Oracle {
     }
 
     /// A token with the bindings of the portal's `token`.
-    pub(super) fn token_like(&self, token: &TokenLine) -> Check<EnrollmentToken> {
+    pub(super) fn token_like(
+        &self,
+        token: &TokenLine,
+        lifetime_seconds: Option<u64>,
+    ) -> Check<EnrollmentToken> {
         let input: TokensInput = parse(&json!({
-            "cluster_id": token.cluster_id, "node_name": token.node_name,
+            "cluster_id": token.cluster_id, "node_name": token.node_name, "expires_in_seconds": lifetime_seconds,
             "server_id": token.server_id, "boot_image_sha256": token.boot_image_sha256,
         }))?;
         Ok(accepted(self.control().make_tokens(&input))?

@@ -3,6 +3,10 @@
 mod adapter_steps;
 mod agent_steps;
 mod event_steps;
+mod goals;
+mod node_steps;
+mod portal_steps;
+mod read_steps;
 mod requests;
 mod sync_step;
 
@@ -12,8 +16,10 @@ use std::time::Duration;
 
 use portal_core::control::TokenLine;
 use protocol::pbx::release::Manifest;
+use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::time::Instant;
 
+pub(super) use self::goals::pursue;
 use super::compare::{Difference, Effect};
 use super::oracle::Oracle;
 use super::step::{Action, CLUSTERS, Step};
@@ -21,12 +27,13 @@ use super::topic::Topic;
 use super::values::Values;
 use super::world::World;
 use crate::conformance::exchanges::ExchangeLog;
-use crate::conformance::session::MAX_LAG;
-use crate::conformance::session::delivery::{Channel, pause};
-use crate::conformance::{Finding, Session};
+use crate::conformance::session::delivery::Channel;
+use crate::conformance::{Check, Finding, Session};
 
-/// With fewer responses while it waits for a write to appear, the portal is overloaded.
+/// An overloaded portal gets this many reads to show a write, however long they take.
 const POLLS_MIN: u32 = 6;
+/// The shortest examples of a difference are kept, because not each may repeat alone.
+const EXAMPLES_MAX: usize = 3;
 /// A new connection may reach another instance.
 const STEPS_PER_CONNECTION: usize = 25;
 
@@ -35,8 +42,11 @@ pub(super) struct Context<'a> {
     pub(super) session: &'a Session,
     /// The releases that the adapter has published.
     pub(super) releases: Vec<Manifest>,
-    pub(super) selected: BTreeSet<Topic>,
-    pub(super) failed: RefCell<BTreeSet<Topic>>,
+    /// The examples of each distinct difference, shortest first.
+    pub(super) found: RefCell<BTreeMap<(Topic, String), Vec<Counterexample>>>,
+    /// The outcome of each restart. A running sequence has a read lock, so a restart waits until each has ended or asks for one.
+    pub(super) restarts: RwLock<Vec<Check>>,
+    pub(super) covered: Cell<usize>,
     /// With `--tokens`, those of each unused cluster.
     pub(super) token_groups: Option<RefCell<Vec<Vec<TokenLine>>>>,
     pub(super) secrets: RefCell<Vec<String>>,
@@ -52,14 +62,18 @@ pub(super) struct Context<'a> {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Limits {
-    /// Ends the sequence at the first difference of this topic.
-    pub(super) focus: Option<Topic>,
-    /// Performs every step as given.
-    pub(super) is_replay: bool,
-    /// How long a write may take to appear.
-    pub(super) lag: Duration,
-    pub(super) deadline: Instant,
+pub(super) struct Limits<'a> {
+    /// Looks only for this difference, and ends the sequence at it.
+    pub(super) focus: Option<&'a Difference>,
+    /// Whether a write gets all of `--max-lag` to appear, instead of twice the longest lag so far.
+    pub(super) is_patient: bool,
+    pub(super) deadline: Option<Instant>,
+}
+
+impl Limits<'_> {
+    pub(super) fn is_over(&self, session: &Session) -> bool {
+        session.ensure_running().is_err() || self.deadline.is_some_and(|it| Instant::now() >= it)
+    }
 }
 
 /// A difference, with the steps that led to it.
@@ -73,30 +87,43 @@ pub(super) struct Counterexample {
 
 #[derive(Default)]
 pub(super) struct Results {
-    pub(super) found: Vec<Counterexample>,
+    /// The difference that [`Limits::focus`] asks for.
+    pub(super) found: Option<Counterexample>,
     pub(super) comparisons: BTreeMap<Topic, u32>,
     /// Why topics could not be checked in full.
     pub(super) untested: Vec<(Topic, String)>,
     /// Why steps were left out that no topic depends on alone.
     pub(super) omissions: Vec<String>,
-    /// The topic of the difference that ended the sequence.
-    pub(super) ended_at: Option<Topic>,
+    /// Why the sequence ended before its last step or goal.
+    pub(super) incomplete: Option<String>,
 }
 
 /// Why a step ended early.
 enum Stop {
     /// The step does not apply in this state.
     Skipped,
-    /// The sequence cannot go on.
-    Ended,
+    /// The portal's clusters may now differ from the model's, for this reason.
+    Diverged(String),
+    /// The portal did not respond, or the search is over.
+    Untested(String),
 }
 
 type Flow<T = ()> = Result<T, Stop>;
 
+/// Whether a step was performed.
+fn was_performed(flow: Flow) -> Flow<bool> {
+    match flow {
+        Err(Stop::Skipped) => Ok(false),
+        other => other.map(|()| true),
+    }
+}
+
 struct Trial<'a> {
     context: &'a Context<'a>,
     session: &'a Session,
-    limits: Limits,
+    limits: Limits<'a>,
+    running: Option<RwLockReadGuard<'a, Vec<Check>>>,
+    releases: Vec<Manifest>,
     /// Part of the names of its clusters.
     name: String,
     channel: Channel<'a>,
@@ -105,84 +132,128 @@ struct Trial<'a> {
     token_groups: [Vec<TokenLine>; CLUSTERS],
     steps: Vec<Step>,
     descriptions: Vec<String>,
-    /// Counts reports and sets of values, which must all differ.
+    /// Counts sets of values, which must all differ.
     serial: u64,
     results: Results,
 }
 
-pub(super) async fn run(context: &Context<'_>, steps: &[Step], limits: Limits) -> Results {
-    context.trials.update(|it| it + 1);
-    let (session, log) = (context.session, ExchangeLog::default());
-    let mut trial = Trial {
-        context,
-        session,
-        limits,
-        name: format!("{}-m{}", session.run_id, context.trials.get()),
-        channel: session.channel(&log),
-        oracle: Oracle::new(&context.releases, session.now()),
-        world: World::default(),
-        token_groups: Default::default(),
-        steps: Vec::new(),
-        descriptions: Vec::new(),
-        serial: 0,
-        results: Results::default(),
-    };
-    for (index, step) in steps.iter().enumerate() {
-        if index % STEPS_PER_CONNECTION == 0 {
-            trial.channel.connection.close();
-        }
-        if trial.is_over() || matches!(trial.perform(*step).await, Err(Stop::Ended)) {
+/// Performs the steps as given.
+pub(super) async fn run(context: &Context<'_>, steps: &[Step], limits: Limits<'_>) -> Results {
+    let log = ExchangeLog::default();
+    let mut trial = Trial::new(context, &log, limits);
+    trial.running = Some(context.restarts.read().await);
+    for step in steps {
+        if let Err(Stop::Diverged(reason) | Stop::Untested(reason)) = trial.perform(*step).await {
+            trial.results.incomplete = Some(reason);
             break;
         }
     }
     trial.results
 }
 
-impl Trial<'_> {
-    fn is_over(&self) -> bool {
-        let is_decided = match self.limits.focus {
-            Some(topic) => self
-                .results
-                .found
-                .iter()
-                .any(|it| it.difference.topic == topic),
-            None => self
-                .context
-                .selected
-                .is_subset(&self.context.failed.borrow()),
-        };
-        is_decided || Instant::now() >= self.limits.deadline
-    }
-
-    /// Whether more differences of this topic would add nothing.
-    fn is_settled(&self, topic: Topic) -> bool {
-        self.limits.focus != Some(topic) && self.context.failed.borrow().contains(&topic)
-    }
-
-    async fn perform(&mut self, mut step: Step) -> Flow {
-        let node = self.node(step.node).await?;
-        // An alteration whose topic is of no interest could only end the sequence early.
-        let topic = self.topic(node, true, Topic::Requests);
-        let is_wanted = self.context.selected.contains(&topic) && !self.is_settled(topic);
-        if !is_wanted && !self.limits.is_replay {
-            step.alteration = None;
+impl<'a> Trial<'a> {
+    fn new(context: &'a Context<'a>, log: &'a ExchangeLog, limits: Limits<'a>) -> Self {
+        context.trials.update(|it| it + 1);
+        let session = context.session;
+        Self {
+            context,
+            session,
+            limits,
+            running: None,
+            releases: context.releases.clone(),
+            name: format!("{}-m{}", session.run_id, context.trials.get()),
+            channel: session.channel(log),
+            oracle: Oracle::new(&context.releases, session.now()),
+            world: World::default(),
+            token_groups: Default::default(),
+            steps: Vec::new(),
+            descriptions: Vec::new(),
+            serial: 0,
+            results: Results::default(),
         }
+    }
+
+    /// Goes on in new clusters.
+    fn start_over(&mut self) {
+        self.channel.log.clear();
+        *self = Self {
+            running: self.running.take(),
+            results: std::mem::take(&mut self.results),
+            ..Self::new(self.context, self.channel.log, self.limits)
+        };
+    }
+
+    fn ensure_running(&mut self) -> Flow {
+        self.or_end(Topic::Requests, self.session.ensure_running())?;
+        match self.limits.is_over(self.session) {
+            true => Err(Stop::Untested("the search reached --time-limit".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    async fn perform(&mut self, step: Step) -> Flow {
+        self.ensure_running()?;
+        if !super::supports(self.session, step.action) {
+            self.results.untested.extend(Topic::ALL.iter().map(|it| {
+                (
+                    *it,
+                    format!(
+                        "the adapter or the options do not allow the step {}",
+                        super::Steps(vec![step])
+                    ),
+                )
+            }));
+            return Err(Stop::Skipped);
+        }
+        if self.steps.len().is_multiple_of(STEPS_PER_CONNECTION) {
+            self.channel.connection.close();
+        }
+        let node = self.node(step.node).await?;
         self.steps.push(step);
         self.context.steps.update(|it| it + 1);
-        let (values, alteration) = (&mut self.values(step.value), step.alteration);
-        match step.action {
+        Box::pin(self.act(node, step)).await
+    }
+
+    async fn act(&mut self, node: usize, step: Step) -> Flow {
+        let (action, values, alteration) =
+            (step.action, &mut self.values(step.value), step.alteration);
+        match action {
             Action::Enroll => self.enroll(node, values, alteration).await,
-            Action::Sync => self.sync(node, values, alteration).await,
-            Action::Manifest => self.fetch_manifest(node, values, alteration).await,
-            Action::Rotate => self.rotate(node, values, alteration).await,
+            Action::Join | Action::Sync | Action::Lead | Action::Reboot => {
+                self.sync(node, action, values, alteration).await
+            }
+            Action::NewKey | Action::RetiredKey => self.use_key(node, action, values).await,
+            Action::Manifest => self.fetch_manifest(node, action, values, alteration).await,
+            Action::Rotate | Action::RotateAgain => {
+                self.rotate(node, action, values, alteration).await
+            }
             Action::Progress => self.report_progress(node, values, alteration).await,
-            Action::Finish => self.finish(node, values).await,
+            Action::Gap => self.leave_gap(node, values).await,
+            Action::Resend | Action::Contradict => self.resend(node, action, values).await,
+            Action::Finish => self.finish(node, "succeeded", values).await,
+            Action::Fail => self.finish(node, "failed", values).await,
+            Action::Refuse => self.finish(node, "refused", values).await,
+            Action::Unsupported => self.finish(node, "unsupported", values).await,
             Action::Misdirect => self.misdirect(node, values).await,
             Action::Replay => self.replay(node, values).await,
-            Action::Document => self.set_document(node, step.value).await,
-            Action::Queue => self.queue(node, step.value).await,
+            Action::Document
+            | Action::Edit
+            | Action::EditAddon
+            | Action::Revert
+            | Action::Keep
+            | Action::Copy => self.set_document(node, action, step.value).await,
+            Action::Queue | Action::QueueForLeader | Action::QueueAgain => {
+                self.queue(node, action, step.value).await
+            }
             Action::Revoke => self.revoke(node).await,
-            Action::Inspect => self.inspect(node, values).await,
+            Action::Replace => self.replace(node, values).await,
+            Action::Publish => self.publish(node, values).await,
+            Action::Republish => self.republish(node).await,
+            Action::Expire => self.expire(values).await,
+            Action::Delete => self.delete_neighbour().await,
+            Action::Restart => self.restart(node).await,
+            Action::Inspect => self.inspect(node).await,
+            Action::Audit => self.audit().await,
         }
     }
 
@@ -219,34 +290,83 @@ impl Trial<'_> {
             // The model has handed out an operation that the portal withheld.
             let is_blocked =
                 difference.effect == Effect::Late && difference.topic == Topic::Operations;
-            if difference.effect == Effect::Diverged || is_blocked {
-                flow = Err(Stop::Ended);
-                self.results.ended_at = Some(difference.topic);
+            let is_sought = self
+                .limits
+                .focus
+                .is_some_and(|it| it.key() == difference.key());
+            if difference.effect == Effect::Diverged || is_blocked || is_sought {
+                flow = Err(Stop::Diverged(format!(
+                    "sequences ended at a difference in {}",
+                    difference.topic.case_id()
+                )));
             }
-            if !self.is_settled(difference.topic) {
-                if self.limits.focus.is_none() {
-                    self.context.failed.borrow_mut().insert(difference.topic);
+            if is_sought {
+                self.results.found = Some(self.example(difference));
+            } else if self.limits.focus.is_none() {
+                let mut found = self.context.found.borrow_mut();
+                let examples = found.entry(difference.key()).or_default();
+                let position = examples.partition_point(|it| it.steps.len() <= self.steps.len());
+                if position < EXAMPLES_MAX {
+                    examples.insert(position, self.example(difference));
+                    examples.truncate(EXAMPLES_MAX);
                 }
-                self.results.found.push(Counterexample {
-                    difference,
-                    steps: self.steps.clone(),
-                    descriptions: self.descriptions.clone(),
-                    log: self.channel.log.clone(),
-                });
             }
         }
         flow
     }
 
-    /// Ends the sequence with the failure of a shared step.
+    fn example(&self, difference: Difference) -> Counterexample {
+        Counterexample {
+            difference,
+            steps: self.steps.clone(),
+            descriptions: self.descriptions.clone(),
+            log: self.channel.log.clone(),
+        }
+    }
+
+    /// Ends the step with the failure of a request or call.
     fn end(&mut self, topic: Topic, finding: Finding) -> Stop {
         match finding {
             Finding::Failed { expected, received } => {
-                _ = self.record([topic.differs(Effect::Diverged, expected, received)]);
+                let mut difference = topic.differs(Effect::Diverged, expected, received);
+                if self.channel.has_server_error {
+                    // The error's text may differ each time.
+                    let altered = self
+                        .steps
+                        .last()
+                        .and_then(|it| Some((it.action, it.alteration?)));
+                    difference = difference.of_kind(format!("server error {altered:?}"));
+                    difference.is_server_error = true;
+                }
+                self.record([difference]).err().unwrap_or(Stop::Skipped)
             }
-            Finding::Untested { reason } => self.results.untested.push((topic, reason)),
+            Finding::Untested { reason } => Stop::Untested(reason),
         }
-        Stop::Ended
+    }
+
+    fn or_end<T>(&mut self, topic: Topic, check: Check<T>) -> Flow<T> {
+        check.map_err(|finding| self.end(topic, finding))
+    }
+
+    /// Leaves `topic` untested after a failed call that changed no state.
+    fn skip(&mut self, topic: Topic, reason: String) -> Stop {
+        self.results.untested.push((topic, reason));
+        Stop::Skipped
+    }
+
+    /// Leaves out a step that the adapter may reject.
+    fn omit(&mut self, reason: String) -> Stop {
+        self.results.omissions.push(reason);
+        Stop::Skipped
+    }
+
+    /// Whether it is worth waiting in full for this difference to go away.
+    fn is_awaited(&self, difference: &Difference) -> bool {
+        self.limits.is_patient
+            && match self.limits.focus {
+                Some(focus) if focus.key() == difference.key() => true,
+                _ => !self.context.found.borrow().contains_key(&difference.key()),
+            }
     }
 
     /// Repeats a read until it has no difference that a lagging replica explains.
@@ -259,28 +379,30 @@ impl Trial<'_> {
             let waited = started.elapsed();
             let differences = read(self).await?.into_iter();
             let (late, firm): (Vec<_>, Vec<_>) =
-                differences.partition(|it| it.effect == Effect::Late && !self.is_settled(it.topic));
+                differences.partition(|it| it.effect == Effect::Late);
             self.record(firm)?;
-            let Some(first) = late.first() else {
-                self.context.longest_lag.update(|it| it.max(waited));
+            if late.is_empty() {
+                if polls > 0 {
+                    self.context.longest_lag.update(|it| it.max(waited));
+                }
                 return Ok(());
-            };
-            polls += 1;
-            if waited >= self.limits.lag.max(MAX_LAG) && polls < POLLS_MIN {
-                let reason = format!(
-                    "the portal was too slow to show whether it has {} within {} s",
-                    first.expected,
-                    waited.as_secs()
-                );
-                return Err(self.end(first.topic, Finding::Untested { reason }));
             }
-            if waited >= self.limits.lag {
+            polls += 1;
+            let is_overdue = match late.iter().any(|it| self.is_awaited(it)) {
+                true => waited >= self.session.max_lag && polls >= POLLS_MIN,
+                false => waited >= (self.context.longest_lag.get() * 2).min(self.session.max_lag),
+            };
+            if is_overdue {
                 return self.record(late.into_iter().map(|it| Difference {
-                    received: format!("{}, even after {} s", it.received, waited.as_secs()),
+                    received: match waited.as_secs() {
+                        0 => it.received,
+                        seconds => format!("{}, even after {seconds} s", it.received),
+                    },
                     ..it
                 }));
             }
-            pause(delay).await;
+            self.session.pause(delay).await;
+            self.or_end(Topic::Requests, self.session.ensure_running())?;
             delay = (delay * 2).min(Duration::from_secs(1));
         }
     }

@@ -44,9 +44,25 @@ const AWKWARD: [&str; 20] = [
     NUL,
 ];
 
+pub(super) const TEXTS: u32 = AWKWARD.len() as u32;
+/// A step's value also selects a variant, such as the kind of an operation.
+pub(super) const VARIANTS: u32 = 2 * KINDS;
+pub(super) const KINDS: u32 = 13;
+/// The kind `diag.collect` with a consent. The next one has none.
+pub(super) const WITH_CONSENT: u32 = 11;
+/// The variant with the most add-ons or events, or the oldest request.
+pub(super) const LARGE: u32 = VARIANTS - 1;
+/// The number of releases that steps publish. No call deletes one, so every check uses the same.
+pub(super) const RELEASES: u32 = 11;
+
+/// A seed near `value` with this variant, and with plain text.
+pub(super) fn with_variant(value: u32, variant: u32) -> u32 {
+    value - value % (TEXTS * VARIANTS) + variant * TEXTS
+}
+
 /// The seed of the same choices with plain text.
 pub(super) fn plain(value: u32) -> u32 {
-    value - value % AWKWARD.len() as u32
+    value - value % TEXTS
 }
 
 /// The tags in `text`.
@@ -60,16 +76,19 @@ pub(super) fn tags(text: &str) -> impl Iterator<Item = &str> {
         })
 }
 
-/// A second release, older than the sample release, with awkward text in a template.
-pub(super) fn old_release() -> Manifest {
+/// A release that is older than the sample release, with awkward text in a template.
+pub(super) fn old_release(number: u32) -> Manifest {
     let mut release = portal_core::first_release();
-    release.version = "2020.1.1".parse().expect("the version is valid");
+    release.version = format!("2020.1.{number}")
+        .parse()
+        .expect("the version is valid");
     let text: String = AWKWARD.iter().copied().filter(|it| *it != NUL).collect();
     release.addons[0].template += &format!("\n{{# {text} #}}\n");
     release
 }
 
 pub(super) struct Values {
+    pub(super) variant: u32,
     rng: SeededRng,
     awkward: &'static str,
     /// Keeps the tags of different steps and sequences apart.
@@ -80,6 +99,7 @@ pub(super) struct Values {
 impl Values {
     pub(super) fn new(value: u32, scope: String) -> Self {
         Self {
+            variant: value / TEXTS % VARIANTS,
             rng: Seed(plain(value).into()).stream(),
             awkward: AWKWARD[value as usize % AWKWARD.len()],
             scope,
@@ -150,6 +170,16 @@ impl Values {
         }
     }
 
+    /// Optional text, which is always present if it is awkward.
+    fn message(&mut self) -> Value {
+        json!((self.one_in(2) || !self.awkward.is_empty()).then(|| self.text()))
+    }
+
+    /// A corrected clock or a rebuilt event makes times go backwards.
+    fn event_time(&mut self, now: Timestamp) -> Timestamp {
+        Timestamp::from_unix_ms((now.unix_ms() - self.pick(&[0, 0, 0, 45_000])).max(0))
+    }
+
     fn list(&mut self, count_max: usize, item: fn(&mut Self) -> String) -> Vec<String> {
         (0..self.below(count_max + 1)).map(|_| item(self)).collect()
     }
@@ -206,7 +236,10 @@ impl Values {
                 .collect();
             json!({"name": name, "enabled": !self.one_in(4), "options": self.options(0), "secret_options": secrets})
         };
-        let addons: Vec<_> = names.into_iter().map(addon).collect();
+        let mut addons: Vec<_> = names.into_iter().map(addon).collect();
+        if self.variant == LARGE {
+            addons.extend((0..30).map(|it| json!({"name": format!("extra-{it}"), "enabled": true, "options": {}, "secret_options": {}})));
+        }
         let mut days = self.some(&["mon", "tue", "wed", "thu", "fri", "sat", "sun"]);
         if days.is_empty() {
             days.push("sun");
@@ -234,7 +267,7 @@ impl Values {
     /// The body of `POST /clusters/{id}/operations`, without a target.
     pub(super) fn operation(&mut self, node: &str, release: &str, now: Timestamp) -> Value {
         let mut consent = Value::Null;
-        let (kind, params) = match self.below(17) {
+        let (kind, params) = match self.variant % KINDS {
             0 => ("snapshot.save", json!({"name": self.name()})),
             1 => (
                 "cluster.restore",
@@ -253,12 +286,12 @@ impl Values {
                 false => ("access.revoke", json!({"subject": self.text()})),
             },
             5 => ("agent.rotate_key", json!({})),
-            6 | 7 => ("s3.verify", self.s3()),
-            8 => (
+            6 => ("s3.verify", self.s3()),
+            7 => (
                 "server.rejoin",
                 json!({"server_url": format!("https://{}.invalid:6443", self.name()), "token": self.secret()}),
             ),
-            9 => {
+            8 => {
                 let mut params = json!({"node": node});
                 for flag in self.some(&["force", "delete_emptydir_data", "dry_run"]) {
                     params[flag] = json!(self.one_in(2));
@@ -268,12 +301,13 @@ impl Values {
                 }
                 ("node.drain", params)
             }
-            10 => ("node.forget", json!({"node": self.name()})),
-            11 => ("future.kind", json!({"note": self.text()})),
-            _ => {
-                consent = self.maybe(|it| json!({"by": it.text(), "at": now, "text": it.text()}));
+            9 => ("node.forget", json!({"node": self.name()})),
+            10 => ("future.kind", json!({"note": self.text()})),
+            WITH_CONSENT => {
+                consent = json!({"by": self.text(), "at": now, "text": self.text()});
                 ("diag.collect", json!({}))
             }
+            _ => ("diag.collect", json!({})),
         };
         json!({"kind": kind, "target": null, "params": params, "consent": consent})
     }
@@ -288,7 +322,7 @@ impl Values {
         let step = kind.steps().get(self.below(kind.steps().len()))?;
         let state = self.pick(&["started", "started", "succeeded", "failed"]);
         Some(
-            json!({"sequence": sequence, "at": at, "step": step, "state": state, "message": self.maybe(|it| json!(it.text()))}),
+            json!({"sequence": sequence, "at": self.event_time(at), "step": step, "state": state, "message": self.message()}),
         )
     }
 
@@ -300,7 +334,7 @@ impl Values {
         sequence: usize,
         at: Timestamp,
     ) -> Value {
-        let mut event = json!({"sequence": sequence, "at": at, "step": null, "state": state, "message": self.maybe(|it| json!(it.text()))});
+        let mut event = json!({"sequence": sequence, "at": self.event_time(at), "step": null, "state": state, "message": self.message()});
         match state {
             "succeeded" => event["result"] = self.result(operation, at),
             "refused" => event["reason"] = json!("api_down"),
@@ -356,7 +390,17 @@ impl Values {
             report["addons"] = json!(self.some(&[&addons[0], &addons[1]]));
         }
         report["problems"] = json!(self.list(2, Self::text));
-        report["document"]["message"] = self.maybe(|it| json!(it.text()));
+        report["document"]["message"] = self.message();
+        report["document"]["result"] = json!(self.pick(&[
+            "applied",
+            "applied",
+            "pending",
+            "failed",
+            "manifest_rejected"
+        ]));
+        report["k3s"]["api"] = json!(self.pick(&["up", "up", "down"]));
+        report["agent_version"] = json!(self.pick(&["1.4.0", "1.4.0", "1.10.0"]));
+        report["update"]["running"] = report["agent_version"].clone();
         report["restart_pending"] = json!(self.one_in(2));
         report["clock_offset_ms"] = json!(self.pick(&[0, -1_500, 90_000]));
         report["last_error"] =

@@ -1,6 +1,10 @@
 //! The nodes, clusters and operations of one sequence, with the IDs that the portal and the model gave them.
 
+use std::collections::BTreeMap;
+
 use protocol::id::{AgentId, ClusterId, EnrollmentToken, OperationId};
+use protocol::pbx::operation::OperationKind;
+use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -39,13 +43,19 @@ pub(super) struct Node {
     pub(super) cluster: usize,
     /// The portal's token, and the keys of the enrollment.
     pub(super) origin: session::Node,
-    pub(super) tokens: Both<EnrollmentToken>,
+    pub(super) model_token: EnrollmentToken,
     pub(super) agent: Option<Both<AgentId>>,
     pub(super) join_tokens: Option<u64>,
     pub(super) keys: Keys,
     /// Registered, but not yet used.
     pub(super) next_keys: Option<Keys>,
-    pub(super) retired_keys: Option<Keys>,
+    /// Registered, and replaced by later ones before their first use.
+    pub(super) abandoned_keys: Vec<Keys>,
+    /// The last ones were current most recently.
+    pub(super) retired_keys: Vec<Keys>,
+    /// The accepted reports.
+    pub(super) reports: Vec<Value>,
+    pub(super) report_sequence: u64,
     pub(super) is_revoked: bool,
     pub(super) generation: u64,
     /// False after the portal accepted a report that the model rejects.
@@ -55,13 +65,15 @@ pub(super) struct Node {
 }
 
 pub(super) struct Cluster {
-    pub(super) id: ClusterId,
+    /// The model cannot delete a cluster, so it has another ID for one that was created again.
+    pub(super) id: Both<ClusterId>,
     pub(super) label: char,
     /// Each document that was set, with the portal's generation.
     pub(super) documents: Vec<(u64, Value)>,
     pub(super) leader: Option<usize>,
     /// The protocol leaves open what happens to a queue that waits for a revoked node.
     pub(super) is_queue_undefined: bool,
+    pub(super) is_deleted: bool,
 }
 
 pub(super) struct Operation {
@@ -75,6 +87,10 @@ pub(super) struct Operation {
 }
 
 impl Operation {
+    pub(super) fn has_steps(&self) -> bool {
+        OperationKind::deserialize(&self.body["kind"]).is_ok_and(|it| !it.steps().is_empty())
+    }
+
     pub(super) fn is_finished(&self) -> bool {
         self.events.last().is_some_and(|it| it["step"].is_null())
     }
@@ -83,6 +99,8 @@ impl Operation {
 /// Nodes, clusters and operations refer to each other by their index.
 #[derive(Default)]
 pub(super) struct World {
+    /// The current node in each slot.
+    pub(super) slots: BTreeMap<usize, usize>,
     pub(super) nodes: Vec<Node>,
     pub(super) clusters: Vec<Cluster>,
     pub(super) operations: Vec<Operation>,
@@ -91,6 +109,10 @@ pub(super) struct World {
 }
 
 impl World {
+    pub(super) fn in_slot(&self, slot: usize) -> Option<&Node> {
+        self.nodes.get(*self.slots.get(&slot)?)
+    }
+
     pub(super) fn operations_of(
         &self,
         cluster: usize,
@@ -113,7 +135,13 @@ impl World {
     }
 
     pub(super) fn label(&self, node: usize) -> String {
-        super::step::node_label(self.nodes[node].slot)
+        let slot = self.nodes[node].slot;
+        let is_former = self.slots.get(&slot) != Some(&node);
+        format!(
+            "{}{}",
+            if is_former { "the former " } else { "" },
+            super::step::node_label(slot)
+        )
     }
 
     /// Such as `operation 2 (s3.verify)`.

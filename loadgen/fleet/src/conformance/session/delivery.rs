@@ -8,7 +8,9 @@ use futures_util::future::join_all;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use protocol::endpoint::Endpoint;
+use protocol::time::UnixSeconds;
 use serde_json::Value;
+use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Session, wire};
@@ -21,6 +23,11 @@ const RETRY_DELAYS_MS: [u64; 7] = [50, 100, 250, 500, 1_000, 2_000, 4_000];
 /// The number of retries once a request has used them all, so that a broken portal does not take minutes.
 const QUICK_RETRIES: usize = 3;
 const RETRY_AFTER_SECONDS_MAX: u64 = 10;
+/// How long a request waits for a rate limit to admit it, or for a restart to end.
+const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENT_DELAY: Duration = Duration::from_millis(500);
+/// After this time, a `clock_skew` for a request that was signed in advance may be right.
+const SIGNATURE_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// How retries have ended so far.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -37,6 +44,8 @@ pub(super) enum Availability {
 pub(in crate::conformance) struct Channel<'a> {
     pub(in crate::conformance) connection: Connection,
     pub(in crate::conformance) log: &'a ExchangeLog,
+    /// Whether the last request failed its case with server errors, which a partial outage could also cause.
+    pub(in crate::conformance) has_server_error: bool,
 }
 
 /// The last attempt of a request.
@@ -81,7 +90,60 @@ impl Session {
         Channel {
             connection: self.transport.connection(),
             log,
+            has_server_error: false,
         }
+    }
+
+    /// Waits until a request may be sent. It counts as in flight until the result is dropped.
+    pub(in crate::conformance) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+        let turn = async {
+            let permit = self.in_flight.acquire().await.ok();
+            self.pacer.wait().await;
+            permit
+        };
+        self.unless_interrupted(turn).await.ok()?
+    }
+
+    /// Waits for `duration`, or until the check is interrupted.
+    pub(in crate::conformance) async fn pause(&self, duration: Duration) {
+        _ = self.unless_interrupted(pause(duration)).await;
+    }
+
+    /// Restarts the portal, and waits until it and its adapter respond again.
+    pub(in crate::conformance) async fn restart(&self) -> Check {
+        let adapter = self.adapter()?;
+        let restart = async {
+            adapter.restart().await.map_err(untested)?;
+            self.restarted_at.set(Some(Instant::now()));
+            while self.may_be_restarting() {
+                pause(PATIENT_DELAY).await;
+                if self.serves_other_requests(false).await
+                    && adapter
+                        .request("GET", "/capabilities", Value::Null)
+                        .await
+                        .is_ok()
+                {
+                    return Ok(());
+                }
+            }
+            Err(untested(format!(
+                "the portal did not respond within {} s of POST /restart; check its logs, or pass --no-restart",
+                PATIENCE.as_secs()
+            )))
+        };
+        self.unless_interrupted(restart).await?
+    }
+
+    /// The adapter responds once a restart has begun, so the outage can come later.
+    fn may_be_restarting(&self) -> bool {
+        self.restarted_at
+            .get()
+            .is_some_and(|it| it.elapsed() < PATIENCE)
+    }
+
+    /// Gives the next request all its retries again.
+    pub(in crate::conformance) fn reset_retries(&self) {
+        self.availability.set(Availability::Available);
     }
 
     /// Sends a canonical request in the dialect once, and returns the response as it was received.
@@ -94,8 +156,14 @@ impl Session {
     pub(in crate::conformance) fn send(&self, request: &Request) -> Check<Response> {
         let was_sent = !(self.sent.lock()).insert(request.signatures.concat());
         let mut channel = self.channel(&self.log);
+        let started = Instant::now();
         let delivered = self.block_on(self.deliver(&mut channel, || request.clone()))?;
-        if delivered.was_retried && delivered.response.code == "replayed" && !was_sent {
+        let is_used_up = match delivered.response.code.as_str() {
+            "replayed" => !was_sent,
+            "clock_skew" => started.elapsed() > SIGNATURE_AGE_MAX,
+            _ => false,
+        };
+        if delivered.was_retried && is_used_up {
             self.is_disturbed.set(true);
             return Err(untested(
                 "a transient failure used up the request's signature",
@@ -113,7 +181,18 @@ impl Session {
         let raw = self.block_on(async {
             // Any response will do. A portal may close the connection after an error, so this is only an attempt.
             let opener = Request::get("/");
-            join_all(channels.iter_mut().map(|it| self.exchange(it, &opener))).await;
+            join_all(channels.iter_mut().map(async |it| {
+                let _turn = self.turn().await;
+                self.exchange(it, &opener).await
+            }))
+            .await;
+            // A rate limiter must have room for the burst.
+            for _ in requests {
+                self.pacer.wait().await;
+            }
+            if self.pacer.has_slowed() {
+                self.pause(Duration::from_secs(1)).await;
+            }
             let pairs = channels.iter_mut().zip(requests);
             join_all(pairs.map(|(channel, request)| self.exchange(channel, request))).await
         });
@@ -121,6 +200,12 @@ impl Session {
         let is_disturbed =
             (raw.iter()).any(|it| it.as_ref().map_or(true, |it| may_pass(it.status)));
         *self.is_disturbed.lock() |= is_disturbed;
+        if raw.iter().flatten().filter(|it| it.status == 429).count() + 1 >= requests.len() {
+            return Err(untested(format!(
+                "the rate limit admits no simultaneous requests; allow a burst of {}",
+                requests.len()
+            )));
+        }
         let pairs = requests.iter().zip(raw);
         pairs
             .map(|(request, raw)| self.response(request, raw?))
@@ -147,18 +232,32 @@ impl Session {
         channel: &mut Channel<'_>,
         build: impl Fn() -> Request,
     ) -> Check<Delivered> {
+        channel.has_server_error = false;
+        self.unless_interrupted(Box::pin(self.retry(channel, build)))
+            .await?
+    }
+
+    async fn retry(
+        &self,
+        channel: &mut Channel<'_>,
+        build: impl Fn() -> Request,
+    ) -> Check<Delivered> {
         let availability = self.availability.get();
         let mut delays = RETRY_DELAYS_MS.into_iter().take(match availability {
             Availability::Available => RETRY_DELAYS_MS.len(),
             _ => QUICK_RETRIES,
         });
-        // Whether only this request fails, and with a status that does not claim overload.
-        let mut is_defect = availability != Availability::Unavailable;
-        let (mut attempts, mut witnesses) = (0, 0);
+        let is_patient = availability != Availability::Unavailable;
+        // Whether every attempt got a server error, and how often another request was served in between.
+        let (mut is_defect, mut witnesses) = (is_patient, 0);
+        let (started, mut attempts, mut was_retried) = (Instant::now(), 0, false);
         loop {
+            let turn = self.turn().await;
             let request = build();
-            attempts += 1;
-            let (cause, retry_after) = match self.exchange(channel, &request).await {
+            let result = self.exchange(channel, &request).await;
+            drop(turn);
+            let status = result.as_ref().map_or(0, |it| it.status);
+            let (cause, retry_after) = match result {
                 Ok(raw) if !is_transient(raw.status) => {
                     if availability == Availability::Unavailable {
                         self.availability.set(Availability::Available);
@@ -167,25 +266,40 @@ impl Session {
                     if !is_postponed(&request, &response) {
                         return Ok(Delivered {
                             response,
-                            was_retried: attempts > 1,
+                            was_retried,
                             request,
                         });
                     }
-                    is_defect = false;
                     ("HTTP 409 conflict".to_owned(), Duration::ZERO)
                 }
                 Ok(raw) => {
-                    is_defect &= !matches!(raw.status, 429 | 503 | 504);
-                    (format!("HTTP {}", raw.status), retry_after(&raw))
+                    let delay = retry_after(&raw);
+                    let summary = self.response(&request, raw).map(|it| it.summary());
+                    (summary.unwrap_or_else(|_| format!("HTTP {status}")), delay)
                 }
-                Err(NoResponse::Transient(reason)) => {
-                    is_defect = false;
-                    (reason, Duration::ZERO)
-                }
+                Err(NoResponse::Transient(reason)) => (reason, Duration::ZERO),
                 Err(NoResponse::Final(finding)) => return Err(finding),
             };
+            was_retried = true;
+            let is_expected = match status {
+                429 => started.elapsed().saturating_add(retry_after) < PATIENCE,
+                _ => {
+                    retry_after < PATIENCE
+                        && self.may_be_restarting()
+                        && !self.serves_other_requests(false).await
+                }
+            };
+            if is_patient && is_expected {
+                pause(retry_after.max(PATIENT_DELAY)).await;
+                continue;
+            }
+            attempts += 1;
+            is_defect &= status >= 500;
             if is_defect && attempts > 1 {
-                witnesses += u32::from(self.serves_other_requests().await);
+                witnesses += u32::from(
+                    self.serves_other_requests(matches!(status, 503 | 504))
+                        .await,
+                );
             }
             let is_soon = retry_after.as_secs() <= RETRY_AFTER_SECONDS_MAX;
             if let Some(delay) = delays.next().filter(|_| is_soon) {
@@ -195,9 +309,11 @@ impl Session {
             let target = self.describe(&request);
             if is_defect && attempts > QUICK_RETRIES && witnesses as usize + 2 >= attempts {
                 self.availability.set(Availability::Defective);
+                channel.has_server_error = true;
+                self.needs_confirmation.set(matches!(status, 503 | 504));
                 return Err(failed(
                     format!("a response to {target} that is not a server error"),
-                    format!("{cause} in {attempts} attempts, while other requests were served"),
+                    format!("in {attempts} attempts, while other requests were served: {cause}"),
                 ));
             }
             if self.availability.get() == Availability::Available {
@@ -209,14 +325,25 @@ impl Session {
         }
     }
 
-    /// Sends requests that change nothing, but for which the portal must read its database.
-    async fn serves_other_requests(&self) -> bool {
+    /// Sends requests that change nothing, but for which the portal must read its database. With `must_be_valid`, it is not
+    /// enough that it rejects an unknown agent.
+    async fn serves_other_requests(&self, must_be_valid: bool) -> bool {
         let request = Request::get("/releases/1999.1.1/manifest");
-        let stranger = self.sign_as("agt_conformance_unknown", Keys([7; 32]), request, 0);
+        let stranger = wire::sign(
+            &self.dialect,
+            request,
+            "agt_conformance_unknown",
+            Keys([7; 32]),
+            UnixSeconds(self.now().unix_seconds().unsigned_abs()),
+        );
         let enrollment = self.last_enrollment.get();
         let log = ExchangeLog::default();
         let mut channel = self.channel(&log);
-        for request in [Some(stranger), enrollment].iter().flatten() {
+        for request in [(!must_be_valid).then_some(stranger), enrollment]
+            .iter()
+            .flatten()
+        {
+            let _turn = self.turn().await;
             let response = self.exchange(&mut channel, request).await;
             if response.is_ok_and(|it| !is_transient(it.status)) {
                 return true;
@@ -249,10 +376,13 @@ impl Session {
             body: wire::body(&self.dialect, request).into(),
             patience: TimeoutMode::Whole,
         };
-        let _permit = self.in_flight.acquire().await;
+        let started = Instant::now();
         let result = self
             .send_logged(channel, self.sender(request), exchange)
             .await;
+        if let Ok(response) = &result {
+            self.pacer.record(started, response.status);
+        }
         if request.path == "/enroll" && result.as_ref().is_ok_and(|it| it.status < 300) {
             self.last_enrollment.set(Some(request.clone()));
         }
@@ -295,7 +425,7 @@ impl Session {
         body: Value,
     ) -> Result<(u16, Value), String> {
         let adapter = self.control.as_ref().ok_or("needs --control")?;
-        let _permit = self.in_flight.acquire().await;
+        let _turn = self.turn().await;
         let (at, started) = (self.clock.now().wall.corrected(0), Instant::now());
         let result =
             (adapter.request(method, path, body.clone()).await).map_err(|it| it.to_string());

@@ -44,9 +44,10 @@ pub(crate) struct ControlClient {
 /// An item of `GET /capabilities`.
 #[derive(Clone, Copy, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Feature {
+pub(crate) enum Feature {
     Report,
     CleanUp,
+    Expiry,
     #[serde(untagged)]
     Step(Capability),
 }
@@ -79,7 +80,7 @@ impl ControlClient {
         Ok(client)
     }
 
-    fn declares(&self, feature: Feature) -> Option<bool> {
+    pub(crate) fn declares(&self, feature: Feature) -> Option<bool> {
         Some(self.declared.as_ref()?.contains(&feature))
     }
 
@@ -150,16 +151,26 @@ impl ControlClient {
         agents: &[(&Population, u64)],
         run_id: &str,
     ) -> ControlResult<Vec<TokenLine>> {
-        let calls = agents.iter().map(|(population, index)| {
+        let bodies = agents.iter().map(|(population, index)| {
             let (cluster, node) = scenario_names(population, *index);
             let image = artifact_hash("image", &first_release());
-            let body = json!({
+            json!({
                 "cluster_id": format!("{cluster}-{run_id}"),
                 "node_name": node,
                 "boot_image_sha256": image,
-            });
-            call("POST", "/tokens", body)
+            })
         });
+        self.request_tokens(bodies.collect()).await
+    }
+
+    /// Leaves a cluster that was already deleted out of the clean-up.
+    pub(crate) async fn forget_cluster(&self, id: &ClusterId) {
+        self.clusters.lock().await.remove(id);
+    }
+
+    /// Calls `POST /tokens` with each body.
+    pub(crate) async fn request_tokens(&self, bodies: Vec<Value>) -> ControlResult<Vec<TokenLine>> {
+        let calls = bodies.into_iter().map(|body| call("POST", "/tokens", body));
         let results = self
             .send_all(calls, |response| {
                 let [token]: [Value; 1] = field(&response.success()?, "tokens")?;

@@ -1,34 +1,20 @@
-//! The steps that call the control adapter.
+//! The steps that set documents and queue operations through the control adapter.
 
-use std::time::Duration;
-
-use portal_core::control::TokenLine;
 use protocol::id::OperationId;
-use record::timeline::Capability;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::{Flow, Stop, Trial};
-use crate::conformance::model::compare::{self, Effect};
-use crate::conformance::model::step::{NODES_PER_CLUSTER, cluster_label};
+use crate::conformance::model::compare::Effect;
+use crate::conformance::model::step::{Action, NEIGHBOUR};
 use crate::conformance::model::topic::Topic;
 use crate::conformance::model::values::{Values, field_pointers, plain};
-use crate::conformance::model::world::{Both, Cluster, Node, Operation};
-use crate::conformance::session::delivery::pause;
-use crate::conformance::{Check, Finding, untested};
-use crate::content::{REVOCATION_SECONDS, report_difference};
+use crate::conformance::model::world::{Both, Operation};
+use crate::conformance::untested;
 
 impl Trial<'_> {
-    fn needs(&self, capability: Capability) -> Flow {
-        self.session.needs(capability).map_err(|_| Stop::Skipped)
-    }
-
-    fn or_end<T>(&mut self, topic: Topic, check: Check<T>) -> Flow<T> {
-        check.map_err(|finding| self.end(topic, finding))
-    }
-
     /// The body of a success, or else the status and a description.
-    async fn call(
+    pub(super) async fn call(
         &self,
         method: &'static str,
         path: &str,
@@ -54,90 +40,9 @@ impl Trial<'_> {
         }
     }
 
-    /// The index of the node in this slot. Creates its token at the first use.
-    pub(super) async fn node(&mut self, slot: usize) -> Flow<usize> {
-        if let Some(index) = self.world.nodes.iter().position(|it| it.slot == slot) {
-            return Ok(index);
-        }
-        let token = self.token(slot).await?;
-        if let Some(index) = self
-            .world
-            .nodes
-            .iter()
-            .position(|it| it.origin.token == token)
-        {
-            return Ok(index);
-        }
-        self.context
-            .secrets
-            .borrow_mut()
-            .push(token.token.expose().to_owned());
-        let known = self
-            .world
-            .clusters
-            .iter()
-            .position(|it| it.id == token.cluster_id);
-        if known.is_none() {
-            if !self.claim("cluster", token.cluster_id.as_str()) {
-                let reason = "the adapter returned the same cluster for different cluster IDs";
-                return Err(self.end(Topic::Enrollment, untested(reason)));
-            }
-            self.world.clusters.push(Cluster {
-                id: token.cluster_id.clone(),
-                label: cluster_label(slot / NODES_PER_CLUSTER),
-                documents: Vec::new(),
-                leader: None,
-                is_queue_undefined: false,
-            });
-        }
-        let tokens = Both {
-            portal: token.token.clone(),
-            model: self.or_end(Topic::Enrollment, self.oracle.token_like(&token))?,
-        };
-        let origin = self.session.node_with(token);
-        self.world.nodes.push(Node {
-            slot,
-            cluster: known.unwrap_or(self.world.clusters.len() - 1),
-            keys: origin.keys,
-            origin,
-            tokens,
-            agent: None,
-            join_tokens: None,
-            next_keys: None,
-            retired_keys: None,
-            is_revoked: false,
-            generation: 0,
-            is_report_known: false,
-            accepted: Vec::new(),
-        });
-        Ok(self.world.nodes.len() - 1)
-    }
-
-    /// The nodes of both clusters have the same names, unless the tokens come from `--tokens`.
-    async fn token(&mut self, slot: usize) -> Flow<TokenLine> {
-        let (cluster, position) = (slot / NODES_PER_CLUSTER, slot % NODES_PER_CLUSTER);
-        if let Some(unused) = &self.context.token_groups {
-            let group = &mut self.token_groups[cluster];
-            if group.is_empty() {
-                *group = unused.borrow_mut().pop().ok_or(Stop::Skipped)?;
-            }
-            return Ok(group[position % group.len()].clone());
-        }
-        let mut population = self.session.scenario.populations[0].clone();
-        population.servers_per_cluster = NODES_PER_CLUSTER as u64;
-        let suffix = format!("{}{}", self.name, cluster_label(cluster));
-        let adapter = self.or_end(Topic::Enrollment, self.session.adapter())?;
-        let tokens = adapter
-            .make_tokens(&[(&population, position as u64)], &suffix)
-            .await;
-        Ok(self
-            .or_end(Topic::Enrollment, tokens.map_err(untested))?
-            .remove(0))
-    }
-
     /// A release that documents and upgrades can name.
     async fn release(&mut self, node: usize, values: &mut Values) -> Flow<String> {
-        let releases = &self.context.releases;
+        let releases = &self.releases;
         if let Some(release) = releases.get(values.below(releases.len())) {
             return Ok(release.version.to_string());
         }
@@ -146,37 +51,48 @@ impl Trial<'_> {
     }
 
     /// A portal may reject awkward text, so a rejected call is repeated with plain text.
-    pub(super) async fn set_document(&mut self, node: usize, value: u32) -> Flow {
-        self.needs(Capability::Document)?;
+    pub(super) async fn set_document(&mut self, node: usize, action: Action, value: u32) -> Flow {
         let index = self.world.nodes[node].cluster;
         let values = &mut self.values(value);
         let release = self.release(node, values).await?;
-        let mut document = values.document(&release);
         let cluster = &self.world.clusters[index];
-        let mut subject = "the document".to_owned();
-        if let (Some((_, previous)), false) = (cluster.documents.last(), values.one_in(3)) {
-            let pointer = values.pick(&field_pointers(previous));
-            let (parent, name) = pointer.rsplit_once('/').unwrap_or_default();
-            let new = std::mem::replace(&mut document, previous.clone());
-            if let Some(Value::Object(fields)) = document.pointer_mut(parent) {
-                fields.remove(name);
-                fields.extend(
-                    new.pointer(&pointer)
-                        .map(|it| (name.to_owned(), it.clone())),
-                );
+        let mut earlier = cluster.documents.iter().rev().map(|it| &it.1);
+        let (subject, document) = match (action, earlier.next()) {
+            (Action::Edit | Action::EditAddon, Some(current)) => {
+                edited(current, action, &release, values)
             }
-            subject = format!("`{}` in the document", pointer[1..].replace('/', "."));
-        }
+            (Action::Keep, Some(current)) => ("the unchanged document".to_owned(), current.clone()),
+            (Action::Revert, Some(current)) => {
+                let previous = earlier.find(|it| *it != current).ok_or(Stop::Skipped)?;
+                ("the previous document".to_owned(), previous.clone())
+            }
+            (Action::Copy, _) => {
+                let other = self
+                    .world
+                    .in_slot(NEIGHBOUR)
+                    .and_then(|it| self.world.clusters[it.cluster].documents.last());
+                (
+                    "a copy of cluster b's as the document".to_owned(),
+                    other.ok_or(Stop::Skipped)?.1.clone(),
+                )
+            }
+            _ => ("the document".to_owned(), values.document(&release)),
+        };
         let (id, label) = (cluster.id.clone(), cluster.label);
         let response = match self
-            .call("PUT", &format!("/clusters/{id}/desired"), document.clone())
+            .call(
+                "PUT",
+                &format!("/clusters/{}/desired", id.portal),
+                document.clone(),
+            )
             .await
         {
             Ok(response) => response,
             Err((400.., reason)) if value != plain(value) => {
                 self.results.omissions.push(reason);
-                return Box::pin(self.set_document(node, plain(value))).await;
+                return Box::pin(self.set_document(node, action, plain(value))).await;
             }
+            Err((400..500, reason)) => return Err(self.omit(reason)),
             Err((_, reason)) => return Err(self.end(Topic::Documents, untested(reason))),
         };
         self.describe(format!("set {subject} of cluster {label}{}", values.note()));
@@ -184,7 +100,10 @@ impl Trial<'_> {
             .as_u64()
             .ok_or_else(|| untested("the adapter returned no `generation` for a document"));
         let generation = self.or_end(Topic::Documents, generation)?;
-        self.or_end(Topic::Documents, self.oracle.set_document(&id, &document))?;
+        self.or_end(
+            Topic::Documents,
+            self.oracle.set_document(&id.model, &document),
+        )?;
         let documents = &mut self.world.clusters[index].documents;
         // An unchanged document may keep its generation.
         let lowest = documents
@@ -198,8 +117,7 @@ impl Trial<'_> {
         )
     }
 
-    pub(super) async fn queue(&mut self, node: usize, value: u32) -> Flow {
-        self.needs(Capability::Operation)?;
+    pub(super) async fn queue(&mut self, node: usize, action: Action, value: u32) -> Flow {
         self.ensure_enrolled(node).await?;
         let cluster = self.world.nodes[node].cluster;
         if self.world.nodes[node].is_revoked || self.world.clusters[cluster].is_queue_undefined {
@@ -209,25 +127,39 @@ impl Trial<'_> {
         let release = self.release(node, values).await?;
         let name = self.world.nodes[node].origin.token.node_name.clone();
         let mut body = values.operation(name.as_str(), &release, self.session.now());
-        // The leader of a cluster from `--tokens` could be a real node.
-        let is_for_leader = values.one_in(5) && self.context.token_groups.is_none();
-        let target = (!is_for_leader).then_some(node);
+        let mut note = values.note();
+        if action == Action::QueueAgain {
+            let (_, last) = self
+                .world
+                .operations_of(cluster)
+                .last()
+                .ok_or(Stop::Skipped)?;
+            (body, note) = (
+                last.body.clone(),
+                ", with the parameters of the last one".to_owned(),
+            );
+        }
+        let target = (action != Action::QueueForLeader).then_some(node);
         body["target"] = json!(target.map(|_| name));
         let id = self.world.clusters[cluster].id.clone();
         let response = match self
-            .call("POST", &format!("/clusters/{id}/operations"), body.clone())
+            .call(
+                "POST",
+                &format!("/clusters/{}/operations", id.portal),
+                body.clone(),
+            )
             .await
         {
             Ok(response) => response,
             Err((status, reason)) => {
-                self.results.omissions.push(reason);
+                self.results.omissions.push(reason.clone());
                 return match status {
                     400..500 if value != plain(value) => {
-                        Box::pin(self.queue(node, plain(value))).await
+                        Box::pin(self.queue(node, action, plain(value))).await
                     }
                     400..500 => Err(Stop::Skipped),
                     // It may have been queued.
-                    _ => Err(Stop::Ended),
+                    _ => Err(Stop::Diverged(reason)),
                 };
             }
         };
@@ -235,7 +167,7 @@ impl Trial<'_> {
             .map_err(|_| untested("the adapter returned no valid `id` for an operation"));
         let id = Both {
             portal: self.or_end(Topic::Operations, portal)?,
-            model: self.or_end(Topic::Operations, self.oracle.queue(&id, &body))?,
+            model: self.or_end(Topic::Operations, self.oracle.queue(&id.model, &body))?,
         };
         let is_new = self.claim("operation", id.portal.as_str());
         let consent = match (body["kind"] == "diag.collect", body["consent"].is_null()) {
@@ -261,10 +193,7 @@ impl Trial<'_> {
             },
             |it| self.world.label(it),
         );
-        self.describe(format!(
-            "queue {subject} for {recipient}{consent}{}",
-            values.note()
-        ));
+        self.describe(format!("queue {subject} for {recipient}{consent}{note}"));
         self.record((!is_new).then(|| {
             Topic::Operations.differs(
                 Effect::Diverged,
@@ -273,139 +202,46 @@ impl Trial<'_> {
             )
         }))
     }
+}
 
-    pub(super) async fn revoke(&mut self, node: usize) -> Flow {
-        self.needs(Capability::Revoke)?;
-        self.ensure_enrolled(node).await?;
-        let sender = &self.world.nodes[node];
-        let (agent, index) = (sender.agent.clone().ok_or(Stop::Skipped)?, sender.cluster);
-        if sender.is_revoked {
-            return Err(Stop::Skipped);
+/// `current` with one changed field, and a description. The variants of [`Action::Edit`] select each field.
+fn edited(current: &Value, action: Action, release: &str, values: &mut Values) -> (String, Value) {
+    let mut pointers = Vec::new();
+    if action == Action::EditAddon {
+        for (index, addon) in current["addons"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .enumerate()
+        {
+            let own = field_pointers(addon)
+                .into_iter()
+                .filter(|it| it == "/enabled" || it.matches('/').count() == 2);
+            pointers.extend(own.map(|it| format!("/addons/{index}{it}")));
         }
-        self.describe(format!("revoke {}", self.world.label(node)));
-        let called = self
-            .call(
-                "POST",
-                &format!("/agents/{}/revoke", agent.portal),
-                Value::Null,
-            )
-            .await;
-        self.or_end(Topic::Revocation, called.map_err(|it| untested(it.1)))?;
-        self.or_end(Topic::Revocation, self.oracle.revoke(&agent.model))?;
-        self.world.nodes[node].is_revoked = true;
-        let is_blocked = self
-            .world
-            .queue(index)
-            .any(|(_, it)| it.target.is_none_or(|it| it == node));
-        let cluster = &mut self.world.clusters[index];
-        cluster.is_queue_undefined |= is_blocked;
-        cluster.leader.take_if(|it| *it == node);
-        pause(Duration::from_secs(REVOCATION_SECONDS)).await;
-        Ok(())
     }
-
-    pub(super) async fn inspect(&mut self, node: usize, values: &mut Values) -> Flow {
-        if values.one_in(3) {
-            return self.inspect_report(node).await;
-        }
-        self.needs(Capability::Operation)?;
-        let cluster = self.world.nodes[node].cluster;
-        let operations: Vec<_> = self.world.operations_of(cluster).map(|it| it.0).collect();
-        let with_events = operations
-            .iter()
-            .rfind(|it| !self.world.operations[**it].events.is_empty());
-        let any = operations.get(values.below(operations.len()));
-        let index = *with_events
-            .filter(|_| values.one_in(2))
-            .or(any)
-            .ok_or(Stop::Skipped)?;
-        if self.world.clusters[cluster].is_queue_undefined {
-            return Err(Stop::Skipped);
-        }
-        self.describe(format!(
-            "read {} through the adapter",
-            self.world.operation_label(index)
-        ));
-        let id = self.world.operations[index].id.clone();
-        let expected = self.or_end(Topic::Storage, self.oracle.operation(&id.model))?;
-        self.allowing_lag(async |trial| {
-            let changed = match trial
-                .call("GET", &format!("/operations/{}", id.portal), Value::Null)
-                .await
-            {
-                Ok(stored) => {
-                    trial.context.has_operations.set(true);
-                    if let Some(field) = ["result", "events"]
-                        .into_iter()
-                        .find(|it| stored.get(it).is_none() && !expected["result"].is_null())
-                    {
-                        let reason =
-                            format!("the adapter's GET /operations/{{id}} has no `{field}`");
-                        trial.results.untested.push((Topic::Storage, reason));
-                    }
-                    compare::stored_operation(&expected, &stored)
-                }
-                Err((404, _)) if trial.context.has_operations.get() => {
-                    Some("HTTP 404; the portal forgot it".to_owned())
-                }
-                Err((404, _)) => {
-                    trial
-                        .results
-                        .omissions
-                        .push("the adapter's GET /operations/{id} got status 404".to_owned());
-                    return Err(Stop::Skipped);
-                }
-                Err((_, reason)) => return Err(trial.skip(Topic::Storage, reason)),
-            };
-            trial.count(Topic::Storage);
-            let expected = "the operation with its acknowledged events and result";
-            Ok(Vec::from_iter(changed.map(|it| {
-                Topic::Storage.differs(Effect::Late, expected, it)
-            })))
-        })
-        .await
+    if pointers.is_empty() {
+        let mut complete = current.clone();
+        complete["secrets"]["hcloud_network"] = Value::Null;
+        pointers = field_pointers(&complete);
     }
-
-    async fn inspect_report(&mut self, node: usize) -> Flow {
-        let sender = &self.world.nodes[node];
-        let agent = sender
-            .agent
-            .clone()
-            .filter(|_| sender.is_report_known && !sender.is_revoked);
-        let agent = agent.ok_or(Stop::Skipped)?;
-        if self.context.has_reports.get().is_none() {
-            let adapter = self.or_end(Topic::Reports, self.session.adapter())?;
-            let first = adapter
-                .last_reports([&agent.portal].into_iter())
-                .await
-                .remove(0);
-            let first = first.map_err(|error| self.skip(Topic::Reports, error.to_string()))?;
-            self.context.has_reports.set(Some(first.is_some()));
-        }
-        if self.context.has_reports.get() == Some(false) {
-            return Err(Stop::Skipped);
-        }
-        self.describe(format!(
-            "read the report of {} through the adapter",
-            self.world.label(node)
-        ));
-        let expected = self.or_end(Topic::Reports, self.oracle.last_report(&agent.model))?;
-        self.allowing_lag(async |trial| {
-            let stored = trial
-                .call("GET", &format!("/agents/{}", agent.portal), Value::Null)
-                .await;
-            let stored = stored.map_err(|it| trial.skip(Topic::Reports, it.1))?;
-            let changed = report_difference(&expected, &stored["last_report"]);
-            Ok(Vec::from_iter(changed.map(|it| {
-                Topic::Reports.differs(Effect::Late, "the last accepted report", it)
-            })))
-        })
-        .await
+    let (pointer, mut document) = (
+        &pointers[values.variant as usize % pointers.len()],
+        current.clone(),
+    );
+    let mut others = (0..8).map(|_| values.document(release));
+    let new = others.find(|it| it.pointer(pointer) != current.pointer(pointer));
+    let new = new.as_ref().unwrap_or(current);
+    let (parent, name) = pointer.rsplit_once('/').unwrap_or_default();
+    if let Some(Value::Object(fields)) = document.pointer_mut(parent) {
+        let value = match fields.remove(name) {
+            Some(Value::Bool(old)) => Some(json!(!old)),
+            _ => new.pointer(pointer).cloned(),
+        };
+        fields.extend(value.map(|it| (name.to_owned(), it)));
     }
-
-    /// Leaves `topic` untested after a failed read, which changes no state.
-    fn skip(&mut self, topic: Topic, reason: String) -> Stop {
-        self.end(topic, Finding::Untested { reason });
-        Stop::Skipped
-    }
+    (
+        format!("`{}` in the document", pointer[1..].replace('/', ".")),
+        document,
+    )
 }

@@ -15,13 +15,14 @@ use super::{Flow, Stop, Trial};
 use crate::conformance::message::{Keys, Request};
 use crate::conformance::model::alteration::{Alteration, Tolerance};
 use crate::conformance::model::compare::{self, Effect};
+use crate::conformance::model::step::Action;
 use crate::conformance::model::topic::Topic;
-use crate::conformance::model::values::Values;
+use crate::conformance::model::values::{LARGE, Values};
 use crate::conformance::model::world::Both;
 use crate::content::{difference, join_tokens};
 
-/// A replay must arrive while its timestamp is valid.
-const REPLAY_AGE_MAX: Duration = Duration::from_secs(20);
+/// An older request may have expired when its replay arrives.
+const REPLAY_AGE_MAX: Duration = Duration::from_secs(45);
 
 impl Trial<'_> {
     pub(super) async fn ensure_enrolled(&mut self, node: usize) -> Flow {
@@ -29,7 +30,60 @@ impl Trial<'_> {
             let mut values = self.values(0);
             self.enroll(node, &mut values, None).await?;
         }
-        Ok(())
+        // Its token may have expired.
+        self.world.nodes[node]
+            .agent
+            .as_ref()
+            .map(drop)
+            .ok_or(Stop::Skipped)
+    }
+
+    /// The keys with which `action` signs, and their description.
+    pub(super) fn signer(
+        &self,
+        node: usize,
+        action: Action,
+        values: &mut Values,
+    ) -> Flow<(Keys, &'static str)> {
+        let sender = &self.world.nodes[node];
+        match (action, sender.retired_keys.last()) {
+            (Action::NewKey, _) => {
+                Ok((sender.next_keys.ok_or(Stop::Skipped)?, " with its new key"))
+            }
+            (Action::RetiredKey, None) => Err(Stop::Skipped),
+            (Action::RetiredKey, Some(last)) if values.one_in(2) => {
+                Ok((*last, " with its last retired key"))
+            }
+            (Action::RetiredKey, _) => {
+                Ok((values.pick(&sender.retired_keys), " with a retired key"))
+            }
+            _ => Ok((sender.keys, "")),
+        }
+    }
+
+    /// Signs a request to one of the endpoints with the new or a retired key.
+    pub(super) async fn use_key(
+        &mut self,
+        node: usize,
+        action: Action,
+        values: &mut Values,
+    ) -> Flow {
+        let own = self
+            .world
+            .operations
+            .iter()
+            .rposition(|it| it.target == Some(node) && !it.events.is_empty());
+        match (values.variant % 5, own) {
+            (1, _) if !self.releases.is_empty() => {
+                self.fetch_manifest(node, action, values, None).await
+            }
+            (2, Some(operation)) => {
+                let events = self.world.operations[operation].events[..1].to_vec();
+                self.send_events((operation, action), &events, values, None)
+                    .await
+            }
+            _ => self.sync(node, action, values, None).await,
+        }
     }
 
     pub(super) async fn enroll(
@@ -40,11 +94,13 @@ impl Trial<'_> {
     ) -> Flow {
         let sender = &self.world.nodes[node];
         let (keys, body) = (sender.origin.keys, sender.origin.enrollment());
-        let request = sender.tokens.map(|token| {
-            let mut body = body.clone();
-            body["token"] = json!(token.expose());
-            Request::post("/enroll", body)
-        });
+        let mut for_model = body.clone();
+        for_model["token"] = json!(sender.model_token.expose());
+        for_model["cluster_id"] = json!(self.world.clusters[sender.cluster].id.model);
+        let request = Both {
+            portal: Request::post("/enroll", &body),
+            model: Request::post("/enroll", for_model),
+        };
         let specific = self.enrollment_alterations(node, &body, values);
         let again = if sender.agent.is_some() { " again" } else { "" };
         let alteration = self.alteration(node, &request.portal, (alteration, values), specific)?;
@@ -140,13 +196,17 @@ impl Trial<'_> {
     }
 
     fn compare_enrollment(&mut self, node: usize, accepted: Accepted) -> Flow {
-        let differs = |effect, expected, received: String| {
-            Topic::Enrollment.differs(effect, expected, received)
+        let differs = |effect, expected: &str, received: String| {
+            Topic::Enrollment
+                .differs(effect, expected, received)
+                .of_kind(expected)
         };
         let mut message = accepted.response.json;
         self.session.set_clock(&message);
-        let id =
-            |message: &Value| AgentId::deserialize(&message["agent_id"]).map_err(|_| Stop::Ended);
+        let id = |message: &Value| {
+            AgentId::deserialize(&message["agent_id"])
+                .map_err(|error| Stop::Untested(error.to_string()))
+        };
         let agent = Both {
             portal: id(&message)?,
             model: id(&accepted.expected)?,
@@ -173,14 +233,22 @@ impl Trial<'_> {
                 agent.portal.to_string(),
             ));
         }
-        if sender
-            .join_tokens
+        // A portal may change the join tokens that a revoked server knows.
+        let servers = || {
+            self.world
+                .nodes
+                .iter()
+                .filter(|it| it.cluster == sender.cluster)
+        };
+        if servers()
+            .find_map(|it| it.join_tokens)
+            .filter(|_| servers().all(|it| !it.is_revoked))
             .zip(tokens)
             .is_some_and(|(first, now)| first != now)
         {
             found.push(differs(
                 Effect::None,
-                "the join tokens of the first enrollment",
+                "the join tokens of the cluster's first enrollment",
                 "other tokens".to_owned(),
             ));
         }
@@ -207,30 +275,30 @@ impl Trial<'_> {
     pub(super) async fn rotate(
         &mut self,
         node: usize,
+        action: Action,
         values: &mut Values,
         alteration: Option<u32>,
     ) -> Flow {
         self.ensure_enrolled(node).await?;
         let sender = &self.world.nodes[node];
         let current = sender.keys;
-        let repeat = if alteration.is_some() {
-            3
-        } else {
-            values.below(4)
-        };
-        let (action, signer, old, new) = match (repeat, sender.next_keys, sender.retired_keys) {
-            (0, Some(next), _) => (
-                "repeats its rotation with the old key",
-                current,
-                current,
-                next,
-            ),
-            (1, Some(next), _) => ("repeats its rotation with the new key", next, current, next),
-            (0, None, Some(retired)) => {
-                ("repeats its completed rotation", current, retired, current)
-            }
-            _ => ("registers new keys", current, current, values.keys()),
-        };
+        let repeat = (action == Action::RotateAgain).then_some(values.variant % 2);
+        let (action, signer, old, new) =
+            match (repeat, sender.next_keys, sender.retired_keys.last()) {
+                (Some(0), Some(next), _) => (
+                    "repeats its rotation with the old key",
+                    current,
+                    current,
+                    next,
+                ),
+                (Some(_), Some(next), _) => {
+                    ("repeats its rotation with the new key", next, current, next)
+                }
+                (Some(_), None, Some(&retired)) => {
+                    ("repeats its completed rotation", current, retired, current)
+                }
+                _ => ("registers new keys", current, current, values.keys()),
+            };
         let request = rotation(new, new, [old, new]);
         let replaced = |description, request: Request| {
             Some(Alteration::of(description, move |it| {
@@ -268,7 +336,10 @@ impl Trial<'_> {
         };
         let sender = &mut self.world.nodes[node];
         if new != sender.keys {
-            sender.next_keys = Some(new);
+            let replaced = sender.next_keys.replace(new);
+            sender
+                .abandoned_keys
+                .extend(replaced.filter(|it| *it != new));
         }
         let changed = difference(&accepted.expected, &accepted.response.json);
         self.record(
@@ -279,23 +350,28 @@ impl Trial<'_> {
     pub(super) async fn fetch_manifest(
         &mut self,
         node: usize,
+        action: Action,
         values: &mut Values,
         alteration: Option<u32>,
     ) -> Flow {
         self.ensure_enrolled(node).await?;
+        let (keys, signer) = self.signer(node, action, values)?;
+        // Whether a rejected request counts as the first use of a key is open.
+        let choices = self.releases.len() + usize::from(action == Action::Manifest);
         let release = self
-            .context
             .releases
-            .get(values.below(self.context.releases.len() + 1));
+            .get(values.variant as usize % choices)
+            .cloned();
+        let release = release.as_ref();
         let version = release.map_or("1999.1.1", |it| it.version.as_str());
         let request = Request::get(&format!("/releases/{version}/manifest"));
         let alteration = self.alteration(node, &request, (alteration, values), Vec::new())?;
         self.describe(format!(
-            "{} fetches release {version} {}",
+            "{} fetches release {version}{signer} {}",
             self.world.label(node),
             alteration.description
         ));
-        let sender = (node, self.world.nodes[node].keys);
+        let sender = (node, keys);
         let accepted = self
             .request(sender, Both::same(request), &alteration, Topic::Releases)
             .await?;
@@ -329,12 +405,18 @@ impl Trial<'_> {
     }
 
     pub(super) async fn replay(&mut self, node: usize, values: &mut Values) -> Flow {
-        let sender = &mut self.world.nodes[node];
-        sender
-            .accepted
-            .retain(|(at, _)| at.elapsed() < REPLAY_AGE_MAX);
-        let choice = sender.accepted.get(values.below(sender.accepted.len()));
-        let (signed_at, request) = choice.cloned().ok_or(Stop::Skipped)?;
+        let accepted = &self.world.nodes[node].accepted;
+        let age = if values.variant == LARGE {
+            accepted.len()
+        } else {
+            values.variant as usize % 6
+        };
+        let valid = accepted
+            .iter()
+            .rev()
+            .take(age + 1)
+            .rfind(|it| it.0.elapsed() < REPLAY_AGE_MAX);
+        let (signed_at, request) = valid.or(accepted.last()).cloned().ok_or(Stop::Skipped)?;
         let endpoint = request.portal.path.rsplit('/').next().unwrap_or_default();
         self.describe(format!(
             "{} replays an accepted `{endpoint}` request",
@@ -349,11 +431,12 @@ impl Trial<'_> {
         let response = delivered
             .map_err(|finding| self.end(topic, finding))?
             .response;
-        if response.code == "clock_skew" && signed_at.elapsed() > REPLAY_AGE_MAX {
-            return Err(Stop::Skipped);
+        let mut alteration = Alteration::none();
+        if signed_at.elapsed() > REPLAY_AGE_MAX {
+            alteration.tolerance = Tolerance::AnyRejection;
         }
         let expected = self.oracle.respond(&request.model);
-        self.compare(topic, &expected, &response, Tolerance::None)
+        self.compare(topic, &expected, &response, &alteration)
             .map(drop)
     }
 }

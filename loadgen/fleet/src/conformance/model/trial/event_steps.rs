@@ -9,8 +9,9 @@ use super::{Flow, Stop, Trial};
 use crate::conformance::message::Request;
 use crate::conformance::model::alteration::Alteration;
 use crate::conformance::model::compare::Effect;
+use crate::conformance::model::step::Action;
 use crate::conformance::model::topic::Topic;
-use crate::conformance::model::values::Values;
+use crate::conformance::model::values::{LARGE, Values};
 use crate::conformance::model::world::Both;
 use crate::content::difference;
 
@@ -19,16 +20,15 @@ impl Trial<'_> {
     async fn running_operation(&mut self, node: usize) -> Flow<usize> {
         let index = self.world.nodes[node].cluster;
         let cluster = &self.world.clusters[index];
-        let first = self
-            .world
-            .queue(index)
-            .next()
-            .filter(|_| !cluster.is_queue_undefined);
+        let first = self.world.queue(index).next().filter(|(_, it)| {
+            !cluster.is_queue_undefined
+                || (it.is_offered && it.target.is_some_and(|it| self.world.nodes[it].is_revoked))
+        });
         let (operation, first) = first.ok_or(Stop::Skipped)?;
         if !first.is_offered {
             let target = first.target.or(cluster.leader).unwrap_or(node);
             let mut values = self.values(0);
-            self.sync(target, &mut values, None).await?;
+            self.sync(target, Action::Sync, &mut values, None).await?;
         }
         match self.world.operations[operation].is_offered {
             true => Ok(operation),
@@ -54,73 +54,119 @@ impl Trial<'_> {
         values: &mut Values,
         alteration: Option<u32>,
     ) -> Flow {
-        let choice = values.below(12);
-        let cluster = self.world.nodes[node].cluster;
-        if choice < 3 || self.world.queue(cluster).next().is_none() {
-            let with_events = self
-                .world
-                .operations_of(cluster)
-                .filter(|(_, it)| !it.events.is_empty());
-            let (index, operation) = with_events.last().ok_or(Stop::Skipped)?;
-            let mut event = values.pick(&operation.events);
-            if choice != 0 {
-                let sequence = event["sequence"].as_u64().unwrap_or(1) as usize;
-                let state = if event["state"] == "failed" {
-                    "succeeded"
-                } else {
-                    "failed"
-                };
-                event = values.final_event(&operation.body, state, sequence, self.session.now());
-            }
-            return self.send_events(index, &[event], values, alteration).await;
-        }
         let operation = self.running_operation(node).await?;
-        let count = match choice {
-            3 if values.one_in(3) => EVENTS_PER_CALL_MAX,
-            4 | 5 => 2 + values.below(2),
-            _ => 1 + values.below(3),
+        let count = match values.variant {
+            LARGE => EVENTS_PER_CALL_MAX,
+            variant => 1 + variant as usize % 3,
         };
         let mut events = self.step_events(operation, count, values);
-        let last = events.last().cloned().ok_or(Stop::Skipped)?;
-        match choice {
-            // A portal may keep an event that comes after a gap, so the next request closes the gap with the same event.
-            4 | 5 => self.send_events(operation, &[last], values, None).await?,
-            6 | 7 => {
-                let earlier = &self.world.operations[operation].events;
-                events.splice(
-                    ..0,
-                    earlier[earlier.len().saturating_sub(2)..].iter().cloned(),
-                );
-            }
-            _ => {}
+        if count < EVENTS_PER_CALL_MAX {
+            self.add_overlap(operation, &mut events, values);
         }
-        let alteration = alteration.filter(|_| choice > 5);
-        self.send_events(operation, &events, values, alteration)
+        self.send_events((operation, Action::Progress), &events, values, alteration)
             .await
     }
 
-    pub(super) async fn finish(&mut self, node: usize, values: &mut Values) -> Flow {
+    /// After a lost response, a request begins with events that the portal already has.
+    fn add_overlap(&self, operation: usize, events: &mut Vec<Value>, values: &mut Values) {
+        let earlier = &self.world.operations[operation].events;
+        let first = earlier
+            .len()
+            .saturating_sub(values.pick(&[0, 0, 0, 0, 1, 2]));
+        events.splice(..0, earlier[first..].iter().cloned());
+    }
+
+    /// A portal may keep an event that comes after a gap, so the gap is closed with the same event.
+    pub(super) async fn leave_gap(&mut self, node: usize, values: &mut Values) -> Flow {
+        let index = self.running_operation(node).await?;
+        let mut events = self.step_events(index, 2 + values.below(2), values);
+        let operation = &self.world.operations[index];
+        let (target, is_final) = (operation.target.unwrap_or(node), values.variant % 2 == 1);
+        if is_final {
+            let sequence = operation.events.len() + events.len() + 1;
+            events.push(values.final_event(
+                &operation.body,
+                "succeeded",
+                sequence,
+                self.session.now(),
+            ));
+        }
+        let last = events.last().cloned().ok_or(Stop::Skipped)?;
+        self.send_events((index, Action::Gap), &[last], values, None)
+            .await?;
+        if is_final {
+            self.sync(target, Action::Sync, values, None).await?;
+        }
+        self.send_events((index, Action::Gap), &events, values, None)
+            .await
+    }
+
+    /// Sends acknowledged numbers of one of the cluster's last operations again.
+    pub(super) async fn resend(
+        &mut self,
+        node: usize,
+        action: Action,
+        values: &mut Values,
+    ) -> Flow {
+        let mut reported: Vec<_> = self
+            .world
+            .operations_of(self.world.nodes[node].cluster)
+            .collect();
+        reported.retain(|(_, it)| !it.events.is_empty());
+        let position = reported
+            .len()
+            .saturating_sub([1, 2, 1, 2, usize::MAX][values.variant as usize % 5]);
+        let &(index, operation) = reported.get(position).ok_or(Stop::Skipped)?;
+        let first = if values.one_in(3) {
+            operation.events.len() - 1
+        } else {
+            values.below(operation.events.len())
+        };
+        let count = values.pick(&[1, EVENTS_PER_CALL_MAX]);
+        let mut events: Vec<_> = operation.events[first..]
+            .iter()
+            .take(count)
+            .cloned()
+            .collect();
+        if action == Action::Contradict && values.one_in(2) {
+            // As an agent rebuilds them (OPS-8).
+            for event in &mut events {
+                *event = json!({"sequence": event["sequence"], "at": self.session.now(), "step": event["step"], "state": event["state"], "reason": event["reason"], "message": values.name()});
+            }
+        } else if action == Action::Contradict {
+            let state = if events[0]["state"] == "failed" {
+                "succeeded"
+            } else {
+                "failed"
+            };
+            events =
+                vec![values.final_event(&operation.body, state, first + 1, self.session.now())];
+        }
+        self.send_events((index, action), &events, values, None)
+            .await
+    }
+
+    pub(super) async fn finish(&mut self, node: usize, state: &str, values: &mut Values) -> Flow {
         let index = self.running_operation(node).await?;
         let operation = &self.world.operations[index];
-        let has_steps = !self.step_events(index, 1, values).is_empty();
-        let state = match (has_steps, operation.events.is_empty()) {
-            (false, _) => "unsupported",
-            (true, true) => {
-                values.pick(&["succeeded", "succeeded", "failed", "refused", "unsupported"])
-            }
-            (true, false) => values.pick(&["succeeded", "succeeded", "failed"]),
+        let state = if operation.has_steps() {
+            state
+        } else {
+            "unsupported"
         };
         let count = usize::from(values.one_in(2) && matches!(state, "succeeded" | "failed"));
         let mut events = self.step_events(index, count, values);
         let sequence = operation.events.len() + events.len() + 1;
         events.push(values.final_event(&operation.body, state, sequence, self.session.now()));
-        self.send_events(index, &events, values, None).await
+        self.add_overlap(index, &mut events, values);
+        self.send_events((index, Action::Finish), &events, values, None)
+            .await
     }
 
     /// Sends events as the operation's target.
-    async fn send_events(
+    pub(super) async fn send_events(
         &mut self,
-        index: usize,
+        (index, action): (usize, Action),
         events: &[Value],
         values: &mut Values,
         alteration: Option<u32>,
@@ -130,7 +176,13 @@ impl Trial<'_> {
         let request = operation.id.map(|id| events_request(id.as_str(), events));
         let alteration =
             self.alteration(node, &request.portal, (alteration, values), Vec::new())?;
-        let (first, last) = (&events[0], &events[events.len() - 1]);
+        let (first, last) = events.first().zip(events.last()).ok_or(Stop::Skipped)?;
+        let (keys, signer) = self.signer(node, action, values)?;
+        let verb = match action {
+            Action::Resend => "repeats",
+            Action::Contradict => "sends a different",
+            _ => "sends",
+        };
         let numbers = match events.len() {
             1 => format!("event {}", last["sequence"]),
             _ => format!("events {} to {}", first["sequence"], last["sequence"]),
@@ -140,14 +192,14 @@ impl Trial<'_> {
             None => String::new(),
         };
         let (sender, subject) = (self.world.label(node), self.world.operation_label(index));
-        let manner = format!("{subject}{ending} {}", alteration.description);
+        let manner = format!("{subject}{signer}{ending} {}", alteration.description);
         self.describe(format!(
-            "{sender} sends {numbers} of {}{}",
+            "{sender} {verb} {numbers} of {}{}",
             manner.trim_end(),
             values.note()
         ));
 
-        let sender = (node, self.world.nodes[node].keys);
+        let sender = (node, keys);
         let Some(accepted) = self
             .request(sender, request, &alteration, Topic::Events)
             .await?
@@ -170,18 +222,43 @@ impl Trial<'_> {
         self.ensure_enrolled(node).await?;
         let operations = self.world.operations.iter().enumerate();
         // Whether the target may report before it has received the operation is open.
-        let is_for_other = |target: Option<usize>| target.is_some_and(|it| it != node);
+        // So is whether a server may report for the one that it replaced.
+        let slot = |node: usize| self.world.nodes[node].slot;
+        let is_for_other = |target: Option<usize>| target.is_some_and(|it| slot(it) != slot(node));
         let foreign: Vec<_> = operations
-            .filter(|(_, it)| is_for_other(it.target))
+            .filter(|(_, it)| {
+                is_for_other(it.target) && !self.world.clusters[it.cluster].is_deleted
+            })
             .collect();
-        let (subject, id, sequence) = match foreign.get(values.below(foreign.len() + 1)) {
+        let running = foreign
+            .iter()
+            .filter(|(_, it)| it.is_offered && !it.is_finished());
+        let mut chosen: Vec<_> = running.map(|it| Some(it.0)).collect();
+        chosen.push(foreign.get(values.below(foreign.len() + 1)).map(|it| it.0));
+        for operation in chosen {
+            self.send_foreign_event(node, operation, values).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_foreign_event(
+        &mut self,
+        node: usize,
+        operation: Option<usize>,
+        values: &mut Values,
+    ) -> Flow {
+        let (subject, id, sequence) = match operation.map(|it| (it, &self.world.operations[it])) {
             Some((index, it)) => (
                 format!(
                     "{}, which is not its own",
-                    self.world.operation_label(*index)
+                    self.world.operation_label(index)
                 ),
                 it.id.map(ToString::to_string),
-                it.events.len() + 1,
+                if values.one_in(4) {
+                    1
+                } else {
+                    it.events.len() + 1
+                },
             ),
             None => (
                 "an unknown operation".to_owned(),

@@ -54,6 +54,7 @@ impl Trial<'_> {
             let general = alteration::of_request(request, &self.session.dialect, values);
             all.extend(general.into_iter().map(Some));
         }
+        debug_assert!(all.len() <= alteration::ALTERATIONS_MAX);
         all.swap_remove(number as usize % all.len())
             .ok_or(Stop::Skipped)
     }
@@ -122,12 +123,12 @@ impl Trial<'_> {
         self.oracle.now = times.get().0;
         let expected = self.oracle.respond(&for_model);
         if expected.status == 426 && delivered.response.raw.status == 426 && id.is_some() {
-            self.compare(topic, &expected, &delivered.response, alteration.tolerance)?;
+            self.compare(topic, &expected, &delivered.response, alteration)?;
             return Box::pin(self.fetch_required_release(node, &delivered.response))
                 .await
                 .map(|()| None);
         }
-        if !self.compare(topic, &expected, &delivered.response, alteration.tolerance)? {
+        if !self.compare(topic, &expected, &delivered.response, alteration)? {
             return Ok(None);
         }
         let sender = &mut self.world.nodes[node];
@@ -135,8 +136,9 @@ impl Trial<'_> {
             let (portal, model) = (delivered.request, for_model);
             sender.accepted.push((started, Both { portal, model }));
             if sender.next_keys == Some(keys) {
-                (sender.retired_keys, sender.keys, sender.next_keys) =
-                    (Some(sender.keys), keys, None);
+                sender.retired_keys.append(&mut sender.abandoned_keys);
+                sender.retired_keys.push(sender.keys);
+                (sender.keys, sender.next_keys) = (keys, None);
             }
         }
         if request.portal.path == "/sync" {
@@ -154,12 +156,12 @@ impl Trial<'_> {
         topic: Topic,
         expected: &Expected,
         response: &Response,
-        tolerance: Tolerance,
+        alteration: &Alteration,
     ) -> Flow<bool> {
         self.count(topic);
         self.record(compare::secret_in_clear(&response.json))?;
         let code = expected.json["code"].as_str().unwrap_or_default();
-        let is_allowed = compare::is_allowed(expected, response, tolerance);
+        let is_allowed = compare::is_allowed(expected, response, alteration.tolerance);
         let status = response.expect(
             is_allowed,
             format!("HTTP {} {code}", expected.status).trim_end(),
@@ -173,7 +175,19 @@ impl Trial<'_> {
         if let Err(Finding::Failed { expected, received }) =
             status.and_then(|()| self.readable(expected, response))
         {
-            self.record([topic.differs(effect, expected, received)])?;
+            // Every request of an agent that was revoked by mistake shows the same defect.
+            let difference = if response.code == "revoked" && topic != Topic::Revocation {
+                Topic::Revocation
+                    .differs(Effect::Diverged, expected, received)
+                    .of_kind("another agent")
+            } else {
+                let manner = compare::generalized(&alteration.description);
+                topic.differs(effect, expected, received).of_kind(format!(
+                    "{code} {} {} {manner}",
+                    response.raw.status, response.code
+                ))
+            };
+            self.record([difference])?;
         } else if let Err(Finding::Failed { expected, received }) =
             self.envelope(expected, response)
         {
@@ -234,31 +248,15 @@ impl Trial<'_> {
 
     /// An agent can update itself after a 426 only if it gets the manifest of the release in it.
     async fn fetch_required_release(&mut self, node: usize, error: &Response) -> Flow {
-        let request = Request::get(&format!(
-            "/releases/{}/manifest",
-            error.json["release"].as_str().unwrap_or_default()
-        ));
+        let version = error.json["release"].as_str().unwrap_or_default();
         let differs = |received| {
             Topic::Requests.differs(Effect::None, "a published release in the 426", received)
         };
-        if canonical_route(&request.path).is_none() {
+        if canonical_route(&format!("/releases/{version}/manifest")).is_none() {
             return self.record([differs("no valid `release`".to_owned())]);
         }
-        let (session, sender) = (self.session, &self.world.nodes[node]);
-        let Some(agent) = sender
-            .agent
-            .as_ref()
-            .filter(|_| !self.context.releases.is_empty())
-        else {
-            return Ok(());
-        };
-        let sign = || session.sign_as(agent.portal.as_str(), sender.keys, request.clone(), 0);
-        match session.deliver_on_time(&mut self.channel, sign).await {
-            Ok(it) if it.response.raw.status == 404 => {
-                self.record([differs("a release whose manifest gets 404".to_owned())])
-            }
-            Ok(_) => Ok(()),
-            Err(finding) => Err(self.end(Topic::Requests, finding)),
-        }
+        let is_missing =
+            !self.releases.is_empty() && self.is_release_missing(node, version).await?;
+        self.record(is_missing.then(|| differs("a release whose manifest gets 404".to_owned())))
     }
 }

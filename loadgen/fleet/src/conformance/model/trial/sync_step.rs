@@ -6,6 +6,7 @@ use super::requests::Accepted;
 use super::{Flow, Stop, Trial};
 use crate::conformance::message::{Keys, Request};
 use crate::conformance::model::compare::{self, Difference, Effect};
+use crate::conformance::model::step::Action;
 use crate::conformance::model::topic::Topic;
 use crate::conformance::model::values::Values;
 use crate::conformance::model::world::Both;
@@ -14,40 +15,54 @@ impl Trial<'_> {
     pub(super) async fn sync(
         &mut self,
         node: usize,
+        action: Action,
         values: &mut Values,
         alteration: Option<u32>,
     ) -> Flow {
         self.ensure_enrolled(node).await?;
         let sender = &self.world.nodes[node];
         let cluster = sender.cluster;
-        // Whether a rejected request counts as the first use of a key is open.
-        let choice = if alteration.is_some() {
-            5
-        } else {
-            values.below(6)
-        };
-        let (keys, signer) = match (choice, sender.next_keys, sender.retired_keys) {
-            (0..3, Some(next), _) => (next, " with its new key"),
-            (3, _, Some(retired)) => (retired, " with its retired key"),
-            _ => (sender.keys, ""),
-        };
-        // The target of an operation that has none is certain only while one node leads.
-        let is_leader_fixed = self.world.queue(cluster).any(|(_, it)| it.target.is_none());
-        let takes_over = values.one_in(6) && !is_leader_fixed;
-        let leads = takes_over
+        let (keys, signer) = self.signer(node, action, values)?;
+        let leads = action == Action::Lead
             || self.world.clusters[cluster]
                 .leader
                 .is_none_or(|it| it == node);
-        let applied = if values.one_in(4) {
+        let applied = if values.one_in(2) {
             sender.generation
         } else {
             0
         };
         let mut report = sender.origin.report(0, self.session.now());
         report["leader"] = json!(leads);
+        values.vary_report(&mut report);
+        // A report may be unchanged, or return to the one before.
+        if let Some(earlier) = sender.reports.iter().rev().take(2).nth(values.below(8))
+            && earlier["leader"] == leads
+            && values.note().is_empty()
+        {
+            report.clone_from(earlier);
+        }
+        let running = self
+            .world
+            .queue(cluster)
+            .find(|(_, it)| it.is_offered && it.target == Some(node));
+        // Only the final event ends an operation, whatever a report says.
+        let state = values.pick(&[
+            None,
+            Some("running"),
+            Some("running"),
+            Some("succeeded"),
+            Some("failed"),
+        ]);
+        report["operation"] = json!(running.zip(state).map(|((_, it), state)| {
+            json!({"id": it.id.portal, "kind": it.body["kind"], "step": null, "state": state})
+        }));
         report["document"]["applied_generation"] = json!(applied);
         report["document"]["seen_generation"] = json!(applied);
-        values.vary_report(&mut report);
+        if action == Action::Reboot {
+            self.world.nodes[node].report_sequence = 0;
+            self.describe(format!("{} restarts", self.world.label(node)));
+        }
         let alteration = self.alteration(
             node,
             &Request::post("/sync", &report),
@@ -63,9 +78,10 @@ impl Trial<'_> {
             values.note()
         ));
 
+        let mut is_first = true;
         self.allowing_lag(async |trial| {
-            trial.serial += 1;
-            report["sequence"] = json!(trial.serial);
+            trial.world.nodes[node].report_sequence += 1;
+            report["sequence"] = json!(trial.world.nodes[node].report_sequence);
             let request = Both::same(Request::post("/sync", &report));
             let Some(accepted) = trial
                 .request((node, keys), request, &alteration, Topic::Reports)
@@ -73,6 +89,9 @@ impl Trial<'_> {
             else {
                 return Ok(Vec::new());
             };
+            if std::mem::take(&mut is_first) {
+                trial.world.nodes[node].reports.push(report.clone());
+            }
             if leads {
                 trial.world.clusters[cluster].leader = Some(node);
             }
@@ -110,7 +129,7 @@ impl Trial<'_> {
         let Some(&(current, _)) = documents.last() else {
             // The portal may have a document of its own.
             let own = (!received.is_null()).then(|| compare::document(keys, None, None, received));
-            return Vec::from_iter(own.flatten());
+            return own.unwrap_or_default();
         };
         let differs = |effect, received: String| {
             Topic::Documents.differs(effect, format!("generation {current}"), received)
@@ -163,16 +182,33 @@ impl Trial<'_> {
         accepted: &Accepted,
     ) -> Flow<Vec<Difference>> {
         let cluster = self.world.nodes[node].cluster;
-        if self.world.clusters[cluster].is_queue_undefined {
-            return Ok(Vec::new());
-        }
         let (offer, model_offer) = (
             &accepted.response.json["operation"],
             &accepted.expected["operation"],
         );
         let operations = || self.world.operations.iter();
         let due = operations().position(|it| model_offer["id"] == it.id.model.as_str());
-        let offered = operations().position(|it| offer["id"] == it.id.portal.as_str());
+        let offered = operations().rposition(|it| offer["id"] == it.id.portal.as_str());
+        if self.world.clusters[cluster].is_queue_undefined {
+            // The portal may wait, or drop the revoked node's operations. It may not give them to another node.
+            let slot = |node: usize| self.world.nodes[node].slot;
+            let foreign = offered.filter(|it| {
+                self.world.operations[*it]
+                    .target
+                    .is_some_and(|it| slot(it) != slot(node))
+            });
+            return Ok(Vec::from_iter(foreign.map(|it| {
+                let received = format!(
+                    "{}, which is for another node",
+                    self.world.operation_label(it)
+                );
+                Topic::Operations.differs(
+                    Effect::Diverged,
+                    "no operation with another target",
+                    received,
+                )
+            })));
+        }
         let running = self
             .world
             .queue(cluster)
@@ -200,10 +236,9 @@ impl Trial<'_> {
                 "an operation of another cluster, or one under another ID".to_owned(),
             ),
             (None, _) => {
-                self.results
-                    .omissions
-                    .push("the portal offered an operation of its own".to_owned());
-                Err(Stop::Ended)
+                let reason = "the portal offered an operation of its own";
+                self.omit(reason.to_owned());
+                Err(Stop::Diverged(reason.to_owned()))
             }
             (Some(offered), _) if due == Some(offered) => {
                 let operation = &mut self.world.operations[offered];
@@ -213,7 +248,15 @@ impl Trial<'_> {
             }
             (Some(offered), _) if self.world.operations[offered].cluster != cluster => differs(
                 Effect::Diverged,
-                format!("{} of another cluster", label(offered)),
+                format!(
+                    "{} of {} cluster",
+                    label(offered),
+                    if self.world.clusters[self.world.operations[offered].cluster].is_deleted {
+                        "a deleted"
+                    } else {
+                        "another"
+                    }
+                ),
             ),
             (Some(offered), _) if self.world.operations[offered].is_finished() => {
                 differs(Effect::Late, format!("{}, which has ended", label(offered)))
