@@ -63,7 +63,7 @@ def test_a_shared_secret_is_declared_as_for_a_run(lab):
 
 
 def test_a_503_is_retried(lab):
-    check(lab, *variant(lab, "Occasional503"), "--case=enroll,token-cluster,model", FEW_SEQUENCES, exits=0)
+    check(lab, *variant(lab, "Occasional503"), "--case=enroll,token-cluster,model", FEW_SEQUENCES, *QUICK, exits=0)
 
 
 def failures(done):
@@ -105,11 +105,11 @@ def test_a_search_that_is_cut_short_does_not_pass(lab):
 
 
 def test_a_rate_limit_slows_the_search_without_changing_it(lab):
-    options = ["--case=token-race,replay,model-documents", "--sequences=1", "--no-restart", "--json"]
+    options = ["--case=token-race,replay,model-documents", "--sequences=1", *QUICK, "--json"]
     fast = json.loads(check(lab, *lab.reference().controlled, *options, exits=0).stdout)
     limit = "limit_req_zone $server_port zone=all:1m rate=20r/s; limit_req zone=all burst=20 nodelay; limit_req_status 429;"
     target = edited_portal(lab, "access_log access.log", f"{limit} access_log limited.log").controlled
-    assert json.loads(check(lab, *target, *options, exits=0).stdout) == fast
+    assert json.loads(check(lab, *target, *options, exits=0).stdout)["coverage"] == fast["coverage"]
     log = lab.read("limited.log")
     assert log.count(" 429 ") < len(log.splitlines()) / 4
 

@@ -18,6 +18,7 @@ fn check_portal(portal: &Portal, url: &str) -> ProcessOutput {
         "--release-key=keys",
         "--case=enroll,signature-body,replay,model-documents,model-operations",
         "--sequences=1",
+        "--max-lag=1s",
     ])
 }
 

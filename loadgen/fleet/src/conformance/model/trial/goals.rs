@@ -6,7 +6,7 @@ use super::{Context, Flow, Limits, Results, Stop, Trial, was_performed};
 use crate::conformance::exchanges::ExchangeLog;
 use crate::conformance::model::plan::{Goal, Item, SPARE, UNENROLLED, random_step};
 use crate::conformance::model::state::Fact;
-use crate::conformance::model::step::{Action, NODES_PER_CLUSTER, Step};
+use crate::conformance::model::step::{Action, NODES_PER_CLUSTER, Step, Steps};
 use crate::conformance::model::supports;
 use crate::conformance::model::values::plain;
 
@@ -91,7 +91,10 @@ impl Trial<'_> {
             self.reach(step.node, step.action.precondition().as_slice(), &mut rng)
                 .await?;
             // Some alterations do not exist for every token.
-            is_covered &= was_performed(self.perform(step).await)? || step.alteration.is_some();
+            if !was_performed(self.perform(step).await)? && step.alteration.is_none() {
+                is_covered = false;
+                self.omit(format!("the step {} was not possible", Steps(vec![step])));
+            }
         }
         Ok(is_covered)
     }
@@ -112,7 +115,7 @@ impl Trial<'_> {
             step.value = plain(step.value);
             was_performed(self.perform(step).await)?;
         }
-        Err(Stop::Skipped)
+        Err(self.omit(format!("no steps led to the state {facts:?}")))
     }
 
     pub(super) fn unused_slots(&self) -> impl Iterator<Item = usize> {

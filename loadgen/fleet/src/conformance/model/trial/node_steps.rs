@@ -178,7 +178,7 @@ impl Trial<'_> {
         cluster.is_queue_undefined |= is_blocked;
         cluster.leader.take_if(|it| *it == node);
         self.session
-            .pause(Duration::from_secs(REVOCATION_SECONDS))
+            .pause(Duration::from_secs(REVOCATION_SECONDS).min(self.session.max_lag))
             .await;
         Ok(())
     }
