@@ -24,14 +24,8 @@ impl ExchangeLog {
         self.0.lock().clear();
     }
 
-    pub(super) fn redacted(
-        &self,
-        redactor: &Redactor,
-        secrets: &[String],
-    ) -> Vec<RecordedExchange> {
-        let record = |(sender, capture): &(String, Capture)| {
-            redactor.record(capture, sender, secrets.iter().map(String::as_str))
-        };
+    pub(super) fn redacted(&self, redactor: &Redactor) -> Vec<RecordedExchange> {
+        let record = |(sender, capture): &(String, Capture)| redactor.record(capture, sender);
         self.0.lock().iter().map(record).collect()
     }
 }

@@ -183,7 +183,6 @@ fn search(portal: &mut Session) {
         restarts: RwLock::default(),
         covered: Cell::new(0),
         token_groups: token_groups.map(RefCell::new),
-        secrets: RefCell::default(),
         trials: Cell::new(portal.trials),
         steps: Cell::new(0),
         longest_lag: Cell::default(),
@@ -241,9 +240,7 @@ fn search(portal: &mut Session) {
         Ok(own)
     };
     let outcomes = selected.iter().map(|it| (*it, outcome(*it))).collect();
-    let (secrets, trials) = (context.secrets.take(), context.trials.get());
-    portal.secrets.extend(secrets);
-    portal.trials = trials;
+    portal.trials = context.trials.get();
     (portal.model.outcomes, portal.model.coverage) = (outcomes, coverage);
     // Steps have published older releases since.
     _ = publish_releases(portal);

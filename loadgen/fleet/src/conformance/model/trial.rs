@@ -49,7 +49,6 @@ pub(super) struct Context<'a> {
     pub(super) covered: Cell<usize>,
     /// With `--tokens`, those of each unused cluster.
     pub(super) token_groups: Option<RefCell<Vec<Vec<TokenLine>>>>,
-    pub(super) secrets: RefCell<Vec<String>>,
     pub(super) trials: Cell<u32>,
     pub(super) steps: Cell<usize>,
     pub(super) longest_lag: Cell<Duration>,

@@ -49,10 +49,7 @@ impl Trial<'_> {
             self.world.slots.insert(slot, index);
             return Ok(index);
         }
-        self.context
-            .secrets
-            .borrow_mut()
-            .push(token.token.expose().to_owned());
+
         let known = self
             .world
             .clusters
