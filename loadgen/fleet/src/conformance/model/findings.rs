@@ -15,8 +15,8 @@ use crate::conformance::{Finding, Reproduction, failed};
 /// A topic's later differences are listed without being shrunk.
 const SHRUNK_PER_TOPIC: usize = 3;
 /// The steps for shrinking all differences, and one.
-const BUDGET: usize = 6_000;
-const BUDGET_EACH: usize = 2_500;
+const BUDGET: usize = 8_000;
+const BUDGET_EACH: usize = 4_000;
 
 /// What happened when a difference's steps ran alone.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -210,7 +210,10 @@ impl Planner<'_> {
         };
         let (has_restart, has_deletion) = (has(Action::Restart), has(Action::Delete));
         if has_restart {
-            self.steps(slot, &[Action::Enroll, Action::Misdirect]);
+            self.steps(
+                slot,
+                &[Action::ReuseToken, Action::Enroll, Action::Misdirect],
+            );
             self.steps(sibling(slot), &[Action::Sync]);
         }
         if has_deletion {
@@ -251,12 +254,19 @@ impl Planner<'_> {
         for mut state in states() {
             if state.iter().all(|it| action.is_possible_with(*it)) {
                 let slot = self.begin();
-                // A revocation comes last.
-                state.splice(..0, action.precondition().filter(|it| *it != Fact::Revoked));
+                // The steps towards a fact must not undo the facts before it.
+                match action.precondition() {
+                    Some(fact @ (Fact::Open | Fact::Unstarted | Fact::Revoked)) => state.push(fact),
+                    Some(fact) => state.insert(0, fact),
+                    None => {}
+                }
                 self.reach(slot, &state);
                 self.steps(slot, &[action]);
                 if state.contains(&Fact::Rotating) && action != Action::NewKey {
                     self.steps(slot, &[Action::Inspect, Action::Sync, Action::NewKey]);
+                }
+                if state.contains(&Fact::Assigned) {
+                    self.steps(sibling(slot), &[Action::Lead]);
                 }
                 if action == Action::Revoke
                     || state.contains(&Fact::Elsewhere)

@@ -1,6 +1,6 @@
 //! Reduces a counterexample by running it again without some of its steps, and confirms the result alone.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use futures_util::future::join_all;
 
@@ -8,80 +8,100 @@ use super::step::{Action, NODES_PER_CLUSTER, Step};
 use super::trial::{self, Context, Counterexample, Limits};
 use super::values::plain;
 
-const AT_ONCE: usize = 6;
+const AT_ONCE: usize = 3;
+/// Attempts that restart the portal share the restart.
+const AT_ONCE_WITH_RESTART: usize = 12;
 /// Each attempt creates up to two clusters.
-const ATTEMPTS_MAX: usize = 120;
+const ATTEMPTS_MAX: usize = 150;
 /// Each of these rounds restarts the portal.
-const RESTARTING_ROUNDS_MAX: usize = 8;
+const RESTARTING_ROUNDS_MAX: usize = 10;
 /// A defect may depend on chance, so a short sequence gets several attempts.
 const CONFIRMATIONS: usize = 8;
 const CONFIRMATION_STEPS: usize = 100;
 
-/// Simpler sequences, the most promising first. All keep the last step, which shows the difference.
-fn candidates(steps: &[Step]) -> Vec<Vec<Step>> {
-    let Some((last, earlier)) = steps.split_last() else {
-        return Vec::new();
-    };
-    let keeping = |is_kept: &dyn Fn(usize, &Step) -> bool| {
-        let kept = earlier
+/// Steps, each with its replacement or none. It still applies after other edits have shortened the sequence.
+type Edit = Vec<(Step, Option<Step>)>;
+type Pass = fn(&[Step], Step) -> Vec<Edit>;
+
+/// From coarse to fine. Each gets the steps before the last one, which shows the difference, and that one.
+const PASSES: [Pass; 8] = [
+    |earlier, _| Vec::from([0, 4, 16].map(|kept| removal(earlier.iter().rev().skip(kept)))),
+    by_subject,
+    |earlier, _| in_parts(earlier, 4),
+    |earlier, _| {
+        let actions: BTreeSet<_> = earlier.iter().map(|it| it.action).collect();
+        Vec::from_iter(
+            actions
+                .iter()
+                .map(|action| removal(earlier.iter().filter(|it| it.action == *action))),
+        )
+    },
+    |earlier, _| in_parts(earlier, 8),
+    |earlier, _| in_parts(earlier, usize::MAX),
+    |earlier, last| {
+        let simpler = |it: Step| {
+            [
+                Step {
+                    value: plain(it.value),
+                    ..it
+                },
+                Step {
+                    alteration: None,
+                    ..it
+                },
+            ]
+            .map(|new| vec![(it, Some(new))])
+        };
+        earlier
             .iter()
-            .enumerate()
-            .filter(|(index, it)| is_kept(*index, it));
-        kept.map(|it| *it.1).chain([*last]).collect::<Vec<_>>()
-    };
-    let mut all = vec![
-        keeping(&|_, _| false),
-        keeping(&|index, _| index + 3 >= earlier.len()),
-        keeping(&|index, _| index + 8 >= earlier.len()),
-        keeping(&|index, _| index + 24 >= earlier.len()),
-        keeping(&|_, it| {
-            !matches!(
-                it.action,
-                Action::Restart | Action::Expire | Action::Inspect | Action::Sync
-            )
-        }),
-        keeping(&|_, it| it.node == last.node),
-        keeping(&|_, it| it.node / NODES_PER_CLUSTER == last.node / NODES_PER_CLUSTER),
-        keeping(&|_, it| it.alteration.is_none()),
-    ];
-    let mut chunk = earlier.len().div_ceil(2);
-    while chunk > 0 {
-        all.extend(
-            (0..earlier.len().div_ceil(chunk))
-                .map(|part| keeping(&|index, _| index / chunk != part)),
-        );
-        if chunk == earlier.len().div_ceil(2) && earlier.len() > AT_ONCE {
-            let actions: BTreeSet<_> = earlier.iter().map(|it| it.action).collect();
-            all.extend(
-                actions
-                    .iter()
-                    .map(|action| keeping(&|_, it| it.action != *action)),
-            );
-        }
-        chunk = if chunk == 1 { 0 } else { chunk.div_ceil(2) };
-    }
-    for index in 0..steps.len() {
-        let step = steps[index];
-        for simpler in [
-            Step {
-                value: plain(step.value),
-                ..step
-            },
-            Step {
-                alteration: None,
-                ..step
-            },
-        ] {
-            all.push([&steps[..index], &[simpler], &steps[index + 1..]].concat());
-        }
-    }
-    all
+            .copied()
+            .chain([last])
+            .flat_map(simpler)
+            .collect()
+    },
+    |earlier, _| in_parts(earlier, usize::MAX),
+];
+
+fn removal<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Edit {
+    steps.into_iter().map(|it| (*it, None)).collect()
 }
 
-fn size(steps: &[Step]) -> (usize, usize) {
-    let extras =
-        |it: &Step| usize::from(it.alteration.is_some()) + usize::from(it.value != plain(it.value));
-    (steps.len(), steps.iter().map(extras).sum())
+fn in_parts(steps: &[Step], parts: usize) -> Vec<Edit> {
+    steps
+        .chunks(steps.len().div_ceil(parts).max(1))
+        .map(removal)
+        .collect()
+}
+
+fn by_subject(earlier: &[Step], last: Step) -> Vec<Edit> {
+    let without =
+        |is_removed: &dyn Fn(&Step) -> bool| removal(earlier.iter().filter(|it| is_removed(it)));
+    let subjects = [
+        Action::Restart..=Action::Restart,
+        Action::Inspect..=Action::Audit,
+        Action::Revoke..=Action::Delete,
+        Action::Enroll..=Action::Manifest,
+        Action::Rotate..=Action::RetiredKey,
+        Action::Document..=Action::Copy,
+        Action::Progress..=Action::Replay,
+        Action::Queue..=Action::QueueAgain,
+    ];
+    let mut edits = Vec::from(subjects.map(|subject| without(&|it| subject.contains(&it.action))));
+    edits.extend([
+        without(&Step::is_invalid),
+        without(&|it| it.node / NODES_PER_CLUSTER != last.node / NODES_PER_CLUSTER),
+        without(&|it| it.node != last.node),
+    ]);
+    edits
+}
+
+fn edited(steps: &[Step], edit: &Edit) -> Vec<Step> {
+    let replacement = |step: &Step| {
+        edit.iter()
+            .find(|it| it.0 == *step)
+            .map_or(Some(*step), |it| it.1)
+    };
+    steps.iter().filter_map(replacement).collect()
 }
 
 /// The simplest sequence that shows the same difference, among attempts with about `budget` steps in total.
@@ -98,54 +118,51 @@ pub(super) async fn shrink(
         ..limits
     };
     let (mut best, mut tried, mut restarts) = (original.clone(), Vec::<Vec<Step>>::new(), 0);
-    // The steps that all successful attempts of the last round kept.
-    let mut common: Option<Vec<Step>> = None;
-    while tried.len() < ATTEMPTS_MAX
-        && tried.concat().len() < budget
-        && restarts < RESTARTING_ROUNDS_MAX
-        && !limits.is_over(context.session)
-    {
-        let first = tried.len();
-        for candidate in common.take().into_iter().chain(candidates(&best.steps)) {
-            // A part of a failed attempt is unlikely to succeed.
-            let is_tried = |it: &Vec<Step>| is_part(&candidate, it) && !is_part(&best.steps, it);
-            if tried.len() < first + AT_ONCE
-                && size(&candidate) < size(&best.steps)
-                && !tried.contains(&candidate)
-                && !(best.steps.len() > AT_ONCE && tried[..first].iter().any(is_tried))
+    for pass in PASSES {
+        let Some((last, earlier)) = best.steps.split_last() else {
+            break;
+        };
+        let mut edits = VecDeque::from(pass(earlier, *last));
+        while !edits.is_empty() {
+            if tried.len() >= ATTEMPTS_MAX
+                || tried.concat().len() >= budget
+                || restarts >= RESTARTING_ROUNDS_MAX
+                || limits.is_over(context.session)
             {
-                tried.push(candidate);
+                return best;
+            }
+            let has_restart = best.steps.iter().any(|it| it.action == Action::Restart);
+            let at_once = if has_restart {
+                AT_ONCE_WITH_RESTART
+            } else {
+                AT_ONCE
+            };
+            let mut round = Vec::new();
+            while round.len() < at_once
+                && let Some(edit) = edits.pop_front()
+            {
+                let steps = edited(&best.steps, &edit);
+                if steps != best.steps && !tried.contains(&steps) {
+                    tried.push(steps.clone());
+                    round.push(async move {
+                        Some((trial::run(context, &steps, limits).await.found?, edit))
+                    });
+                }
+            }
+            restarts += usize::from(has_restart && !round.is_empty());
+            let (found, successful): (Vec<_>, Vec<Edit>) =
+                join_all(round).await.into_iter().flatten().unzip();
+            best = found
+                .into_iter()
+                .min_by_key(|it| it.steps.len())
+                .unwrap_or(best);
+            if successful.len() > 1 {
+                edits.push_front(successful.concat());
+                edits.extend(successful);
             }
         }
-        if tried.len() == first {
-            break;
-        }
-        restarts += usize::from(
-            tried[first..]
-                .iter()
-                .flatten()
-                .any(|it| it.action == Action::Restart),
-        );
-        let results = join_all(
-            tried[first..]
-                .iter()
-                .map(|it| trial::run(context, it, limits)),
-        )
-        .await;
-        let found: Vec<_> = results.into_iter().filter_map(|it| it.found).collect();
-        let is_kept = |step: &Step| found.iter().all(|it| it.steps.contains(step));
-        common = Some(best.steps.iter().copied().filter(is_kept).collect());
-        best = found
-            .into_iter()
-            .min_by_key(|it| size(&it.steps))
-            .unwrap_or(best);
     }
     best
-}
-
-fn is_part(part: &[Step], whole: &[Step]) -> bool {
-    let mut whole = whole.iter();
-    part.iter().all(|step| whole.any(|it| it == step))
 }
 
 /// Repeats an example as its command would. Nothing else may run meanwhile. Also returns whether the first attempt showed it.
@@ -178,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn candidates_reach_the_steps_that_matter() {
+    fn passes_reach_the_steps_that_matter() {
         let mut steps = Vec::from_iter((0..100).map(|value| Step {
             action: Action::Queue,
             node: 0,
@@ -186,12 +203,13 @@ mod tests {
             alteration: None,
         }));
         let needed = [steps[10], steps[41], steps[steps.len() - 1]];
-        let fails = |steps: &Vec<Step>| needed.iter().all(|it| steps.contains(it));
-        while let Some(simpler) = candidates(&steps)
-            .into_iter()
-            .find(|it| size(it) < size(&steps) && fails(it))
-        {
-            steps = simpler;
+        for pass in PASSES {
+            for edit in pass(&steps[..steps.len() - 1], needed[2]) {
+                let simpler = edited(&steps, &edit);
+                if needed.iter().all(|it| simpler.contains(it)) {
+                    steps = simpler;
+                }
+            }
         }
         assert_eq!(steps, needed);
     }

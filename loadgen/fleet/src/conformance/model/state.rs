@@ -31,6 +31,8 @@ pub(super) enum Fact {
     Waiting,
     /// Without a target.
     Unassigned,
+    /// Queued without a target, and offered to this node.
+    Assigned,
     /// Offered to this node, and without events.
     Offered,
     /// This node has sent events.
@@ -48,12 +50,13 @@ pub(super) enum Fact {
 /// The states of an enrolled node in which every action is tried.
 pub(super) fn states() -> Vec<Vec<Fact>> {
     use Fact::{
-        Active, Backlog, Elsewhere, HasRetiredKey, Idle, Offered, OneKey, Outdated, Replaced,
-        Revoked, Rotating, Running, Unassigned, Waiting,
+        Active, Assigned, Backlog, Elsewhere, HasRetiredKey, Idle, Offered, OneKey, Outdated,
+        Replaced, Revoked, Rotating, Running, Unassigned, Waiting,
     };
     let mut states = vec![
         vec![Active, HasRetiredKey, OneKey],
         vec![Active, Outdated],
+        vec![Active, Assigned],
         vec![Replaced, Active],
         vec![Idle, Revoked],
         vec![Running, Revoked],
@@ -121,7 +124,7 @@ impl Fact {
             Self::HasDocument | Self::HasTwoDocuments | Self::Outdated | Self::HasNeighbour => {
                 Action::Document
             }
-            Self::Unassigned => Action::QueueForLeader,
+            Self::Unassigned | Self::Assigned => Action::QueueForLeader,
             _ => Action::Queue,
         }
     }
@@ -177,6 +180,11 @@ impl Fact {
             Self::Idle => unless(queue.is_empty(), Action::Finish),
             Self::Waiting => first(&|it| is_own(it) && !it.is_offered, Action::Queue),
             Self::Unassigned => first(&|it| it.target.is_none(), Action::QueueForLeader),
+            Self::Assigned => first(
+                &|it| it.body["target"].is_null() && (is_own(it) || !it.is_offered),
+                Action::QueueForLeader,
+            )
+            .or_else(|| unless(queue[0].is_offered, Action::Lead)),
             Self::Offered => first(&|it| is_own(it) && it.events.is_empty(), Action::Queue)
                 .or_else(|| unless(queue[0].is_offered, Action::Sync)),
             Self::Running => first(&is_own, Action::Queue)

@@ -18,8 +18,11 @@ macro_rules! actions {
     };
 }
 
+// Shrinking relies on related actions being adjacent.
 actions! {
     Enroll = "enroll",
+    /// Enrolls with a used token and other keys.
+    ReuseToken = "reuse-token",
     /// A new node enrolls and syncs.
     Join = "join",
     Sync = "sync",
@@ -98,7 +101,7 @@ impl Step {
         self.alteration.is_some()
             || matches!(
                 self.action,
-                Action::RetiredKey | Action::Misdirect | Action::Replay
+                Action::ReuseToken | Action::RetiredKey | Action::Misdirect | Action::Replay
             )
     }
 }

@@ -217,6 +217,7 @@ impl<'a> Trial<'a> {
         let (action, values, alteration) =
             (step.action, &mut self.values(step.value), step.alteration);
         match action {
+            Action::ReuseToken => self.reuse_token(node, values).await,
             Action::Enroll => self.enroll(node, values, alteration).await,
             Action::Join | Action::Sync | Action::Lead | Action::Reboot => {
                 self.sync(node, action, values, alteration).await

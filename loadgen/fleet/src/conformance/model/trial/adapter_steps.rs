@@ -118,7 +118,6 @@ impl Trial<'_> {
     }
 
     pub(super) async fn queue(&mut self, node: usize, action: Action, value: u32) -> Flow {
-        self.ensure_enrolled(node).await?;
         let cluster = self.world.nodes[node].cluster;
         if self.world.nodes[node].is_revoked || self.world.clusters[cluster].is_queue_undefined {
             return Err(Stop::Skipped);
@@ -151,6 +150,11 @@ impl Trial<'_> {
             .await
         {
             Ok(response) => response,
+            // A portal need not know a node before it has enrolled.
+            Err((400.., _)) if self.world.nodes[node].agent.is_none() => {
+                self.ensure_enrolled(node).await?;
+                return Box::pin(self.queue(node, action, value)).await;
+            }
             Err((status, reason)) => {
                 self.results.omissions.push(reason.clone());
                 return match status {

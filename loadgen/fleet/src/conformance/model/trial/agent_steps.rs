@@ -118,6 +118,13 @@ impl Trial<'_> {
         }
     }
 
+    pub(super) async fn reuse_token(&mut self, node: usize, values: &mut Values) -> Flow {
+        /// Its position in [`Trial::enrollment_alterations`].
+        const OTHER_SIGNING_KEY: u32 = 4;
+        self.ensure_enrolled(node).await?;
+        self.enroll(node, values, Some(OTHER_SIGNING_KEY)).await
+    }
+
     fn enrollment_alterations(
         &self,
         node: usize,
@@ -233,16 +240,29 @@ impl Trial<'_> {
                 agent.portal.to_string(),
             ));
         }
-        // A portal may change the join tokens that a revoked server knows.
-        let servers = || {
-            self.world
-                .nodes
-                .iter()
-                .filter(|it| it.cluster == sender.cluster)
-        };
-        if servers()
+        let (own, foreign): (Vec<_>, Vec<_>) = self
+            .world
+            .nodes
+            .iter()
+            .partition(|it| it.cluster == sender.cluster);
+        let mut deleted = foreign
+            .iter()
+            .filter(|it| self.world.clusters[it.cluster].is_deleted);
+        let is_shared = self
+            .session
+            .declarations
+            .shared_secret("k3s.token")
+            .is_some();
+        if tokens.is_some() && !is_shared && deleted.any(|it| it.join_tokens == tokens) {
+            found.push(differs(
+                Effect::None,
+                "join tokens of its own cluster",
+                "those of a deleted cluster".to_owned(),
+            ));
+        }
+        if own
+            .iter()
             .find_map(|it| it.join_tokens)
-            .filter(|_| servers().all(|it| !it.is_revoked))
             .zip(tokens)
             .is_some_and(|(first, now)| first != now)
         {
@@ -404,13 +424,22 @@ impl Trial<'_> {
         self.record(changed.map(|it| Topic::Releases.differs(Effect::None, expected, it)))
     }
 
-    pub(super) async fn replay(&mut self, node: usize, values: &mut Values) -> Flow {
+    /// Replays the node's last request, and an earlier one.
+    pub(super) async fn replay(&mut self, node: usize, values: &Values) -> Flow {
+        self.replay_one(node, 0).await?;
+        match values.variant {
+            0 => Ok(()),
+            LARGE => {
+                self.replay_one(node, self.world.nodes[node].accepted.len())
+                    .await
+            }
+            variant => self.replay_one(node, 1 + variant as usize % 5).await,
+        }
+    }
+
+    /// `age` is the number of later requests.
+    async fn replay_one(&mut self, node: usize, age: usize) -> Flow {
         let accepted = &self.world.nodes[node].accepted;
-        let age = if values.variant == LARGE {
-            accepted.len()
-        } else {
-            values.variant as usize % 6
-        };
         let valid = accepted
             .iter()
             .rev()

@@ -5,6 +5,11 @@ use serde_json::Value;
 use super::{Flow, Trial, was_performed};
 use crate::conformance::model::compare::{self, Effect};
 use crate::conformance::model::topic::Topic;
+use crate::conformance::model::world::Node;
+use crate::content::report_difference;
+
+/// How many reports of each node are recognized as a whole in the place of another.
+const RECENT_REPORTS: usize = 8;
 
 impl Trial<'_> {
     /// Reads the node's report, and the cluster's last finished and first unfinished operation.
@@ -128,20 +133,22 @@ impl Trial<'_> {
             self.world.label(node)
         ));
         let expected = self.or_end(Topic::Reports, self.oracle.last_report(&agent.model))?;
-        let earlier = self.world.nodes[node].reports.clone();
+
         self.allowing_lag(async |trial| {
             let stored = trial
                 .call("GET", &format!("/agents/{}", agent.portal), Value::Null)
                 .await;
             let stored = &stored.map_err(|it| trial.skip(Topic::Reports, it.1))?["last_report"];
             let mut changes = compare::stored_report(&expected, stored);
-            if !changes.is_empty()
-                && earlier
+            let has_sent = |it: &Node| {
+                it.reports
                     .iter()
                     .rev()
-                    .any(|it| compare::stored_report(it, stored).is_empty())
-            {
-                changes = vec!["an earlier report".to_owned()];
+                    .take(RECENT_REPORTS)
+                    .any(|it| report_difference(it, stored).is_none())
+            };
+            if !changes.is_empty() && trial.world.nodes.iter().any(has_sent) {
+                changes = vec!["an earlier report, or another node's".to_owned()];
             }
             Ok(Topic::Reports.differs_in(Effect::Late, "the last accepted report", changes))
         })
