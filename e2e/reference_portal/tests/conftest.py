@@ -49,7 +49,7 @@ class Lab:
 
     def call(self, program, *arguments):
         command = [self.binaries / program, *arguments]
-        done = subprocess.run(command, cwd=self.directory, capture_output=True, text=True, timeout=600)
+        done = subprocess.run(command, cwd=self.directory, capture_output=True, text=True, timeout=1800)
         print(done.stderr, done.stdout)
         return done
 

@@ -137,7 +137,7 @@ STEPS = {
 }
 CASES = [*EDITS, *DEFECTS]
 # A sample of the search, for portals that other tests check in full.
-FEW_SEQUENCES = "--sequences=3"
+FEW_SEQUENCES = "--sequences=1"
 
 
 def check(lab, *options, exits):
@@ -151,7 +151,8 @@ def selection(case):
 
 
 def edited_portal(lab, old, new, more=()):
-    sources = {path.name: path.read_text() for path in Path(__file__).parent.parent.glob("*.py")}
+    paths = Path(__file__).parent.parent.glob("*.py")
+    sources = {path.name: path.read_text() for path in paths if not path.stem.endswith("_defects")}
     for before, after in {old: new, **dict(more)}.items():
         assert sum(text.count(before) for text in sources.values()) == 1
         sources = {name: text.replace(before, after) for name, text in sources.items()}

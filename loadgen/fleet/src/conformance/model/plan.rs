@@ -105,6 +105,8 @@ pub(super) fn plan(seed: u64, available: &BTreeSet<Action>) -> Vec<Vec<Goal>> {
         planner.closing();
         sequence.append(&mut planner.goals);
     }
+    planner.basics();
+    sequences[0].splice(..0, planner.goals);
     sequences
 }
 
@@ -573,6 +575,56 @@ impl Planner<'_> {
         }
         self.steps(0, &[Action::Inspect, Action::Sync, Action::Restart]);
         self.end_goal();
+    }
+
+    /// The start of the first sequence, so that even the smallest sample compares every topic and text.
+    fn basics(&mut self) {
+        for kind in [WITH_CONSENT, WITH_CONSENT + 1, 0, 1, 2] {
+            self.variant(Action::Queue, 0, kind);
+        }
+        for ending in ENDINGS {
+            self.steps(
+                0,
+                &[
+                    Action::Sync,
+                    Action::Sync,
+                    Action::Sync,
+                    Action::Sync,
+                    ending,
+                ],
+            );
+        }
+        self.observe(0);
+
+        self.reach(NEIGHBOUR + SPARE, &[Fact::Active]);
+        self.reach(SPARE, &[Fact::Revoked]);
+        self.steps(NEIGHBOUR + SPARE, &[Action::Sync]);
+        self.steps(
+            SPARE,
+            &[
+                Action::Sync,
+                Action::Manifest,
+                Action::Rotate,
+                Action::Enroll,
+            ]
+            .repeat(3),
+        );
+        self.end_goal();
+
+        for actions in [&[Action::Document, Action::Sync][..], &[Action::Progress]] {
+            for text in 2..TEXTS {
+                for &action in actions {
+                    self.step(action, 0, |it| it.value = text);
+                }
+            }
+            self.observe(0);
+        }
+
+        for number in 0..10 {
+            self.steps(0, &[Action::Enroll, Action::Manifest, Action::Rotate]);
+            self.step(Action::Sync, 0, |it| it.alteration = Some(number));
+        }
+        self.observe(0);
     }
 
     /// After any history, the cluster must still get a document and run its operations.
