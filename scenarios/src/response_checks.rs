@@ -102,7 +102,7 @@ fn validate(source: &Located<String>, reader: &mut Reader) {
     match Parser::default().parse(&source.value) {
         Ok(_) => {}
         Err(Mistake::Unknown(kind, name, known)) => {
-            reader.report_unknown(source, kind, &sanitize(&name), known)
+            reader.report_unknown(source, kind, &sanitize(&name), known);
         }
         Err(Mistake::Other(message)) => reader.report_at(source, message, None),
     }

@@ -233,7 +233,7 @@ impl Parser {
             match argument {
                 CallArg::Pos(it) => operands.push(self.node(it)?),
                 CallArg::Kwarg(name, it) if !matches!(operation, Operation::Method(_)) => {
-                    named.extend([Node::Constant((*name).into()), self.node(it)?])
+                    named.extend([Node::Constant((*name).into()), self.node(it)?]);
                 }
                 _ => {
                     return Err(

@@ -43,10 +43,11 @@ pub(super) fn is_harmless_header(name: &str) -> bool {
 
 /// Whether a setting is a credential itself, and not a switch, a public key or the name of a file.
 pub(super) fn is_credential(name: &str, value: &str) -> bool {
+    let is_public = has_word(name, "public release", str::eq) && has_word(name, "key", str::eq);
     let is_file = || value.contains(['/', '.']) && Path::new(value).exists();
     is_sensitive_name(name)
         && !name.starts_with("--no-")
-        && !(has_word(name, "public release", str::eq) && has_word(name, "key", str::eq))
+        && !is_public
         && !["", "0", "1", "true", "false", "none"].contains(&value)
         && !is_file()
 }

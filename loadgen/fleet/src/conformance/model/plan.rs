@@ -189,7 +189,7 @@ impl Planner<'_> {
 
     fn variant(&mut self, action: Action, slot: usize, variant: u32) {
         self.step(action, slot, |it| {
-            it.value = with_variant(it.value, variant)
+            it.value = with_variant(it.value, variant);
         });
     }
 
@@ -430,7 +430,7 @@ impl Planner<'_> {
         for number in 0..all as u32 {
             self.reach(NEIGHBOUR, &[Fact::Active]);
             self.step(Action::Enroll, UNENROLLED, |it| {
-                it.alteration = Some(number)
+                it.alteration = Some(number);
             });
             self.steps(UNENROLLED, &[Action::Enroll]);
             self.end_goal();
