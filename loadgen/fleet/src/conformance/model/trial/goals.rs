@@ -129,7 +129,7 @@ impl Trial<'_> {
         for (action, node) in audit.into_iter().chain(
             slots
                 .iter()
-                .flat_map(|it| [(Action::Enroll, *it), (Action::Sync, *it)]),
+                .flat_map(|it| [(Action::Sync, *it), (Action::Enroll, *it)]),
         ) {
             match self
                 .perform(Step {
