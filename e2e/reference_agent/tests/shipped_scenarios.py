@@ -32,10 +32,19 @@ def runs(request, tmp_path_factory):
         with (directory / f"{name}.log").open("w") as log:
             processes[name] = subprocess.Popen([binaries / "loadgen", *arguments], cwd=agents, stdout=log, stderr=log)
 
+    def wait(name):
+        for minute in range(1, 51):
+            try:
+                return processes[name].wait(timeout=60)
+            except subprocess.TimeoutExpired:
+                # xtask ends a tier that stays silent.
+                print(f"waited {minute} min for {name}", flush=True)
+        pytest.fail(f"{name} does not end")
+
     def finish(name):
-        if processes[name].wait(timeout=3000) == OVERLOADED:
+        if wait(name) == OVERLOADED:
             start(name)
-        return processes[name].wait(timeout=3000), (directory / f"{name}.log").read_text()
+        return wait(name), (directory / f"{name}.log").read_text()
 
     for name in [item.callspec.params["name"] for item in request.session.items if item.module is request.module]:
         start(name)
@@ -46,8 +55,9 @@ def runs(request, tmp_path_factory):
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_shipped(runs, name):
-    code, log = runs(name)
+def test_shipped(runs, name, capsys):
+    with capsys.disabled():
+        code, log = runs(name)
     lines = [line for line in log.splitlines() if "/s done" not in line]
     print(*lines, sep="\n")
     if name in COMPLETE:
