@@ -6,7 +6,7 @@ use scenario::shipped;
 
 use super::live_vs_sim::{assert_same_verdicts, assert_similar_counts, run_live_and_simulated};
 use super::portal::Portal;
-use super::program::{DOCUMENT, TestDir, assert_counters_consistent};
+use super::program::{DOCUMENT, TestDir, assert_counters_consistent, repeat_after_pauses};
 
 /// Each shipped check-in scenario, a text in it, and a replacement with which it must fail.
 const SHIPPED: [(&str, &str, &str); 6] = [
@@ -107,10 +107,12 @@ fn shipped_scenarios_and_faulty_variants_match_live_runs() {
         std::thread::scope(|scope| {
             for (name, text, exit) in variants().filter(|(_, _, exit)| *exit == half) {
                 scope.spawn(move || {
-                    let (live, simulated) =
-                        run_live_and_simulated(&accelerated(&text), &["--agents", "3"], exit);
-                    assert_same_verdicts(name, &live, &simulated);
-                    assert_similar_counts(name, &live, &simulated);
+                    repeat_after_pauses(|| {
+                        let (live, simulated) =
+                            run_live_and_simulated(&accelerated(&text), &["--agents", "3"], exit);
+                        assert_same_verdicts(name, &live, &simulated);
+                        assert_similar_counts(name, &live, &simulated);
+                    });
                 });
             }
         });

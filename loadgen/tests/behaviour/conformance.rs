@@ -115,20 +115,20 @@ fn repeated_steps_take_a_few_lines() {
         name = "repeated"
         duration = "4s"
         generator = { lateness_p99_at_most = "30s", dropped_share_at_most = 1.0 }
-        population = [{ name = "hosts", protocol = "check-in", count = 1, node.boot_time = "0s" }]
-        expect = [{ count = { endpoint = "check-in", at_least = 1 } }]
+        population = [{ name = "hosts", count = 1, node.boot_time = "0s" }]
+        expect = [{ enrolled = { at_least = 1 } }]
         [[timeline]]
         at = "1s"
         repeat = { every = "50ms", times = 41 }
-        do.inject = { name = "cut", fault = "partition", lasts = "10ms" }
+        do.inject = { name = "cut", fault = "api_down", lasts = "10ms" }
     "#;
-    let dir = with_agent("opensource-agent");
+    let dir = with_agent("pbx-agent");
     dir.write("s.toml", SCENARIO);
     let log = dir.call(&["sim", "s.toml"]).stderr;
     assert_eq!(log.matches("timeline, ").count(), 4, "{log}");
     assert!(log.contains("(repeats 38 more times)"), "{log}");
     let log = dir
-        .start(&["--command=./opensource-agent --root {dir}"])
+        .start(&["--command=./pbx-agent --root {dir} run"])
         .wait()
         .stderr;
     assert_eq!(log.matches("skipped step").count(), 1, "{log}");

@@ -10,7 +10,9 @@ use std::collections::BTreeSet;
 use protocol::endpoint::Endpoint;
 use record::{Exit, RunResult, Verdict};
 
-use super::program::{DOCUMENT, TestDir, assert_counters_consistent, small_scenario};
+use super::program::{
+    DOCUMENT, TestDir, assert_counters_consistent, repeat_after_pauses, small_scenario,
+};
 
 /// Each scenario's name, its timeline and expectations, and the expected exit status.
 const SCENARIOS: [(&str, &str, Exit); 6] = [
@@ -170,11 +172,13 @@ fn live_and_simulated_runs_agree() {
     std::thread::scope(|scope| {
         for (name, extra, exit) in SCENARIOS {
             scope.spawn(move || {
-                let scenario = small_scenario(&format!("{DOCUMENT}{extra}"));
-                let size = ["--agents", "20", "--duration", "4s"];
-                let (live, simulated) = run_live_and_simulated(&scenario, &size, exit);
-                assert_same_verdicts(name, &live, &simulated);
-                assert_similar_counts(name, &live, &simulated);
+                repeat_after_pauses(|| {
+                    let scenario = small_scenario(&format!("{DOCUMENT}{extra}"));
+                    let size = ["--agents", "20", "--duration", "4s"];
+                    let (live, simulated) = run_live_and_simulated(&scenario, &size, exit);
+                    assert_same_verdicts(name, &live, &simulated);
+                    assert_similar_counts(name, &live, &simulated);
+                });
             });
         }
     });

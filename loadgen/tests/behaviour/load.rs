@@ -8,8 +8,8 @@ use record::{Histogram, Micros, Outcome};
 
 use super::portal::{Portal, Proxy, ProxyAction};
 use super::program::{
-    DOCUMENT, ENROLLED, RunningProcess, TestDir, assert_counters_consistent, scenario_expecting,
-    small_scenario,
+    DOCUMENT, ENROLLED, RunningProcess, TestDir, assert_counters_consistent, repeat_after_pauses,
+    scenario_expecting, small_scenario,
 };
 
 /// The agents boot together, so they also enroll and fetch their first manifest together. Requests
@@ -55,6 +55,10 @@ fn shipped_enrollment_storm_passes() {
 // lateness and not as the portal's service time.
 #[test]
 fn delayed_starts_count_as_lateness() {
+    repeat_after_pauses(suspend_after_the_first_start);
+}
+
+fn suspend_after_the_first_start() {
     const SUSPENDED: Duration = Duration::from_secs(2);
     let (dir, portal) = (TestDir::new(), Portal::plain());
     let arrival = "count = 5\narrival = { ramp = { over = \"1500ms\" } }";

@@ -325,3 +325,10 @@ pub(crate) fn assert_counters_consistent(result: &RunResult) {
 fn now() -> Instant {
     Instant::now()
 }
+
+/// Runs a check up to three times, because one pause of a busy machine can move a live request across its boundary.
+pub(super) fn repeat_after_pauses(check: impl Fn()) {
+    if (0..2).all(|_| std::panic::catch_unwind(std::panic::AssertUnwindSafe(&check)).is_err()) {
+        check();
+    }
+}

@@ -91,12 +91,12 @@ fn harmless_text_stays() {
 
 #[test]
 fn weak_password_does_not_damage_our_own_output() {
-    ["exit_code", "12345678", "PASS", "Strong-pw\\"]
+    ["exit_code", "86420975", "PASS", "Strong-pw\\"]
         .into_iter()
         .for_each(add_credential);
-    let json = r#"{"exit_code":12345678,"verdict":"PASS","a":"Strong-pw\\"}"#;
+    let json = r#"{"exit_code":86420975,"verdict":"PASS","a":"Strong-pw\\"}"#;
     assert_eq!(scrub(json), json.replace(r"Strong-pw\\", "[redacted]"));
-    assert_eq!(redact("bad 12345678"), "bad [redacted]");
+    assert_eq!(redact("bad 86420975"), "bad [redacted]");
 }
 
 #[test]
