@@ -158,7 +158,8 @@ pub(crate) fn static_binary(project: &Project, agent: &Agent) -> Result<PathBuf>
 /// Builds one agent and returns its path. Both packages are selected, so that they share dependencies.
 fn build_agent(project: &Project, name: &str, target: &str) -> Result<PathBuf> {
     eprintln!("xtask: building a static {name} for {target} …");
-    let mut flags = "-C target-feature=+crt-static".to_owned();
+    // The compiler emits unwind tables even for a program that aborts on a panic.
+    let mut flags = "-C target-feature=+crt-static -C force-unwind-tables=no".to_owned();
     let mut failure = format!("{name} does not build");
     if let Some(cpu) = cross_cpu(target) {
         flags.push_str(&format!(" -C linker={cpu}-linux-gnu-gcc"));
