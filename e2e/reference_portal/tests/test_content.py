@@ -91,7 +91,7 @@ def test_an_operation_that_is_never_stored_is_the_portals_failure(lab):
 
 def test_events_that_a_restart_loses_fail_although_agents_rebuild_them(lab):
     restart = 'once.requests = { endpoint = "events", count = 4 }, do.restart_portal = { with_data = true }'
-    text = scenario([ENROLLED], [SAVE, restart], seconds=20).replace('"20ms"', '"20ms", step_cost.save = "10s"')
+    text = scenario([ENROLLED], [SAVE, restart], seconds=35).replace('"20ms"', '"20ms", step_cost.save = "2m"')
     done = lab.run(text, *lab.reference("--defect=RequeuesAtStart").controlled, exits=6)
     assert "acknowledged events were lost" in done.verdict
 
