@@ -130,6 +130,11 @@ def test_cases_take_turns_with_few_open_files(lab, jobs):
     assert ("allows only 4 at a time" in done.stderr) == (not jobs)
 
 
+def test_slow_run_counts_as_one(lab):
+    command = lab.python("check_in.py", "ignores-304")[1]
+    assert "one check-in in each run" in lab.finding("unchanged", CHECK_IN, f"--command={command}; sleep 3", tempo=0.02)
+
+
 def test_extra_check_in_field_passes(lab):
     lab.check(CHECK_IN, "--case=fields", *lab.python("check_in.py", "extra-field"), exits=0)
 
@@ -232,13 +237,13 @@ def test_agent_that_the_user_starts(lab):
 @pytest.mark.parametrize("arguments", [["conformance", "agent", "--case=sync"], ["run", "steady", "--agents=1"]])
 def test_no_child_outlives_loadgen(lab, arguments, ending):
     os.mkfifo(lab.directory / "held")
-    loadgen = lab.start(*arguments, "--command=trap '' TERM; exec >held; setsid sleep 90 & env -i sleep 90 & echo up; wait")
+    loadgen = lab.start(*arguments, "--command=trap '' TERM; exec >held; setsid sleep 400 & env -i sleep 400 & echo up; wait")
     with open(lab.directory / "held") as held:
         assert held.readline() == "up\n"
         loadgen.send_signal(ending)
         since = time.monotonic()
         assert held.read() == ""
-    assert time.monotonic() - since < 60, "the children ended by themselves"
+    assert time.monotonic() - since < 300, "the children ended by themselves"
     loadgen.communicate()
 
 

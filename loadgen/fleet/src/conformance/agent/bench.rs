@@ -58,6 +58,8 @@ pub(super) struct Bench {
     /// Describes the latest exchange.
     latest: Option<String>,
     has_timed_out: bool,
+    /// How often the command has been started.
+    pub(super) starts: u32,
     pub(super) stalls: Stalls,
     lap: (Instant, Activity),
     /// Keeps other agents from starting while this one does.
@@ -129,6 +131,7 @@ impl Bench {
             is_shared: name.is_none(),
             latest: None,
             has_timed_out: false,
+            starts: 0,
             was_silent: false,
             undecided: None,
             stalls: Stalls::default(),
@@ -231,7 +234,8 @@ impl Bench {
                         self.agent.quote_output(!status.success())
                     )));
                 }
-                Event::Started | Event::Exited(_) | Event::Printed => {}
+                Event::Started => self.starts += 1,
+                Event::Exited(_) | Event::Printed => {}
             }
             if let Some(violation) = checks.0.into_iter().find_map(|(_, violation)| violation) {
                 return Err(failed(violation.expected, violation.received));
@@ -292,7 +296,13 @@ impl Bench {
                 return Ok(Some(first));
             }
         }
-        self.wait_until(Instant::now() + self.timeout(), matches)
+        let deadline = Instant::now() + self.timeout();
+        if let Some(exchange) = self.wait_until(deadline, &mut matches).await? {
+            return Ok(Some(exchange));
+        }
+        // An agent that hardly gets a processor is late, and not silent.
+        let busy = self.agent.activity().since(&Activity::default());
+        self.wait_until(deadline + busy.min(START_TIMEOUT), matches)
             .await
     }
 

@@ -110,13 +110,17 @@ async fn reports_apply(bench: &mut Bench) -> Check {
 async fn unchanged(bench: &mut Bench) -> Check {
     bench.settled().await?;
     let first = bench.not_modified().await?.began;
-    let mut last = first;
+    let (mut last, starts) = (first, bench.starts);
     for _ in 0..6 {
         last = bench.not_modified().await?.began;
     }
-    let runs = last
-        .saturating_sub(first)
-        .div_duration_f64(bench.scaled(30.0));
+    // A slow run lasts for several periods, so the time decides only for an agent with a timer of its own.
+    let runs = match bench.starts - starts {
+        0 => last
+            .saturating_sub(first)
+            .div_duration_f64(bench.scaled(30.0)),
+        starts => f64::from(starts),
+    };
     ensure(
         runs > 3.5,
         "one check-in in each run",
