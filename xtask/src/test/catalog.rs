@@ -233,9 +233,9 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/reference_portal"),
         ],
         group: Exclusive,
-        minutes: 12,
+        minutes: 15,
         is_default: true,
-        min_count: 220,
+        min_count: 280,
         run: pytest::own_portal,
     },
     Tier {
@@ -252,7 +252,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Exclusive,
         minutes: 10,
         is_default: false,
-        min_count: 80,
+        min_count: 110,
         run: pytest::own_agent,
     },
     Tier {
@@ -412,7 +412,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Nodes,
         minutes: 26,
         is_default: false,
-        min_count: 58,
+        min_count: 75,
         run: tiers::real_node,
     },
     Tier {
