@@ -158,8 +158,11 @@ pub(crate) fn static_binary(project: &Project, agent: &Agent) -> Result<PathBuf>
 /// Builds one agent and returns its path. Both packages are selected, so that they share dependencies.
 fn build_agent(project: &Project, name: &str, target: &str) -> Result<PathBuf> {
     eprintln!("xtask: building a static {name} for {target} …");
-    // The compiler emits unwind tables even for a program that aborts on a panic.
-    let mut flags = "-C target-feature=+crt-static -C force-unwind-tables=no".to_owned();
+    let mut flags = "-C target-feature=+crt-static".to_owned();
+    if target == AMD64 {
+        // The linker runs in the workspace's root. The script is untested on arm64.
+        flags.push_str(" -C link-arg=-Txtask/rustc/static.ld");
+    }
     let mut failure = format!("{name} does not build");
     if let Some(cpu) = cross_cpu(target) {
         flags.push_str(&format!(" -C linker={cpu}-linux-gnu-gcc"));
