@@ -302,7 +302,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("xtask/src/fuzz.rs"),
         ],
         group: Exclusive,
-        minutes: 6,
+        minutes: 10,
         is_default: true,
         min_count: 9,
         run: tiers::fuzz,
