@@ -16,7 +16,9 @@ use crate::{Failure, build, print_line, read_config, runtime};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) fn read(root: &Root) -> Result<Health, StateError> {
-    let config = read_config(root, &Dialect::default()).map_err(|error| format!("{error:#}"));
+    let config = read_config(root, &Dialect::default())
+        .map(|it| it.base)
+        .map_err(|error| format!("{error:#}"));
     Health::of(root, build::version(), config)
 }
 
