@@ -6,6 +6,7 @@ It makes other choices than `pbx-agent` where the public description allows them
 import json
 import os
 import random
+import select
 import sys
 import time
 from base64 import b64decode, b64encode
@@ -252,7 +253,11 @@ class Agent:
             self.apply(document)
         if operation := response.body.get("operation"):
             self.operate(operation)
-        time.sleep(max(due - time.monotonic(), 20 * TEMPO))
+        clock = time.time if planted("wall-clock-timer") else time.monotonic
+        deadline = clock() + max(due - time.monotonic(), 20 * TEMPO)
+        while (left := deadline - clock()) > 0:
+            # Under libfaketime 0.9.10, time.sleep fails.
+            select.select([], [], [], left)
 
     def run(self) -> NoReturn:
         if planted("slow-start"):

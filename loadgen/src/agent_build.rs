@@ -9,13 +9,18 @@ use protocol::id::AgentVersion;
 pub(crate) const HEADING: &str = "Agent process";
 
 #[derive(Debug, Args)]
+#[command(group(clap::ArgGroup::new("process").args(["command", "builds"]).multiple(true)))]
 pub(crate) struct BuildArgs {
     /// Shell command that runs one agent in the foreground. It gets {url}, {token}, {node}, {dir} and other settings as
     /// placeholders and LAB_ variables (docs/own-agent.md).
     #[arg(long, value_name = "COMMAND", help_heading = HEADING)]
-    pub command: Option<String>,
+    command: Option<String>,
+    /// Run the builds of pbx-agent that `cargo xtask test-agents` wrote to DIR. Supplies --command, --install, --update and
+    /// --signing-key.
+    #[arg(long, value_name = "DIR", help_heading = HEADING)]
+    builds: Option<PathBuf>,
     /// Copy FILE to {binary} in each agent's directory, where it can update itself.
-    #[arg(long, value_name = "FILE", requires = "command", help_heading = HEADING)]
+    #[arg(long, value_name = "FILE", requires = "process", help_heading = HEADING)]
     install: Option<PathBuf>,
     /// Serve FILE as the binary of this agent version. Repeatable.
     #[arg(long, value_name = "VERSION=FILE", value_parser = parse_update, help_heading = HEADING)]
@@ -28,10 +33,17 @@ pub(crate) struct BuildArgs {
     keep: Option<PathBuf>,
 }
 
+impl BuildArgs {
+    pub(crate) fn has_command(&self) -> bool {
+        self.command.is_some() || self.builds.is_some()
+    }
+}
+
 impl From<BuildArgs> for BuildOptions {
     fn from(args: BuildArgs) -> Self {
         Self {
             command: args.command,
+            builds: args.builds,
             install: args.install,
             updates: args.update,
             signing_key: args.signing_key,

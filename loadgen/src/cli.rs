@@ -265,7 +265,8 @@ pub(crate) struct ViewOptions {
 #[derive(Debug, Args)]
 #[command(
 mut_arg("command", |it| it.conflicts_with_all(["target", "shard", "shards"])),
-mut_group("BuildArgs", |it| it.requires("command"))
+mut_arg("builds", |it| it.conflicts_with_all(["target", "shard", "shards"])),
+mut_group("BuildArgs", |it| it.requires("process"))
 )]
 pub(crate) struct LiveRunOptions {
     #[command(flatten)]
@@ -298,7 +299,7 @@ pub(crate) struct LiveRunOptions {
     #[command(flatten)]
     pub build: Box<crate::agent_build::BuildArgs>,
     /// The populations that run --command, separated by commas [default: all].
-    #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "command", help_heading = crate::agent_build::HEADING)]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "process", help_heading = crate::agent_build::HEADING)]
     pub population: Vec<String>,
     /// For tests: make the dashboard panic at this second of the run, to check that the terminal is
     /// restored.

@@ -57,7 +57,7 @@ pub(crate) fn run(
             abort_on_failure: options.abort_on_failure,
         },
     };
-    if options.build.command.is_none() {
+    if !options.build.has_command() {
         return console::run::run_as(mode, options.run, frontend);
     }
     let (build, populations) = ((*options.build).into(), options.population);

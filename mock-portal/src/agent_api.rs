@@ -180,6 +180,19 @@ impl AgentApi {
             .map_or(head.uri.path(), |target| target.as_str());
 
         let endpoint = self.endpoint(&head, target);
+        if head
+            .extensions
+            .get::<Arc<crate::tap::Tap>>()
+            .is_some_and(|it| it.stays_open)
+            && self.portal.is_closed(self.clock.now().monotonic_ms)
+        {
+            let check_in =
+                ManagerRoute::of(head.method.as_str(), target).map(|_| Endpoint::CheckIn);
+            let mut flight = self.arrive(&head, target, endpoint.or(check_in)).await;
+            flight.read_body(&mut body, &self.dialect).await?;
+            flight.refuse();
+            return Err(Aborted::Broken);
+        }
         // A dialect may give one of the portal's endpoints the Manager's path.
         if endpoint.is_none_or(|it| it == Endpoint::CheckIn)
             && let Some(route) = ManagerRoute::of(head.method.as_str(), target)

@@ -28,6 +28,7 @@ pub struct Kubernetes(Arc<Mutex<Objects>>);
 struct Objects {
     by_path: BTreeMap<String, Value>,
     version: u64,
+    is_down: bool,
 }
 
 impl Objects {
@@ -178,6 +179,11 @@ impl Kubernetes {
         self.objects().by_path.get(path).cloned()
     }
 
+    /// While the API is down, every request gets a 503.
+    pub fn set_down(&self, is_down: bool) {
+        self.objects().is_down = is_down;
+    }
+
     pub fn router(&self) -> Router {
         Router::new().fallback(handle).with_state(self.clone())
     }
@@ -200,6 +206,9 @@ async fn handle(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
     }
     let query = parts.uri.query().unwrap_or_default().to_owned();
     let mut objects = kubernetes.objects();
+    if objects.is_down {
+        return status_response(StatusCode::SERVICE_UNAVAILABLE, &path);
+    }
     if parts.method == Method::GET {
         objects.reconcile(&path);
     }

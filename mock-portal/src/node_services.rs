@@ -1,4 +1,6 @@
-//! The servers other than the portal that a real agent needs: the provider's metadata and the downloads of releases.
+//! What a real agent needs besides the portal: the provider's metadata, the downloads of releases, k3s and S3.
+
+mod s3;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,6 +11,10 @@ use bytes::Bytes;
 use http::{StatusCode, Uri};
 use protocol::id::ServerId;
 
+pub use self::s3::{Folder, s3};
+
+/// A shell script that stands in for the k3s binary.
+pub const K3S: &str = include_str!("node_services/k3s.sh");
 pub const METADATA_PATH: &str = "/hetzner/v1/metadata/instance-id";
 
 pub fn metadata(server: ServerId) -> Router {

@@ -449,6 +449,17 @@ impl RunningServer {
         Ok(url)
     }
 
+    /// Serves `router` without TLS on a port that is already open, for as long as the portal runs.
+    #[doc(hidden)]
+    pub fn serve_router_on(&mut self, listener: TcpListener, router: axum::Router) {
+        self.routers.push(start_router(
+            listener,
+            router,
+            None,
+            self.agent_service.timeouts,
+        ));
+    }
+
     /// Stops both listeners gracefully. In-flight requests get at most 5 s to finish.
     pub async fn shutdown(mut self) {
         // Fail pending journal waits, which would otherwise delay the shutdown.
@@ -494,11 +505,15 @@ struct AgentService {
 impl AgentService {
     fn start(&self, listener: TcpListener, tap: Option<Arc<Tap>>) -> ListenerTask {
         let (phase, phase_receiver) = watch::channel(Phase::Serving);
+        let mut faults = self.faults.clone();
+        if tap.as_ref().is_some_and(|it| it.stays_open) {
+            faults.closed = None;
+        }
         let listener_config = ListenerConfig {
             tls: self.tls.clone(),
             patience: self.timeouts,
             connections: Arc::clone(&self.connections),
-            faults: self.faults.clone(),
+            faults,
         };
         let api = Arc::clone(&self.api);
         let proxy = self.proxy.clone();

@@ -19,6 +19,8 @@ pub struct Tap {
     /// How far the agent's clock is to appear ahead, in milliseconds. The portal shifts its own clock the other way, which is the
     /// same on the wire.
     pub clock_offset_ms: Box<dyn Fn() -> i64 + Send + Sync>,
+    /// A closed port hides the attempts to connect. With this, a `refuse` fault drops each request's connection instead.
+    pub stays_open: bool,
     pub rewrite: Arc<OnceLock<Rewrite>>,
 }
 

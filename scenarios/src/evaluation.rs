@@ -41,6 +41,7 @@ impl Scenario {
         self.count_injections(result, &audit);
         let unavailable = self.unavailable_in(result);
         let skips = self.skips(&unavailable);
+        let mut coarse_peaks = Vec::new();
         let mut evaluations: Vec<_> = {
             let evidence = Evidence::from(&*result);
             let is_cut_short =
@@ -49,7 +50,19 @@ impl Scenario {
                 true => Expectation::evaluate_cut_short,
                 false => Expectation::evaluate,
             };
-            self.expect.iter().map(|e| evaluate(e, &evidence)).collect()
+            let has_processes = !self.processes.populations.is_empty();
+            let evaluate = |expectation: &Expectation| {
+                let mut evaluation = evaluate(expectation, &evidence);
+                if has_processes && !is_cut_short && expectation.population.is_none() {
+                    coarse_peaks.extend(
+                        expectation
+                            .expected
+                            .decide_sparse_peak(&evidence, &mut evaluation),
+                    );
+                }
+                evaluation
+            };
+            self.expect.iter().map(evaluate).collect()
         };
         self.explain_failures(result, &mut evaluations);
         self.explain_stalled_operations(&details.stalled_operations, &mut evaluations);
@@ -61,6 +74,7 @@ impl Scenario {
             .steps()
             .filter(|(_, skip)| !skip.is_optional);
         let mut step_problems: Vec<String> = required_steps.map(|(text, _)| text).collect();
+        step_problems.extend(self.untested_clock_changes());
         step_problems.extend(self.ineffective_steps(result, &audit));
         audit
             .warnings
@@ -112,6 +126,7 @@ impl Scenario {
             for clause in failures::describe(result)
                 .iter()
                 .chain(&slowdown)
+                .chain(&coarse_peaks)
                 .chain(&untested)
             {
                 decision.reason.push_str(&format!("; {clause}"));
@@ -198,9 +213,7 @@ impl Scenario {
                 let name = &injection.rule.name;
                 let is_never_active = audit.never_active.contains_key(name);
                 execution.struck = if !injection.rule.fault.is_counted() {
-                    // The refused connections of a process are not visible.
-                    let has_missed =
-                        !with_refusals.contains(name) && self.processes.populations.is_empty();
+                    let has_missed = !with_refusals.contains(name);
                     (is_never_active || has_missed).then_some(0)
                 } else if is_never_active && audit.shared_names.contains(name) {
                     Some(0)

@@ -9,6 +9,6 @@ pub use crate::fault::catalog::{Fault, K3s as K3sFault};
 pub use crate::fault::rule::{FaultRule, Injection, When};
 pub use crate::response_checks::{CheckedResponse, CompiledChecks, ResponseCheck};
 pub use crate::scenario::validated::{NoScalableExpectation, Scenario};
-pub use crate::skip::processes::Processes;
+pub use crate::skip::processes::{Processes, TEST_BUILDS};
 pub use crate::skip::selection::Skips;
 pub use crate::timeline::entry::{Action, TimelineEntry};

@@ -1,5 +1,6 @@
 //! The parts of a scenario that a run skips because its external target lacks a capability.
 
+mod needs;
 pub(crate) mod processes;
 pub(crate) mod selection;
 

@@ -11,6 +11,7 @@ mod project;
 mod release;
 mod report;
 mod test;
+mod test_agents;
 mod test_hooks;
 mod tidy;
 mod tools;
@@ -44,6 +45,8 @@ enum Command {
     Prove(extended_tests::Options),
     /// Build the release files: binaries, Debian packages and tarballs of both agents, and an archive of the tools.
     Dist(dist::Options),
+    /// Build pbx-agent in several versions with a test key, for `loadgen run --builds target/test-agents`.
+    TestAgents(test_agents::Options),
     /// Regenerate the dashboard pictures in docs/pictures.
     Pictures,
     /// Check the invariants of ARCHITECTURE.md, and the links, paths and rule IDs in the documentation.
@@ -67,6 +70,7 @@ fn run(cli: Cli) -> Result<()> {
         Command::Bench(options) => bench::run(&project, &options, &mut io::stdout()),
         Command::Prove(options) => extended_tests::run(&project, &options, &mut io::stdout()),
         Command::Dist(options) => dist::run(&project, &options, &mut io::stdout()),
+        Command::TestAgents(options) => test_agents::run(&project, &options, &mut io::stdout()),
         Command::Pictures => pictures::run(&project, &mut io::stdout()),
         Command::Tidy => tidy::run(&project.root, &mut io::stdout()).map(drop),
     }

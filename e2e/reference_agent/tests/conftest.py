@@ -15,7 +15,7 @@ SOURCES = Path(__file__).parent.parent
 def pytest_addoption(parser):
     parser.addoption("--binaries", required=True, type=Path, help="directory with loadgen and the plain builds of the agents")
     parser.addoption("--lab-agent", type=Path, help="pbx-agent with the lab feature; only shipped_scenarios.py needs none")
-    parser.addoption("--released", type=Path, help="directory with the agents for shipped_scenarios.py (default: --binaries)")
+    parser.addoption("--builds", type=Path, help="the output of `cargo xtask test-agents`, for shipped_scenarios.py")
 
 
 class Lab:

@@ -40,13 +40,75 @@ population = [{ name = "real", count = 1, tempo = 0.05, node.boot_time = "0s" }]
 timeline = [{ at = "2s", do.inject = { name = "closed", fault = "refuse", lasts = "2s" } }]
 expect = [{ recovery = { after = "closed.end", within = "9s" } }]
 """
+SET_BACK = """
+name = "set-back"
+duration = "60s"
+generator.lateness_p99_at_most = "10s"
+population = [{ name = "real", count = 2, tempo = 0.1, node.boot_time = "0s" }]
+timeline = [{ at = "20s", do.inject = { name = "back", fault.node_clock.offset_ms = -3_600_000, lasts = "until_cleared" } }]
+expect = [{ staleness = { at_most = "25s" } }]
+"""
+ROLLBACK = """
+name = "rollback"
+duration = "90s"
+generator.lateness_p99_at_most = "10s"
+portal.document = { release = "2026.11.1", agent_version = "1.4.0" }
+population = [{ name = "real", count = 1, tempo = 0.05 }]
+timeline = [
+    { at = "10s", do.release = { version = "2026.12.1", agent_version = "1.4.9", floor = 13, defect = "DEFECT" } },
+    { at = "11s", do.set_document = { release = "2026.12.1", agent_version = "1.4.9" } },
+    { at = "60s", do.release = { version = "2026.12.2", agent_version = "1.5.0", floor = 13 } },
+    { at = "61s", do.set_document = { release = "2026.12.2", agent_version = "1.5.0" } },
+]
+expect = [{ updated = { to = "1.4.9", exactly = 0 } }, { updated = { to = "1.5.0", exactly = "all" } }]
+"""
 
 
-@pytest.mark.parametrize("scenario", ["clock-skew", "storm-426"])
+@pytest.mark.parametrize("scenario", ["storm-426", "portal-outage"])
 def test_shipped(lab, scenario):
     output, _ = lab.call("run", scenario, "--agents=12", "--out=out", *lab.pbx_agent(), exits=0)
     assert "untested for processes: steps-recorded" in output
     lab.call("view", "out", exits=0)
+
+
+@pytest.mark.parametrize(
+    ("scenario", "mutant", "exits"),
+    [
+        ("steady", "keeps-results-to-itself", 6),
+        ("clock-skew", "keeps-its-wrong-clock", 6),
+        ("portal-outage", "gives-up-in-an-outage", 1),
+    ],
+)
+def test_shipped_scenario_finds_a_defect(lab, scenario: str, mutant: str, exits: int) -> None:
+    lab.call("run", scenario, "--agents=6", *lab.pbx_agent(f"PBX_AGENT_MUTANT={mutant}"), exits=exits)
+
+
+@pytest.mark.parametrize("defect", ["never_syncs", "dies_at_start", "does_not_run"])
+def test_node_survives_a_defective_release(lab, defect: str) -> None:
+    run(lab, ROLLBACK.replace("DEFECT", defect), *lab.pbx_agent(), exits=0)
+
+
+@pytest.mark.parametrize(("defect", "exits"), [("", 0), ("wall-clock-timer", 1)])
+def test_clock_of_the_process_moves(lab, defect: str, exits: int) -> None:
+    assert "libfaketime moves the agent's clock" in run(lab, SET_BACK, *lab.python("pbx.py", defect), exits=exits)
+
+
+def test_static_binary_is_tested_only_for_a_constant_offset(lab) -> None:
+    assert "timers are untested under fault `back`" in run(lab, SET_BACK, *lab.pbx_agent(), exits=5)
+    run(lab, SET_BACK.replace('at = "20s"', 'at = "0s"'), *lab.pbx_agent(), exits=0)
+
+
+def test_update_without_its_builds_is_refused(lab) -> None:
+    _, log = lab.call("run", "storm-426", "--agents=6", "--command=touch started", exits=2)
+    assert "--update 1.5.0=FILE" in log and "cargo xtask test-agents" in log
+    assert not (lab.directory / "started").exists()
+    assert "release key" in lab.call("run", "storm-426", "--agents=6", *lab.pbx_agent("PBX_RELEASE_KEYS="), exits=2)[1]
+    assert "cargo xtask test-agents" in lab.call("run", "storm-426", "--agents=6", "--builds=.", exits=2)[1]
+
+
+def test_agent_without_a_node_gets_no_node_operation(lab) -> None:
+    text = MIXED.replace("agent.rotate_key", "snapshot.save").replace('save" }', 'save", params.name = "a" }')
+    assert "starts k3s inside {dir}" in run(lab, text, *lab.python("pbx.py"), exits=5)
 
 
 def test_scenario_adapts_to_a_build_without_a_tempo(lab):

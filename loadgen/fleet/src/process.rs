@@ -2,13 +2,16 @@
 
 pub(crate) mod activity;
 mod child;
+pub(crate) mod clock;
 pub(crate) mod command;
 pub(crate) mod exchange;
+pub(crate) mod host;
 pub(crate) mod monitor;
 pub(crate) mod node;
 mod output;
 mod placeholders;
 pub(crate) mod releases;
+pub(crate) mod storage;
 
 use std::future::pending;
 use std::io;
@@ -41,6 +44,8 @@ pub(crate) struct Supervisor {
     origin: Instant,
     /// The start of the running process, or else of the next one.
     start: Instant,
+    /// A shell command that runs before the next start.
+    prelude: &'static str,
 }
 
 pub(crate) enum Event {
@@ -62,6 +67,7 @@ impl Supervisor {
             monitor,
             origin,
             start,
+            prelude: "",
         }
     }
 
@@ -94,7 +100,8 @@ impl Supervisor {
             () = sleep_until(self.start), if is_due => {
                 self.node.output.drain()?;
                 self.node.output.restarted();
-                self.child = Some(block_in_place(|| Child::spawn(&self.node))?);
+                let prelude = std::mem::take(&mut self.prelude);
+                self.child = Some(block_in_place(|| Child::spawn(&self.node, prelude))?);
                 self.start = Instant::now();
                 self.monitor.restarted();
                 Ok((Event::Started, Checks::default()))
@@ -140,6 +147,11 @@ impl Supervisor {
             block_in_place(|| child.kill());
         }
         self.start = self.start.max(until);
+    }
+
+    fn restart_after(&mut self, command: &'static str) {
+        self.kill(Instant::now());
+        self.prelude = command;
     }
 
     /// Ends the agent for good. Its remaining exchanges can still be read.

@@ -103,6 +103,18 @@ impl NodeFaults {
         offsets.fold(0, i64::saturating_add)
     }
 
+    /// Whether an `api_down` rule applies to a node's cluster.
+    #[doc(hidden)]
+    pub fn is_api_down(&self, node: &NodeName, cluster: &ClusterId, now: Monotonic) -> bool {
+        self.trigger(
+            FaultSite::Api,
+            TargetNode { node, cluster },
+            Activity::default(),
+            now,
+        )
+        .is_some()
+    }
+
     /// The latest time, up to `now`, at which a current rule was active.
     pub fn last_active(&self, now: Monotonic) -> Monotonic {
         let rules = self.rules();

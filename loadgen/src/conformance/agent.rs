@@ -42,7 +42,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "FILE", env = "LOADGEN_DIALECT")]
     dialect: Option<PathBuf>,
     /// Number of cases that run at once [default: all].
-    #[arg(long, value_name = "N", requires = "command", env = "LOADGEN_JOBS", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "N", requires = "process", env = "LOADGEN_JOBS", value_parser = clap::value_parser!(u16).range(1..))]
     jobs: Option<u16>,
     /// Run only these cases, separated by commas. A final * matches any ending, as in `fault-*`.
     #[arg(
@@ -71,7 +71,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     let (mut cases, json, has_command) = (
         agent_cases(protocol),
         options.output.json,
-        options.build.command.is_some(),
+        options.build.has_command(),
     );
     let declarations = options.declarations.as_deref().map(load_declarations);
     let declarations = declarations.transpose()?.unwrap_or_default();

@@ -283,6 +283,14 @@ impl Flight<'_> {
         }
     }
 
+    /// Ends a request that a closed port would have kept out.
+    pub(crate) fn refuse(mut self) {
+        self.outcome = Some(Outcome::aborted("a `refuse` fault closed the connection"));
+        if let Some((_, messages, _)) = self.tapped.as_deref_mut() {
+            messages.faults = vec![scenario::internal::Fault::Refuse];
+        }
+    }
+
     pub(crate) fn elapsed(&self) -> Duration {
         self.clock.elapsed().saturating_sub(self.started_at)
     }

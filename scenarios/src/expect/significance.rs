@@ -5,8 +5,9 @@
 //! wrong. A peak limit allows for random variation at any fleet size, unless there are too few
 //! requests to decide.
 
-use record::evaluation::Quantity;
+use record::evaluation::{Evaluation, Quantity};
 use record::outcome::Outcome;
+use record::verdict::Verdict;
 
 use super::expectation::Expected;
 use super::measure::{durations, outcome_counts};
@@ -34,6 +35,15 @@ impl BusiestSecond {
         self.limit * self.baseline < Self::DEVIATIONS * Self::DEVIATIONS
     }
 
+    /// The most requests that `agents` independent agents plausibly start in one second, if their average is at the limit. `None`
+    /// if even a herd of all agents is plausible.
+    fn plausible_requests(self, agents: u64) -> Option<u64> {
+        /// The probability of exceeding `DEVIATIONS` in a normal distribution.
+        const TAIL: f64 = 3.2e-5;
+        let share = self.limit * self.baseline / agents as f64;
+        (1..agents).find(|it| binomial_cdf(*it, agents, share) >= 1.0 - TAIL)
+    }
+
     /// The limit including the allowance for random variation.
     pub(super) fn with_allowance(self) -> f64 {
         match self.has_too_few_requests() {
@@ -44,6 +54,30 @@ impl BusiestSecond {
 }
 
 impl Expected {
+    /// Decides a peak that has too few requests for the usual allowance, since a fleet of processes cannot be made large enough.
+    /// Returns what the decision can detect.
+    pub(crate) fn decide_sparse_peak(
+        &self,
+        evidence: &Evidence<'_>,
+        evaluation: &mut Evaluation,
+    ) -> Option<String> {
+        let busiest = self.peak_limit(evidence).filter(|_| {
+            evaluation.verdict == Verdict::NoData && evidence.series.width_seconds() == 1
+        })?;
+        let requests = busiest.plausible_requests(evidence.agents)?;
+        let allowed = requests as f64 / busiest.baseline;
+        let allowed = match evaluation.figure? {
+            Quantity::Share(_) => Quantity::Share(allowed),
+            _ => Quantity::Ratio(allowed),
+        };
+        evaluation.bound = Limit::AtMost(allowed).bound();
+        evaluation.verdict = evaluation.bound.verdict(evaluation.figure);
+        Some(format!(
+            "with {} agents, only more than {requests} requests in a second count as a peak",
+            evidence.agents
+        ))
+    }
+
     /// Whether random variation in so few agents or requests can explain `measured`, assuming that
     /// each one meets the limit on average. The limit was chosen for `configured_agents`. Absolute
     /// counts, and shares of 0 or 1, get no such allowance.
@@ -126,6 +160,18 @@ fn binomial_cdf(successes: u64, trials: u64, probability: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sparse_peak_is_decided_only_if_a_herd_stands_out() {
+        let plausible = |agents| {
+            BusiestSecond {
+                limit: 1.9,
+                baseline: agents as f64 / 30.0,
+            }
+            .plausible_requests(agents)
+        };
+        assert_eq!([3, 6].map(plausible), [None, Some(4)]);
+    }
 
     #[test]
     fn binomial_cdf_matches_known_values() {

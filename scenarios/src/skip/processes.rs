@@ -14,15 +14,37 @@ use crate::fault::RuleDuration;
 use crate::fault::catalog::Fault;
 use crate::invariants::InvariantId;
 use crate::timeline::entry::{Action, TimelineEntry};
+use crate::timeline::{Defect, OperationSpec};
 
-const NEEDS_NODE: &str = "needs a simulated node";
+macro_rules! test_builds {
+    () => {
+        "for pbx-agent, run `cargo xtask test-agents` and pass `--builds target/test-agents` instead of --command"
+    };
+}
+
+/// How to get agents that lack nothing.
+pub const TEST_BUILDS: &str = test_builds!();
+const NEEDS_NODE: &str = "needs a simulated node, because the stand-in node has no such fault: run it without --command or --builds";
+const NEEDS_PEERS: &str = "needs a simulated node, because stand-in nodes form no etcd cluster: run it without --command or --builds";
+const NEEDS_BOOT: &str = "needs a simulated node, because the stand-in node boots no image: run it without --command or --builds";
+pub(super) const NEEDS_ROOT: &str =
+    "needs an agent that starts k3s inside {dir}, as `pbx-agent --root {dir}` does";
+const NEEDS_BUCKET: &str = "needs a bucket: add a `portal.document` to the scenario";
+const NEEDS_OWN_BUCKET: &str =
+    "needs a simulated node, because stand-in nodes share one bucket: restore from `local`";
+const NEEDS_INSTALL: &str =
+    "needs a binary that can be replaced: pass --install FILE and run {binary}";
 const NOT_VISIBLE: &str = "needs a simulated node, because the portal cannot see it";
 const NEEDS_BINARY: &str = "needs the new agent's binary: pass --update VERSION=FILE";
-const NEEDS_KEY: &str = "the agent rejects the portal's manifests: pass the secret half of its release key as --signing-key";
+const NEEDS_KEY: &str = concat!(
+    "the agent rejects the portal's manifests: it needs a build that trusts the key in --signing-key; ",
+    test_builds!()
+);
 /// The invariants that requests cannot show.
 const HIDDEN_INVARIANTS: [u8; 6] = [1, 2, 3, 8, 10, 13];
 
 /// The populations whose agents are processes.
+#[expect(clippy::struct_excessive_bools, reason = "independent findings")]
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Processes {
     pub populations: BTreeSet<String>,
@@ -30,6 +52,16 @@ pub struct Processes {
     pub versions: BTreeSet<AgentVersion>,
     /// Whether the processes distrust the portal's release key.
     pub rejects_manifests: bool,
+    /// Whether they treat their directories as their nodes.
+    pub uses_node: bool,
+    /// Whether each has a binary that it can replace.
+    pub is_installed: bool,
+    /// Whether a document names the stand-in bucket from the start.
+    pub has_bucket: bool,
+    /// Whether the run can move their wall clocks.
+    pub has_own_clock: bool,
+    /// The populations with several servers in a cluster.
+    pub with_peers: BTreeSet<String>,
     /// Their version, if it has replaced the scenario's first.
     pub agent_version: Option<AgentVersion>,
     /// The scenario's own tempo, if it has been slowed down to real time.
@@ -38,7 +70,7 @@ pub struct Processes {
 
 impl Processes {
     /// Whether this population, or else the fleet, has processes.
-    fn are_in(&self, population: Option<&String>) -> bool {
+    pub(super) fn are_in(&self, population: Option<&String>) -> bool {
         population.map_or(!self.populations.is_empty(), |it| {
             self.populations.contains(it)
         })
@@ -46,23 +78,58 @@ impl Processes {
 
     /// Why a step cannot be performed.
     pub(crate) fn step(&self, action: &Action) -> Option<&'static str> {
-        use OperationKind::{AccessIssue, AccessRevoke, AgentRotateKey, DiagCollect};
-
-        let (needs_node, population) = match action {
-            // The portal can shift its own clock instead of the node's.
-            Action::Inject(it) => (
-                it.rule.fault.site().is_at_node() && !matches!(it.rule.fault, Fault::NodeClock(_)),
-                &it.rule.when.population,
+        let (reason, population) = match action {
+            Action::Inject(it) => (self.fault(&it.rule.fault), &it.rule.when.population),
+            Action::Operation(it) => (self.operation(it), &it.population),
+            Action::Release(it) if it.defect.is_some_and(|it| it != Defect::OtherHash) => (
+                self.lacks_root()
+                    .or((!self.is_installed).then_some(NEEDS_INSTALL)),
+                &None,
             ),
-            Action::Operation(it) => (
-                !it.kind.steps().is_empty()
-                    && ![AccessIssue, AccessRevoke, AgentRotateKey, DiagCollect].contains(&it.kind),
-                &it.population,
-            ),
-            Action::Release(release) => (release.defect.is_some(), &None),
             _ => return None,
         };
-        (needs_node && self.are_in(population.as_ref())).then_some(NEEDS_NODE)
+        reason.filter(|_| self.are_in(population.as_ref()))
+    }
+
+    fn lacks_root(&self) -> Option<&'static str> {
+        (!self.uses_node).then_some(NEEDS_ROOT)
+    }
+
+    fn fault(&self, fault: &Fault) -> Option<&'static str> {
+        match fault {
+            // At worst, the portal shifts its own clock instead.
+            Fault::NodeClock(_) => None,
+            Fault::ApiDown => self.lacks_root(),
+            _ => fault.site().is_at_node().then_some(NEEDS_NODE),
+        }
+    }
+
+    fn operation(&self, operation: &OperationSpec) -> Option<&'static str> {
+        use OperationKind::{
+            AccessIssue, AccessRevoke, AgentRotateKey, ClusterRestore, ClusterUpgrade, DiagCollect,
+            NodeDrain, S3Verify, SnapshotSave,
+        };
+
+        let has_peers = (operation.population.as_ref()).map_or(!self.with_peers.is_empty(), |it| {
+            self.with_peers.contains(it)
+        });
+        match &operation.kind {
+            kind if kind.steps().is_empty() => None,
+            AccessIssue | AccessRevoke | AgentRotateKey | DiagCollect => None,
+            ClusterUpgrade => Some(NEEDS_BOOT),
+            ClusterRestore if has_peers => Some(NEEDS_PEERS),
+            ClusterRestore
+                if operation
+                    .params
+                    .get("source")
+                    .is_none_or(|it| it != "local") =>
+            {
+                Some(NEEDS_OWN_BUCKET)
+            }
+            SnapshotSave if !self.has_bucket => Some(NEEDS_BUCKET),
+            SnapshotSave | S3Verify | ClusterRestore | NodeDrain => self.lacks_root(),
+            _ => Some(NEEDS_PEERS),
+        }
     }
 
     /// Why an expectation cannot be evaluated.
@@ -89,10 +156,10 @@ impl Processes {
             .iter()
             .filter(|step| during.to.is_none_or(|to| step.at < to));
         earlier.find_map(|step| match &step.action {
-            Action::Inject(_) if self.step(&step.action).is_some() => Some(NEEDS_NODE),
+            Action::Inject(_) if self.step(&step.action).is_some() => self.step(&step.action),
             Action::Inject(it)
                 if has_processes
-                    && matches!(it.rule.fault, Fault::Refuse | Fault::Tls(_))
+                    && matches!(it.rule.fault, Fault::Tls(_))
                     && counts_failures(expected) =>
             {
                 let end = match (it.rule.lasts, step.once) {
@@ -102,7 +169,8 @@ impl Processes {
                 (during.from.unwrap_or_default() < end).then_some(NOT_VISIBLE)
             }
             Action::Release(it) if has_processes && expectation.needs_manifests() => {
-                (!self.versions.contains(&it.agent_version)).then_some(NEEDS_BINARY)
+                (it.defect.is_none() && !self.versions.contains(&it.agent_version))
+                    .then_some(NEEDS_BINARY)
             }
             _ => None,
         })
@@ -129,7 +197,10 @@ fn is_client_side(expected: &Expected) -> bool {
         }
         Expected::Count { outcome, .. } | Expected::Share { outcome, .. } => {
             outcome.class() != record::outcome::Class::Answered
-                && !matches!(outcome, Outcome::Reset | Outcome::ClosedEarly)
+                && !matches!(
+                    outcome,
+                    Outcome::Reset | Outcome::ClosedEarly | Outcome::ConnectRefused
+                )
         }
         Expected::Agents { state, .. } => matches!(state, Gauge::Connected | Gauge::InFlight),
         _ => false,

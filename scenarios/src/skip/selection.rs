@@ -233,7 +233,10 @@ impl<'a> Skips<'_, 'a> {
         ) {
             lines.insert(0, format!("the scenario's first document is not set ({}); agents follow the portal's own documents", skip.reason));
         }
-        if skips.iter().any(|skip| !skip.is_optional) {
+        let clock_changes = self.scenario.untested_clock_changes();
+        lines.extend(self.scenario.substitutions());
+        lines.extend(clock_changes.clone());
+        if clock_changes.is_some() || skips.iter().any(|skip| !skip.is_optional) {
             lines.push(
                 "this run cannot end in PASS, because it skips part of the scenario".to_owned(),
             );

@@ -257,13 +257,13 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "shipped-scenarios",
-        description: "no shipped scenario fails the published agents as processes",
+        description: "the shipped scenarios pass agent processes without test hooks, or say what they lack",
         inputs: &[
             PYTEST,
             LOADGEN,
             PBX_AGENT,
             SITE_AGENT,
-            Files("xtask/src/dist.rs"),
+            Files("xtask/src/test_agents.rs"),
             Files("e2e/reference_agent"),
             Files("e2e/reference_portal/requirements.txt"),
         ],

@@ -8,7 +8,7 @@ use super::Outcome;
 use super::count::{Count, number_before};
 use crate::binaries::Build;
 use crate::project::Project;
-use crate::{dist, tools};
+use crate::{test_agents, tools};
 
 const REFERENCE_PORTAL: &str = "e2e/reference_portal";
 
@@ -94,16 +94,15 @@ pub(super) fn own_agent(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn shipped_scenarios(project: &Project) -> Result<Outcome> {
-    dist::static_binary(project, &dist::OPENSOURCE_AGENT)?;
-    let agent = dist::static_binary(project, &dist::PBX_AGENT)?;
-    let agents = agent.parent().context("the agent has no directory")?;
+    Build::Plain.binary(project, "opensource-agent")?;
+    let agents = test_agents::build(project, &test_agents::UPDATES)?;
     with_loadgen(
         project,
         "shipped-scenarios",
         &["setsid"],
         &tools::REFERENCE_PORTAL,
         &[
-            &format!("--released={}", agents.display()),
+            &format!("--builds={}", agents.display()),
             &format!("{REFERENCE_AGENT}/tests/shipped_scenarios.py"),
         ],
     )

@@ -1,6 +1,6 @@
 //! Restores, rejoins and their undo, on a node in a directory. Each test plays the part of the local k3s.
 
-#[path = "../../../../e2e/etcd_snapshot.rs"]
+#[path = "../../../../loadgen/fleet/src/process/host/etcd_snapshot.rs"]
 pub(super) mod etcd_snapshot;
 #[path = "../../../../e2e/k3s_server.rs"]
 mod k3s_server;

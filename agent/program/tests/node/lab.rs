@@ -90,7 +90,7 @@ impl Lab {
             file_server: FileServer::new(&runtime, address),
             #[cfg(feature = "lab")]
             bucket: {
-                let bucket = crate::machine::bucket(root.path().join("bucket"));
+                let bucket = crate::machine::bucket(root.path().to_owned());
                 format!("http://{}", runtime.block_on(serve(address, bucket)))
             },
             runtime,

@@ -1,15 +1,14 @@
 //! Fakes for the rest of a node: a k3s shell script, an S3 bucket backed by a directory, and a boot
 //! loader.
 
-#[path = "../../../../e2e/etcd_snapshot.rs"]
+#[path = "../../../../loadgen/fleet/src/process/host/etcd_snapshot.rs"]
 mod etcd_snapshot;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use axum::Router;
-use axum::http::{StatusCode, Uri};
-use axum::response::{IntoResponse as _, Response};
+use mock_portal::internal::node_services::{Folder, K3S, s3};
 use protocol::hash::Sha256Hex;
 
 use crate::lab::{Lab, NODE};
@@ -18,7 +17,6 @@ use crate::lab::{Lab, NODE};
 pub(crate) const FIRST_ENTRY: &str = "pbx-2026.11.1-amd64.efi";
 /// The access key ID that the bucket accepts.
 pub(crate) const KEY_ID: &str = "canary-key-id";
-const KEY_PREFIX: &str = "f";
 
 /// The directory of boot images.
 pub(crate) const IMAGES: &str = "efi/EFI/Linux";
@@ -26,75 +24,14 @@ const BOOT_ID: &str = "proc/sys/kernel/random/boot_id";
 /// Markers of started units, which a reboot clears.
 const UNITS: &str = "run/pbx-agent/units";
 
-/// A script with the k3s commands that the agent uses. Uploads are file copies, and a reset blocks
-/// while the file `hold` exists. It fails halfway while `broken` does.
-const K3S: &str = r#"#!/bin/sh
-root=${0%/usr/local/bin/k3s}
-snapshots=$root/var/lib/rancher/k3s/server/db/snapshots
-case "$1 $2" in
-"etcd-snapshot save")
-  name=$4-n-1-$(date +%s)
-  mkdir -p "$snapshots" "$root/bucket/f"
-  cp "$root/snapshot" "$snapshots/$name"
-  cp "$root/snapshot" "$root/bucket/f/$name"
-  echo "level=info msg=\"Snapshot $name saved.\"" >&2
-  ;;
-"server --cluster-reset")
-  [ -f "${3#--cluster-reset-restore-path=}" ] || exit 1
-  while [ -e "$root/hold" ]; do sleep 0.1; done
-  cd "$root/var/lib/rancher/k3s/server" && mkdir -p db/etcd cred && mv db/etcd "db/etcd-old-$$" && mkdir db/etcd || exit 1
-  echo restored | tee cred/passwd > db/etcd/data
-  [ -e "$root/broken" ] && exit 1
-  echo 'level=error msg="Managed etcd cluster membership has been reset, restart without --cluster-reset flag now"' >&2
-  ;;
-*) exit 2 ;;
-esac
-"#;
-
-/// An S3 service with one bucket, `b`. It knows a key by its ID and checks no signature. Its clock is an hour ahead of the
-/// node's, and it rejects requests that were signed with another time.
-pub(crate) fn bucket(dir: PathBuf) -> Router {
-    let handler = move |uri: Uri| {
-        let response = respond(&dir, &uri);
-        async move { response }
+/// An S3 service with one bucket, `b`, for the node at `root`.
+pub(crate) fn bucket(root: PathBuf) -> Router {
+    let folder = Folder {
+        bucket: "b".to_owned(),
+        prefix: "f".to_owned(),
+        key_id: KEY_ID.to_owned(),
     };
-    Router::new().fallback(handler)
-}
-
-fn respond(dir: &Path, uri: &Uri) -> Response {
-    let query = uri.query().unwrap_or_default();
-    if !query.contains(&format!("X-Amz-Credential={KEY_ID}%2F")) {
-        let body = "<Error><Code>InvalidAccessKeyId</Code></Error>";
-        return (StatusCode::FORBIDDEN, body).into_response();
-    }
-    #[expect(clippy::disallowed_methods, reason = "the service has its own clock")]
-    let now = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(1);
-    let earliest = (now - jiff::SignedDuration::from_mins(15))
-        .strftime("%Y%m%dT%H%M%SZ")
-        .to_string();
-    if query.split_once("X-Amz-Date=").unwrap().1 < earliest.as_str() {
-        let date = now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
-        return (StatusCode::FORBIDDEN, [("date", date)]).into_response();
-    }
-    let key = uri.path().strip_prefix("/b/").unwrap_or_default();
-    if !key.is_empty() {
-        let object = fs::read(dir.join(key));
-        return object.map_err(|_| StatusCode::NOT_FOUND).into_response();
-    }
-    let objects = fs::read_dir(dir.join(KEY_PREFIX))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let objects = objects.map(|object| {
-        let name = object.file_name().into_string().unwrap();
-        format!("<Contents><Key>{KEY_PREFIX}/{name}</Key></Contents>")
-    });
-    let objects: String = objects.collect();
-    format!(
-        "<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><IsTruncated>false</IsTruncated>\
-         {objects}</ListBucketResult>"
-    )
-    .into_response()
+    s3(vec![folder], vec![root])
 }
 
 impl Lab {

@@ -1,4 +1,4 @@
-//! Fits a scenario to the pbx agent that a command starts: its tempo, its version and the release keys that it trusts.
+//! Fits a scenario to the pbx agent that a command starts: its tempo, version, clock and node, and the release keys that it trusts.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -6,11 +6,12 @@ use std::sync::Arc;
 use protocol::dialect::Dialect;
 use record::Micros;
 use record::result::Protocol;
-use scenario::internal::Scenario;
+use scenario::internal::{Scenario, TEST_BUILDS};
 use tokio::runtime::Runtime;
 
 use crate::conformance::agent::{Probe, SuiteOptions};
 use crate::plan::{NotStarted, preflight_failed};
+use crate::process::clock;
 use crate::process::command::Build;
 
 /// Probes the agent, changes the scenario, and describes the changes.
@@ -31,6 +32,7 @@ pub(super) fn adapt(
             jobs: 1,
         },
     };
+    check_updates(scenario, build)?;
     let runtime = Runtime::new().map_err(preflight_failed)?;
     let Some(version) = runtime.block_on(probe.version()) else {
         return Ok(vec![
@@ -38,7 +40,7 @@ pub(super) fn adapt(
                 .to_owned(),
         ]);
     };
-    let (ignores_tempo, rejects_manifests) = runtime.block_on(async {
+    let (ignores_tempo, rejects_manifests, uses_node, has_own_clock) = runtime.block_on(async {
         tokio::join!(
             async {
                 if tempo < 1.0 {
@@ -54,11 +56,16 @@ pub(super) fn adapt(
                     None
                 }
             },
+            async { scenario.needs_node() && probe.uses_node().await == Some(true) },
+            async { scenario.moves_clocks() && probe.follows_fake_clock().await == Some(true) },
         )
     });
     scenario.processes.rejects_manifests = rejects_manifests == Some(true);
 
-    let refuse = |error| NotStarted::Usage(vec![format!("--command: {error}")]);
+    scenario.processes.uses_node = uses_node;
+    scenario.processes.has_own_clock = has_own_clock;
+    check_updates(scenario, build)?;
+
     let (mut messages, first) = (Vec::new(), scenario.first_agent_version());
     // With a binary of the first version, the scenario begins with an update.
     if version == first || !build.updates.contains_key(&first) {
@@ -68,6 +75,13 @@ pub(super) fn adapt(
                 "the agent has version {version}, which replaces {first} in the scenario"
             ));
         }
+    }
+    if scenario.moves_clocks() {
+        messages.push(match (has_own_clock, clock::library()) {
+            (true, _) => "libfaketime moves the agent's clock, as the timestamps of a trial start confirm",
+            (false, None) => "libfaketime is not installed, so the portal's clock is shifted instead of the agent's",
+            (false, Some(_)) => "a trial start under libfaketime showed no moved clock, so the portal's clock is shifted instead of the agent's",
+        }.to_owned());
     }
     match ignores_tempo {
         Some(true) if scenario.populations.iter().any(|it| it.tempo > tempo) => {
@@ -89,4 +103,40 @@ pub(super) fn adapt(
         )),
     }
     Ok(messages)
+}
+
+fn refuse(error: impl std::fmt::Display) -> NotStarted {
+    NotStarted::Usage(vec![format!("--command: {error}")])
+}
+
+/// Refuses a scenario about updates that the agent cannot make, as far as is known.
+fn check_updates(scenario: &Scenario, build: &Build) -> Result<(), NotStarted> {
+    let (versions, processes) = (scenario.expected_updates(), &scenario.processes);
+    let missing = versions
+        .iter()
+        .filter(|it| !build.updates.contains_key(**it));
+    let mut lacking =
+        Vec::from_iter(missing.map(|it| format!("a build of version {it} (--update {it}=FILE)")));
+    if (processes.uses_node || !lacking.is_empty()) && !build.is_installed() {
+        lacking.push(
+            "an older build that can replace itself (--install FILE, and {binary} in the command)"
+                .to_owned(),
+        );
+    }
+    if processes.rejects_manifests {
+        lacking.push(
+            match build.has_signing_key() {
+                true => "builds that trust the key in --signing-key, which this agent rejects",
+                false => "builds with a release key, and its secret half (--signing-key FILE)",
+            }
+            .to_owned(),
+        );
+    }
+    match versions.is_empty() || lacking.is_empty() {
+        true => Ok(()),
+        false => Err(refuse(format!(
+            "the scenario updates the agent, which needs {}; {TEST_BUILDS}",
+            lacking.join(" and ")
+        ))),
+    }
 }

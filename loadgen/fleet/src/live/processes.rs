@@ -22,9 +22,12 @@ use super::run::{PreparedRun, prepare_part};
 use super::shard::Shard;
 use crate::plan::secrets::canaries;
 use crate::plan::{NotStarted, preflight_failed};
+use crate::process::clock::FakeClock;
 use crate::process::command::{Build, BuildOptions};
+use crate::process::host::Host;
 use crate::process::node::{Node, NodeSpec};
 use crate::process::releases::Downloads;
+use crate::process::storage::Storage;
 use crate::target::embedded::EmbeddedPortal;
 
 /// Keeps a scenario that was written for engines from starting thousands of processes.
@@ -40,7 +43,12 @@ pub fn prepare_processes(
     let populations = select(&scenario, names).map_err(|error| NotStarted::Usage(vec![error]))?;
     let protocol = populations[0].protocol;
     let build = Arc::new(build.load(protocol)?);
+    let with_peers = populations.iter().filter(|it| it.servers_per_cluster > 1);
+    let with_peers = with_peers.map(|it| it.name.clone()).collect();
     scenario.processes.populations = populations.iter().map(|it| it.name.clone()).collect();
+    scenario.processes.with_peers = with_peers;
+    scenario.processes.is_installed = build.is_installed();
+    scenario.processes.has_bucket = scenario.portal.document.is_some();
     let messages = match protocol {
         Protocol::Pbx => adapt(&mut scenario, &build)?,
         // The run itself is the timer of a check-in agent.
@@ -49,7 +57,9 @@ pub fn prepare_processes(
     let first_version = scenario.portal.document.iter().map(|it| &it.agent_version);
     scenario.processes.versions = build.updates.keys().chain(first_version).cloned().collect();
     options.shards = None;
-    let mut run = prepare_part(scenario, options, None, ShardId::WHOLE, Some(&build))?;
+    let storage = Storage::redirect(&mut scenario).map_err(preflight_failed)?;
+    let setup = Setup { build, storage };
+    let mut run = prepare_part(scenario, options, None, ShardId::WHOLE, Some(&setup))?;
     run.messages.splice(..0, messages);
     Ok(run)
 }
@@ -95,9 +105,14 @@ fn select<'a>(scenario: &'a Scenario, names: &[String]) -> Result<Vec<&'a Popula
     }
 }
 
-impl ProcessSetup for Arc<Build> {
+struct Setup {
+    build: Arc<Build>,
+    storage: Storage,
+}
+
+impl ProcessSetup for Setup {
     fn configure(&self, settings: &mut Settings) {
-        self.sign_releases(settings);
+        self.build.sign_releases(settings);
     }
 
     fn attach(
@@ -107,15 +122,25 @@ impl ProcessSetup for Arc<Build> {
         portal: &mut EmbeddedPortal,
     ) -> Result<(), NotStarted> {
         let mut server = portal.running.try_lock().map_err(preflight_failed)?;
-        let downloads = Downloads::serve(&mut server, Ipv4Addr::LOCALHOST.into(), Arc::clone(self))
-            .map_err(preflight_failed)?;
+        let mut downloads = Downloads::serve(
+            &mut server,
+            Ipv4Addr::LOCALHOST.into(),
+            Arc::clone(&self.build),
+        )
+        .map_err(preflight_failed)?;
         downloads
             .publish_first_release(&server, scenario.processes.agent_version.as_ref())
             .map_err(preflight_failed)?;
+        downloads.defects.extend(
+            scenario
+                .releases()
+                .filter_map(|it| Some((it.version.clone(), it.defect?))),
+        );
         portal.before_publish = Some(Box::new(move |manifest| downloads.attach(manifest)));
 
         let (contexts, secrets) = (shard.population_contexts(), canaries(scenario));
         let mut clusters = BTreeMap::<_, Kubernetes>::new();
+        let mut roots = Vec::new();
         for pending in &mut shard.pending {
             let (context, spec) = (&contexts[pending.population], Arc::clone(&pending.spec));
             let population = &context.kind.population;
@@ -136,7 +161,9 @@ impl ProcessSetup for Arc<Build> {
                     .expect("the embedded portal issues a credential for every agent")
                     .to_owned(),
                 tempo: population.tempo,
-                may_update: true,
+                may_update: scenario.releases().next().is_some()
+                    || scenario.processes.agent_version.is_none(),
+                port_stays_open: true,
                 listen: (Ipv4Addr::LOCALHOST, 0).into(),
                 kubernetes: clusters.entry(spec.cluster.clone()).or_default().clone(),
             };
@@ -155,9 +182,23 @@ impl ProcessSetup for Arc<Build> {
                         .saturating_add(drift_ms)
                 }
             };
-            let node = Node::create(node, self, &mut server, Box::new(clock_offset_ms))
+            let has_own_clock = scenario.processes.has_own_clock;
+            let at_portal: Box<dyn Fn() -> i64 + Send + Sync> = match has_own_clock {
+                true => Box::new(|| 0),
+                false => Box::new(clock_offset_ms.clone()),
+            };
+            let mut node = Node::create(node, &self.build, &mut server, at_portal)
                 .map_err(preflight_failed)?;
-            let (build, secrets) = (Arc::clone(self), secrets.clone());
+            let own_clock = has_own_clock.then(|| FakeClock::create(node.directory()));
+            node.clock = own_clock.transpose().map_err(preflight_failed)?;
+            let host = scenario.processes.uses_node.then(|| Host::install(&node));
+            let host = host.transpose().map_err(preflight_failed)?;
+            roots.push(node.directory().to_owned());
+            let (build, secrets, faults) = (
+                Arc::clone(&self.build),
+                secrets.clone(),
+                shard.faults.clone(),
+            );
             pending.process = Some(Box::new(move |context, recorder| {
                 clock.get_or_init(|| context.clock);
                 Box::pin(
@@ -166,11 +207,16 @@ impl ProcessSetup for Arc<Build> {
                         spec,
                         build,
                         recorder,
+                        host,
+                        faults,
+                        clock_offset_ms: Box::new(clock_offset_ms),
                     }
                     .run(node, secrets),
                 )
             }));
         }
-        Ok(())
+        self.storage
+            .serve(&mut server, roots, clusters.keys())
+            .map_err(preflight_failed)
     }
 }

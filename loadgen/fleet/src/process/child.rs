@@ -4,6 +4,7 @@ use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitStatus, Stdio};
 
+use super::clock::SharedMemory;
 use super::command::variable;
 use super::node::{Node, WRITING};
 
@@ -11,12 +12,13 @@ use super::node::{Node, WRITING};
 pub(super) struct Child {
     watchdog: Watchdog,
     shell: tokio::process::Child,
+    _clock: Option<SharedMemory>,
 }
 
 struct Watchdog(std::process::Child);
 
 impl Child {
-    pub(super) fn spawn(node: &Node) -> io::Result<Self> {
+    pub(super) fn spawn(node: &Node, prelude: &str) -> io::Result<Self> {
         let _no_writer = WRITING.read();
         let watchdog = Command::new("sh")
             .args(["-c", include_str!("watchdog.sh"), "watchdog"])
@@ -31,16 +33,29 @@ impl Child {
             .stderr(Stdio::null())
             .spawn()
             .map(Watchdog)?;
-        let shell = tokio::process::Command::new("sh")
+        let mut shell = tokio::process::Command::new("sh");
+        if let Some(clock) = &node.clock {
+            clock.preload(&mut shell);
+        }
+        let separator = if prelude.is_empty() { "" } else { "; " };
+        let shell = shell
             .arg("-c")
-            .args(&node.script)
+            .args(
+                node.script
+                    .iter()
+                    .map(|it| format!("{prelude}{separator}{it}")),
+            )
             .envs(node.environment())
             .process_group(watchdog.0.id().cast_signed())
             .stdin(Stdio::null())
             .stdout(node.output.writer.try_clone()?)
             .stderr(node.output.writer.try_clone()?)
             .spawn()?;
-        Ok(Self { watchdog, shell })
+        Ok(Self {
+            _clock: node.clock.as_ref().and(shell.id()).map(SharedMemory),
+            watchdog,
+            shell,
+        })
     }
 
     pub(super) fn id(&self) -> Option<u32> {

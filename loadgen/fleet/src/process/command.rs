@@ -36,6 +36,7 @@ const BINARY_BYTES_MAX: u64 = 256 << 20;
 pub struct BuildOptions {
     /// `None` if the user starts the agent.
     pub command: Option<String>,
+    pub builds: Option<PathBuf>,
     pub install: Option<PathBuf>,
     pub updates: Vec<(AgentVersion, PathBuf)>,
     pub signing_key: Option<PathBuf>,
@@ -54,8 +55,41 @@ pub(crate) struct Build {
 }
 
 impl BuildOptions {
+    /// Fills in the missing options from a directory that `cargo xtask test-agents` has written.
+    fn resolve(mut self) -> Result<Self, NotStarted> {
+        let Some(directory) = self.builds.take() else {
+            return Ok(self);
+        };
+        let unusable = |error| {
+            NotStarted::Usage(vec![format!(
+                "--builds {}: {error}; expected the directory that `cargo xtask test-agents` writes",
+                directory.display()
+            )])
+        };
+        let (first, key) = (directory.join("pbx-agent"), directory.join("release.key"));
+        first.metadata().and(key.metadata()).map_err(unusable)?;
+        for file in fs::read_dir(&directory).map_err(unusable)? {
+            let file = file.map_err(unusable)?;
+            if let Some(version) = file
+                .file_name()
+                .to_string_lossy()
+                .strip_prefix("pbx-agent-")
+                && let Ok(version) = AgentVersion::new(version)
+                && self.updates.iter().all(|it| it.0 != version)
+            {
+                self.updates.push((version, file.path()));
+            }
+        }
+        self.command
+            .get_or_insert_with(|| "{binary} --root {dir} run".to_owned());
+        self.install.get_or_insert(first);
+        self.signing_key.get_or_insert(key);
+        Ok(self)
+    }
+
     pub(crate) fn load(self, protocol: Protocol) -> Result<Build, NotStarted> {
-        self.read_files(protocol)
+        self.resolve()?
+            .read_files(protocol)
             .map_err(|error| NotStarted::Usage(vec![error]))
     }
 
@@ -101,6 +135,15 @@ impl BuildOptions {
 }
 
 impl Build {
+    /// Whether each agent has a copy of its binary, which an update replaces.
+    pub(crate) fn is_installed(&self) -> bool {
+        self.binary.is_some()
+    }
+
+    pub(crate) fn has_signing_key(&self) -> bool {
+        self.signing_key.is_some()
+    }
+
     /// Makes a portal sign its releases with the key that the build trusts.
     pub(crate) fn sign_releases(&self, settings: &mut Settings) {
         if let Some(key) = &self.signing_key {

@@ -71,6 +71,9 @@ impl Exchange {
     }
 
     fn read_response(&mut self, dialect: &Dialect) {
+        if self.messages.faults.contains(&Fault::Refuse) {
+            self.outcome = Outcome::ConnectRefused;
+        }
         let (Some(endpoint), Some(response)) = (self.entry.endpoint, &self.messages.response)
         else {
             return;

@@ -131,6 +131,10 @@ impl Monitor {
         self.check_ins.restarted();
     }
 
+    pub(crate) fn clock_jumped(&mut self) {
+        self.pacing.clock_jumped();
+    }
+
     pub(super) fn exited(&mut self, protocol: Protocol, description: &str) -> Checks {
         let mut checks = Checks::default();
         match protocol {

@@ -23,6 +23,7 @@ use serde_json::json;
 use tempfile::TempDir;
 use tokio::sync::mpsc::{Receiver, channel};
 
+use super::clock::FakeClock;
 use super::command::{Build, setting_names, variable};
 use super::output::Output;
 use super::placeholders::{expand, is_plain};
@@ -64,6 +65,8 @@ pub(crate) struct NodeSpec {
     pub(crate) tempo: f64,
     /// If not, the agent's binary is a hard link to another agent's, which saves the space of hundreds of copies.
     pub(crate) may_update: bool,
+    /// See [`Tap::stays_open`].
+    pub(crate) port_stays_open: bool,
     pub(crate) listen: SocketAddr,
     /// Shared by the servers of a cluster.
     pub(crate) kubernetes: Kubernetes,
@@ -72,6 +75,8 @@ pub(crate) struct NodeSpec {
 pub(crate) struct Node {
     pub(crate) spec: NodeSpec,
     pub(super) script: Option<String>,
+    /// `None` if the process has the machine's clock.
+    pub(crate) clock: Option<FakeClock>,
     pub(super) captures: Receiver<Capture>,
     pub(super) output: Output,
     pub(crate) dialect: Dialect,
@@ -98,6 +103,7 @@ impl Node {
                 Tap {
                     observer,
                     clock_offset_ms,
+                    stays_open: spec.port_stays_open,
                     rewrite: Arc::clone(&rewrite),
                 },
             )
@@ -155,6 +161,7 @@ impl Node {
         let node = Self {
             script: script.transpose().map_err(io::Error::other)?,
             output: Output::create(directory.path().join("agent.log"))?,
+            clock: None,
             _alias: alias,
             release_keys: release_keys.with_dialect(&dialect),
             spec,
@@ -217,7 +224,7 @@ impl Node {
         self.write("etc/rancher/k3s/k3s.yaml", 0o600, kubeconfig.to_string())
     }
 
-    fn write(&self, name: &str, mode: u32, content: impl AsRef<[u8]>) -> io::Result<()> {
+    pub(super) fn write(&self, name: &str, mode: u32, content: impl AsRef<[u8]>) -> io::Result<()> {
         let path = self.directory().join(name);
         path.parent().map(fs::create_dir_all).transpose()?;
         let _writer = (mode & 0o111 != 0).then(|| WRITING.write());

@@ -1,5 +1,6 @@
 //! Serves the agent binaries that releases name.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -7,8 +8,9 @@ use mock_portal::RunningServer;
 use mock_portal::internal::node_services::Files;
 use mock_portal::serve::BindError;
 use protocol::hash::Sha256Hex;
-use protocol::id::{AgentVersion, Arch, ReleaseVersion};
+use protocol::id::{AgentVersion, Arch, KeyId, ReleaseVersion};
 use protocol::pbx::release::{AgentArtifact, Manifest};
+use scenario::timeline::Defect;
 
 use super::command::Build;
 
@@ -16,6 +18,8 @@ pub(crate) struct Downloads {
     build: Arc<Build>,
     files: Files,
     url: String,
+    key: KeyId,
+    pub(crate) defects: BTreeMap<ReleaseVersion, Defect>,
 }
 
 impl Downloads {
@@ -26,12 +30,18 @@ impl Downloads {
     ) -> Result<Self, BindError> {
         let files = Files::default();
         let url = portal.serve_router(ip, files.router(), true)?;
-        Ok(Self { build, files, url })
+        Ok(Self {
+            build,
+            files,
+            url,
+            key: portal.release_keys[0].public.key_id(),
+            defects: BTreeMap::new(),
+        })
     }
 
     /// Points a manifest to this server. If the user gave no binary of its version, the download does not match its hash.
     pub(crate) fn attach(&self, manifest: &mut Manifest) {
-        let (content, sha256) = match self.build.updates.get(&manifest.agent.version) {
+        let (content, sha256) = match &self.binary(manifest) {
             Some(binary) => (Arc::clone(binary), Sha256Hex::of(binary)),
             None => (Arc::from(&b"not a binary"[..]), Sha256Hex::of(b"")),
         };
@@ -44,6 +54,22 @@ impl Downloads {
         };
         manifest.agent.artifacts = Arch::ALL.iter().map(artifact).collect();
         self.files.add(path, content);
+    }
+
+    /// A script stands in for a defective binary.
+    fn binary(&self, manifest: &Manifest) -> Option<Arc<[u8]>> {
+        let (version, key) = (&manifest.agent.version, &self.key);
+        let identify = format!(
+            r#"[ "$1" != version ] || exec printf 'pbx-agent {version}\nrelease keys: {key}\n'"#
+        );
+        let script = match self.defects.get(&manifest.version) {
+            None => return self.build.updates.get(version).cloned(),
+            Some(Defect::OtherHash) => return None,
+            Some(Defect::DoesNotRun) => "exit 126".to_owned(),
+            Some(Defect::DiesAtStart) => format!("{identify}\nexit 1"),
+            Some(Defect::NeverSyncs) => format!("{identify}\nwhile sleep 3600; do :; done"),
+        };
+        Some(format!("#!/bin/sh\n{script}\n").as_bytes().into())
     }
 
     /// Publishes the portal's initial release again with downloads from this server, and for an agent of another `version`.

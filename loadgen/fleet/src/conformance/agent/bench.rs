@@ -110,6 +110,7 @@ impl Bench {
             },
             tempo: options.tempo,
             may_update,
+            port_stays_open: false,
             listen: options.listen,
             kubernetes: Default::default(),
         };

@@ -13,7 +13,9 @@ use tokio::time::{Instant, timeout};
 use super::SuiteOptions;
 use super::bench::Bench;
 use crate::conformance::{Check, untested};
+use crate::process::clock::FakeClock;
 use crate::process::command::Build;
+use crate::process::host::has_started_k3s;
 
 /// A sync interval in real time is longer than this, and shorter than the second value.
 const REAL_INTERVAL: (Duration, Duration) = (Duration::from_secs(23), Duration::from_secs(40));
@@ -69,6 +71,47 @@ impl Probe {
                     .await?;
                 let began = next.ok_or_else(|| untested("no further sync"))?.began;
                 if began.saturating_sub(std::mem::replace(&mut previous, began)) > REAL_INTERVAL.0 {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+        .await
+    }
+
+    /// Whether the agent treats its directory as its node. No other may be asked to restore a cluster.
+    pub(crate) async fn uses_node(&self) -> Option<bool> {
+        self.ask(Duration::from_mins(2), async |bench| {
+            for _ in 0..2 {
+                bench.synced().await?;
+                if has_started_k3s(bench.agent.node.directory()) {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+        .await
+    }
+
+    /// Whether the agent works under libfaketime, and its signatures show a jump of its clock.
+    pub(crate) async fn follows_fake_clock(&self) -> Option<bool> {
+        const JUMP_SECONDS: i64 = 600;
+        self.ask(Duration::from_mins(3), async |bench| {
+            let unusable = |error: std::io::Error| untested(error.to_string());
+            let node = &mut bench.agent.node;
+            node.clock = Some(FakeClock::create(node.directory()).map_err(unusable)?);
+            bench.synced().await?;
+            if let Some(clock) = &mut bench.agent.node.clock {
+                clock.set(JUMP_SECONDS * 1000).map_err(unusable)?;
+            }
+            // The first may have been signed before the jump.
+            for _ in 0..2 {
+                let request = bench.expect("a request", |_, _| true).await?;
+                let expected = (request.entry.at.unix_seconds() + JUMP_SECONDS).unsigned_abs();
+                if request
+                    .signed_at
+                    .is_some_and(|it| it.abs_diff(expected) < 60)
+                {
                     return Ok(true);
                 }
             }

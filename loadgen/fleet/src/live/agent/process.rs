@@ -5,31 +5,42 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_core::port::Clock as _;
+use fleet_sim::faults::NodeFaults;
 use record::result::Protocol;
 use record::series::Gauge;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::{Outage, PopulationContext};
 use crate::metrics::collector::{AgentRecorder, MetricsCollector};
 use crate::plan::population::AgentSpec;
 use crate::process::command::Build;
+use crate::process::host::Host;
 use crate::process::monitor::{Checks, Invariant, Violation};
 use crate::process::node::Node;
 use crate::process::{Event, Supervisor};
 
 /// How long the portal gets to notice that a stopped agent has abandoned its request.
 const DRAIN: Duration = Duration::from_millis(500);
+/// How often a node follows the faults and the agent's units, at tempo 1.
+const TICK: Duration = Duration::from_secs(1);
+const TICK_MIN: Duration = Duration::from_millis(50);
+/// A smaller change of the clock within a tick is drift.
+const JUMP_MS_MIN: u64 = 5_000;
 
 pub(in crate::live) struct ProcessAgent {
     pub(in crate::live) context: Arc<PopulationContext>,
     pub(in crate::live) spec: Arc<AgentSpec>,
     pub(in crate::live) build: Arc<Build>,
     pub(in crate::live) recorder: AgentRecorder,
+    pub(in crate::live) host: Option<Host>,
+    pub(in crate::live) faults: NodeFaults,
+    pub(in crate::live) clock_offset_ms: Box<dyn Fn() -> i64 + Send + Sync>,
 }
 
 impl ProcessAgent {
     /// Runs the agent from its arrival to the end of the run.
-    pub(in crate::live) async fn run(self, node: Node, secrets: Vec<String>) {
+    pub(in crate::live) async fn run(mut self, node: Node, secrets: Vec<String>) {
+        let mut host = self.host.take();
         let Self {
             context,
             spec,
@@ -50,7 +61,15 @@ impl ProcessAgent {
         let mut agent = Supervisor::new(node, &secrets, context.clock.started(), booted_at());
         let (mut outages, mut crash_at) = (context.outages.clone(), context.kind.crash_time(spec));
         outages.mark_unchanged();
+        let mut ticks = interval(TICK.mul_f64(agent.node.spec.tempo).clamp(TICK_MIN, TICK));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let needs_ticks = host.is_some() || agent.node.clock.is_some();
         loop {
+            if agent.node.has_command()
+                && let Err(error) = self.update_node(&mut agent, host.as_mut())
+            {
+                self.record(&mut agent, Err(error));
+            }
             let outage = tokio::select! {
                 biased;
                 () = context.wait_for_end() => break,
@@ -59,6 +78,7 @@ impl ProcessAgent {
                     Duration::ZERO
                 }
                 duration = Outage::wait_for_next(&mut outages, spec.index) => duration,
+                _ = ticks.tick(), if needs_ticks => continue,
                 event = agent.next() => {
                     self.record(&mut agent, event);
                     continue;
@@ -71,6 +91,21 @@ impl ProcessAgent {
         while let Ok(event) = timeout(DRAIN, agent.next()).await {
             self.record(&mut agent, event);
         }
+    }
+
+    fn update_node(&self, agent: &mut Supervisor, host: Option<&mut Host>) -> io::Result<()> {
+        if let Some(clock) = &mut agent.node.clock
+            && clock.set((self.clock_offset_ms)())? >= JUMP_MS_MIN
+        {
+            agent.monitor.clock_jumped();
+        }
+        let Some(host) = host else { return Ok(()) };
+        let now = self.context.clock.now().monotonic;
+        let is_down = self
+            .faults
+            .is_api_down(&self.spec.node, &self.spec.cluster, now);
+        agent.node.spec.kubernetes.set_down(is_down);
+        host.update(agent)
     }
 
     fn record(&self, agent: &mut Supervisor, event: io::Result<(Event, Checks)>) {

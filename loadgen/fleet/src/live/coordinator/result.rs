@@ -103,6 +103,7 @@ impl Coordinator {
         for name in &self.scenario.processes.populations {
             self.notes.push(format!("population `{name}` ran as real processes; its requests were counted and timed at the portal"));
         }
+        self.notes.extend(self.scenario.substitutions());
         if cfg!(debug_assertions) {
             let warning = "this is a debug build; --release uses less CPU time";
             self.notes.push(warning.to_owned());

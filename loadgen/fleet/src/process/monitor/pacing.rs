@@ -68,6 +68,13 @@ impl Pacing {
         *self = Self::new(self.tempo);
     }
 
+    /// A correction that the agent has just made may be wrong now, and a timestamp may come again.
+    pub(super) fn clock_jumped(&mut self) {
+        self.failures
+            .retain(|_, it| !matches!(it.duty, Duty::AdoptTime(_)));
+        self.signatures = Recent::default();
+    }
+
     pub(super) fn observe(&mut self, exchange: &Exchange, checks: &mut Checks) {
         let Some(endpoint) = exchange.entry.endpoint else {
             return;
@@ -194,7 +201,9 @@ fn duty(exchange: &Exchange, count: u32) -> Duty {
     let Some(error) = exchange.error() else {
         // HTTP clients may repeat a request at once if its reused connection broke.
         return match exchange.outcome {
-            Outcome::Reset | Outcome::ClosedEarly if count == 1 => Duty::None,
+            Outcome::Reset | Outcome::ClosedEarly | Outcome::ConnectRefused if count == 1 => {
+                Duty::None
+            }
             _ => Duty::BackOff,
         };
     };

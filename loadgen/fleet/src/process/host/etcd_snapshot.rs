@@ -1,4 +1,4 @@
-//! Writes small etcd snapshots with k3s's bootstrap data, for tests without etcd. The `cluster` tier uses real ones.
+//! Writes small etcd snapshots with k3s's bootstrap data, for stand-in nodes and the agent's tests. The `cluster` tier uses real ones.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -9,14 +9,16 @@ pub(crate) const PAGE_BYTES: usize = 4096;
 
 /// The key and the value under which k3s stores `files`.
 pub(crate) fn bootstrap(password: &str, files: &serde_json::Value) -> (String, Option<Vec<u8>>) {
-    let (mut key, rounds) = ([0; 32], 4096.try_into().unwrap());
+    let (mut key, rounds) = ([0; 32], 4096.try_into().expect("it is not zero"));
     let kind = pbkdf2::PBKDF2_HMAC_SHA1;
     pbkdf2::derive(kind, rounds, b"salt", password.as_bytes(), &mut key);
-    let key = aead::LessSafeKey::new(aead::UnboundKey::new(&aead::AES_256_GCM, &key).unwrap());
+    let key = aead::LessSafeKey::new(
+        aead::UnboundKey::new(&aead::AES_256_GCM, &key).expect("the key has 32 bytes"),
+    );
     let (mut data, nonce) = (files.to_string().into_bytes(), [1; 12]);
     let unique = aead::Nonce::assume_unique_for_key(nonce);
     key.seal_in_place_append_tag(unique, aead::Aad::empty(), &mut data)
-        .unwrap();
+        .expect("the data is short");
     let value = format!("salt:{}", BASE64.encode([&nonce[..], &data].concat()));
     let hash = agent_core::pbx::k3s::token_hash(password);
     (format!("/bootstrap/{hash}"), Some(value.into_bytes()))

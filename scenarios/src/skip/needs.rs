@@ -1,0 +1,109 @@
+//! What a scenario needs from agent processes, and what a run does in place of it.
+
+use std::collections::BTreeSet;
+
+use protocol::id::AgentVersion;
+
+use super::processes::{NEEDS_ROOT, TEST_BUILDS};
+use crate::Population;
+use crate::expect::expectation::Expected;
+use crate::fault::RuleDuration;
+use crate::fault::catalog::Fault;
+use crate::fault::rule::FaultRule;
+use crate::node::Spread;
+use crate::scenario::validated::Scenario;
+use crate::timeline::ReleaseSpec;
+use crate::timeline::entry::{Action, TimelineEntry};
+
+impl Scenario {
+    /// The releases that the timeline publishes.
+    pub fn releases(&self) -> impl Iterator<Item = &ReleaseSpec> {
+        self.timeline.iter().filter_map(|step| match &step.action {
+            Action::Release(release) => Some::<&ReleaseSpec>(release),
+            _ => None,
+        })
+    }
+
+    /// The working versions whose updates a required expectation counts among the processes.
+    pub fn expected_updates(&self) -> BTreeSet<&AgentVersion> {
+        let is_counted = |version: &&AgentVersion| {
+            self.expect.iter().any(|it| {
+                matches!(&it.expected, Expected::Updated { to, .. } if to == *version)
+                    && !it.allow_empty
+                    && self.processes.are_in(it.population.as_ref())
+            })
+        };
+        let working = self.releases().filter(|it| it.defect.is_none());
+        let versions = working.map(|it| &it.agent_version).filter(is_counted);
+        versions
+            .filter(|it| **it != self.first_agent_version())
+            .collect()
+    }
+
+    /// Whether a stand-in node would let the processes do more.
+    pub fn needs_node(&self) -> bool {
+        self.releases().next().is_some()
+            || self
+                .timeline
+                .iter()
+                .any(|it| self.processes.step(&it.action) == Some(NEEDS_ROOT))
+    }
+
+    /// Whether the clock of a process is ever wrong.
+    pub fn moves_clocks(&self) -> bool {
+        self.process_rules()
+            .any(|(_, it)| matches!(it.fault, Fault::NodeClock(_)))
+            || self.process_populations().any(|it| {
+                [it.node.clock_offset_ms, it.node.clock_drift_ppm] != [Spread::Fixed(0); 2]
+            })
+    }
+
+    /// Describes the faults that processes meet in another form.
+    pub fn substitutions(&self) -> Option<String> {
+        self.process_rules().any(|(_, it)| it.fault == Fault::Refuse).then(|| {
+            "a closed port would hide a process's attempts, so `refuse` drops the connection of each request instead, which counts as `connect_refused`".to_owned()
+        })
+    }
+
+    /// Names the changes of a clock that only the portal emulates. That is equivalent only for a constant offset.
+    pub(crate) fn untested_clock_changes(&self) -> Option<String> {
+        let is_cleared = self
+            .timeline
+            .iter()
+            .any(|it| matches!(it.action, Action::Clear(_)));
+        let changing = self.process_rules().filter(|(step, rule)| {
+            let is_permanent = (step.at + rule.when.after).is_zero()
+                && step.once.is_none()
+                && rule.times.is_none()
+                && !is_cleared
+                && !matches!(rule.lasts, RuleDuration::For(it) if it < self.duration);
+            matches!(&rule.fault, Fault::NodeClock(it) if it.drift_ppm != 0 || !is_permanent)
+        });
+        let mut parts = BTreeSet::from_iter(changing.map(|(_, it)| format!("fault `{}`", it.name)));
+        let drifting = self
+            .process_populations()
+            .filter(|it| it.node.clock_drift_ppm != Spread::Fixed(0));
+        parts.extend(drifting.map(|it| format!("the drift of population `{}`", it.name)));
+        (!parts.is_empty() && !self.processes.has_own_clock).then(|| {
+            format!(
+                "the agent's own clock does not move, so its timers are untested under {} (needs libfaketime and a dynamically linked pbx agent; {TEST_BUILDS})",
+                Vec::from_iter(parts).join(", ")
+            )
+        })
+    }
+
+    fn process_populations(&self) -> impl Iterator<Item = &Population> {
+        self.populations
+            .iter()
+            .filter(|it| self.processes.are_in(Some(&it.name)))
+    }
+
+    fn process_rules(&self) -> impl Iterator<Item = (&TimelineEntry, &FaultRule)> {
+        self.timeline.iter().filter_map(|step| match &step.action {
+            Action::Inject(it) if self.processes.are_in(it.rule.when.population.as_ref()) => {
+                Some((step, &it.rule))
+            }
+            _ => None,
+        })
+    }
+}
