@@ -139,6 +139,15 @@ pub(super) struct Response {
 
 impl Response {
     pub(super) fn expect(&self, condition: bool, expected: &str) -> Check {
+        ensure(
+            condition,
+            format!("{expected} for {}", self.request),
+            self.summary(),
+        )
+    }
+
+    /// The status, with the code and detail of an error.
+    pub(super) fn summary(&self) -> String {
         let detail = self.json["detail"]
             .as_str()
             .map(str::to_owned)
@@ -146,11 +155,8 @@ impl Response {
             .or_else(|| error_text(self.raw.status, &self.raw.body).map(str::to_owned))
             .map(|it| format!(": {it}"))
             .unwrap_or_default();
-        ensure(
-            condition,
-            format!("{expected} for {}", self.request),
-            format!("HTTP {} {}{detail}", self.raw.status, self.code).trim_end(),
-        )
+        let status = format!("HTTP {} {}", self.raw.status, self.code);
+        format!("{}{detail}", status.trim_end())
     }
 
     pub(super) fn accepted(&self) -> Check {
