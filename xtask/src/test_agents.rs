@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
@@ -72,7 +72,16 @@ pub(crate) fn build(project: &Project, updates: &[&str]) -> Result<PathBuf> {
         project
             .run("test agent version", Command::new(&binary).arg("version"))?
             .ensure_success(&format!("{version} is not a valid version"))?;
-        fs::copy(binary, directory.join(&file)).with_context(|| format!("write {file}"))?;
+        let copy = std::path::absolute(directory.join(format!("{version}.bin")))?;
+        fs::copy(binary, &copy).with_context(|| format!("write {}", copy.display()))?;
+        fs::write(directory.join(&file), launcher(&copy))
+            .with_context(|| format!("write {file}"))?;
     }
     Ok(directory)
+}
+
+/// The file that agents install and download. A development build itself can exceed the size limit of an update.
+fn launcher(binary: &Path) -> String {
+    let path = binary.to_string_lossy().replace('\'', r"'\''");
+    format!("#!/bin/sh\nexec '{path}' \"$@\"\n")
 }

@@ -5,6 +5,7 @@ pytest collects this file only when it is named.
 
 import subprocess
 import tomllib
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -14,28 +15,39 @@ SCENARIOS = {path.stem: tomllib.loads(path.read_text()) for path in sorted(DIREC
 del SCENARIOS["soak"]  # It takes thirty days.
 AGENTS = 6
 OVERLOADED = 3
-# The others need a simulated node, a release key or a larger fleet for a part of their expectations.
-COMPLETE = {"bad-config", "check-in-fleet", "clock-skew", "config-rollout", "enrollment-storm", "flapping-etag", "large-fleet"}
-COMPLETE |= {"ramp-to-1000", "slow-portal", "wrong-key-lockout"}
+# Six are too few for the shares in these.
+LARGER = {"api-down": 10, "revocation-wave": 10}
+# A part of each needs a simulated node.
+PARTIAL = {"damaged-servers", "failed-restores", "operations-mix", "operations-under-faults", "restore-and-upgrade"}
+# A limit on a share of a few requests can leave these undecided.
+RANDOM = {"replay-after-restart", "revocation-wave", "rolling-deploy"}
 
 
 @pytest.fixture(scope="module")
 def runs(request, tmp_path_factory):
     binaries = request.config.getoption("binaries").resolve()
-    agents = (request.config.getoption("released") or binaries).resolve()
+    builds = request.config.getoption("builds").resolve()
     directory, processes = tmp_path_factory.mktemp("shipped"), {}
 
     def start(name):
         is_check_in = SCENARIOS[name]["population"][0].get("protocol") == "check-in"
-        command = "./opensource-agent --root {dir}" if is_check_in else "./pbx-agent --root {dir} run"
-        arguments = ["run", name, f"--agents={AGENTS}", f"--out={directory / name}", "--command", command]
+        agent = "--command=./opensource-agent --root {dir}" if is_check_in else f"--builds={builds}"
+        arguments = ["run", name, f"--agents={LARGER.get(name, AGENTS)}", f"--out={directory / name}", agent]
         with (directory / f"{name}.log").open("w") as log:
-            processes[name] = subprocess.Popen([binaries / "loadgen", *arguments], cwd=agents, stdout=log, stderr=log)
+            processes[name] = subprocess.Popen([binaries / "loadgen", *arguments], cwd=binaries, stdout=log, stderr=log)
+
+    def wait(name: str) -> int:
+        for _ in range(50):
+            with suppress(subprocess.TimeoutExpired):
+                return processes[name].wait(timeout=60)
+            # xtask ends a tier that prints nothing.
+            print(f"waiting for {name}; {sum(it.poll() is None for it in processes.values())} still run", flush=True)
+        raise TimeoutError(name)
 
     def finish(name):
-        if processes[name].wait(timeout=3000) == OVERLOADED:
+        if wait(name) == OVERLOADED:
             start(name)
-        return processes[name].wait(timeout=3000), (directory / f"{name}.log").read_text()
+        return wait(name), (directory / f"{name}.log").read_text()
 
     for name in [item.callspec.params["name"] for item in request.session.items if item.module is request.module]:
         start(name)
@@ -46,14 +58,15 @@ def runs(request, tmp_path_factory):
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_shipped(runs, name):
-    code, log = runs(name)
+def test_shipped(runs, name, capsys):
+    with capsys.disabled():
+        code, log = runs(name)
     lines = [line for line in log.splitlines() if "/s done" not in line]
     print(*lines, sep="\n")
-    if name in COMPLETE:
-        assert code == 0
+    if name in PARTIAL:
+        assert code == 5 and "this run cannot end in PASS" in log and "needs a simulated node" in log
     elif any("wrong_images" in population for population in SCENARIOS[name]["population"]):
         assert code == 2 and "need simulated nodes" in log
     else:
-        assert code in (0, 5)
-        assert code == 0 or "this run cannot end in PASS" in log or "in a fleet this small" in lines[-1]
+        assert "this run cannot end in PASS" not in log
+        assert code == 0 or (name in RANDOM and code == 5 and "in a fleet this small" in lines[-1])

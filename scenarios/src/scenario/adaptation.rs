@@ -1,6 +1,6 @@
 //! Adapts a scenario to an agent process that has no tempo, or has another version than the scenario names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use protocol::id::AgentVersion;
@@ -13,7 +13,7 @@ use crate::fault::RuleDuration;
 use crate::fault::catalog::{Fault, RetryAfter};
 use crate::fault::rule::Injection;
 use crate::form::leaf::{DURATION_MAX, duration_text};
-use crate::population::Arrival;
+use crate::population::{Arrival, Population};
 use crate::share::Share;
 use crate::timeline::entry::Action;
 
@@ -117,6 +117,34 @@ impl Scenario {
         }
         self.processes.written_tempo = Some(tempo);
         Ok(())
+    }
+
+    /// Gives one cluster to each operation that `--agents` has left without any, and describes that.
+    pub fn widen_empty_operations(&mut self) -> BTreeSet<String> {
+        let mut messages = BTreeSet::new();
+        for step in self
+            .timeline
+            .iter_mut()
+            .filter(|_| self.overrides.agents.is_some())
+        {
+            let Action::Operation(operation) = &mut step.action else {
+                continue;
+            };
+            let eligible = self.populations.iter().filter(|it| operation.is_for(it));
+            let (share, clusters) = (operation.share, eligible.map(Population::clusters).sum());
+            if share.get() > 0.0
+                && share.part().is_none()
+                && share.of(clusters) == 0
+                && let Some(one) = Share::new(1.0 / clusters as f64)
+            {
+                operation.share = one;
+                messages.insert(format!(
+                    "`{}` goes to one cluster, because {share} of {clusters} is none",
+                    operation.kind
+                ));
+            }
+        }
+        messages
     }
 
     /// The overrides and adaptations, as stored in a result.

@@ -76,6 +76,7 @@ pub(super) fn adapt(
             ));
         }
     }
+    messages.extend(scenario.widen_empty_operations());
     if scenario.moves_clocks() {
         messages.push(match (has_own_clock, clock::library()) {
             (true, _) => "libfaketime moves the agent's clock, as the timestamps of a trial start confirm",
