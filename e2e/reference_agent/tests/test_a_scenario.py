@@ -74,7 +74,7 @@ def test_shipped(lab, scenario):
 @pytest.mark.parametrize(
     ("scenario", "mutant", "exits"),
     [
-        ("steady", "keeps-results-to-itself", 6),
+        ("steady", "reports-an-end-twice", 6),
         ("clock-skew", "keeps-its-wrong-clock", 6),
         ("portal-outage", "gives-up-in-an-outage", 1),
     ],

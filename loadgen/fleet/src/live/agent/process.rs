@@ -144,6 +144,9 @@ impl ProcessAgent {
                     .pending_update()
                     .is_some_and(|it| self.build.updates.contains_key(it));
                 self.recorder.with_collector(|it, index| {
+                    if let Some(version) = agent.monitor.pending_update() {
+                        it.process_offered(version);
+                    }
                     it.process_exchange(index, exchange, agent.monitor.idle(), can_update);
                 });
             }

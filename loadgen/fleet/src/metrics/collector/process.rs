@@ -5,6 +5,7 @@ use agent_core::log_event::LogEvent;
 use agent_core::time::{Monotonic, Now};
 use protocol::checkin::LastApply;
 use protocol::endpoint::Endpoint;
+use protocol::id::AgentVersion;
 use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::operation::EventState;
 use protocol::pbx::sync::{OperationState, SyncReport};
@@ -40,6 +41,15 @@ impl MetricsCollector {
     pub(crate) fn process_exited(&mut self, index: usize, at: Micros) {
         self.agents[index].exits = self.agents[index].updating;
         self.set_state(index, Gauge::Down, at);
+    }
+
+    /// Records that an agent has the valid manifest of another version, so that an update that never completes counts as none.
+    pub(crate) fn process_offered(&mut self, version: &AgentVersion) {
+        self.fleet.updated.entry(version.to_string()).or_default();
+        self.fleet
+            .not_updated
+            .entry(version.to_string())
+            .or_default();
     }
 
     /// `can_update` is true while the agent has the valid manifest of another version, whose binary is available.
