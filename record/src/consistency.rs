@@ -182,7 +182,7 @@ impl Checker {
     fn check_statistics(&mut self, result: &RunResult) {
         let version = result.run.versions.get("loadgen");
         let version = version.and_then(|version| version.split('+').next());
-        if !matches!(version, Some("0.1.0" | env!("CARGO_PKG_VERSION"))) {
+        if !matches!(version, Some("0.1.0" | "0.2.0" | env!("CARGO_PKG_VERSION"))) {
             return;
         }
         let expected = Statistics::of(
@@ -546,12 +546,14 @@ mod tests {
     }
 
     #[test]
-    fn statistics_of_any_build_of_this_version_are_checked() {
-        let mut file = to_json(&passing_result());
-        file["run"]["versions"]["loadgen"] = concat!(env!("CARGO_PKG_VERSION"), "+0123abcd").into();
-        read(&file).unwrap();
-        file["figures"]["lateness"]["p99"] = 1.into();
-        read(&file).unwrap_err();
+    fn statistics_of_any_build_of_a_known_version_are_checked() {
+        for version in ["0.1.0", "0.2.0", env!("CARGO_PKG_VERSION")] {
+            let mut file = to_json(&passing_result());
+            file["run"]["versions"]["loadgen"] = format!("{version}+0123abcd").into();
+            read(&file).unwrap();
+            file["figures"]["lateness"]["p99"] = 1.into();
+            read(&file).unwrap_err();
+        }
     }
 
     // Another version may compute the statistics differently.
