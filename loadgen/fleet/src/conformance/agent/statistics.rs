@@ -60,6 +60,16 @@ pub(super) fn has_jitter(waits: &[Wait], width: f64) -> Option<bool> {
     (probability < 1e-4).then_some(false)
 }
 
+/// How far apart further waits like these can be, without the machine's delays.
+pub(super) fn widest_spread(waits: &[Wait]) -> f64 {
+    let range = |value: fn(&Wait) -> f64| {
+        let values = waits.iter().map(value);
+        values.clone().fold(f64::MIN, f64::max) - values.fold(f64::MAX, f64::min)
+    };
+    // Delays widen the first range, and overestimated delays the second. A sample is narrower than its distribution.
+    1.5 * range(|it| it.measured).min(range(|it| it.least))
+}
+
 /// The probability of at least `least` successes.
 fn binomial_tail(trials: usize, least: usize, chance: f64) -> f64 {
     let (mut ways, mut sum) = (1.0, 0.0);

@@ -10,8 +10,9 @@ use tokio::time::Instant;
 use super::bench::{Bench, problem};
 use super::stalls::STALL;
 use super::statistics::{
-    BEYOND_INTERVAL, CLOSURES, CURVE_SAMPLES, Goal, HALF_OF_LIMIT, SAMPLES_MAX, SOON, Wait,
-    are_long_enough, has_jitter, is_curved, is_in_range, narrowest, reaches, stays_away,
+    BEYOND_INTERVAL, CLOSURES, CURVE_SAMPLES, Goal, HALF_OF_LIMIT, SAMPLES, SAMPLES_MAX, SOON,
+    Wait, are_long_enough, has_jitter, is_curved, is_in_range, narrowest, reaches, stays_away,
+    widest_spread,
 };
 use crate::conformance::{Check, ensure, untested};
 use crate::process::exchange::Exchange;
@@ -306,12 +307,11 @@ async fn start_jitter(bench: &mut Bench) -> Check {
 async fn start_up_spread(bench: &mut Bench) -> Check<f64> {
     bench.inject(Enroll, problem("internal"))?;
     bench.faulted(1).await?;
-    let (mut shortest, mut longest) = (f64::INFINITY, 0.0_f64);
-    for _ in 0..10 {
-        let wait = bench.start_time(Enroll).await?;
-        (shortest, longest) = (shortest.min(wait.most), longest.max(wait.least));
+    let mut starts = Vec::new();
+    for _ in 0..SAMPLES {
+        starts.push(bench.start_time(Enroll).await?);
     }
     bench.clear();
     // A larger spread is jitter before the enrollment too.
-    Ok((longest - shortest).clamp(0.0, bench.unscaled(STALL)))
+    Ok(widest_spread(&starts).min(bench.unscaled(STALL)))
 }

@@ -48,6 +48,23 @@ impl Series<'_> {
         self.decide(SAMPLES_MAX, |it| has_jitter(it, width))
     }
 
+    /// Each start takes up to `start_up` longer, which the starts before the enrollment show.
+    fn start_jitter(&mut self, start_up: f64) -> Option<bool> {
+        let agent = self.agent;
+        let mut start = |agent: Agent| {
+            let intended = start_up * self.rng.f64() + agent(0, 0.0, self.rng.f64());
+            self.measure(intended)
+        };
+        let spread = widest_spread(&[(); SAMPLES].map(|()| start(|_, _, _| 0.0)));
+        let mut waits = Vec::new();
+        (0..SAMPLES_MAX).find_map(|_| {
+            let mut wait = start(agent);
+            wait.least -= spread;
+            waits.push(wait);
+            has_jitter(&waits, narrowest::START)
+        })
+    }
+
     fn closed_port(&mut self) -> Option<bool> {
         let returns = CLOSURES.map(|closure| {
             let (mut time, mut wait, mut number) = (25.0 + 10.0 * self.rng.f64(), 5.0, 0);
@@ -141,7 +158,7 @@ const TESTS: &[Test] = &[
     },
     Test {
         name: "`start-jitter`",
-        run: |it| it.jitter(narrowest::START),
+        run: |it| it.start_jitter(0.0),
         legal: &[|_, _, r| 10.0 * r],
         defective: &[|_, _, r| 1.0 + 2.0 * r],
     },
@@ -185,6 +202,16 @@ fn errors_are_rare_on_quiet_and_busy_machines() {
         }
     }
     assert!(inaccurate.is_empty(), "{inaccurate:?}");
+}
+
+#[test]
+fn a_start_that_varies_is_no_jitter() {
+    let (agent, rng): (Agent, _) = (|_, _, _| 0.0, &mut Rng::with_seed(1));
+    for (start_up, delay) in [(10.0, 0.05), (10.0, 8.0), (40.0, 0.05), (40.0, 8.0)] {
+        let results = (0..2000).map(|_| Series { agent, rng, delay }.start_jitter(start_up));
+        let passes = results.filter(|it| *it == Some(true)).count();
+        assert!(passes <= 1, "{passes} with {start_up} s and {delay} s");
+    }
 }
 
 #[test]
