@@ -53,3 +53,5 @@ s/\bwrite_internal\b/save/g
 }
 s/^ *Task::DeleteNode { \.\. } => "DeleteNode",$/& _ => "a later task",/
 s/\(SuiteEvent::Ended(index, outcome)) => table.record(index, outcome\))/\1.check)/
+# The hidden options of an agent process.
+s/^ *install: args\.install,$/& builds: None,/

@@ -2,3 +2,10 @@
 s/controllers_responded: self\.is_healthy,/leases: Vec::new(),/
 s/^ *Task::UndoDatastore { \.\. } => "UndoDatastore",$/& _ => "a later task",/
 s/CommitDatastore UndoDatastore$/& LeaveCluster/
+# Hidden options of the portal model, which its loadgen passes.
+s/^use fleet::internal::{MAX_LAG, ModelOptions, SEQUENCES, Steps};$/use fleet::internal::{MAX_LAG, ModelOptions, Steps}; const SEQUENCES: u16 = 1;/
+s/sequences: options\.sequences,$/sequences: Some(options.sequences), may_restart: false, time_limit: None,/
+s/session\.plan(&cases, model, max_lag, /&None, /
+s/\.map(|it| format!(" --steps {}", it\.steps));/.and_then(|it| Some(format!(" --steps {}", it.steps.as_ref()?)));/
+# The hidden options of an agent process.
+s/^ *install: args\.install,$/& builds: None,/
