@@ -35,7 +35,7 @@ VARIANTS = {
 FIRST_CASES = {
     "pbx.py": [
         "sync",
-        "document,event-order,operation-unknown,clock-skew,retry-after,update",
+        "report-*,document,event-order,operation-unknown,clock-skew,retry-after,update",
         "enroll-*,token-used,image-mismatch,clear-*,manifest-*,too-old,update-hash,rotation-lost,operation-twice,restart,revoked,"
         "bad-request,replayed,retry-after-*,sync-interval,backoff,backoff-jitter",
     ],

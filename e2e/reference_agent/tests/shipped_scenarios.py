@@ -44,15 +44,6 @@ def runs(request, tmp_path_factory):
             print(f"waiting for {name}; {sum(it.poll() is None for it in processes.values())} still run", flush=True)
         raise TimeoutError(name)
 
-    def wait(name):
-        for minute in range(1, 51):
-            try:
-                return processes[name].wait(timeout=60)
-            except subprocess.TimeoutExpired:
-                # xtask ends a tier that stays silent.
-                print(f"waited {minute} min for {name}", flush=True)
-        pytest.fail(f"{name} does not end")
-
     def finish(name):
         if wait(name) == OVERLOADED:
             start(name)

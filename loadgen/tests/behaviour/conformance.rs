@@ -120,7 +120,7 @@ fn repeated_steps_take_a_few_lines() {
         [[timeline]]
         at = "1s"
         repeat = { every = "50ms", times = 41 }
-        do.inject = { name = "cut", fault = "api_down", lasts = "10ms" }
+        do.inject = { name = "cut", fault = { k3s = "exits_after_ready" }, lasts = "10ms" }
     "#;
     let dir = with_agent("pbx-agent");
     dir.write("s.toml", SCENARIO);
