@@ -15,6 +15,6 @@ pub use crate::{
     conformance::agent::{
         AgentCase, AgentSuite, SuiteEvent, SuiteOptions, agent_cases, not_covered,
     },
-    live::processes::prepare_processes,
     process::command::{BuildOptions, quoted},
+    process_run::prepare_processes,
 };

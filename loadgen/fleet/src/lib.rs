@@ -11,11 +11,13 @@
 //! | `content` | comparing the data that agents receive and the portal stores with the data that the run set |
 //! | `process` | agents that are real processes, and the checks of their requests |
 //! | `metrics` | collecting and merging measurements |
-//! | `target` | the portal-control interface, the embedded portal, and access to an external one |
+//! | `targets` | the portal-control interface, the embedded portal, and access to an external one |
+//! | `setup` | the options of a live run or a portal check, and the preflight of an external target |
 //! | `timeline` | the interpreter that performs a scenario's steps on any backend |
 //! | [`outlook`] | the expected fault periods of a run in progress, for the dashboard |
 //! | [`live`] | runs over real connections, with the embedded and the external backend |
-//! | [`conformance`] | checks of a portal or an agent against the rules, and the probe for dialects |
+//! | [`conformance`] | checks of a portal or an agent against the rules, and the probe for dialects; independent of `live` |
+//! | `process_run` | probing the user's agent, and fitting a live run to it |
 //! | [`virtual_time`] | runs without a clock or connections, with the virtual backend |
 //! | [`explore`] | searching random schedules for failures, and shrinking them |
 
@@ -37,7 +39,10 @@ pub mod outlook;
 mod plan;
 #[cfg(feature = "portal")]
 mod process;
-mod target;
+#[cfg(feature = "portal")]
+mod process_run;
+mod setup;
+mod targets;
 mod timeline;
 pub mod usage;
 pub mod virtual_time;
@@ -46,6 +51,6 @@ pub mod worker;
 pub use live::{capacity, distributed, manifest_cache, node, run, shard};
 pub use metrics::{agent_problems, collector};
 pub use plan::{credentials, forecast, identities, population, preflight};
-pub use target::embedded;
+pub use targets::embedded;
 
 pub use crate::deprecated::in_root::*;

@@ -3,23 +3,20 @@
 //! [`run`] checks and prepares a run. The coordinator then drives the timeline over one or more [`shard`]s, in which each
 //! agent runs on a simulated [`node`].
 
-#[cfg(feature = "portal")]
-mod adaptation;
 mod agent;
 mod assembly;
 mod backend;
 pub mod capacity;
 mod coordinator;
 pub mod distributed;
-pub(crate) mod external;
 pub mod manifest_cache;
 pub mod node;
-pub(crate) mod options;
 #[cfg(feature = "portal")]
 pub(crate) mod processes;
 pub mod run;
 pub mod shard;
 mod shard_handle;
+mod user_requests;
 
 pub use self::agent::{
     Arrivals, Clusters, Outage, PopulationContext, Stage, run_check_in_agent, run_pbx_agent,

@@ -45,7 +45,7 @@ use self::partition::Partition;
 pub use self::trace::Trace;
 use crate::metrics::report::{PartReport, ResultMerger, run_info};
 use crate::plan::NotStarted;
-use crate::target::embedded::ControlError;
+use crate::targets::embedded::ControlError;
 use crate::timeline::agenda::{Agenda, DueStep};
 use crate::usage;
 

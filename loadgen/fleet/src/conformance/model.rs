@@ -38,7 +38,7 @@ pub(super) use self::topic::{ALIASES, CASES};
 use self::trial::{Context, Limits, Results};
 use super::session::delivery::pause;
 use super::{Case, Check, Session, untested};
-use crate::target::external::calls::Feature;
+use crate::targets::external::calls::Feature;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A topic with fewer comparisons is untested.

@@ -9,7 +9,7 @@ use super::Basis::Public;
 use super::message::{Request, Response};
 use super::session::Agent;
 use super::{Case, Check, Session, precondition, untested};
-use crate::target::control::NewOperation;
+use crate::targets::control::NewOperation;
 
 pub(super) const CASES: &[Case] = &[Case {
     id: "events-signature",

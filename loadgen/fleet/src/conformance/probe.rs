@@ -24,8 +24,8 @@ use self::settings::Settings;
 use super::message::Request;
 use super::session::{Agent, wire};
 use super::{Check, Finding, Session, failed, precondition, state, untested};
-use crate::live::options::{ExternalOptions, Options};
 use crate::plan::NotStarted;
+use crate::setup::options::{ExternalOptions, Options};
 
 /// A portal that is ready to be probed.
 pub struct Probe {

@@ -33,13 +33,13 @@ use super::message::{Keys, Request, Response};
 use super::model::{Coverage, ModelOptions, ModelState};
 use super::{Case, CaseOutcome, Check, Finding, Reproduction, failed, precondition, untested};
 use crate::evidence::Redactor;
-use crate::live::external::{ValidatedTarget, run_id};
-use crate::live::options::{ExternalOptions, Options};
 use crate::plan::population::{AgentSeed, artifact_hash, first_release};
 use crate::plan::{NotStarted, preflight_failed};
-use crate::target::control::ControlResult;
-use crate::target::external::calls::ControlClient;
-use crate::target::external::request_ids::RequestIds;
+use crate::setup::external::{ValidatedTarget, run_id};
+use crate::setup::options::{ExternalOptions, Options};
+use crate::targets::control::ControlResult;
+use crate::targets::external::calls::ControlClient;
+use crate::targets::external::request_ids::RequestIds;
 
 /// With three instances that are chosen at random, the chance to miss one is 1 in 5,600.
 const CONNECTIONS: usize = 24;

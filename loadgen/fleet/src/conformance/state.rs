@@ -16,7 +16,7 @@ use super::message::{Request, SECRETS};
 use super::session::Agent;
 use super::{Case, Check, Session, ensure, failed, precondition, untested};
 use crate::content::Template;
-use crate::target::control::SetClusterDocuments;
+use crate::targets::control::SetClusterDocuments;
 
 pub(super) const CASES: &[Case] = &[
     Case {

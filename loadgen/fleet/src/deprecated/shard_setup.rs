@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::live::shard::setup::{Setup, as_text};
 use crate::plan::roster::Roster;
-use crate::target::address::TargetAddress;
+use crate::targets::address::TargetAddress;
 
 /// The configuration of a shard.
 #[derive(Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use crate::live::shard::{
     OpenWindow, Report, Resize, Scrape, Shard, ShardCommand, Show, SitesDescribed, StartPaused,
     Stop, Taken, UnfinishedRequests, UpdateRelay, UseExternal, Violations, Weigh,
 };
-use crate::target::embedded::{
+use crate::targets::embedded::{
     Clear, Count, CpuTime, DescribeSites, EmbeddedPortal, Inject, LookUpOperations, MakeTokens,
     PortalCommand, PortalReady, PortalSetup, PostOperations, Publish, Reset, Restart, Revoke,
     SetDocuments,

@@ -42,8 +42,8 @@ use crate::live::manifest_cache::{CachingPortal, ManifestCache};
 use crate::live::node::Node;
 use crate::metrics::collector::{AgentRecorder, MetricsCollector};
 use crate::plan::population::{AgentSpec, PopulationConfig, Purpose, crash_remnants};
-use crate::target::external::interceptor::{AgentInterceptor, Interception};
-use crate::target::tap::Tap;
+use crate::targets::external::interceptor::{AgentInterceptor, Interception};
+use crate::targets::tap::Tap;
 
 /// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

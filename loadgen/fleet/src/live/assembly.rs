@@ -10,14 +10,14 @@ use record::shard::ShardId;
 use scenario::internal::Scenario;
 
 use super::backend::External;
-use super::external::{ConnectedTarget, ValidatedTarget};
 use super::shard::setup::Setup;
 use super::shard::{Roster, Shard, ShareSecrets, TargetAddress, UseExternal};
 use super::shard_handle::{ShardHandle, Target};
 use crate::plan::population::split;
 use crate::plan::preflight::{ResourcePlan, SHARDS_MAX};
 use crate::plan::{NotStarted, preflight_failed};
-use crate::target::embedded::{EmbeddedPortal, MakeTokens, PortalSetup};
+use crate::setup::external::{ConnectedTarget, ValidatedTarget};
+use crate::targets::embedded::{EmbeddedPortal, MakeTokens, PortalSetup};
 use crate::timeline::interpreter::Interpreter;
 use crate::timeline::selection::Selection;
 use crate::worker::{Program, Service, WorkerHandle, WorkerProcess};

@@ -18,14 +18,14 @@ use super::shard::{
 };
 use crate::content::{CheckResults, Invariant, Template, Unchecked, difference, release_summary};
 use crate::evidence::Source;
-use crate::target::control::{
+use crate::targets::control::{
     ControlError, ControlResult, DescribeSites, Lookup, NewOperation, PortalControl, Publish,
     SetClusterDocuments,
 };
-use crate::target::embedded::{
+use crate::targets::embedded::{
     Clear, Count, EmbeddedPortal, Inject, InspectOperations, PostOperations, Reset, Restart, Revoke,
 };
-use crate::target::external::calls::ControlClient;
+use crate::targets::external::calls::ControlClient;
 use crate::timeline::interpreter::FleetControl;
 use crate::worker::{WorkerHandle, WorkerLost};
 

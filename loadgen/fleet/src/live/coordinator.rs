@@ -26,13 +26,14 @@ use tokio::sync::watch;
 
 use self::abort::Interim;
 use super::distributed::{Membership, ReportSum, unevaluated};
-use super::options::{DashboardRequest, Interrupt, Options};
 use super::shard::{Begin, SharedInstant};
 use super::shard_handle::ShardHandle;
+use super::user_requests::{DashboardRequest, Interrupt};
 use crate::metrics::headroom::Headroom;
 use crate::metrics::pressure::PressureMeter;
 use crate::metrics::report::timeline;
 use crate::plan::forecast::arrival_duration;
+use crate::setup::options::Options;
 use crate::timeline::agenda::{Agenda, DueStep};
 use crate::timeline::interpreter::{StepResult, initial_actions};
 use crate::usage;

@@ -30,14 +30,14 @@ pub use self::merge::merge_shards;
 pub use self::peers::{Peers, Progress};
 use super::assembly::keep_clusters_whole;
 use super::capacity::{Plan, Settings};
-pub use super::external::run_id;
-use super::external::{PortableTarget, ValidatedTarget};
 use super::run::{
     ExternalOptions, ExternalPortal, NotStarted, Options, PreparedRun, Run, prepare_part,
 };
 use crate::plan::population::split;
 use crate::plan::preflight::{AGENTS_PER_SHARD, Requirements};
 use crate::plan::preflight_failed;
+pub use crate::setup::external::run_id;
+use crate::setup::external::{PortableTarget, ValidatedTarget};
 
 pub use crate::deprecated::scenario::{assign, merge, prepare_shard};
 

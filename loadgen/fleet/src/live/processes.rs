@@ -12,97 +12,35 @@ use protocol::id::EnrollmentToken;
 use record::result::Protocol;
 use record::shard::ShardId;
 use scenario::internal::Scenario;
-use scenario::{Population, Share};
 
-use super::adaptation::adapt;
 use super::agent::process::ProcessAgent;
 use super::assembly::ProcessSetup;
-use super::options::Options;
 use super::run::{PreparedRun, prepare_part};
 use super::shard::Shard;
 use crate::plan::secrets::canaries;
 use crate::plan::{NotStarted, preflight_failed};
 use crate::process::clock::FakeClock;
-use crate::process::command::{Build, BuildOptions};
+use crate::process::command::Build;
 use crate::process::host::Host;
 use crate::process::node::{Node, NodeSpec};
 use crate::process::releases::Downloads;
 use crate::process::storage::Storage;
-use crate::target::embedded::EmbeddedPortal;
+use crate::setup::options::Options;
+use crate::targets::embedded::EmbeddedPortal;
 
-/// Keeps a scenario that was written for engines from starting thousands of processes.
-const PROCESSES_MAX: u64 = 100;
-
-/// Prepares a run in which the named populations, or else all, run the user's command.
-pub fn prepare_processes(
+/// Prepares a run in which the populations in `scenario.processes` run `build`. Its preflight messages begin with `messages`.
+pub(crate) fn prepare(
     mut scenario: Scenario,
     mut options: Options,
-    build: BuildOptions,
-    names: &[String],
+    build: Arc<Build>,
+    messages: Vec<String>,
 ) -> Result<PreparedRun, NotStarted> {
-    let populations = select(&scenario, names).map_err(|error| NotStarted::Usage(vec![error]))?;
-    let protocol = populations[0].protocol;
-    let build = Arc::new(build.load(protocol)?);
-    let with_peers = populations.iter().filter(|it| it.servers_per_cluster > 1);
-    let with_peers = with_peers.map(|it| it.name.clone()).collect();
-    scenario.processes.populations = populations.iter().map(|it| it.name.clone()).collect();
-    scenario.processes.with_peers = with_peers;
-    scenario.processes.is_installed = build.is_installed();
-    scenario.processes.has_bucket = scenario.portal.document.is_some();
-    let messages = match protocol {
-        Protocol::Pbx => adapt(&mut scenario, &build)?,
-        // The run itself is the timer of a check-in agent.
-        Protocol::CheckIn => Vec::new(),
-    };
-    let first_version = scenario.portal.document.iter().map(|it| &it.agent_version);
-    scenario.processes.versions = build.updates.keys().chain(first_version).cloned().collect();
     options.shards = None;
     let storage = Storage::redirect(&mut scenario).map_err(preflight_failed)?;
     let setup = Setup { build, storage };
     let mut run = prepare_part(scenario, options, None, ShardId::WHOLE, Some(&setup))?;
     run.messages.splice(..0, messages);
     Ok(run)
-}
-
-fn select<'a>(scenario: &'a Scenario, names: &[String]) -> Result<Vec<&'a Population>, String> {
-    let known: Vec<_> = scenario
-        .populations
-        .iter()
-        .map(|it| it.name.as_str())
-        .collect();
-    if let Some(name) = names.iter().find(|it| !known.contains(&it.as_str())) {
-        return Err(format!(
-            "--population: the scenario has no population {name:?}; use {}",
-            known.join(", ")
-        ));
-    }
-    let selected: Vec<_> = scenario
-        .populations
-        .iter()
-        .filter(|it| names.is_empty() || names.contains(&it.name))
-        .collect();
-    let count: u64 = selected.iter().map(|it| it.count).sum();
-    if count > PROCESSES_MAX {
-        return Err(format!(
-            "--command would start {count} processes, but at most {PROCESSES_MAX} are allowed; pass --agents, or select a small --population"
-        ));
-    }
-    if selected
-        .iter()
-        .any(|it| it.protocol != selected[0].protocol)
-    {
-        return Err("--command: the populations use different protocols; select those of one with --population".to_owned());
-    }
-    match selected
-        .iter()
-        .find(|it| it.wrong_images != Share::NONE || !it.node.failure_share.is_empty())
-    {
-        Some(it) => Err(format!(
-            "--command: `wrong_images` and `failure_share` need simulated nodes; remove them from population `{}`, or select another with --population",
-            it.name
-        )),
-        None => Ok(selected),
-    }
 }
 
 struct Setup {

@@ -23,16 +23,15 @@ use super::assembly::{Assembly, ProcessSetup};
 use super::capacity::{Event, Plan};
 use super::coordinator::Coordinator;
 use super::distributed::Membership;
-use super::external::ValidatedTarget;
-pub use super::options::{
-    DashboardRequest, ExternalOptions, ExternalPortal, Interrupt, Options, Sharding,
-};
+pub use super::user_requests::{DashboardRequest, Interrupt};
 pub use crate::plan::NotStarted;
 use crate::plan::population::split;
 use crate::plan::preflight::{self, Requirements, Split, fit_scenario};
 use crate::plan::preflight_failed;
 use crate::plan::secrets::canaries;
-pub use crate::target::external::adapter::ControlSource;
+use crate::setup::external::ValidatedTarget;
+pub use crate::setup::options::{ExternalOptions, ExternalPortal, Options, Sharding};
+pub use crate::targets::external::adapter::ControlSource;
 use crate::usage::{ThreadGroup, check_thread_capacity, has_loopback_range, runtime_threads};
 
 pub use crate::deprecated::in_run::*;

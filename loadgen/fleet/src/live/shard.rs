@@ -55,8 +55,8 @@ pub use crate::metrics::sum::{Report, ShardReport};
 use crate::plan::identities::Identities;
 use crate::plan::population::{AgentSpec, PopulationConfig, expects_rejection, site_of};
 pub use crate::plan::roster::{ClusterServers, Roster};
-pub use crate::target::address::TargetAddress;
-use crate::target::external::interceptor::Interception;
+pub use crate::targets::address::TargetAddress;
+use crate::targets::external::interceptor::Interception;
 use crate::usage::{self, ThreadGroup};
 use crate::worker::{Service, serve_process, worker_commands};
 

@@ -17,7 +17,7 @@ use super::shard::{
 use crate::content::queue::REPLICA_LAG;
 use crate::content::{Invariant, NO_SECRET_LEAK, violated_by_faults};
 use crate::metrics::report::PartReport;
-use crate::target::embedded::{Count, CpuTime, EmbeddedPortal};
+use crate::targets::embedded::{Count, CpuTime, EmbeddedPortal};
 use crate::timeline::interpreter::{AgentView, Interpreter, OperationSummary, StepResult};
 use crate::usage::ProcessUsage;
 use crate::worker::{WorkerHandle, WorkerLost};

@@ -20,7 +20,7 @@ use super::ledger::{Ledger, QueuedOperation, save_for};
 use super::selection::Selection;
 use crate::content::Template;
 use crate::plan::names::resolve_names;
-use crate::target::control::{
+use crate::targets::control::{
     ControlError, ControlResult, DescribeSites, Lookup, PortalControl, Publish, SetClusterDocuments,
 };
 use crate::worker::WorkerLost;

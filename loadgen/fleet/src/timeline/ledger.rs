@@ -15,7 +15,7 @@ use super::selection::Selection;
 use crate::content::audit::{Audit, StoredResult};
 use crate::content::queue::{Queued, REPLICA_LAG};
 use crate::content::{CheckResults, Findings};
-use crate::target::control::{ControlResult, Lookup, NewOperation};
+use crate::targets::control::{ControlResult, Lookup, NewOperation};
 
 #[derive(Default)]
 pub(super) struct Ledger {

@@ -12,7 +12,7 @@ use scenario::{OperationSpec, Population, Share};
 
 use crate::plan::population::site_of;
 use crate::plan::roster::ClusterServers;
-use crate::target::control::NewOperation;
+use crate::targets::control::NewOperation;
 
 /// The agents and clusters that a portal serves.
 #[derive(Default)]

@@ -39,7 +39,7 @@ use crate::plan::population::{
 };
 use crate::plan::roster::{ClusterServers, populations};
 use crate::plan::secrets::canaries;
-use crate::target::embedded::{
+use crate::targets::embedded::{
     ControlError, MakeTokens, PortalSetup, add_response_counters, injection_counters,
 };
 use crate::timeline::interpreter::{

@@ -9,7 +9,7 @@ use crate::conformance::exchanges::ExchangeLog;
 use crate::evidence::{Capture, Redactor};
 use crate::process::exchange::Exchange;
 use crate::process::node::Node;
-use crate::target::address::TargetAddress;
+use crate::targets::address::TargetAddress;
 
 pub(super) struct Evidence {
     log: ExchangeLog,

@@ -23,10 +23,10 @@ use tokio::sync::watch;
 use super::Coordinator;
 use crate::live::capacity::{Event, Plan, running_on};
 use crate::live::distributed::{Membership, ReportSum, Summable, unevaluated};
-use crate::live::options::Interrupt;
 use crate::live::shard::{
     CloseWindow, OpenWindow, Resize, ShardTotals, StartPaused, UnfinishedRequests,
 };
+use crate::live::user_requests::Interrupt;
 
 /// The longest wait for requests in flight. They time out before that.
 const DRAIN_SECONDS: u64 = protocol::limits::REQUEST_SECONDS_MAX + 5;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use record::Micros;
 
 use super::Coordinator;
-use crate::live::options::Interrupt;
 use crate::live::shard::{Drain, End, Living, Stop};
+use crate::live::user_requests::Interrupt;
 use crate::metrics::GRACE;
 use crate::metrics::report::{STOP_POLL_INTERVAL_MS, no_response_note};
 

@@ -13,10 +13,10 @@ use scenario::internal::Expectation;
 use tokio::sync::{Semaphore, watch};
 
 use super::Coordinator;
-use crate::live::options::DashboardRequest;
 use crate::live::shard::{
     CollectDetails, Hold, Look, Scrape, ShardSample, ShardTotals, Show, ShowWithVersions, Weigh,
 };
+use crate::live::user_requests::DashboardRequest;
 use crate::usage::contention::Contention;
 use crate::usage::{self, ProcessUsage};
 

@@ -10,8 +10,8 @@ use record::shard::ShardInfo;
 use record::timeline::{Capability, StepStatus};
 
 use super::{Coordinator, wall_time};
-use crate::live::options::Interrupt;
 use crate::live::shard_handle::{ShardHandle, Target};
+use crate::live::user_requests::Interrupt;
 use crate::metrics::report::{ResultMerger, run_info};
 use crate::usage::{self, ThreadGroup};
 

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use super::Shard;
 
-use crate::live::external::run_id;
 use crate::metrics::collector::lock;
 use crate::plan::names::scenario_names;
-use crate::target::embedded::{Clear, ControlError, Inject, Publish};
-use crate::target::external::interceptor::{Interception, relay_time};
-use crate::target::external::request_ids::RequestIds;
+use crate::setup::external::run_id;
+use crate::targets::embedded::{Clear, ControlError, Inject, Publish};
+use crate::targets::external::interceptor::{Interception, relay_time};
+use crate::targets::external::request_ids::RequestIds;
 use crate::worker::Command;
 
 /// Prepares a shard for an external target. Must precede [`Begin`](super::Begin).

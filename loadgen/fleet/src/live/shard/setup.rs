@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::plan::credentials::CredentialError;
 use crate::plan::roster::Roster;
-use crate::target::address::{AddressError, TargetAddress};
+use crate::targets::address::{AddressError, TargetAddress};
 
 /// The configuration of a shard.
 #[derive(Serialize, Deserialize)]

@@ -16,11 +16,11 @@ use crate::content::Template;
 use crate::metrics::collector::run_time;
 use crate::plan::population::CrashRemnants;
 use crate::plan::roster::by_agent;
-use crate::target::control::{
+use crate::targets::control::{
     ControlError, ControlResult, DescribeSites, Lookup, NewOperation, PortalControl, Publish,
     SetClusterDocuments,
 };
-use crate::target::embedded::{
+use crate::targets::embedded::{
     Clear, Inject, InspectOperations, PostOperations, Revoke, add_response_counters,
     injection_counters,
 };

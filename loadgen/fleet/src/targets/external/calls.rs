@@ -22,7 +22,7 @@ use crate::content::audit::StoredOperation;
 use crate::plan::names::scenario_names;
 use crate::plan::population::{artifact_hash, first_release};
 use crate::plan::token_file;
-use crate::target::control::{
+use crate::targets::control::{
     ControlError, ControlResult, DescribeSites, Lookup, NewOperation, PortalOperation,
     SetClusterDocuments, operation_end,
 };

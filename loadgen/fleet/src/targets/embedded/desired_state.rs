@@ -6,7 +6,7 @@ use protocol::id::{ClusterId, Generation};
 use serde_json::Value;
 
 use super::{ControlError, EmbeddedPortal};
-use crate::target::control::{DescribeSites, Publish, SetClusterDocuments, SetDocuments};
+use crate::targets::control::{DescribeSites, Publish, SetClusterDocuments, SetDocuments};
 use crate::worker::Command;
 
 impl Command<EmbeddedPortal> for SetDocuments {

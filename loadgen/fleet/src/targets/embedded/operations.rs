@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{ControlError, EmbeddedPortal};
 use crate::content::audit::StoredOperation;
-use crate::target::control::{Lookup, NewOperation, PortalOperation, operation_end};
+use crate::targets::control::{Lookup, NewOperation, PortalOperation, operation_end};
 use crate::worker::Command;
 
 /// Queues operations. Fails for a cluster that the portal does not know, for example after a reset.

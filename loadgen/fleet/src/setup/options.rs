@@ -1,14 +1,13 @@
-//! The options of a live run, and the requests that a user can make while it runs.
+//! The options of a live run or a portal check.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use agent_drive::client::ClientOptions;
-use record::agents::AgentQuery;
 
 use crate::plan::credentials::{TokenCommand, TokenSource};
-use crate::target::external::adapter::ControlSource;
+use crate::targets::external::adapter::ControlSource;
 use crate::worker::Program;
 
 /// The options of a live run that are not part of its scenario.
@@ -65,24 +64,4 @@ pub struct ExternalOptions {
     pub control: Option<ControlSource>,
     /// Headers for an HTTP adapter: `Name: value`, or `@FILE`.
     pub control_headers: Vec<String>,
-}
-
-/// A request to end a run early.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Interrupt {
-    /// The run has not been interrupted.
-    No,
-    /// The run lets the requests in flight finish, and then reports.
-    Gently,
-    /// The run reports immediately.
-    AtOnce,
-}
-
-/// A request from the dashboard or console to a run.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct DashboardRequest {
-    /// The agent rows to include in snapshots.
-    pub agents: Option<AgentQuery>,
-    /// Whether arrivals are paused. Agents that have already started keep running.
-    pub held: bool,
 }

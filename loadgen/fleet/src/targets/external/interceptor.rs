@@ -30,7 +30,7 @@ use super::inspector::{Finding, Inspector};
 use super::request_ids::RequestIds;
 use crate::metrics::collector::{AgentRecorder, Interference, Origin};
 use crate::plan::population::AgentSpec;
-use crate::target::tap::Tap;
+use crate::targets::tap::Tap;
 
 /// The state that the interceptors of a shard share.
 #[derive(Debug)]

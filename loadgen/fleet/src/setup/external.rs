@@ -24,9 +24,9 @@ use crate::plan::identities::Identities;
 use crate::plan::population::AgentSeed;
 use crate::plan::secrets::{canaries, register};
 use crate::plan::{NotStarted, preflight_failed};
-use crate::target::address::TargetAddress;
-use crate::target::external::adapter::{Adapter, ControlSource};
-use crate::target::external::calls::ControlClient;
+use crate::targets::address::TargetAddress;
+use crate::targets::external::adapter::{Adapter, ControlSource};
+use crate::targets::external::calls::ControlClient;
 
 /// An external target whose options and files are valid.
 pub(crate) struct ValidatedTarget {
@@ -37,25 +37,25 @@ pub(crate) struct ValidatedTarget {
     /// Empty without `--tokens`.
     pub(crate) tokens: Vec<TokenLine>,
     identities: Option<Identities>,
-    pub(super) identities_dir: Option<PathBuf>,
+    pub(crate) identities_dir: Option<PathBuf>,
     /// The lock on `identities_dir`.
-    pub(super) directory_lock: Option<File>,
+    pub(crate) directory_lock: Option<File>,
 }
 
 /// An external target that responds.
-pub(super) struct ConnectedTarget {
-    pub(super) control: Option<Arc<ControlClient>>,
-    pub(super) unavailable: Unavailable,
+pub(crate) struct ConnectedTarget {
+    pub(crate) control: Option<Arc<ControlClient>>,
+    pub(crate) unavailable: Unavailable,
     /// By population and agent; none for an agent that needs no token.
-    pub(super) tokens: Vec<Vec<Option<TokenLine>>>,
+    pub(crate) tokens: Vec<Vec<Option<TokenLine>>>,
 }
 
 /// The part of a [`ValidatedTarget`] that a shard on another machine needs. It contains
 /// credentials.
 #[derive(Serialize, Deserialize)]
-pub(super) struct PortableTarget {
-    pub(super) way: TargetAddress,
-    pub(super) is_loopback: bool,
+pub(crate) struct PortableTarget {
+    pub(crate) way: TargetAddress,
+    pub(crate) is_loopback: bool,
     client: Client,
     /// The value of `--control`, and its header lines.
     control: Option<(String, Vec<String>)>,
@@ -63,7 +63,7 @@ pub(super) struct PortableTarget {
 }
 
 impl PortableTarget {
-    pub(super) fn unpack(self) -> Result<ValidatedTarget, String> {
+    pub(crate) fn unpack(self) -> Result<ValidatedTarget, String> {
         let control = match self.control {
             None => None,
             Some((source, lines)) => Some((source.parse()?, ControlHeaders::read(&lines)?)),
@@ -95,7 +95,7 @@ impl ValidatedTarget {
     }
 
     /// A copy for a shard that enrolls with `tokens`.
-    pub(super) fn pack(&self, tokens: Vec<TokenLine>) -> PortableTarget {
+    pub(crate) fn pack(&self, tokens: Vec<TokenLine>) -> PortableTarget {
         let control = self.control.as_ref().map(|(source, headers)| {
             let source = match source {
                 ControlSource::Url(url) => url.to_string(),
@@ -272,7 +272,7 @@ impl ValidatedTarget {
     }
 
     /// Reaches the target, and gets the release that the run starts with and the tokens of the agents in `ranges`.
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         &mut self,
         scenario: &Scenario,
         ranges: &[IndexRange],
