@@ -84,7 +84,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Background,
         minutes: 1,
         is_default: true,
-        min_count: 5,
+        min_count: 6,
         run: tiers::tidy,
     },
     Tier {

@@ -37,11 +37,15 @@ enum Kind {
 
 /// A path in the source, with `use` trees expanded: `use std::{fs, time::Instant}` gives `std::fs`
 /// and `std::time::Instant`.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct SourcePath {
     pub(crate) segments: Vec<String>,
     pub(crate) line: usize,
     pub(crate) test: bool,
+    /// The name under which `use` imports it.
+    pub(crate) binding: Option<String>,
+    /// The `mod name { … }` blocks around it, outermost first.
+    pub(crate) inline_modules: Vec<String>,
 }
 
 impl SourcePath {
@@ -75,8 +79,15 @@ impl Code {
     pub(crate) fn paths(&self) -> Vec<SourcePath> {
         let mut paths = Vec::new();
         let mut at = 0;
+        // For each open brace, the name of the module that it begins.
+        let mut blocks: Vec<Option<&String>> = Vec::new();
         while at < self.tokens.len() {
-            if self.is(at, Kind::Ident, "use") && !self.is_before(at, "::") {
+            let known = paths.len();
+            // `use<…>` lists the captures of an `impl Trait`.
+            if self.is(at, Kind::Ident, "use")
+                && !self.is_before(at, "::")
+                && !self.is(at + 1, Kind::Punct, "<")
+            {
                 at = self.use_tree(at + 1, &mut Vec::new(), &mut paths);
             } else if self.tokens[at].kind == Kind::Ident {
                 let (path, next) = self.path(at);
@@ -85,7 +96,16 @@ impl Code {
                 }
                 at = next;
             } else {
+                if self.is(at, Kind::Bracket, "{") {
+                    let is_module = self.is_before(at.saturating_sub(1), "mod");
+                    blocks.push(is_module.then(|| &self.tokens[at - 1].text));
+                } else if self.is(at, Kind::Bracket, "}") {
+                    blocks.pop();
+                }
                 at += 1;
+            }
+            for path in &mut paths[known..] {
+                path.inline_modules = blocks.iter().flatten().copied().cloned().collect();
             }
         }
         paths
@@ -98,6 +118,7 @@ impl Code {
             segments: vec![first.text.clone()],
             line: first.line,
             test: first.test,
+            ..SourcePath::default()
         };
         let mut next = at + 1;
         while self.is(next, Kind::Punct, "::") && self.kind(next + 1) == Some(Kind::Ident) {
@@ -118,7 +139,10 @@ impl Code {
         while let Some(token) = self.tokens.get(at) {
             match (token.kind, token.text.as_str()) {
                 (Kind::Ident, "as") => {
-                    at += 2; // skip the alias
+                    if let Some(path) = paths.last_mut() {
+                        path.binding = self.tokens.get(at + 1).map(|alias| alias.text.clone());
+                    }
+                    at += 2;
                     continue;
                 }
                 (Kind::Ident, name) => {
@@ -128,6 +152,8 @@ impl Code {
                             segments: prefix.clone(),
                             line: token.line,
                             test: token.test,
+                            binding: prefix.iter().rfind(|it| *it != "self").cloned(),
+                            ..SourcePath::default()
                         });
                     }
                 }
@@ -137,6 +163,7 @@ impl Code {
                         segments: prefix.clone(),
                         line: token.line,
                         test: token.test,
+                        ..SourcePath::default()
                     });
                 }
                 (Kind::Punct, ",") => prefix.truncate(depth),
@@ -345,8 +372,7 @@ mod tests {
     fn path_matches_whole_segments_only() {
         let path = SourcePath {
             segments: vec!["std".into(), "fs".into(), "read".into()],
-            line: 1,
-            test: false,
+            ..SourcePath::default()
         };
         assert!(path.contains("std::fs") && path.contains("fs::read") && path.contains("std"));
         assert!(!path.contains("std::f") && !path.contains("std::read"));

@@ -7,6 +7,7 @@ mod code;
 mod crates;
 mod documents;
 mod markdown;
+mod modules;
 mod purity;
 mod rules;
 mod tree;
@@ -24,6 +25,11 @@ const CHECKS: &[Check] = &[
         name: "layers",
         description: "crates depend only on lower layers",
         run: crates::check_layers,
+    },
+    Check {
+        name: "modules",
+        description: "the parts of `fleet` and of `agent-node::host` import each other in one direction",
+        run: modules::check,
     },
     Check {
         name: "runtimes",
