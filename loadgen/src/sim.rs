@@ -398,9 +398,13 @@ impl Sweep<'_> {
     }
 
     fn record(&mut self, seed: u64, outcome: SeedOutcome) {
-        let (decision, result) = match outcome {
-            Ok(simulated) => (simulated.decision, Some(simulated.result)),
-            Err(decision) => (decision, None),
+        let (decision, caveats, result) = match outcome {
+            Ok(simulated) => (
+                simulated.decision,
+                simulated.caveats,
+                Some(simulated.result),
+            ),
+            Err(decision) => (decision, Vec::new(), None),
         };
         // Store the result of the first failing seed only.
         let stored = match (decision.exit, result) {
@@ -416,11 +420,10 @@ impl Sweep<'_> {
             let line = decision.line().unwrap_or_default();
             print_line(&format!("seed {seed}: {line}; again: {repeat}"));
         }
-        if let (Exit::Held, Some((_, caveats))) = (decision.exit, decision.reason.split_once("; "))
-        {
+        if decision.exit == Exit::Held && !caveats.is_empty() {
             self.qualified += 1;
             self.first_qualified
-                .get_or_insert_with(|| format!("seed {seed}: {caveats}"));
+                .get_or_insert_with(|| format!("seed {seed}: {}", caveats.join("; ")));
         }
         self.findings.add(&format!("seed {seed}"), &decision);
     }

@@ -288,27 +288,31 @@ impl fmt::Display for ViolationDetails {
     }
 }
 
-impl fmt::Display for Evaluation {
-    /// One line: `fail  99 % of sync answers … within 250 ms: 312 ms (25 s to 120 s), broken first at 74 s`.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Evaluation {
+    /// The evaluation's line without its verdict.
+    #[doc(hidden)]
+    pub fn message(&self) -> String {
         if self.verdict == Verdict::Skipped {
-            return write!(f, "{} {} ({})", self.verdict, self.text, self.place);
+            return format!("{} ({})", self.text, self.place);
         }
         let value = self
             .formatted_value()
             .unwrap_or_else(|| "no data".to_owned());
-        write!(
-            f,
-            "{:<7} {}: {value} ({})",
-            self.verdict, self.text, self.place
-        )?;
+        let line = format!("{}: {value} ({})", self.text, self.place);
         match &self.broke {
-            Some(details) => write!(f, ", broken {details}"),
+            Some(details) => format!("{line}, broken {details}"),
             None if self.verdict == Verdict::NoData && self.figure.is_some() => {
-                f.write_str(", which may be random variation in a fleet this small")
+                line + ", which may be random variation in a fleet this small"
             }
-            None => Ok(()),
+            None => line,
         }
+    }
+}
+
+impl fmt::Display for Evaluation {
+    /// One line: `fail  99 % of sync answers … within 250 ms: 312 ms (25 s to 120 s), broken first at 74 s`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:<7} {}", self.verdict, self.message())
     }
 }
 

@@ -265,7 +265,9 @@ impl Scenario {
             Exit::NotHeld if has_failed_check => decision.reason.push_str(&format!("; {summary}")),
             _ => {}
         }
-        decision.reason.push_str(&outcomes.finish(result, details));
+        for clause in outcomes.finish(result, details) {
+            decision.reason.push_str(&format!("; {clause}"));
+        }
         (result.capacity, result.expectations) = (Some(capacity), evaluations);
         result.set_decision(&decision);
         decision

@@ -32,6 +32,14 @@ impl Scenario {
     /// Evaluates a run of this scenario, writes each expectation's evaluation and the verdict into
     /// `result`, and returns the verdict. Any earlier evaluation is replaced.
     pub fn evaluate(&self, result: &mut record::internal::RunResult) -> Decision {
+        self.evaluate_with_caveats(result).0
+    }
+
+    /// Like [`Self::evaluate`]. Also returns the clauses that qualify the verdict, with which its reason ends.
+    pub fn evaluate_with_caveats(
+        &self,
+        result: &mut record::internal::RunResult,
+    ) -> (Decision, Vec<String>) {
         let (unchecked_content, details) = (result.unchecked_content, &mut result.details);
         let result = &mut result.released;
         let declarations = details.declarations.clone();
@@ -119,25 +127,16 @@ impl Scenario {
         let mut decision = decide(&findings);
         let slowdown = slowdown::in_run(result, &self.fault_periods(result))
             .filter(|_| findings.overloaded.is_empty());
+        let mut clauses = Vec::new();
         if decision.exit == Exit::Held {
-            decision
-                .reason
-                .push_str(&caveats(result, skipped, unchecked_content));
-            for clause in failures::describe(result)
-                .iter()
-                .chain(&slowdown)
-                .chain(&coarse_peaks)
-                .chain(&untested)
-            {
-                decision.reason.push_str(&format!("; {clause}"));
-            }
-            if let [first, rest @ ..] = &audit.warnings[..] {
-                decision.reason.push_str(&format!("; {first}"));
-                if !rest.is_empty() {
-                    decision
-                        .reason
-                        .push_str("; the notes have more warnings about faults");
-                }
+            clauses.extend(caveats(result, skipped, unchecked_content));
+            clauses.extend(failures::describe(result));
+            clauses.extend(slowdown.clone());
+            clauses.extend(coarse_peaks);
+            clauses.extend(untested);
+            clauses.extend(audit.warnings.first().cloned());
+            if audit.warnings.len() > 1 {
+                clauses.push("the notes have more warnings about faults".to_owned());
             }
         }
         result.notes.extend(slowdown);
@@ -151,9 +150,12 @@ impl Scenario {
                 0 => String::new(),
                 more => format!(" (and {more} more)"),
             };
-            decision.reason.push_str(&format!("; also, {first}{more}"));
+            clauses.push(format!("also, {first}{more}"));
         }
-        decision.reason.push_str(&outcomes.finish(result, details));
+        clauses.extend(outcomes.finish(result, details));
+        decision
+            .reason
+            .extend(clauses.iter().flat_map(|it| ["; ", it]));
         result.expectations = evaluations;
         for report in &mut result.referees {
             let is_required = required
@@ -162,7 +164,7 @@ impl Scenario {
             report.owed = is_required;
         }
         result.set_decision(&decision);
-        decision
+        (decision, clauses)
     }
 
     /// Evaluates the scenario's own checks, and adds their outcomes to `findings`.
@@ -455,23 +457,16 @@ impl Scenario {
     }
 }
 
-/// An evaluation's line without its first word.
-pub(crate) fn without_verdict(evaluation: &Evaluation) -> String {
-    let line = evaluation.to_string();
-    let message = line.split_once(' ').map_or(&*line, |it| it.1.trim_start());
-    message.to_owned()
-}
-
 fn count(evaluation: &Evaluation, allow_empty: bool, findings: &mut Findings) {
     match evaluation.verdict {
         Verdict::Pass => findings.held += 1,
         // `allow_empty` does not cover a failure that was attributed to random variation.
         Verdict::NoData if allow_empty && evaluation.figure.is_none() => findings.held += 1,
         Verdict::NoData | Verdict::SoFar | Verdict::Skipped => {
-            findings.no_data.push(without_verdict(evaluation));
+            findings.no_data.push(evaluation.message());
         }
         Verdict::Fail | Verdict::Overloaded | Verdict::Aborted => {
-            findings.not_held.push(without_verdict(evaluation));
+            findings.not_held.push(evaluation.message());
         }
     }
 }
@@ -529,32 +524,32 @@ pub(crate) fn describe_violations(report: &InvariantReport) -> String {
     )
 }
 
-/// Facts that qualify a PASS, each starting with a separator.
-fn caveats(result: &RunResult, skipped: usize, unchecked_content: bool) -> String {
-    let mut text = String::new();
+/// Facts that qualify a PASS.
+fn caveats(result: &RunResult, skipped: usize, unchecked_content: bool) -> Vec<String> {
+    let mut clauses = Vec::new();
     let steps = result
         .timeline
         .iter()
         .filter(|step| step.became == StepStatus::LeftOut)
         .count();
     if skipped + steps > 0 {
-        text.push_str(&format!(
-            "; skipped as optional: {skipped} of the expectations, {steps} of the steps"
+        clauses.push(format!(
+            "skipped as optional: {skipped} of the expectations, {steps} of the steps"
         ));
     }
     let fleet = &result.fleet;
     if fleet.lost > 0 {
-        text.push_str(&format!(
-            "; {} of {} agents gave up or never enrolled",
+        clauses.push(format!(
+            "{} of {} agents gave up or never enrolled",
             grouped(fleet.lost),
             grouped(fleet.agents)
         ));
     }
     if result.run.portal.is_some() && fleet.responses.agents_with_document == 0 {
-        text.push_str("; no agent received a document");
+        clauses.push("no agent received a document".to_owned());
     }
     if result.run.portal.is_some() && unchecked_content {
-        text.push_str("; not all content was checked (see the notes)");
+        clauses.push("not all content was checked (see the notes)".to_owned());
     }
-    text
+    clauses
 }

@@ -9,7 +9,7 @@ use record::internal::{
 use record::responses::Violation;
 use record::{Evaluation, Label as _, Outcome, RunResult, Verdict, invariant, summary};
 
-use crate::evaluation::{describe_violations, without_verdict};
+use crate::evaluation::describe_violations;
 use crate::expect::expectation::Expected;
 use crate::response_checks::ResponseCheck;
 
@@ -134,7 +134,7 @@ impl<'a> Outcomes<'a> {
             self.expected.record(name, evaluation.verdict);
             return false;
         }
-        let Some(reason) = self.fail(name, without_verdict(evaluation), exchanges) else {
+        let Some(reason) = self.fail(name, evaluation.message(), exchanges) else {
             return false;
         };
         let value = evaluation.formatted_value().unwrap_or_default();
@@ -186,8 +186,8 @@ impl<'a> Outcomes<'a> {
         })
     }
 
-    /// Stores the failed checks and the notes about declarations. Returns the text that follows the reason of any verdict.
-    pub(crate) fn finish(mut self, result: &mut RunResult, details: &mut Details) -> String {
+    /// Stores the failed checks and the notes about declarations. Returns the clauses that follow the reason of any verdict.
+    pub(crate) fn finish(mut self, result: &mut RunResult, details: &mut Details) -> Vec<String> {
         let notes = &mut result.notes;
         notes.extend(self.expected.notes());
         for declaration in self.expected.with_outcome(None) {
@@ -215,6 +215,6 @@ impl<'a> Outcomes<'a> {
             .clauses()
             .into_iter()
             .chain(shared_secrets_clause(&used));
-        clauses.map(|it| format!("; {it}")).collect()
+        clauses.collect()
     }
 }

@@ -65,9 +65,7 @@ impl Failure {
         }
         for (index, evaluation) in result.expectations.iter().enumerate() {
             if evaluation.verdict == Verdict::Fail {
-                let line = evaluation.to_string();
-                let (_verdict, message) = line.split_once(' ').unwrap_or(("", &line));
-                add(Check::Expectation(index), message.trim_start().to_owned());
+                add(Check::Expectation(index), evaluation.message());
             }
         }
         failures

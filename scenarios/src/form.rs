@@ -147,7 +147,7 @@ impl<T> Located<T> {
                 origin: other.origin.clone(),
                 ..self.location()
             },
-            Origin::File(_) => self.location(),
+            Origin::File(_) | Origin::Syntax(_) => self.location(),
         }
     }
 

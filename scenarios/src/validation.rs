@@ -10,9 +10,6 @@ use serde_json::{Value, json};
 
 pub use self::invisible::describe_invisible;
 
-/// The prefix of syntax errors.
-pub(crate) const NOT_TOML: &str = "not TOML: ";
-
 /// The maximum number of errors to print. A file with more is probably not a scenario at all.
 const PRINTED_MAX: usize = 100;
 
@@ -64,6 +61,8 @@ pub enum Suggestion {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Origin {
     File(Range<usize>),
+    /// Text in the file that is not TOML.
+    Syntax(Range<usize>),
     Option(&'static str),
 }
 
@@ -90,14 +89,14 @@ impl ValidationErrors {
 
     pub(crate) fn new(file: &str, text: &str, mut pending: Vec<PendingError>) -> Self {
         pending.sort_by_key(|error| match &error.origin {
-            Origin::File(span) => span.start,
+            Origin::File(span) | Origin::Syntax(span) => span.start,
             Origin::Option(_) => usize::MAX,
         });
         let mut cursor = Cursor::new(text);
         let errors = pending.into_iter().map(|mut pending| {
+            let is_syntax = matches!(pending.origin, Origin::Syntax(_));
             let place = match pending.origin {
-                Origin::File(span) => {
-                    let is_syntax = pending.message.starts_with(NOT_TOML);
+                Origin::File(span) | Origin::Syntax(span) => {
                     if let Some(character) = invisible_near(text, &span, is_syntax) {
                         let subject = if is_syntax { "the line" } else { "it" };
                         pending.message +=

@@ -350,10 +350,15 @@ impl Connection {
         Some(self.idle_stream.as_ref()?.1.elapsed())
     }
 
+    /// Whether the latest exchange probably failed because of an idle timeout that the server did not announce.
+    #[doc(hidden)]
+    pub fn suspects_idle_timeout(&self, failure: &Failure) -> bool {
+        matches!(failure, Failure::StaleConnection) && self.idle_timeout.is_none()
+    }
+
     /// Describes the failure of this connection's latest exchange.
     pub fn describe(&self, failure: Failure) -> NoResponse {
-        let is_unannounced =
-            matches!(failure, Failure::StaleConnection) && self.idle_timeout.is_none();
+        let is_unannounced = self.suspects_idle_timeout(&failure);
         let mut no_response = NoResponse::from(failure);
         if is_unannounced {
             no_response.reason = format!("{}; {NO_KEEP_ALIVE}", no_response.reason);

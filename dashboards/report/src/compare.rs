@@ -16,6 +16,10 @@ const WHOLE_RUN: [(&str, f64); 3] = [("run_p50", 0.5), ("run_p95", 0.95), ("run_
 /// The relative error of a response time from the time series.
 const SERIES_ERROR: f64 = 0.0625;
 
+// The values of `Difference::assessment` that decide the verdict. The field was released as a string.
+const WORSE: &str = "worse";
+const TOO_FEW_SAMPLES: &str = "too few samples";
+
 /// The differences between a baseline and a candidate.
 #[derive(Debug, Serialize)]
 pub struct Comparison {
@@ -39,7 +43,7 @@ impl Comparison {
         let has_samples = self
             .rows
             .iter()
-            .any(|it| it.statistic == "p50" && it.assessment != "too few samples");
+            .any(|it| it.statistic == "p50" && it.assessment != TOO_FEW_SAMPLES);
         let (exit, reason) = match self.incomparable.first() {
             Some(reason) => (
                 Exit::NothingToJudge,
@@ -79,7 +83,7 @@ pub struct Difference {
 impl Difference {
     /// Whether it is worse beyond noise, and by more than `percent`, or for errors by more than `error_points`.
     pub fn is_regression(&self, percent: f64, error_points: f64) -> bool {
-        self.assessment == "worse"
+        self.assessment == WORSE
             && WHOLE_RUN.iter().all(|(name, _)| *name != self.statistic)
             && self.change.abs()
                 > if self.statistic == "errors" {
@@ -191,8 +195,8 @@ fn difference(
 ) -> Difference {
     let assessment = match b.low > a.high || b.high < a.low {
         true if (b.value > a.value) == (statistic == "throughput") => "better",
-        true => "worse",
-        false if a.high.is_infinite() || b.high.is_infinite() => "too few samples",
+        true => WORSE,
+        false if a.high.is_infinite() || b.high.is_infinite() => TOO_FEW_SAMPLES,
         false => "within noise",
     };
     let base = if statistic == "errors" || a.value == b.value {

@@ -458,10 +458,11 @@ impl<'a> RunTotals<'a> {
                 .notes
                 .insert(format!("this run had a deliberate defect: --mutant {name}"));
         }
-        let decision = self.scenario.evaluate(&mut result);
+        let (decision, caveats) = self.scenario.evaluate_with_caveats(&mut result);
         outcome::SimulationOutcome {
             result,
             decision,
+            caveats,
             digest,
         }
     }

@@ -4,7 +4,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
 use super::{Node, Reader};
-use crate::validation::{NOT_TOML, Origin, PendingError};
+use crate::validation::{Origin, PendingError};
 
 /// The maximum size of a scenario file. It is ample, because the size does not grow with the number
 /// of agents.
@@ -38,9 +38,9 @@ pub(crate) fn with_tree<T>(
     for error in &errors {
         only_duplicates &= error.message().contains("duplicate key");
         reader.errors.push(PendingError {
-            origin: Origin::File(error.span().unwrap_or(0..0)),
+            origin: Origin::Syntax(error.span().unwrap_or(0..0)),
             key: String::new(),
-            message: format!("{NOT_TOML}{}", error.message().trim()),
+            message: format!("not TOML: {}", error.message().trim()),
             suggestion: None,
         });
     }

@@ -335,7 +335,7 @@ impl Scenario {
             // Point to `--duration` if it overrode the file.
             let location = match duration.origin {
                 Origin::Option(_) => duration.location(),
-                Origin::File(_) => warm_up.location(),
+                Origin::File(_) | Origin::Syntax(_) => warm_up.location(),
             };
             let message = format!(
                 "leaves nothing to evaluate: the warm-up is {}, the run {}",

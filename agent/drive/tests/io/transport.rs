@@ -577,6 +577,7 @@ async fn stale_connection_reports_missing_keep_alive_timeout() {
         let mut connection = server.transport(LONG).connection();
         send(&mut connection, "{}").await.unwrap();
         let failure = send(&mut connection, "{}").await.unwrap_err();
+        assert_eq!(connection.suspects_idle_timeout(&failure), is_named);
         let described = connection.describe(failure);
         assert_eq!(described.outcome, Outcome::StaleConnection);
         assert_eq!(described.reason.contains("no Keep-Alive timeout"), is_named);

@@ -10,6 +10,13 @@ const TIME_TOLERANCE_MS: u64 = 1_000;
 
 const NAME_CHARS_MAX: usize = 60;
 
+enum Change {
+    /// The path of a value that only the expected side has.
+    Missing(String),
+    /// The description of any other change.
+    Other(String),
+}
+
 /// Describes the first value of `expected` that `actual` lacks or has changed. `actual` may have more fields and add-ons.
 pub(crate) fn difference(expected: &Value, actual: &Value) -> Option<String> {
     differences(expected, actual).into_iter().next()
@@ -17,7 +24,21 @@ pub(crate) fn difference(expected: &Value, actual: &Value) -> Option<String> {
 
 /// Like [`difference`], for all values.
 pub(crate) fn differences(expected: &Value, actual: &Value) -> Vec<String> {
-    compare("", expected, actual)
+    let changes = compare("", expected, actual).into_iter();
+    changes
+        .map(|change| match change {
+            Change::Missing(path) => format!("{path} is missing"),
+            Change::Other(description) => description,
+        })
+        .collect()
+}
+
+/// Describes the first value that `new` has added or changed.
+pub(super) fn addition(old: &Value, new: &Value) -> Option<String> {
+    Some(match compare("", new, old).into_iter().next()? {
+        Change::Missing(path) => format!("{path} is new"),
+        Change::Other(description) => description,
+    })
 }
 
 /// Appends a field name, which may come from the portal, to a path.
@@ -42,12 +63,12 @@ pub(super) fn fingerprint(value: &(impl Hash + ?Sized)) -> u64 {
     hasher.finish()
 }
 
-fn compare(path: &str, expected: &Value, actual: &Value) -> Vec<String> {
+fn compare(path: &str, expected: &Value, actual: &Value) -> Vec<Change> {
     let change = match (expected, actual) {
         _ if expected == actual => None,
         (Value::Null, _) => None,
         (Value::Object(fields), Value::Null) if fields.is_empty() => None,
-        (_, Value::Null) => Some(format!("{path} is missing")),
+        (_, Value::Null) => return vec![Change::Missing(path.to_owned())],
         (Value::Object(expected), Value::Object(actual)) => {
             return compare_fields(path, expected, actual);
         }
@@ -68,14 +89,14 @@ fn compare(path: &str, expected: &Value, actual: &Value) -> Vec<String> {
         }
         _ => Some(format!("{path} has another value")),
     };
-    Vec::from_iter(change)
+    Vec::from_iter(change.map(Change::Other))
 }
 
 fn compare_fields(
     path: &str,
     expected: &Map<String, Value>,
     actual: &Map<String, Value>,
-) -> Vec<String> {
+) -> Vec<Change> {
     let mut changes = Vec::new();
     for (name, expected) in expected {
         let actual = actual.get(name).unwrap_or(&Value::Null);
@@ -86,7 +107,7 @@ fn compare_fields(
     changes
 }
 
-fn compare_items(path: &str, expected: &[Value], actual: &[Value]) -> Vec<String> {
+fn compare_items(path: &str, expected: &[Value], actual: &[Value]) -> Vec<Change> {
     match path {
         "addons" => Vec::from_iter(expected.iter().flat_map(|addon| {
             let matching = actual.iter().find(|it| it["name"] == addon["name"]);
@@ -99,13 +120,13 @@ fn compare_items(path: &str, expected: &[Value], actual: &[Value]) -> Vec<String
         "maintenance_window.days" => {
             let is_subset = |a: &[Value], b: &[Value]| a.iter().all(|day| b.contains(day));
             let is_changed = !is_subset(expected, actual) || !is_subset(actual, expected);
-            Vec::from_iter(is_changed.then(|| format!("{path} has other days")))
+            Vec::from_iter(is_changed.then(|| Change::Other(format!("{path} has other days"))))
         }
-        _ if expected.len() != actual.len() => vec![format!(
+        _ if expected.len() != actual.len() => vec![Change::Other(format!(
             "{path} has {} items instead of {}",
             actual.len(),
             expected.len()
-        )],
+        ))],
         _ => (expected.iter().zip(actual).enumerate())
             .flat_map(|(index, (expected, actual))| {
                 compare(&format!("{path}[{index}]"), expected, actual)

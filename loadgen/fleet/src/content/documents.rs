@@ -9,7 +9,7 @@ use protocol::pbx::sync::DesiredState;
 use protocol::seal::Sealed;
 use serde_json::{Value, json};
 
-use super::compare::{difference, fingerprint};
+use super::compare::{addition, difference, fingerprint};
 use super::removals::{leftover, secret_options};
 use super::secrets::{DecryptedDocument, Secrets, foreign_canary, unseal};
 use super::{Findings, Invariant, Recipient, Template, Unchecked};
@@ -261,7 +261,7 @@ impl LastDocument {
         }
         let (old, new) = (without_secrets(&self.raw)?, without_secrets(&other.raw)?);
         difference(&old, &new)
-            .or_else(|| difference(&new, &old).map(|it| it.replace("is missing", "is new")))
+            .or_else(|| addition(&old, &new))
             .or_else(|| {
                 (self.secrets_hash? != other.secrets_hash?)
                     .then(|| "a value in secrets or secret_options".to_owned())

@@ -47,6 +47,8 @@ enum ProblemKind {
     NoManifest,
     /// The agent is not enrolled, and its last attempt had this outcome.
     NotEnrolled(String),
+    /// A request failed on a reused connection whose server announced no idle timeout.
+    IdleTimeout,
 }
 
 impl From<Vec<ProblemEntry>> for AgentProblems {
@@ -114,6 +116,10 @@ impl AgentProblems {
         self.count(ProblemKind::GivenUp(reason.to_owned()), last.as_deref());
     }
 
+    pub(super) fn idle_timeout(&mut self) {
+        self.count(ProblemKind::IdleTimeout, None);
+    }
+
     fn count(&mut self, problem: ProblemKind, message: Option<&str>) {
         let (count, first) = self.0.entry(problem).or_default();
         *count += 1;
@@ -175,6 +181,11 @@ impl AgentProblems {
                     Some(cause) => format!("{} no manifest because of {cause}", agents("got", "got")),
                     None => format!("{} sent an unpublished release", agents("was", "were")),
                 },
+                ProblemKind::IdleTimeout => format!(
+                    "{} ended as `stale_connection`: the likely cause is the idle timeout of the target or its proxy; \
+                     announce it in a `Keep-Alive: timeout=SECONDS` response header, or raise it well above the sync interval",
+                    counted(*count, "request", "requests")
+                ),
                 ProblemKind::GivenUp(reason) => {
                     let send = if *count == 1 { "sends" } else { "send" };
                     format!("{} given up (`{reason}`) and {send} no more requests", agents("has", "have"))

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use agent_drive::transport::NO_KEEP_ALIVE;
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::AgentId;
@@ -12,7 +11,6 @@ use record::evaluation::Quantity;
 use record::internal::{Details, RunResult};
 use record::micros::Window;
 use record::outcome::Class;
-use record::responses::Responses;
 use record::result::RunInfo;
 use record::statistics::SUSPECT_SHARE;
 use record::timeline::{Step, StepStatus, Unavailable};
@@ -158,9 +156,6 @@ impl ResultMerger {
         let notes = &mut result.notes;
         notes.extend(found);
         let responses = &result.fleet.responses;
-        if result.run.portal.is_some() {
-            notes.extend(idle_timeout_note(responses));
-        }
         if result.run.portal.is_some() && responses.agents_with_document == 0 {
             notes.insert(
                 "no agent ever received a document, so this run did not test applying one"
@@ -210,23 +205,6 @@ fn transport_note(result: &RunResult, attribution: &Attribution<'_>) -> Option<S
             )
         },
     )
-}
-
-/// Explains `stale_connection` errors of an external target that announces no idle timeout.
-fn idle_timeout_note(responses: &Responses) -> Option<String> {
-    let errors = responses.errors.iter().filter(|it| !it.kind.injected);
-    let count: u64 = errors
-        .map(|error| &error.occurrences)
-        .filter(|it| (it.example.as_ref()).is_some_and(|text| text.ends_with(NO_KEEP_ALIVE)))
-        .map(|it| it.count)
-        .sum();
-    (count > 0).then(|| {
-        format!(
-            "{} ended as `stale_connection`: the likely cause is the idle timeout of the target or its proxy; \
-             announce it in a `Keep-Alive: timeout=SECONDS` response header, or raise it well above the sync interval",
-counted(count, "request", "requests")
-        )
-    })
 }
 
 /// Explains `unknown_agent` responses that neither a revocation nor the scenario caused.

@@ -62,6 +62,12 @@ impl Tap {
         let (mut capture, started) = (Capture::of_request(&exchange, at), Instant::now());
         capture.request_id = request_id;
         let response = connection.exchange(exchange, observer).await;
+        if let (Err(failure), Some(_)) = (&response, endpoint)
+            && connection.suspects_idle_timeout(failure)
+        {
+            self.recorder
+                .with_collector(|collector, _| collector.record_idle_timeout());
+        }
         let response = response.map_err(|failure| connection.describe(failure));
         let Some(endpoint) = endpoint else {
             return response;

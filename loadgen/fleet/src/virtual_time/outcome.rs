@@ -9,6 +9,8 @@ pub struct SimulationOutcome {
     /// The evaluated result.
     pub result: RunResult,
     pub decision: Decision,
+    /// The clauses of the decision's reason that qualify it.
+    pub caveats: Vec<String>,
     /// A hash of the events of all state machines. Two runs with the same digest were identical.
     pub digest: Digest,
 }

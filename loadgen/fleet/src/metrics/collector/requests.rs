@@ -97,6 +97,13 @@ impl MetricsCollector {
         }
     }
 
+    /// Records a request that probably met an unannounced idle timeout. Only an external target is suspected of one.
+    pub(crate) fn record_idle_timeout(&mut self) {
+        if self.is_external {
+            self.complaints.idle_timeout();
+        }
+    }
+
     /// Records that a fault may have changed a sealed secret in transit to the agent.
     pub(crate) fn secrets_altered(&mut self, index: usize) {
         self.agents[index].secrets_altered = true;
