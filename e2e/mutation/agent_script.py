@@ -8,6 +8,7 @@ import json
 import os
 import random
 import runpy
+import select
 import sys
 import tempfile
 import time
@@ -171,6 +172,7 @@ def run(program: Path, script: dict[str, list[Any]]) -> list[dict[str, Any]]:
         patch.dict(os.environ, {f"LAB_{name}": value for name, value in {**SETTINGS, "DIR": state}.items()}),
         patch.multiple(time, sleep=world.sleep, time=lambda: START + world.elapsed, monotonic=lambda: world.elapsed),
         patch.multiple(sys, argv=[str(program)], path=[str(program.parent), *sys.path], dont_write_bytecode=True),
+        patch.object(select, "select", lambda _read, _write, _error, seconds: world.sleep(seconds)),
         patch.object(datetime, "datetime", VirtualTime),
         patch.object(os, "urandom", keys.randbytes),
         patch.object(http.client, "HTTPSConnection", world.connect),
