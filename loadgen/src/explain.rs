@@ -10,9 +10,10 @@ use console::read::load_scenario;
 use fleet::forecast::Forecast;
 use fleet::preflight::{Requirements, ResourcePlan, Split, available_resources, fit_scenario};
 use record::evaluation::{Quantity, grouped};
+use record::internal::{Definition, Invariant};
 use record::{Exit, Micros};
 use scenario::internal::Scenario;
-use scenario::{InvariantId, InvariantSet, PortalKind};
+use scenario::{InvariantSet, PortalKind};
 use serde_json::{Value, json};
 
 use crate::cli::CheckOptions;
@@ -48,6 +49,7 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
 
 fn to_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Value {
     let timeline = scenario.timeline.iter().zip(scenario.step_texts());
+    let (required, optional) = invariants(scenario);
     json!({
         "scenario": scenario.name,
         "about": scenario.about,
@@ -60,12 +62,8 @@ fn to_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Valu
             .map(|(entry, text)| json!({ "at_seconds": entry.at.as_secs_f64(), "what": text }))
             .collect::<Vec<_>>(),
         "expectations": expectations(scenario),
-        "referees": required_invariants(scenario)
-            .map(|(invariant, name)| json!({ "number": invariant.get(), "name": name }))
-            .collect::<Vec<_>>(),
-        "referees_not_owed": optional_invariants(scenario)
-            .map(|(invariant, name)| json!({ "number": invariant.get(), "name": name, "needs": invariant.needs() }))
-            .collect::<Vec<_>>(),
+        "referees": Vec::from_iter(required.into_iter().map(invariant_json)),
+        "referees_not_owed": Vec::from_iter(optional.into_iter().map(invariant_json)),
         "no_data_ahead": scenario.no_data_warnings(PortalKind::Embedded),
         "ends": exit_conditions(scenario)
             .map(|(exit, condition)| json!({ "exit_code": exit.code(), "when": condition }))
@@ -100,17 +98,17 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Vec
         });
     add_section("Timeline", timeline.collect());
     add_section("Expected", expectations(scenario));
-    let required = required_invariants(scenario)
-        .map(|(invariant, name)| format!("{:<2} {name}", invariant.get()));
-    add_section("Required invariants", required.collect());
+    let (required, optional) = invariants(scenario);
+    let describe = |it: Invariant| format!("{it:<19}  {}", it.definition().summary);
+    add_section(
+        "Required invariants",
+        required.into_iter().map(describe).collect(),
+    );
     if scenario.referees == InvariantSet::Default {
-        let optional = optional_invariants(scenario).map(|(invariant, name)| {
-            let (number, needs) = (invariant.get(), invariant.needs());
-            match scenario.exercises(invariant, PortalKind::Embedded) {
-                Some(true) => format!("{number:<2} {name}"),
-                Some(false) => format!("{number:<2} {name}: needs {needs}"),
-                // Whether the precondition occurs is known only at run time.
-                None => format!("{number:<2} {name}: depends on {needs}"),
+        let optional = optional.into_iter().map(|it| {
+            match scenario.exercises(it.into(), PortalKind::Embedded) {
+                Some(true) => describe(it),
+                _ => format!("{}: needs {}", describe(it), it.definition().needs.text()),
             }
         });
         add_section("Optional invariants", optional.collect());
@@ -185,22 +183,22 @@ fn expectations(scenario: &Scenario) -> Vec<String> {
         .collect()
 }
 
-/// Returns the invariants that the run must check.
-fn required_invariants(scenario: &Scenario) -> impl Iterator<Item = (InvariantId, &'static str)> {
+/// The invariants that the run must check, and the others.
+fn invariants(scenario: &Scenario) -> (Vec<Invariant>, Vec<Invariant>) {
     let required = scenario.required_invariants(PortalKind::Embedded);
-    all_invariants().filter(move |(invariant, _)| required.contains(invariant))
+    Invariant::ALL
+        .into_iter()
+        .partition(|it| required.contains(&(*it).into()))
 }
 
-/// Returns the invariants that the run does not have to check.
-fn optional_invariants(scenario: &Scenario) -> impl Iterator<Item = (InvariantId, &'static str)> {
-    let required = scenario.required_invariants(PortalKind::Embedded);
-    all_invariants().filter(move |(invariant, _)| !required.contains(invariant))
-}
-
-/// Returns all invariants with their names.
-fn all_invariants() -> impl Iterator<Item = (InvariantId, &'static str)> {
-    let names = fleet::forecast::INVARIANTS.iter();
-    names.filter_map(|(number, name)| Some((InvariantId::new(*number)?, *name)))
+fn invariant_json(invariant: Invariant) -> Value {
+    let Definition {
+        name,
+        summary,
+        needs,
+        ..
+    } = invariant.definition();
+    json!({ "number": invariant.number(), "key": name, "name": summary, "needs": needs.text() })
 }
 
 /// Returns the exit codes and their conditions, in order of precedence.

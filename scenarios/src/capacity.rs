@@ -82,6 +82,12 @@ impl Scenario {
         if self.expect.is_empty() && !has_outage {
             return Err(NoScalableExpectation(self.name));
         }
+        if self.has_own_invariants() {
+            ignored.push(
+                "ignored in a capacity search: the list `invariants`; violations still count"
+                    .to_owned(),
+            );
+        }
         self.referees = InvariantSet::Named([].into());
         Ok((self, ignored))
     }

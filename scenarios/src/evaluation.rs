@@ -1,7 +1,7 @@
 //! Evaluates a whole run. This module collects the findings, and `record` derives the verdict from
 //! them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use protocol::limits::{LEASE_MARGIN_MS, LEASE_TIME_SCALE_MIN};
@@ -22,7 +22,7 @@ use crate::expect::expectation::Expectation;
 use crate::failed_checks::Outcomes;
 use crate::fault::Audit;
 use crate::fault::rule::FaultRule;
-use crate::invariants::{InvariantId, InvariantSet, PortalKind};
+use crate::invariants::{InvariantId, PortalKind};
 use crate::response_checks::ResponseCheck;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
@@ -84,10 +84,8 @@ impl Scenario {
             .as_ref()
             .map(|reason| format!("stopped early: {reason}"));
         step_problems.splice(..0, stopped);
-        let mut required = self.required_invariants(portal_kind_of(result));
-        let untested = self.processes.untested(&required);
-        required.retain(|invariant| skips.invariant(*invariant).is_none());
-        required.retain(|invariant| !expected_to_fail.contains(&invariant.get()));
+        let unchecked =
+            self.require_invariants(result, portal_kind_of(result), skips, &expected_to_fail);
         let mut findings = Findings {
             interrupted: interrupted(result),
             preflight: never_responded(&result.account.total()),
@@ -96,9 +94,7 @@ impl Scenario {
             no_data: step_problems.clone(),
             ..Findings::default()
         };
-        findings
-            .no_data
-            .extend(self.unchecked_invariants(&required, result));
+        findings.no_data.extend(unchecked.problems);
         let has_documents = result.fleet.responses.agents_with_document > 0;
         let mut skipped = 0;
         for (expectation, evaluation) in self.expect.iter().zip(&mut evaluations) {
@@ -127,7 +123,7 @@ impl Scenario {
                 .iter()
                 .chain(&slowdown)
                 .chain(&coarse_peaks)
-                .chain(&untested)
+                .chain(&unchecked.caveats)
             {
                 decision.reason.push_str(&format!("; {clause}"));
             }
@@ -155,12 +151,6 @@ impl Scenario {
         }
         decision.reason.push_str(&outcomes.finish(result, details));
         result.expectations = evaluations;
-        for report in &mut result.referees {
-            let is_required = required
-                .iter()
-                .any(|invariant| invariant.get() == report.number);
-            report.owed = is_required;
-        }
         result.set_decision(&decision);
         decision
     }
@@ -422,37 +412,6 @@ impl Scenario {
         let limit = Micros::from(self.generator.lateness_p99_at_most.min(tolerated));
         (checks_durations && max_lateness > limit).then_some(max_lateness)
     }
-
-    /// Describes the required invariants that were never checked.
-    fn unchecked_invariants(
-        &self,
-        required: &BTreeSet<InvariantId>,
-        result: &RunResult,
-    ) -> Vec<String> {
-        let was_checked = |number| {
-            let report = result
-                .referees
-                .iter()
-                .find(|report| report.number == number);
-            report.is_some_and(|report| report.judged > 0)
-        };
-        let reason = match self.referees {
-            InvariantSet::Named(_) => "the scenario requires it",
-            InvariantSet::Default => "this scenario requires it by default",
-        };
-        required
-            .iter()
-            .copied()
-            .filter(|invariant| !was_checked(invariant.get()))
-            .map(|invariant| {
-                format!(
-                    "invariant {} was never checked, but {reason}: {}",
-                    invariant.get(),
-                    self.remedy(invariant)
-                )
-            })
-            .collect()
-    }
 }
 
 /// An evaluation's line without its first word.
@@ -523,7 +482,7 @@ pub(crate) fn describe_violations(report: &InvariantReport) -> String {
     let first = report.broken.first();
     format!(
         "invariant {} ({}) had {count}: {}",
-        report.number,
+        record::invariant::name(report.number),
         report.name,
         first.map_or("no details", String::as_str)
     )

@@ -1,13 +1,14 @@
 //! The invariants that a scenario requires, and whether it exercises them.
 //!
-//! All invariants are checked in every run, and any violation fails the run. A required invariant
+//! A run checks every invariant that it can, and any violation fails it. A required invariant
 //! must also be checked at least once, or the verdict is NO_DATA. If the scenario names none, it
 //! requires those of [`InvariantId::BY_DEFAULT`] that it exercises.
 
 use std::collections::BTreeSet;
 
-use record::invariant::NAMES;
-use record::result::Protocol;
+use record::internal::{Invariant, Precondition};
+use record::result::{Protocol, RunResult};
+use record::timeline::Capability;
 use serde_json::{Value, json};
 use toml::de::DeValue;
 
@@ -16,12 +17,15 @@ use crate::fault::catalog::Fault;
 use crate::form::leaf::Count;
 use crate::form::{FromToml, Node, Reader};
 use crate::scenario::validated::Scenario;
-use crate::skip::selection::Skips;
+use crate::shipped;
+use crate::skip::selection::{Skip, Skips};
 use crate::timeline::entry::Action;
 
-/// The number of an invariant, from 1 to 13.
+type Number = Count<1, { Invariant::ALL.len() as i64 }>;
+
+/// One of the invariants that `docs/rules.md` lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct InvariantId(u8);
+pub struct InvariantId(pub(crate) Invariant);
 
 /// The invariants that a run must check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,90 +46,39 @@ pub enum PortalKind {
     Foreign,
 }
 
-/// The precondition for an invariant to be checked.
-enum Precondition {
-    /// A feature of the scenario file. At an external portal, agents may already be enrolled.
-    Static(Feature),
-    /// An event that may or may not occur during the run.
-    Runtime(&'static str),
-}
-
-/// A scenario feature that an invariant may need.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Feature {
-    PbxAgents,
-    Enrollments,
-    Document,
-    Operations,
-    Rejections,
-}
-
-impl Feature {
-    const fn text(self) -> &'static str {
-        match self {
-            Feature::PbxAgents => "`pbx` agents",
-            Feature::Enrollments => "agents that enroll, or other steps that agents perform",
-            Feature::Document => "a document with secrets",
-            Feature::Operations => "an operation in the timeline",
-            Feature::Rejections => "a revocation, or a fault that returns 401, in the timeline",
-        }
-    }
-
-    fn is_present(self, scenario: &Scenario, portal: PortalKind) -> bool {
-        let mut steps = scenario.timeline.iter().map(|entry| &entry.action);
-        match (self, portal) {
-            (Feature::Enrollments, PortalKind::Foreign) => false,
-            (Feature::PbxAgents, _) | (Feature::Enrollments, PortalKind::Embedded) => {
-                let mut populations = scenario.populations.iter();
-                populations.any(|population| population.protocol == Protocol::Pbx)
-            }
-            (
-                Feature::Document | Feature::Operations | Feature::Rejections,
-                PortalKind::Foreign,
-            ) => false,
-            (Feature::Document, PortalKind::Embedded) => {
-                scenario.portal.document.is_some()
-                    || steps.any(|action| matches!(action, Action::SetDocument { .. }))
-            }
-            (Feature::Operations, PortalKind::Embedded) => {
-                steps.any(|action| matches!(action, Action::Operation(_)))
-            }
-            (Feature::Rejections, PortalKind::Embedded) => steps.any(|action| match action {
-                Action::Revoke { .. } => true,
-                Action::Inject(injection) => match &injection.rule.fault {
-                    Fault::Revoke => true,
-                    Fault::Problem(problem) => problem.code.status() == 401,
-                    _ => false,
-                },
-                _ => false,
-            }),
-        }
-    }
-}
-
 impl FromToml for InvariantId {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let DeValue::String(name) = node.value else {
-            return Self::new(Count::<1, 13>::read(node, reader)?.get().try_into().ok()?);
+            return Self::new(Number::read(node, reader)?.get().try_into().ok()?);
         };
-        let index = NAMES.iter().position(|known| known == name);
-        if index.is_none() {
-            reader.report_type_error(node, &format!("one of {}", NAMES.join(", ")));
+        let invariant = Invariant::from_name(name);
+        if invariant.is_none() {
+            let names = Invariant::ALL.map(Invariant::name).join(", ");
+            reader.report_type_error(node, &format!("one of {names}"));
         }
-        Some(Self::ALL[index?])
+        invariant.map(Self)
     }
 
     fn schema() -> Value {
-        json!({"anyOf": [{"type": "string", "enum": NAMES}, Count::<1, 13>::schema()]})
+        let names = Vec::from(Invariant::ALL.map(Invariant::name));
+        json!({"anyOf": [{"type": "string", "enum": names}, Number::schema()]})
+    }
+}
+
+#[doc(hidden)]
+impl From<Invariant> for InvariantId {
+    fn from(invariant: Invariant) -> Self {
+        Self(invariant)
     }
 }
 
 impl InvariantId {
+    /// Invariants 1 to 13. [`Self::new`] also accepts the others.
     pub const ALL: [InvariantId; 13] = {
-        let mut all = [InvariantId(0); 13];
+        let mut all = [InvariantId(Invariant::ALL[0]); 13];
         let mut index = 0;
         while index < all.len() {
-            all[index] = InvariantId(index as u8 + 1);
+            all[index] = InvariantId(Invariant::ALL[index]);
             index += 1;
         }
         all
@@ -133,47 +86,30 @@ impl InvariantId {
 
     /// The defaults for a scenario that names none: sync pacing, secret leaks and unique
     /// signatures.
-    pub const BY_DEFAULT: [InvariantId; 3] = [InvariantId(6), InvariantId(9), InvariantId(12)];
+    pub const BY_DEFAULT: [InvariantId; 3] = [
+        InvariantId(Invariant::Pacing),
+        InvariantId(Invariant::NoSecretLeak),
+        InvariantId(Invariant::UniqueSignatures),
+    ];
 
     /// Returns `None` if no invariant has this number.
     pub fn new(number: u8) -> Option<Self> {
-        (1..=13).contains(&number).then_some(InvariantId(number))
+        Invariant::from_number(number).map(Self)
     }
 
     /// Whether the invariant limits how long an agent takes. A late generator in a live run
     /// inflates those durations.
     pub const fn checks_durations(self) -> bool {
-        record::invariant::checks_durations(self.0)
+        record::invariant::checks_durations(self.get())
     }
 
     pub const fn get(self) -> u8 {
-        self.0
+        self.0.number()
     }
 
     /// Describes the precondition for the invariant to be checked.
     pub fn needs(self) -> &'static str {
-        match self.precondition() {
-            Precondition::Static(feature) => feature.text(),
-            Precondition::Runtime(description) => description,
-        }
-    }
-
-    fn precondition(self) -> Precondition {
-        match self.0 {
-            1 => Precondition::Static(Feature::Enrollments),
-            3 | 11 => Precondition::Static(Feature::Operations),
-            5 => Precondition::Static(Feature::Rejections),
-            6 | 12 => Precondition::Static(Feature::PbxAgents),
-            9 => Precondition::Static(Feature::Document),
-            2 => Precondition::Runtime("a destructive operation, such as `cluster.restore`"),
-            4 => Precondition::Runtime("requests that are refused with 400"),
-            7 => Precondition::Runtime("a document that agents apply"),
-            8 => Precondition::Runtime("a k3s that is stopped or started"),
-            10 => {
-                Precondition::Runtime("the time of the last fault, which only a simulation knows")
-            }
-            _ => Precondition::Runtime("a change to a cluster's configuration"),
-        }
+        self.0.definition().needs.text()
     }
 }
 
@@ -192,10 +128,35 @@ impl Scenario {
 
     /// Whether the scenario exercises an invariant, or `None` if only the run can show that.
     pub fn exercises(&self, invariant: InvariantId, portal: PortalKind) -> Option<bool> {
-        match invariant.precondition() {
-            Precondition::Static(feature) => Some(feature.is_present(self, portal)),
-            Precondition::Runtime(_) => None,
-        }
+        let mut steps = self.timeline.iter().map(|entry| &entry.action);
+        let has_pbx_agents = self
+            .populations
+            .iter()
+            .any(|it| it.protocol == Protocol::Pbx);
+        Some(match (invariant.0.definition().needs, portal) {
+            (Precondition::Event(..), _) => return None,
+            (Precondition::PbxAgents, _) | (Precondition::Enrollments, PortalKind::Embedded) => {
+                has_pbx_agents
+            }
+            // Agents may already be enrolled there, and steps may be skipped.
+            (_, PortalKind::Foreign) => false,
+            (Precondition::Secrets, _) => {
+                self.portal.document.is_some()
+                    || steps.any(|action| matches!(action, Action::SetDocument { .. }))
+            }
+            (Precondition::Operations, _) => {
+                steps.any(|action| matches!(action, Action::Operation(_)))
+            }
+            (Precondition::Rejections, _) => steps.any(|action| match action {
+                Action::Revoke { .. } => true,
+                Action::Inject(injection) => match &injection.rule.fault {
+                    Fault::Revoke => true,
+                    Fault::Problem(problem) => problem.code.status() == 401,
+                    _ => false,
+                },
+                _ => false,
+            }),
+        })
     }
 
     /// The reasons, known in advance, why a run will end as NO_DATA, such as a named invariant that
@@ -229,7 +190,7 @@ impl Scenario {
                 format!(
                     "invariant {} cannot be checked, but the scenario requires it: {}",
                     invariant.0,
-                    self.remedy(*invariant)
+                    self.remedy(*invariant, None)
                 )
             })
             .collect()
@@ -253,27 +214,92 @@ impl Scenario {
             .collect()
     }
 
-    /// Advice for a required invariant that has nothing to check.
-    pub(crate) fn remedy(&self, invariant: InvariantId) -> String {
-        let time = match self.exercises(invariant, PortalKind::Embedded) {
-            Some(false) => "",
-            _ => ", and time for it",
+    /// Whether the user chose the required invariants. The default and the list of a shipped scenario serve every target and
+    /// kind of agent, so they apply only as far as those allow.
+    pub(crate) fn has_own_invariants(&self) -> bool {
+        let original = shipped::find(&self.name)
+            .ok()
+            .and_then(|it| Scenario::parse(it.name, it.text).ok());
+        matches!(&self.referees, InvariantSet::Named(named) if !named.is_empty())
+            && original.is_none_or(|it| it.referees != self.referees)
+    }
+
+    /// Marks the required invariants in `result`, apart from those that failed as declared, and describes the unchecked ones.
+    pub(crate) fn require_invariants(
+        &self,
+        result: &mut RunResult,
+        portal: PortalKind,
+        skips: Skips<'_, '_>,
+        expected_to_fail: &[u8],
+    ) -> UncheckedInvariants {
+        let mut required = self.required_invariants(portal);
+        let mut unchecked = UncheckedInvariants {
+            problems: Vec::new(),
+            caveats: Vec::from_iter(self.processes.untested(&required)),
         };
-        let needs = format!("{}{time}", invariant.needs());
-        let rest: Vec<String> = self
-            .required_invariants(PortalKind::Embedded)
-            .iter()
-            .filter(|required| **required != invariant)
-            .map(|required| required.0.to_string())
-            .collect();
-        let rest = rest.join(", ");
-        match self.referees {
-            InvariantSet::Named(_) => {
-                format!("it needs {needs}; or leave it out: `invariants = [{rest}]`")
+        required.retain(|it| !expected_to_fail.contains(&it.get()));
+        let (is_own, mut waived) = (self.has_own_invariants(), Vec::new());
+        let reports = &mut result.referees;
+        for report in reports.iter_mut() {
+            report.owed = false;
+        }
+        for id @ InvariantId(invariant) in required {
+            let index = reports.iter().position(|it| it.number == id.get());
+            let index = index.unwrap_or_else(|| {
+                reports.push(invariant.empty_report());
+                reports.len() - 1
+            });
+            let report = &mut reports[index];
+            // The search for secrets that no agent received proves nothing.
+            if invariant == Invariant::NoSecretLeak
+                && report.breaches == 0
+                && result.unavailable.contains_key(&Capability::Document)
+            {
+                report.judged = 0;
             }
-            InvariantSet::Default => {
-                format!("it needs {needs}; or name the others: `invariants = [{rest}]`")
+            let skip = skips.invariant(id);
+            report.owed = skip.is_none_or(|it| is_own && !it.is_optional);
+            if report.judged == 0 && report.owed {
+                let reason = match self.referees {
+                    InvariantSet::Named(_) => "the scenario requires it",
+                    InvariantSet::Default => "this scenario requires it by default",
+                };
+                let remedy = self.remedy(id, skip);
+                unchecked.problems.push(format!(
+                    "invariant {invariant} was never checked, but {reason}: {remedy}"
+                ));
+            } else if report.judged == 0 && self.processes.invariant(id).is_none() {
+                waived.push(invariant.name());
             }
         }
+        if !waived.is_empty() {
+            unchecked
+                .caveats
+                .push(format!("untested at this target: {}", waived.join(", ")));
+        }
+        unchecked
     }
+
+    /// The cause and the remedy for a required invariant that has nothing to check.
+    fn remedy(&self, invariant: InvariantId, skip: Option<Skip<'_>>) -> String {
+        let cause = match (skip, self.exercises(invariant, PortalKind::Embedded)) {
+            (Some(skip), _) => skip.reason.to_owned(),
+            (None, Some(true)) => format!("it needs {}, and a long enough run", invariant.needs()),
+            (None, _) => format!("it needs {}", invariant.needs()),
+        };
+        if self.referees != InvariantSet::Default {
+            return format!("{cause}; otherwise remove it from `invariants`");
+        }
+        let others = self.required_invariants(PortalKind::Embedded).into_iter();
+        let others = Vec::from_iter(others.filter(|it| *it != invariant).map(|it| it.0.name()));
+        format!("{cause}; otherwise set `invariants = {others:?}`")
+    }
+}
+
+/// Messages about the required invariants that a run did not check.
+pub(crate) struct UncheckedInvariants {
+    /// Reasons for NO_DATA.
+    pub(crate) problems: Vec<String>,
+    /// Clauses that qualify a PASS.
+    pub(crate) caveats: Vec<String>,
 }

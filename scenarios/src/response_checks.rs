@@ -11,9 +11,10 @@ use std::sync::Arc;
 use minijinja::Value;
 use minijinja::value::{Enumerator, Object, Serde};
 use protocol::endpoint::Endpoint;
+use record::Verdict;
 use record::evaluation::{Bound, Evaluation, Quantity, ViolationDetails};
 use record::internal::CheckCounts;
-use record::{Verdict, invariant};
+use record::internal::Invariant;
 
 use self::evaluate::is_true;
 use self::syntax::{Mistake, Node, Parser};
@@ -65,7 +66,7 @@ pub(crate) fn parse_checks(
     let mut names = BTreeSet::new();
     let parse = |Located { value: raw, .. }: Located<RawCheck>| {
         if let Some(name) = raw.name.valid() {
-            if (0..=u8::MAX).any(|number| invariant::name(number) == name.value.0) {
+            if Invariant::from_name(&name.value.0).is_some() {
                 reader.report_at(name, "is the name of an invariant; choose another", None);
             } else if !names.insert(name.value.0.clone()) {
                 reader.report_at(

@@ -15,6 +15,7 @@ mod time;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use record::internal::Invariant;
 use record::invariant;
 use serde_json::{Value, json};
 
@@ -23,7 +24,7 @@ use crate::draft::{Draft, duration_value};
 use crate::finding::{Check, Failure};
 
 /// The invariant that, like an expectation, depends on a reachable goal and a deadline.
-const CONVERGENCE: u8 = 10;
+const CONVERGENCE: u8 = Invariant::Convergence.number();
 const MARGIN: Duration = Duration::from_secs(15);
 
 /// Runs scenarios for [`shrink`].
@@ -140,10 +141,9 @@ fn isolate(case: &Case) -> (Draft, Check) {
         draft.set("expect", json!([{"duplicate_identities": {"at_most": 0}}]));
         draft.remove("/warm_up");
     }
-    // A live run cannot check convergence, and content invariants cannot be required.
+    // A live run cannot check convergence.
     if let Check::Invariant(number) = check
         && number != CONVERGENCE
-        && usize::from(number) <= invariant::NAMES.len()
     {
         required.push(invariant::name(number).into());
     }

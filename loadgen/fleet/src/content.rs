@@ -36,7 +36,7 @@ use serde_json::{Value, json};
 
 pub(crate) use self::compare::{difference, differences};
 use self::documents::DocumentHistory;
-pub(crate) use self::findings::{Findings, Invariant, Unchecked};
+pub(crate) use self::findings::{Findings, Invariant, RESPONSE_INVARIANTS, Unchecked};
 use self::operations::OperationHistory;
 pub(crate) use self::operations::{Receipt, TEXT_FIELDS, added_parameter};
 pub(crate) use self::owners::{Owners, is_join_token, join_tokens};
@@ -50,7 +50,7 @@ pub(crate) use self::template::Template;
 use crate::evidence::Source;
 
 /// The agents' invariant that a secret in clear from the portal would violate too.
-pub(crate) const NO_SECRET_LEAK: u8 = 9;
+pub(crate) const NO_SECRET_LEAK: u8 = Invariant::NoSecretLeak.number();
 
 const RELEASES_MAX: usize = 1_000;
 
@@ -270,7 +270,7 @@ impl Checker {
             ResponseBody::Events(response) => {
                 let lost = history.operations.lost_events(response.accepted_sequence);
                 if self.is_external && lost.is_some() {
-                    self.findings.check(Invariant::Stored, lost);
+                    self.findings.check(Invariant::AcknowledgedStored, lost);
                 }
                 history.operations.record_acknowledgement(
                     response.accepted_sequence,
@@ -389,9 +389,9 @@ pub(crate) fn violated_by_faults(scenario: &Scenario) -> Vec<Invariant> {
             Invariant::GenerationOrder,
             Invariant::SecretOwners,
         ][..],
-        Fault::Operation(_) => &[Invariant::OperationContent, Invariant::Stored],
+        Fault::Operation(_) => &[Invariant::OperationContent, Invariant::AcknowledgedStored],
         // Unlike a flipped high bit, a flipped low bit can leave valid JSON.
-        Fault::FlipBit(Bit::OfByte(_)) => &Invariant::OF_RESPONSES,
+        Fault::FlipBit(Bit::OfByte(_)) => &RESPONSE_INVARIANTS,
         _ => &[],
     };
     let rules = scenario.fault_rules();

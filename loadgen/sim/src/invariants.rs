@@ -7,8 +7,8 @@
 //! Checkers compute their bounds independently from [`Limits`] and do not trust the machine under
 //! test.
 //!
-//! Two invariants need information from outside the trace at the end of a run: 10 needs the time of
-//! the last fault ([`InvariantCheckers::check_convergence`]), and 11 needs the portal's records
+//! Two invariants need information from outside the trace at the end of a run: `convergence` needs the time of
+//! the last fault ([`InvariantCheckers::check_convergence`]), and `results-delivered` needs the portal's records
 //! ([`InvariantCheckers::stored_at_portal`]).
 
 mod convergence;
@@ -31,37 +31,24 @@ use agent_core::pbx::durable::Durable;
 use agent_core::time::Now;
 use protocol::id::{NodeName, OperationId};
 use protocol::verified::ReleaseKeys;
+use record::internal::Invariant;
 use record::result::{InvariantReport, VIOLATION_EXAMPLES_MAX};
 
 pub use self::convergence::ConvergenceTarget;
 use crate::host::damage::DatastoreEvent;
 use crate::trace::{Event, Tap};
 
-/// The number and description of each invariant checked here.
-pub const NAMES: &[(u8, &str)] = &[
-    (1, "every step is recorded before it runs"),
-    (
-        2,
-        "a destructive step is repeated only if it had not started",
-    ),
-    (3, "one operation per cluster"),
-    (4, "no request is sent again after its third 400"),
-    (
-        5,
-        "a revoked agent sends one probe per boot, and a rejected token is not retried",
-    ),
-    (6, "sync intervals and backoffs stay within their bounds"),
-    (7, "no task runs from an unverified manifest"),
-    (
-        8,
-        "k3s restarts only in an operation or the maintenance window",
-    ),
-    (9, "no secret appears in logs, state or requests"),
-    (10, "agents converge in time after the last fault"),
-    (11, "every operation result reaches the portal"),
-    (12, "no signature is used twice within a boot"),
-    (13, "only the leader changes a cluster's configuration"),
-];
+/// The number and description of invariants 1 to 13, which a result lists even if they were not checked.
+pub const NAMES: &[(u8, &str)] = &{
+    let mut first = [(0, ""); 13];
+    let mut index = 0;
+    while index < first.len() {
+        let invariant = Invariant::ALL[index];
+        first[index] = (invariant.number(), invariant.definition().summary);
+        index += 1;
+    }
+    first
+};
 
 /// Facts about a run that the checkers need.
 #[derive(Debug, Clone)]
@@ -92,25 +79,8 @@ pub struct InvariantCheckers {
     stats: StatsByInvariant,
 }
 
-/// An invariant that only agent processes can violate. Other runs do not report it.
-const PROCESS: (u8, &str) = (18, "agent processes send valid requests and keep running");
-
-/// The other invariant of agent processes.
-const FLOOD: (u8, &str) = (
-    record::invariant::FLOOD,
-    "agent processes send and print no flood",
-);
-
-/// The invariants that only runs with operations report.
-const SURVIVAL: (u8, &str) = (21, "no operation leaves a healthy node without k3s");
-const ONE_CLUSTER: (u8, &str) = (24, "one cluster never becomes two");
-const WORKING_DATA: (u8, &str) = (
-    25,
-    "working data is never replaced by data that does not work",
-);
-
 /// The results by invariant number. Some indices are unused.
-type StatsByInvariant = [InvariantStats; WORKING_DATA.0 as usize + 1];
+type StatsByInvariant = [InvariantStats; Invariant::ALL.len() + 1];
 
 /// The checkers' state for one agent.
 #[derive(Debug, Clone)]
@@ -143,8 +113,8 @@ struct CheckRecorder<'a> {
 
 impl CheckRecorder<'_> {
     /// Counts one check of an invariant, and records the violation if there is one.
-    fn record(&mut self, invariant: u8, violation: Option<String>) {
-        let stats = &mut self.stats[usize::from(invariant)];
+    fn record(&mut self, invariant: Invariant, violation: Option<String>) {
+        let stats = &mut self.stats[invariant as usize];
         stats.checks += 1;
         let Some(violation) = violation else { return };
         stats.violations += 1;
@@ -198,6 +168,9 @@ impl InvariantCheckers {
         invariant: u8,
         violation: Option<String>,
     ) {
+        let Some(invariant) = Invariant::from_number(invariant) else {
+            return;
+        };
         CheckRecorder {
             location: node,
             now,
@@ -236,7 +209,7 @@ impl InvariantCheckers {
         secrets::observe(event, &self.context.canaries, &mut recorder);
     }
 
-    /// Checks that an agent converged after its last fault (invariant 10). Call it at the end of a
+    /// Checks that an agent converged after its last fault (`convergence`). Call it at the end of a
     /// run for each reachable agent on a healthy node.
     pub fn check_convergence(&mut self, agent: usize, now: Now, target: &ConvergenceTarget) {
         let AgentState {
@@ -250,7 +223,7 @@ impl InvariantCheckers {
         convergence.check(target, &mut recorder);
     }
 
-    /// Checks the number of final results that the portal stored for an operation (invariant 11).
+    /// Checks the number of final results that the portal stored for an operation (`results-delivered`).
     /// Call it once per finished operation, if the portal can be queried. Skips a result that is
     /// not delivered yet.
     pub fn stored_at_portal(&mut self, now: Now, operation: &OperationId, results: u64) {
@@ -299,20 +272,20 @@ impl InvariantCheckers {
     /// A report for each invariant so far. `required` lists the invariants that the scenario
     /// requires.
     pub fn reports(&self, required: &BTreeSet<u8>) -> Vec<InvariantReport> {
-        let report = |&(number, name): &(u8, &str)| {
-            let stats = self.stats[usize::from(number)].clone();
+        let report = |invariant: Invariant| {
+            let stats = self.stats[invariant as usize].clone();
             InvariantReport {
-                number,
-                name: name.to_owned(),
-                owed: required.contains(&number),
+                owed: required.contains(&invariant.number()),
                 judged: stats.checks,
                 breaches: stats.violations,
                 broken: stats.messages,
+                ..invariant.empty_report()
             }
         };
-        let others = [PROCESS, SURVIVAL, FLOOD, ONE_CLUSTER, WORKING_DATA].map(|it| report(&it));
-        let others = others.into_iter().filter(|it| it.judged > 0);
-        NAMES.iter().map(report).chain(others).collect()
+        let reports = Invariant::ALL.into_iter().map(report);
+        reports
+            .filter(|it| it.judged > 0 || usize::from(it.number) <= NAMES.len())
+            .collect()
     }
 }
 
@@ -363,7 +336,7 @@ impl AgentMonitor {
         survival.observe_datastore(event, &mut recorder);
     }
 
-    /// Reports an input to all checkers but that of invariant 21, which must see the results of every task.
+    /// Reports an input to all checkers but that of `k3s-survives`, which must see the results of every task.
     pub(crate) fn tap_input(
         &mut self,
         now: Now,

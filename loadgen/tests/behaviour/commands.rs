@@ -78,7 +78,7 @@ fn explain_describes_scenario_without_running_it() {
         "  in steady state, 167/s syncs; operations add further requests",
         "  1 s         operation `snapshot.save` for 100 % of the clusters",
         "  all agents are enrolled",
-        "  6  sync intervals and backoffs stay within their bounds",
+        "  pacing               sync intervals and backoffs stay within their bounds",
         "  3   1 % of the requests start more than 30 s late, or more than 100 % never start",
     ] {
         assert!(
@@ -110,7 +110,7 @@ fn invariant_requirements_are_reported_before_run() {
     let plain = scenario_expecting(ENROLLED);
     let by_default = plain.replace("referees = [6, 12]\n", "");
     let required = plain.replace("[6, 12]", "[6, 9]");
-    let warning = "invariant 9 cannot be checked, but the scenario requires it: it needs a document with secrets; or leave it out: `invariants = [6]`";
+    let warning = "invariant no-secret-leak cannot be checked, but the scenario requires it: it needs a document with secrets; otherwise remove it from `invariants`";
     for (scenario, expected_warning) in [
         (&plain, None),
         (&by_default, None),
@@ -141,8 +141,8 @@ fn invariant_requirements_are_reported_before_run() {
         .stdout;
     let (_, optional) = explained.split_once("Optional invariants").unwrap();
     for expected in [
-        "  9  no secret appears in logs, state or requests: needs a document with secrets\n",
-        "  3  one operation per cluster: needs an operation in the timeline\n",
+        "  no-secret-leak       no secret appears in logs, state or requests: needs a document with secrets\n",
+        "  one-operation        one operation per cluster: needs an operation in the timeline\n",
     ] {
         assert!(optional.contains(expected), "{explained}");
     }
@@ -248,7 +248,7 @@ fn schema_rejects_common_typos() {
         ("enrolled", "enroled"),
         ("\"all\"", "\"most\""),
         ("count = 5", "count = 5\nprotocol = \"check-out\""),
-        ("referees = [6, 12]", "referees = [14]"),
+        ("referees = [6, 12]", "referees = [99]"),
         ("name = \"small\"", ""),
     ];
     for (original, typo) in cases {

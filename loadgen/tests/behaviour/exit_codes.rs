@@ -334,7 +334,7 @@ fn expectation_without_samples_exits_5() {
             scenario_expecting(r#"duplicate_identities = { at_most = 0, allow_empty = true }"#)
                 .replace("[6, 12]", "[9]")
                 .replace("boot_time = \"0s\"", "boot_time = \"10h\""),
-            "invariant 9 was never checked, but the scenario requires it: it needs a document with secrets; or leave it out: `invariants = []`",
+            "invariant no-secret-leak was never checked, but the scenario requires it: it needs a document with secrets; otherwise remove it from `invariants`",
         ),
     ];
     let runs: Vec<_> = cases

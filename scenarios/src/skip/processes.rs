@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use protocol::id::AgentVersion;
 use protocol::pbx::operation::OperationKind;
+use record::Outcome;
+use record::internal::Scope;
 use record::series::Gauge;
-use record::{Outcome, invariant};
 
 use crate::expect::Time;
 use crate::expect::expectation::{Expectation, Expected};
@@ -40,8 +41,6 @@ const NEEDS_KEY: &str = concat!(
     "the agent rejects the portal's manifests: it needs a build that trusts the key in --signing-key; ",
     test_builds!()
 );
-/// The invariants that requests cannot show.
-const HIDDEN_INVARIANTS: [u8; 6] = [1, 2, 3, 8, 10, 13];
 
 /// The populations whose agents are processes.
 #[expect(clippy::struct_excessive_bools, reason = "independent findings")]
@@ -178,13 +177,13 @@ impl Processes {
 
     /// Why an invariant is not checked.
     pub(crate) fn invariant(&self, invariant: InvariantId) -> Option<&'static str> {
-        (self.are_in(None) && HIDDEN_INVARIANTS.contains(&invariant.get())).then_some(NOT_VISIBLE)
+        (self.are_in(None) && invariant.0.definition().scope == Scope::Node).then_some(NOT_VISIBLE)
     }
 
     /// Names the required invariants that are not checked.
     pub(crate) fn untested(&self, required: &BTreeSet<InvariantId>) -> Option<String> {
         let hidden = required.iter().filter(|it| self.invariant(**it).is_some());
-        let names: Vec<_> = hidden.map(|it| invariant::name(it.get())).collect();
+        let names: Vec<_> = hidden.map(|it| it.0.name()).collect();
         (!names.is_empty()).then(|| format!("untested for processes: {}", names.join(", ")))
     }
 }

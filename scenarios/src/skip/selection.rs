@@ -160,16 +160,9 @@ impl<'a> Skips<'_, 'a> {
             self.lacks(Capability::Document)
                 .or_else(|| self.lacks(Capability::ReleaseKey))
         };
-        match invariant.get() {
-            2 | 3 | 11 => step(Capability::Operation),
-            5 => step(Capability::Revoke),
-            7 | 8 | 9 | 13 => self
-                .scenario
-                .portal
-                .document
-                .as_ref()
-                .and_then(|_| document()),
-            _ => None,
+        match invariant.0.definition().needs.capability()? {
+            Capability::Document if self.scenario.portal.document.is_some() => document(),
+            capability => step(capability),
         }
     }
 
@@ -243,7 +236,17 @@ impl<'a> Skips<'_, 'a> {
         }
         lines.extend(self.scenario.unexercised_invariants(self));
         let required = self.scenario.required_invariants(PortalKind::Embedded);
-        lines.extend(self.scenario.processes.untested(&required));
+        let untested = self.scenario.processes.untested(&required);
+        let has_only_processes =
+            self.scenario.processes.populations.len() == self.scenario.populations.len();
+        lines.extend(untested.map(|text| {
+            match has_only_processes && self.scenario.has_own_invariants() {
+                true => format!(
+                    "{text}; this run cannot end in PASS unless you remove these from `invariants`"
+                ),
+                false => text,
+            }
+        }));
         lines
     }
 }

@@ -10,13 +10,14 @@ use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
 use record::agents::AgentName;
 use record::fleet::{Fleet, Recovery};
-use record::internal::RunResult;
+use record::internal::{Invariant, RunResult};
 use record::micros::Micros;
 use record::offenders::Offenders;
 use record::outcome::Outcome;
 use record::recorder::Recorder;
 use record::result::{IndexRange, InvariantReport, PopulationPart, Protocol, RunInfo};
 use record::samples::Sample;
+use record::timeline::Capability;
 use record::verdict::Verdict;
 use scenario::internal::Scenario;
 use scenario::{Evidence, Overrides};
@@ -320,7 +321,7 @@ fn missing_data_gives_no_data_verdict() {
         check(
             &mut result,
             5,
-            "NO_DATA invariant 6 was never checked, but the scenario requires it: it needs `pbx` agents, and time for it; or leave it out: `invariants = []`",
+            "NO_DATA invariant pacing was never checked, but the scenario requires it: it needs `pbx` agents, and a long enough run; otherwise remove it from `invariants`",
         );
     }
     // The message says if the invariant is required only by default.
@@ -329,7 +330,7 @@ fn missing_data_gives_no_data_verdict() {
     assert_eq!(
         by_default.evaluate(&mut run(on_time)).line().as_deref(),
         Some(
-            "NO_DATA invariant 12 was never checked, but this scenario requires it by default: it needs `pbx` agents, and time for it; or name the others: `invariants = [6]`"
+            "NO_DATA invariant unique-signatures was never checked, but this scenario requires it by default: it needs `pbx` agents, and a long enough run; otherwise set `invariants = [\"pacing\"]`"
         )
     );
 }
@@ -662,7 +663,7 @@ fn invariant_violation_overrides_passed_expectations() {
     check(
         &mut violated,
         6,
-        "FAIL invariant 6 (pace) had 2 violations: agent 7 came 3 s early",
+        "FAIL invariant pacing (pace) had 2 violations: agent 7 came 3 s early",
     );
 
     let mut duplicated = run(on_time);
@@ -693,7 +694,8 @@ fn late_generator_explains_timing_violation() {
         });
         result
     };
-    let violation = "invariant 13 (leaders) had 1 violation: agent 7 changed the cluster";
+    let violation =
+        "invariant single-leader (leaders) had 1 violation: agent 7 changed the cluster";
     check(&mut leaders(run(on_time)), 6, &format!("FAIL {violation}"));
     let mut late = run(on_time);
     late.samples.lateness.record(Micros::from_ms(4_000));
@@ -886,4 +888,73 @@ fn invariants_are_accepted_by_name() {
     );
     let error = parse("['pace']").err().unwrap().to_string();
     assert!(error.contains("stop-when-rejected, pacing"), "{error}");
+}
+
+fn requiring(list: &str) -> Scenario {
+    Scenario::parse("small.toml", &TEXT.replacen("[6]", list, 1)).unwrap()
+}
+
+#[test]
+fn every_required_invariant_passes_only_if_it_was_checked() {
+    for (number, invariant) in (1..).zip(Invariant::ALL) {
+        let mut scenario = requiring(&format!("['{invariant}']"));
+        assert_eq!(
+            scenario.referees,
+            requiring(&format!("[{number}]")).referees
+        );
+        for processes in [None, Some("nodes".to_owned())] {
+            scenario.processes.populations.extend(processes);
+            let mut result = run(on_time);
+            result.referees.clear();
+            let line = scenario.evaluate(&mut result).line().unwrap();
+            assert!(
+                line.starts_with(&format!("NO_DATA invariant {invariant} was never")),
+                "{line}"
+            );
+            let report = &mut result.referees[0];
+            assert_eq!((report.number, report.owed), (number, true));
+            report.judged = 1;
+            assert_eq!(scenario.evaluate(&mut result).exit.code(), 0);
+        }
+    }
+}
+
+#[test]
+fn missing_capability_waives_an_invariant_only_if_it_is_optional() {
+    for (optional, code, expected) in [
+        ("[]", 5, "the scenario requires it: needs --control"),
+        (
+            "['document']",
+            0,
+            "; untested at this target: no-secret-leak",
+        ),
+    ] {
+        let scenario = requiring(&format!(
+            "[9]\noptional = {optional}\nportal.document = {{ release = '2026.11.1', agent_version = '1.4.0' }}"
+        ));
+        let mut result = run(on_time);
+        result.referees[0].number = 9;
+        result.unavailable = [(Capability::Document, "needs --control".to_owned())].into();
+        let decision = scenario.evaluate(&mut result);
+        assert_eq!(decision.exit.code(), code, "{decision:?}");
+        assert!(decision.reason.contains(expected), "{decision:?}");
+    }
+}
+
+#[test]
+fn only_the_unchanged_list_of_a_shipped_scenario_adapts_to_processes() {
+    for (list, code) in [("[1, 6, 9, 12]", 0), ("[1, 6]", 5)] {
+        let mut scenario = requiring(list);
+        scenario.name = "portal-outage".to_owned();
+        scenario.processes.populations.insert("nodes".to_owned());
+        let mut result = run(on_time);
+        let checked = [6, 9, 12].map(|number| InvariantReport {
+            number,
+            ..result.referees[0].clone()
+        });
+        result.referees = checked.into();
+        let decision = scenario.evaluate(&mut result);
+        assert_eq!(decision.exit.code(), code, "{decision:?}");
+        assert!(decision.reason.contains("steps-recorded"), "{decision:?}");
+    }
 }

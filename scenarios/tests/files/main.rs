@@ -1,6 +1,7 @@
 //! Tests of scenario files, from parsing to the verdict.
 
 mod evaluation;
+mod invariants_page;
 mod parsing;
 mod populations;
 mod response_checks;

@@ -106,7 +106,7 @@ fn default_invariants_are_required_only_if_exercised() {
     assert_eq!(
         parse(&named).no_data_warnings(PortalKind::Embedded),
         [
-            "invariant 9 cannot be checked, but the scenario requires it: it needs a document with secrets; or leave it out: `invariants = [1, 12]`"
+            "invariant no-secret-leak cannot be checked, but the scenario requires it: it needs a document with secrets; otherwise remove it from `invariants`"
         ]
     );
     for shipped in shipped() {

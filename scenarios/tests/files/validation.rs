@@ -189,8 +189,8 @@ const SINGLE_ERROR_CASES: &[(&str, &str, &str)] = &[
     ),
     (
         "referees = [6, 9, 12]",
-        "referees = [6, 14]",
-        "5:16: referees[1]: expected a whole number from 1 to 13, found the number 14",
+        "referees = [6, 99]",
+        "5:16: referees[1]: expected a whole number from 1 to 25, found the number 99",
     ),
     (
         "profile = \"strict\"",

@@ -199,7 +199,7 @@ impl OperationAudit<'_> {
             node: node.clone(),
         };
         self.findings.check_at(
-            Invariant::Stored,
+            Invariant::AcknowledgedStored,
             Some(text),
             Some(&Source::of_agent(agent.name())),
         );
@@ -227,7 +227,7 @@ impl OperationAudit<'_> {
             violation.map(|text| format!("{}: operation {}: {text}", receipt.agent, self.id));
         let source = receipt.acknowledgement_source.clone();
         self.findings
-            .check_at(Invariant::Stored, violation, source.as_deref());
+            .check_at(Invariant::AcknowledgedStored, violation, source.as_deref());
         if stored.events.is_none() {
             self.findings.unchecked(Unchecked::EventsNotShown);
         }

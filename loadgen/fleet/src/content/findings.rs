@@ -2,46 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use record::invariant::{self, UNCHECKED};
+pub(crate) use record::internal::Invariant;
+use record::invariant::UNCHECKED;
 use record::result::{InvariantReport, VIOLATION_EXAMPLES_MAX};
 use serde::{Deserialize, Serialize};
 
 use crate::evidence::{Offences, Source};
 
-/// The invariants of a portal's content. Their numbers follow those of the agent's invariants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Invariant {
-    DocumentContent = 14,
-    GenerationOrder = 15,
-    OperationContent = 16,
-    Stored = 17,
-    SecretOwners = 19,
-    Revocation = 20,
-    OperationQueue = 22,
-}
-
-impl Invariant {
-    /// Those that a changed response can violate.
-    pub(crate) const OF_RESPONSES: [Self; 5] = [
-        Self::DocumentContent,
-        Self::GenerationOrder,
-        Self::OperationContent,
-        Self::Stored,
-        Self::SecretOwners,
-    ];
-
-    fn description(self) -> &'static str {
-        match self {
-            Self::DocumentContent => "agents receive their own cluster's document and secrets",
-            Self::GenerationOrder => "generations only increase",
-            Self::OperationContent => "an operation reaches only its target, unchanged",
-            Self::Stored => "the portal stores the events that it acknowledged",
-            Self::SecretOwners => "a secret reaches only its own cluster, and only sealed",
-            Self::Revocation => "the portal rejects a revoked agent",
-            Self::OperationQueue => "a cluster's operations are offered in the order of its queue",
-        }
-    }
-}
+/// The invariants that a changed response can violate.
+pub(crate) const RESPONSE_INVARIANTS: [Invariant; 5] = [
+    Invariant::DocumentContent,
+    Invariant::GenerationOrder,
+    Invariant::OperationContent,
+    Invariant::AcknowledgedStored,
+    Invariant::SecretOwners,
+];
 
 /// Content that a run could not check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -141,8 +116,7 @@ impl Findings {
             && let Some(text) = violation.take()
         {
             let text = violation.insert(source.cite(text));
-            self.offences
-                .record(invariant::name(invariant as u8), text, source);
+            self.offences.record(invariant.name(), text, source);
         }
         self.count(
             invariant,
@@ -198,12 +172,10 @@ impl Findings {
         self.counts
             .iter()
             .map(|(invariant, counts)| InvariantReport {
-                number: *invariant as u8,
-                name: invariant.description().to_owned(),
-                owed: false,
                 judged: counts.checks,
                 breaches: counts.violations,
                 broken: counts.examples.clone(),
+                ..invariant.empty_report()
             })
     }
 

@@ -127,7 +127,7 @@ impl OperationHistory {
             let text = format!(
                 "{agent}: operation {id} was offered again after the portal acknowledged its final event"
             );
-            findings.check(Invariant::Stored, Some(text));
+            findings.check(Invariant::AcknowledgedStored, Some(text));
         }
         let foreign = foreign_canary(&offer.secrets, &agent.cluster)
             .map(|(field, owner)| format!("{field} belongs to cluster {owner}"));

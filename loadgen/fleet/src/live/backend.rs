@@ -88,7 +88,7 @@ impl External {
             for (sent, stored) in std::mem::take(&mut pending).into_iter().zip(stored) {
                 match stored.map(|it| it.map(|stored| sent.violation(&stored))) {
                     Ok(Some(Some(violation))) => wrong.push((sent, violation)),
-                    Ok(Some(None)) => findings.check(Invariant::Stored, None),
+                    Ok(Some(None)) => findings.check(Invariant::AcknowledgedStored, None),
                     Ok(None) => {}
                     Err(_) => findings.unchecked(Unchecked::ReportsNotShown),
                 }
@@ -98,7 +98,11 @@ impl External {
             }
             for (sent, violation) in wrong {
                 let source = Source::of_agent(sent.agent.name());
-                findings.check_at(Invariant::Stored, Some(violation), Some(&source));
+                findings.check_at(
+                    Invariant::AcknowledgedStored,
+                    Some(violation),
+                    Some(&source),
+                );
             }
         }
     }

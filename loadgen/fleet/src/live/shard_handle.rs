@@ -15,7 +15,7 @@ use super::shard::{
     CountOperations, Report, Shard, Taken,
 };
 use crate::content::queue::REPLICA_LAG;
-use crate::content::{Invariant, NO_SECRET_LEAK, violated_by_faults};
+use crate::content::{NO_SECRET_LEAK, RESPONSE_INVARIANTS, violated_by_faults};
 use crate::metrics::report::PartReport;
 use crate::target::embedded::{Count, CpuTime, EmbeddedPortal};
 use crate::timeline::interpreter::{AgentView, Interpreter, OperationSummary, StepResult};
@@ -201,7 +201,7 @@ impl ShardHandle {
             let is_known = |name: &String| rules.iter().any(|it| it.rule.name == *name);
             content.discard(&match counters.struck.keys().all(is_known) {
                 true => violated_by_faults(scenario),
-                false => Invariant::OF_RESPONSES.to_vec(),
+                false => RESPONSE_INVARIANTS.to_vec(),
             });
             report.portal = Some(counters);
             report.portal_cpu_us = Some(portal.send(CpuTime).await?);

@@ -12,7 +12,7 @@ use scenario::Population;
 use scenario::internal::Scenario;
 use serde::Serialize;
 
-/// The description of each invariant, by number.
+/// The description of invariants 1 to 13, by number.
 pub use fleet_sim::invariants::NAMES as INVARIANTS;
 
 pub use crate::deprecated::in_forecast::*;

@@ -22,24 +22,10 @@ use protocol::id::AgentVersion;
 use protocol::problem::ProblemCode;
 use protocol::verified::ReleaseKeys;
 use record::agents::IdleWhy;
+pub(crate) use record::internal::Invariant;
 use record::result::Protocol;
 
 use super::exchange::Exchange;
-
-/// The invariants that traffic can show, with their numbers.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Invariant {
-    RetryLimit = 4,
-    StopWhenRejected = 5,
-    Pacing = 6,
-    VerifiedManifests = 7,
-    NoSecretLeak = 9,
-    Convergence = 10,
-    ResultsDelivered = 11,
-    UniqueSignatures = 12,
-    ValidRequests = 18,
-    NoFlood = record::invariant::FLOOD as isize,
-}
 
 pub(crate) struct Violation {
     pub(crate) expected: String,

@@ -486,7 +486,7 @@ fn is_stopped_by_failed_restore(durable: &Durable) -> bool {
 }
 
 /// The invariant that an agent in a busy loop violates.
-const WAIT_BOUNDS_INVARIANT: u8 = 6;
+const WAIT_BOUNDS_INVARIANT: u8 = record::internal::Invariant::Pacing.number();
 
 /// Adds a violation that the invariant's checker could not observe itself.
 fn add_violation(reports: &mut [InvariantReport], number: u8, example: &str) {

@@ -14,8 +14,8 @@ use agent_core::time::Monotonic;
 use protocol::id::Generation;
 use protocol::pbx::call::ResponseBody;
 
-use super::CheckRecorder;
 use super::pacing::PacingChecker;
+use super::{CheckRecorder, Invariant};
 use crate::trace::Event;
 
 /// The state that a reachable agent on a healthy node must converge to.
@@ -71,7 +71,7 @@ impl Convergence {
                 let (newest, generation) = (self.newest, durable.applied_generation);
                 if generation < newest {
                     let violation = format!("generation {generation} was applied after {newest}");
-                    recorder.record(10, Some(violation));
+                    recorder.record(Invariant::Convergence, Some(violation));
                 }
                 self.stored(durable, now);
             }
@@ -130,7 +130,7 @@ impl Convergence {
             None => return,
         };
         recorder.record(
-            10,
+            Invariant::Convergence,
             violation.map(|status| {
                 format!(
                     "generation {desired} {status}, with no fault since {}",

@@ -13,7 +13,7 @@ use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::Step;
 use protocol::verified::{ReleaseKeys, SignedManifest};
 
-use super::CheckRecorder;
+use super::{CheckRecorder, Invariant};
 use crate::trace::{Event, StartedTask, is_recorded};
 
 /// The checker's view of one agent's disk.
@@ -66,26 +66,38 @@ impl DiskChecker {
                 }
             }
             Event::Began(task) => {
-                recorder.record(1, self.check_recorded(task));
+                recorder.record(Invariant::StepsRecorded, self.check_recorded(task));
                 if let Work::Operation { operation, step } = &task.record.work
                     && step.is_destructive()
                     && !self.is_undo
                 {
-                    recorder.record(2, self.check_destructive_repeat(operation, *step));
+                    recorder.record(
+                        Invariant::DestructiveOnce,
+                        self.check_destructive_repeat(operation, *step),
+                    );
                 }
                 match &task.record.work {
-                    Work::Document { .. } => recorder.record(7, self.check_document_manifest(keys)),
+                    Work::Document { .. } => recorder.record(
+                        Invariant::VerifiedManifests,
+                        self.check_document_manifest(keys),
+                    ),
                     Work::Update { .. } => {
                         // Called for its side effect: records the hashes in the stored document's
                         // manifest.
                         self.check_document_manifest(keys);
                         let binary = self.durable.as_deref().and_then(binary_hash);
-                        recorder.record(7, self.check_artifact("program", binary));
+                        recorder.record(
+                            Invariant::VerifiedManifests,
+                            self.check_artifact("program", binary),
+                        );
                     }
                     // There is no image until the manifest has been fetched.
                     Work::Operation { .. } => {
                         if let Some(image) = self.durable.as_deref().and_then(image_hash) {
-                            recorder.record(7, self.check_artifact("image", Some(image)));
+                            recorder.record(
+                                Invariant::VerifiedManifests,
+                                self.check_artifact("image", Some(image)),
+                            );
                         }
                     }
                     Work::Enrollment { .. } => {}

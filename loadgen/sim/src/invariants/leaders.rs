@@ -13,7 +13,7 @@ use agent_core::time::Monotonic;
 use foldhash::fast::FixedState;
 use litemap::LiteMap;
 
-use super::CheckRecorder;
+use super::{CheckRecorder, Invariant};
 use crate::trace::Event;
 
 /// The agents whose last confirmed write gave them each cluster's Lease, and since when.
@@ -71,7 +71,7 @@ impl LeaderChecker {
                             format!("{work} began after the Lease renewal deadline")
                         })
                     });
-                recorder.record(13, violation);
+                recorder.record(Invariant::SingleLeader, violation);
             }
             Event::Ended {
                 began: task,
@@ -79,7 +79,7 @@ impl LeaderChecker {
             } if task.changes_cluster => {
                 let own_since = self.started_under.remove(&agent);
                 let violation = self.check_lease(cluster, agent, own_since, limits, now);
-                recorder.record(13, violation);
+                recorder.record(Invariant::SingleLeader, violation);
             }
             _ => {}
         }

@@ -7,7 +7,7 @@ use agent_core::journal::Work;
 use protocol::id::OperationId;
 use protocol::pbx::call::{Request, ResponseBody};
 
-use super::CheckRecorder;
+use super::{CheckRecorder, Invariant};
 use crate::trace::{Event, StartedTask, operation_of};
 
 /// The operation that runs in each cluster.
@@ -41,7 +41,7 @@ impl OperationChecker {
                     let previous = self.running.insert(cluster, running);
                     let other = previous.filter(|previous| previous.operation != *operation);
                     recorder.record(
-                        3,
+                        Invariant::OneOperation,
                         other.map(
                             |Running {
                                  operation: other, ..
@@ -52,7 +52,10 @@ impl OperationChecker {
                     );
                 }
                 if task.moves_k3s {
-                    recorder.record(8, self.check_k3s_interference(cluster, agent, task));
+                    recorder.record(
+                        Invariant::RestartWindow,
+                        self.check_k3s_interference(cluster, agent, task),
+                    );
                 }
             }
             Event::OperationEnded(operation) => {
@@ -115,7 +118,7 @@ impl ResultChecker {
                 if self.waiting.len() > WAITING_MAX {
                     let oldest = self.waiting.remove(0);
                     recorder.record(
-                        11,
+                        Invariant::ResultsDelivered,
                         Some(format!("the result of {oldest} is still not at the portal")),
                     );
                 }
@@ -133,7 +136,7 @@ impl ResultChecker {
                     .any(|event| event.is_final() && event.sequence <= response.accepted_sequence);
                 if delivered && self.waiting.contains(operation) {
                     self.waiting.retain(|waiting| waiting != operation);
-                    recorder.record(11, None);
+                    recorder.record(Invariant::ResultsDelivered, None);
                 }
             }
             _ => {}
@@ -149,5 +152,5 @@ pub(super) fn stored_at_portal(
 ) {
     let violation = (results != 1)
         .then(|| format!("the portal has {results} results of {operation}, which has ended once"));
-    recorder.record(11, violation);
+    recorder.record(Invariant::ResultsDelivered, violation);
 }

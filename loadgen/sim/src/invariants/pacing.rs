@@ -20,7 +20,7 @@ use protocol::pbx::call::{ErrorResponse, Request, RetryAfter};
 use protocol::pbx::sync::DesiredState;
 use protocol::problem::ProblemCode;
 
-use super::CheckRecorder;
+use super::{CheckRecorder, Invariant};
 use crate::trace::Event;
 
 /// The number of rejections after which a request (ANS-2) or a token (ENR-7) must not be sent
@@ -190,7 +190,7 @@ impl PacingChecker {
         {
             let is_violation = *times >= REJECTIONS_MAX;
             recorder.record(
-                4,
+                Invariant::RetryLimit,
                 is_violation.then(|| {
                     format!("{endpoint} was refused with 400 {times} times and is sent again")
                 }),
@@ -199,7 +199,7 @@ impl PacingChecker {
         if self.revoked {
             let is_violation = self.sent_this_boot || call.stamp.is_none();
             recorder.record(
-                5,
+                Invariant::StopWhenRejected,
                 is_violation.then(|| {
                     format!("{endpoint} is sent by a revoked agent that already sent its probe")
                 }),
@@ -208,7 +208,7 @@ impl PacingChecker {
         if endpoint == Endpoint::Enroll && self.token_rejections > 0 {
             let is_violation = self.token_rejections >= self.token_rejections_max;
             recorder.record(
-                5,
+                Invariant::StopWhenRejected,
                 is_violation
                     .then(|| "a token that was refused three times is sent again".to_owned()),
             );
@@ -217,7 +217,7 @@ impl PacingChecker {
         if let Some(failure) = &self.failed {
             let early = failure.not_before.as_ms().saturating_sub(now.as_ms());
             recorder.record(
-                6,
+                Invariant::Pacing,
                 (early > 0)
                     .then(|| format!("{endpoint} is sent {early} ms before its wait is over")),
             );
@@ -234,7 +234,7 @@ impl PacingChecker {
             );
             let early = earliest.as_ms().saturating_sub(now.as_ms());
             recorder.record(
-                6,
+                Invariant::Pacing,
                 (early > 0).then(|| format!("a sync is sent {early} ms before one may be due")),
             );
         }
@@ -242,7 +242,7 @@ impl PacingChecker {
             let signature_hash = signature(stamp, request_key);
             let is_reused = self.signatures.contains(&signature_hash);
             recorder.record(
-                12,
+                Invariant::UniqueSignatures,
                 is_reused.then(|| {
                     format!(
                         "{endpoint} carries a signature of {} a second time",
@@ -310,7 +310,7 @@ impl PacingChecker {
                         }
                         if !self.two_keys || self.rejected_keys.len() > 1 {
                             self.revoked = true;
-                            recorder.record(5, None);
+                            recorder.record(Invariant::StopWhenRejected, None);
                         }
                     }
                     None => {
@@ -372,7 +372,7 @@ impl PacingChecker {
         if let WakeReason::Backoff { failures } = reason {
             let shrunk = failures < self.failure_streak;
             recorder.record(
-                6,
+                Invariant::Pacing,
                 shrunk.then(|| {
                     format!(
                         "the backoff is for {failures} failures, but the previous count was {}",
@@ -433,7 +433,7 @@ impl PacingChecker {
         // A slow cycle delays the next one, so an overdue wake-up is due immediately (SYNC-9).
         let fits = at >= earliest && (at <= latest || at <= recorder.now.monotonic);
         recorder.record(
-            6,
+            Invariant::Pacing,
             (!fits).then(|| {
                 let (at, from) = (at.as_ms(), from.as_ms());
                 format!(

@@ -1,6 +1,6 @@
 //! Invariant 9: none of the run's secrets appears in any text.
 
-use super::CheckRecorder;
+use super::{CheckRecorder, Invariant};
 use crate::trace::Event;
 
 pub(super) fn observe(event: &Event, canaries: &[String], recorder: &mut CheckRecorder<'_>) {
@@ -19,7 +19,7 @@ pub(super) fn observe(event: &Event, canaries: &[String], recorder: &mut CheckRe
         .iter()
         .position(|canary| text.contains(canary.as_str()));
     recorder.record(
-        9,
+        Invariant::NoSecretLeak,
         leaked.map(|number| format!("canary {number} is in {source}")),
     );
 }

@@ -9,7 +9,7 @@ use agent_core::internal::pbx::{Agent, Reversal, Task, TaskOutput};
 use agent_core::machine::{Action, Input};
 use protocol::pbx::sync::UnitState;
 
-use super::{CheckRecorder, ONE_CLUSTER, SURVIVAL, WORKING_DATA};
+use super::{CheckRecorder, Invariant};
 use crate::host::damage::DatastoreEvent;
 use crate::trace::{Event, operation_of};
 
@@ -57,13 +57,13 @@ impl SurvivalChecker {
         event: DatastoreEvent,
         recorder: &mut CheckRecorder<'_>,
     ) {
-        let mut check = |(number, _), is_violated: bool, text: &str| {
-            recorder.record(number, is_violated.then(|| text.to_owned()));
+        let mut check = |invariant, is_violated: bool, text: &str| {
+            recorder.record(invariant, is_violated.then(|| text.to_owned()));
         };
         match event {
             DatastoreEvent::Corrupted => (self.is_damaged, self.is_healthy) = (true, false),
             DatastoreEvent::Reset { others_serve } => check(
-                ONE_CLUSTER,
+                Invariant::OneCluster,
                 others_serve,
                 "k3s was reset while other servers had a quorum",
             ),
@@ -74,12 +74,12 @@ impl SurvivalChecker {
             } => {
                 self.is_damaged &= !has_working_data;
                 check(
-                    SURVIVAL,
+                    Invariant::K3sSurvives,
                     lost_quorum,
                     "its etcd member has no data, and the other servers have lost their quorum",
                 );
                 check(
-                    WORKING_DATA,
+                    Invariant::WorkingData,
                     had_working_data && !has_working_data,
                     "k3s had data that worked, and is left with data that does not",
                 );
@@ -112,7 +112,7 @@ impl SurvivalChecker {
                     let unit = observation.k3s.unit;
                     let violation =
                         format!("k3s was healthy before an operation, and is now {unit}");
-                    recorder.record(SURVIVAL.0, (!is_active).then_some(violation));
+                    recorder.record(Invariant::K3sSurvives, (!is_active).then_some(violation));
                 }
                 self.phase = match is_checked && is_active {
                     true => Phase::Survived,

@@ -16,7 +16,7 @@ use protocol::pbx::call::ResponseBody;
 use protocol::pbx::sync::{DesiredState, MaintenanceWindow, Weekday};
 use protocol::time::Timestamp;
 
-use super::CheckRecorder;
+use super::{CheckRecorder, Invariant};
 use crate::trace::Event;
 
 /// The checker's view of one agent's maintenance window.
@@ -44,7 +44,10 @@ impl WindowChecker {
                     ..
                 } = task.record.work
                 {
-                    recorder.record(8, self.check_restart(recorder.now.monotonic));
+                    recorder.record(
+                        Invariant::RestartWindow,
+                        self.check_restart(recorder.now.monotonic),
+                    );
                 }
             }
             _ => {}

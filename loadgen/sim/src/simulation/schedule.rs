@@ -8,6 +8,7 @@ mod steps;
 
 use protocol::pbx::operation::OperationKind;
 use protocol::seal::SealingSecretKey;
+use record::internal::Invariant;
 use serde_json::{Value, json};
 
 pub use self::steps::Schedule;
@@ -92,14 +93,16 @@ pub fn other_operation(number: u64, node: &str) -> (OperationKind, Value) {
     }
 }
 
-/// Whether an invariant's checker is reliable under this fault. Checker 5 cannot see a revocation
-/// that a crash kept from the disk, 6 cannot attribute a task failure, and 12 does not expect a
+/// Whether an invariant's checker is reliable under this fault. `stop-when-rejected` cannot see a revocation
+/// that a crash kept from the disk, `pacing` cannot attribute a task failure, and `unique-signatures` does not expect a
 /// clock to repeat a second.
 pub fn is_checkable(invariant: u8, fault: RandomFault) -> bool {
-    match invariant {
-        5 => !matches!(fault, RandomFault::Crash(..) | RandomFault::StoreFails),
-        6 => fault != RandomFault::TaskFails,
-        12 => fault != RandomFault::ClockJumps,
+    match Invariant::from_number(invariant) {
+        Some(Invariant::StopWhenRejected) => {
+            !matches!(fault, RandomFault::Crash(..) | RandomFault::StoreFails)
+        }
+        Some(Invariant::Pacing) => fault != RandomFault::TaskFails,
+        Some(Invariant::UniqueSignatures) => fault != RandomFault::ClockJumps,
         _ => true,
     }
 }
