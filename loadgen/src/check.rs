@@ -17,7 +17,10 @@ pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
             } else {
                 let file = &options.scenario.scenario;
                 let agents = pluralize(scenario.agents(), "agent");
-                let expected = pluralize(scenario.expect.len() as u64, "expectation");
+                let expected = pluralize(
+                    (scenario.expect.len() + scenario.checks.len()) as u64,
+                    "expectation",
+                );
                 print_line(&format!("{file}: valid: {agents}, {expected}"));
                 for reason in scenario.no_data_warnings(PortalKind::Embedded) {
                     print_line(&format!("{file}: will end in NO_DATA: {reason}"));

@@ -114,7 +114,7 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Vec
         add_section("Optional invariants", optional.collect());
     }
     add_section(
-        "will end in NO_DATA",
+        "Reasons why the run will end in NO_DATA",
         scenario.no_data_warnings(PortalKind::Embedded),
     );
     let conditions = exit_conditions(scenario)
@@ -154,17 +154,17 @@ fn load(scenario: &Scenario, forecast: &Forecast) -> Vec<String> {
             window.until
         ),
         format!(
-            "nodes power on within {}, at most {} per second, first at {}; each agent starts after its node boots",
+            "nodes power on within {}, peaking at {} per second at {}; each agent starts after its node boots",
             Micros((arrival.seconds * 1e6) as u64),
             grouped(arrival.peak_per_second),
             Micros::from_seconds(arrival.peak_at_second)
         ),
         format!(
-            "during ramp-up, at most about {}, including first requests and syncs",
+            "during ramp-up, requests peak at about {}",
             per_second(forecast.arrival_calls_per_second)
         ),
         format!(
-            "in steady state, {} syncs; operations add further requests",
+            "in steady state, syncs arrive at {}; operations add further requests",
             per_second(forecast.syncs_per_second)
         ),
     ]
@@ -212,7 +212,7 @@ fn exit_conditions(scenario: &Scenario) -> impl Iterator<Item = (Exit, String)> 
         ),
         (
             Exit::Broken,
-            "request counters disagree, an invariant is violated, or an identity is duplicated"
+            "an invariant or protocol violation, inconsistent counters, or a duplicate identity"
                 .to_owned(),
         ),
         (
@@ -226,18 +226,10 @@ fn exit_conditions(scenario: &Scenario) -> impl Iterator<Item = (Exit, String)> 
         (Exit::NotHeld, "an expectation fails".to_owned()),
         (
             Exit::NothingToJudge,
-            "an expectation or a required invariant has no data".to_owned(),
+            "an expectation or a required invariant has no data, or a step has no effect"
+                .to_owned(),
         ),
-        (
-            Exit::Held,
-            format!(
-                "all expectations pass: {}",
-                pluralize(
-                    (scenario.expect.len() + scenario.checks.len()) as u64,
-                    "expectation"
-                )
-            ),
-        ),
+        (Exit::Held, "all expectations pass".to_owned()),
     ];
     rows.into_iter()
 }

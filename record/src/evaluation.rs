@@ -289,7 +289,7 @@ impl fmt::Display for ViolationDetails {
 }
 
 impl fmt::Display for Evaluation {
-    /// One line: `fail  99 % of sync answers … within 250 ms: 312 ms (25 s to 120 s), broken first at 74 s`.
+    /// One line: `fail  99 % of sync answers … within 250 ms: 312 ms (25 s to 120 s), violated first at 74 s`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.verdict == Verdict::Skipped {
             return write!(f, "{} {} ({})", self.verdict, self.text, self.place);
@@ -303,7 +303,7 @@ impl fmt::Display for Evaluation {
             self.verdict, self.text, self.place
         )?;
         match &self.broke {
-            Some(details) => write!(f, ", broken {details}"),
+            Some(details) => write!(f, ", violated {details}"),
             None if self.verdict == Verdict::NoData && self.figure.is_some() => {
                 f.write_str(", which may be random variation in a fleet this small")
             }
@@ -495,15 +495,15 @@ mod tests {
             (ViolationDetails::new(None, (Vec::new(), 7)), ""),
             (
                 ViolationDetails::new(Some(Micros::from_seconds(74)), (Vec::new(), 0)),
-                ", broken first at 74 s",
+                ", violated first at 74 s",
             ),
             (
                 ViolationDetails::new(None, (named[..1].to_vec(), 1)),
-                ", broken by n-7 in c",
+                ", violated by n-7 in c",
             ),
             (
                 ViolationDetails::new(Some(Micros::from_seconds(74)), (named, 1_002)),
-                ", broken first at 74 s, by n-7 in c, n-9 in c and 1,000 more",
+                ", violated first at 74 s, by n-7 in c, n-9 in c and 1,000 more",
             ),
         ];
         for (details, suffix) in rows {

@@ -12,5 +12,6 @@ pub use crate::failed_checks::{
 pub use crate::har::{HAR_ENTRIES_MAX, RecordedExchange, RecordedMessage, har};
 pub use crate::history_store::{Event, Histories};
 pub use crate::invariant::table::{Definition, Invariant, Precondition, Scope};
+pub use crate::plural::pluralize;
 pub use crate::request_log::{LoggedRequest, RequestLog, RequestTrace};
 pub use crate::result::complete::RunResult;

@@ -2,6 +2,18 @@
 //!
 //! Workers record into fixed-size structures that merge exactly in any order. [`result`] defines the file from which every
 //! summary and dashboard is produced. [`catalogue`] lists the metrics. This crate does no I/O.
+//!
+//! Start with [`RunResult::read`], which parses and validates the `result.json` of a run:
+//!
+//! ```
+//! # let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/pictures/example.json");
+//! let result = record::RunResult::read(&std::fs::read(path)?)?;
+//! assert_eq!(result.verdict, record::Verdict::Pass);
+//!
+//! let enrollments = result.account.endpoint(record::Endpoint::Enroll);
+//! assert_eq!(enrollments.ended[record::Outcome::Ok], 1_000);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 pub mod agents;
 mod bucket;
@@ -29,6 +41,7 @@ pub mod latencies;
 pub mod micros;
 pub mod offenders;
 pub mod outcome;
+mod plural;
 pub mod recorder;
 pub mod replay;
 mod request_log;

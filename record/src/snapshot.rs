@@ -256,7 +256,7 @@ impl LastSyncs {
 const COLUMNS_MAX: usize = 120;
 
 /// Formats a snapshot as one line of at most 120 columns, without control characters: `30s/120s
-/// 1,000/1,000 enrolled | ok 1,930 | 3 of 9 pass | 33/s done | sync p50 1.2 ms p99 4.1 ms | late
+/// 1,000/1,000 enrolled | ok 1,930 | 3 passed, 6 pending | 33/s done | sync p50 1.2 ms p99 4.1 ms | late
 /// p99 1.1 ms`.
 pub fn progress_line(snapshot: &Snapshot) -> String {
     let mut line = format!(
@@ -330,22 +330,23 @@ fn format_outcomes(snapshot: &Snapshot) -> String {
     text
 }
 
-/// Counts the expectations by verdict: `3 of 5 pass, 1 FAIL, 1 SO FAR`.
+/// Counts the expectations by verdict: `1 FAILED, 3 passed, 1 pending`, or `none failed, 5 pending`.
 pub fn format_verdict_counts(evaluations: &[Evaluation]) -> String {
     let count = |verdict: Verdict| evaluations.iter().filter(|j| j.verdict == verdict).count();
-    let mut text = format!("{} of {} pass", count(Verdict::Pass), evaluations.len());
-    for verdict in [
-        Verdict::Fail,
-        Verdict::NoData,
-        Verdict::SoFar,
-        Verdict::Skipped,
+    let is_undecided = count(Verdict::Fail) + count(Verdict::Pass) == 0;
+    let mut parts = Vec::from_iter(is_undecided.then(|| "none failed".to_owned()));
+    for (verdict, label) in [
+        (Verdict::Fail, "FAILED"),
+        (Verdict::Pass, "passed"),
+        (Verdict::SoFar, "pending"),
+        (Verdict::NoData, "no data"),
+        (Verdict::Skipped, "skipped"),
     ] {
         if count(verdict) > 0 {
-            let label = verdict.capitals().replace('_', " ");
-            let _ = write!(text, ", {} {label}", count(verdict));
+            parts.push(format!("{} {label}", count(verdict)));
         }
     }
-    text
+    parts.join(", ")
 }
 
 /// Joins the parts with bars, and omits trailing parts that do not fit.
@@ -429,7 +430,7 @@ mod tests {
     fn formats_progress_line() {
         assert_eq!(
             progress_line(&snapshot()),
-            "30s/120s 998/1,000 enrolled, 2 backing off | ok 1,930, replayed 3, reset 2, other 1 | 1 of 2 pass, 1 NO DATA | 33/s done"
+            "30s/120s 998/1,000 enrolled, 2 backing off | ok 1,930, replayed 3, reset 2, other 1 | 1 passed, 1 no data | 33/s done"
         );
         assert_eq!(
             progress_line(&Snapshot::default()),
@@ -441,7 +442,7 @@ mod tests {
         };
         assert!(
             progress_line(&short).ends_with(
-                "| ok 0 | 1 of 2 pass, 1 NO DATA | 33/s done | sync p50 3.97 ms p99 3.97 ms"
+                "| ok 0 | 1 passed, 1 no data | 33/s done | sync p50 3.97 ms p99 3.97 ms"
             ),
             "{}",
             progress_line(&short)

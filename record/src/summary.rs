@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::evaluation::{Evaluation, Quantity, grouped};
 use crate::history::{AgentHistory, HistoryEvent};
+use crate::plural::pluralize;
 use crate::requests::{Row, has_warm_up, measured, whole_run};
 use crate::responses::ErrorCount;
 use crate::result::RunResult;
@@ -124,6 +125,7 @@ fn error_list(title: &str, mut errors: Vec<&ErrorCount>) -> Vec<String> {
         let example = occurrences
             .example
             .as_ref()
+            .filter(|text| **text != name)
             .map_or_else(String::new, |text| format!(": {text}"));
         lines.push(format!(
             "{:>8}  {} {name}{example}",
@@ -132,7 +134,11 @@ fn error_list(title: &str, mut errors: Vec<&ErrorCount>) -> Vec<String> {
         ));
     }
     if let more @ 1.. = errors.len().saturating_sub(ERRORS_SHOWN) {
-        lines.push(format!("{:>8}  and {more} more kinds in result.json", ""));
+        lines.push(format!(
+            "{:>8}  and {} in result.json",
+            "",
+            pluralize(more as u64, "more kind")
+        ));
     }
     lines.push(String::new());
     lines
@@ -191,7 +197,9 @@ pub fn invariants(result: &RunResult) -> Vec<String> {
             }
             (checks, violation_count @ 1..) => {
                 lines.push(format!(
-                    "{name}: {checks} checks, {violation_count} violations"
+                    "{name}: {}, {}",
+                    pluralize(checks, "check"),
+                    pluralize(violation_count, "violation")
                 ));
             }
             (0, _) if report.owed => lines.push(format!("{name}: not checked")),

@@ -175,7 +175,7 @@ impl fmt::Display for StepOutcome {
                     Some(injections) => write!(f, ", triggered {} times", grouped(injections)),
                 };
             }
-            (0 | 1, _) => f.write_str("refused")?,
+            (0 | 1, _) => f.write_str("rejected")?,
             (_, 0) => return write!(f, "applied to all {}", grouped(applied)),
             (targets, rejected) => write!(
                 f,
@@ -218,7 +218,7 @@ mod tests {
                 outcome_of(1, 0, &[]),
                 "done, but its share selected no agents",
             ),
-            (outcome_of(1, 1, &["why"]), "refused: why"),
+            (outcome_of(1, 1, &["why"]), "rejected: why"),
             (with_injections(0), "done, never triggered"),
             (with_injections(1), "done, triggered once"),
             (with_injections(1_200), "done, triggered 1,200 times"),

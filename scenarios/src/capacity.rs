@@ -10,7 +10,7 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
 use record::evaluation::{Evaluation, grouped};
-use record::internal::{CpuPressure, Details};
+use record::internal::{CpuPressure, Details, pluralize};
 use record::outcome::Outcome;
 use record::statistics::Distribution;
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
@@ -315,17 +315,18 @@ fn summary(capacity: &Capacity) -> String {
         .filter(|it| it.passed())
         .map(|it| it.agents)
         .max();
-    match (capacity.agents.map(grouped), capacity.limited_by) {
+    match (
+        capacity.agents.map(|it| pluralize(it, "agent")),
+        capacity.limited_by,
+    ) {
         (Some(agents), Some(LimitedBy::Portal)) => {
-            format!("capacity{outage} is {agents} agents; {above} do not pass ({reason})")
+            format!("capacity{outage} is {agents}; {above} do not pass ({reason})")
         }
         (Some(agents), Some(LimitedBy::Generator)) => format!(
-            "capacity{outage} is at least {agents} agents; the generator cannot run {above} ({reason})"
+            "capacity{outage} is at least {agents}; the generator cannot run {above} ({reason})"
         ),
         (Some(agents), _) => {
-            format!(
-                "capacity{outage} is at least {agents} agents; raise --agents to search further"
-            )
+            format!("capacity{outage} is at least {agents}; raise --agents to search further")
         }
         (None, Some(limit)) => match (passed.map(grouped), limit) {
             (None, LimitedBy::Generator) => {
@@ -341,8 +342,8 @@ fn summary(capacity: &Capacity) -> String {
         },
         (None, None) => match search::bracket(steps).0 {
             Some(agents) => format!(
-                "the search did not finish; {} agents passed, unconfirmed",
-                grouped(agents)
+                "the search did not finish; {} passed, unconfirmed",
+                pluralize(agents, "agent")
             ),
             None => "the search did not finish; no fleet size has passed".to_owned(),
         },

@@ -7,7 +7,7 @@ use std::time::Duration;
 use protocol::limits::{LEASE_MARGIN_MS, LEASE_TIME_SCALE_MIN};
 use record::counters::EndpointCounters;
 use record::evaluation::{Evaluation, ViolationDetails, grouped};
-use record::internal::{CpuPressure, Details};
+use record::internal::{CpuPressure, Details, pluralize};
 use record::invariant::{FLOOD, is_about_portal};
 use record::label::Label;
 use record::latencies::LatencyKind;
@@ -106,7 +106,7 @@ impl Scenario {
                 }
                 continue;
             }
-            if !outcomes.record_expectation(&expectation.expected, evaluation) {
+            if !outcomes.record_expectation(expectation, evaluation) {
                 count(evaluation, expectation.allow_empty, &mut findings);
             }
         }
@@ -383,11 +383,8 @@ impl Scenario {
         if result.fleet.duplicate_identities > 0 {
             let offenders = ViolationDetails::from_agents(&result.fleet.doubled);
             let offenders =
-                offenders.map_or_else(String::new, |offenders| format!(", broken {offenders}"));
-            messages.push(format!(
-                "{} identities are duplicated or shared between agents{offenders}",
-                grouped(result.fleet.duplicate_identities)
-            ));
+                offenders.map_or_else(String::new, |offenders| format!(", violated {offenders}"));
+            messages.push(describe_duplicates(result) + &offenders);
         }
         // Causes come before their effects: an agent with a shared identity cannot open its secrets.
         messages.extend(record::summary::violations(result));
@@ -473,12 +470,17 @@ pub(crate) fn never_responded(total: &EndpointCounters) -> Vec<String> {
     )]
 }
 
+pub(crate) fn describe_duplicates(result: &RunResult) -> String {
+    let subject = match result.fleet.duplicate_identities {
+        1 => "1 identity is".to_owned(),
+        count => format!("{} identities are", grouped(count)),
+    };
+    format!("{subject} duplicated or shared between agents")
+}
+
 /// Describes the violations of one invariant.
 pub(crate) fn describe_violations(report: &InvariantReport) -> String {
-    let count = match report.breaches {
-        1 => "1 violation".to_owned(),
-        more => format!("{} violations", grouped(more)),
-    };
+    let count = pluralize(report.breaches, "violation");
     let first = report.broken.first();
     format!(
         "invariant {} ({}) had {count}: {}",
@@ -498,7 +500,9 @@ fn caveats(result: &RunResult, skipped: usize, unchecked_content: bool) -> Strin
         .count();
     if skipped + steps > 0 {
         text.push_str(&format!(
-            "; skipped as optional: {skipped} of the expectations, {steps} of the steps"
+            "; skipped as optional: {} and {}",
+            pluralize(skipped as u64, "expectation"),
+            pluralize(steps as u64, "step")
         ));
     }
     let fleet = &result.fleet;

@@ -10,7 +10,7 @@ use record::responses::Violation;
 use record::{Evaluation, Label as _, Outcome, RunResult, Verdict, invariant, summary};
 
 use crate::evaluation::{describe_violations, without_verdict};
-use crate::expect::expectation::Expected;
+use crate::expect::expectation::{Expectation, Expected};
 use crate::response_checks::ResponseCheck;
 
 /// Collects the outcomes of a run's checks.
@@ -80,7 +80,7 @@ impl<'a> Outcomes<'a> {
     /// Returns whether the expectation failed as expected.
     pub(crate) fn record_expectation(
         &mut self,
-        expected: &Expected,
+        expectation: &Expectation,
         evaluation: &mut Evaluation,
     ) -> bool {
         let agents = evaluation
@@ -88,7 +88,7 @@ impl<'a> Outcomes<'a> {
             .as_ref()
             .map_or(&[][..], ViolationDetails::agents);
         let applies = |only: Option<Endpoint>, to: &Endpoint| only.is_none_or(|it| it == *to);
-        let is_wanted = |topic: &Topic| match (expected, topic) {
+        let is_wanted = |topic: &Topic| match (&expectation.expected, topic) {
             (
                 Expected::Latency {
                     endpoint, outcome, ..
@@ -110,7 +110,11 @@ impl<'a> Outcomes<'a> {
             let is_named = |it: &Topic| matches!(it, Topic::Agent(agent) if agents.contains(agent));
             exchanges = self.pool.select(is_named);
         }
-        self.record_evaluation(&evaluation.text.clone(), evaluation, Some(exchanges))
+        let is_declared =
+            |name: &String| self.declarations.checks.iter().any(|it| it.name == *name);
+        let former = expectation.former_text_of(evaluation).filter(is_declared);
+        let name = former.unwrap_or_else(|| evaluation.text.clone());
+        self.record_evaluation(&name, evaluation, Some(exchanges))
     }
 
     /// Evaluates a user-defined check. Also returns whether it failed as expected.

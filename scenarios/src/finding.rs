@@ -1,6 +1,5 @@
 //! The failed checks of a run, in a form that can be compared between runs.
 
-use record::evaluation::grouped;
 use record::{RunResult, Verdict, invariant};
 
 /// A check that can fail. Two runs fail in the same way if the same check fails.
@@ -49,9 +48,10 @@ impl Failure {
             add(Check::RequestCounters, message);
         }
         if result.fleet.duplicate_identities > 0 {
-            let count = grouped(result.fleet.duplicate_identities);
-            let message = format!("{count} identities are duplicated or shared between agents");
-            add(Check::Identities, message);
+            add(
+                Check::Identities,
+                crate::evaluation::describe_duplicates(result),
+            );
         }
         let violations = result.fleet.responses.violations.iter();
         for ((violation, _), message) in violations.zip(record::summary::violations(result)) {

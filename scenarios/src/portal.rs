@@ -93,7 +93,10 @@ impl SiteSpec {
         } else {
             ""
         };
-        format!("{} services{broken}", self.services)
+        format!(
+            "{}{broken}",
+            record::internal::pluralize(self.services, "service")
+        )
     }
 }
 

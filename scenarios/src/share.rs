@@ -39,6 +39,14 @@ impl Share {
         Some(Share(self.0, Some(u32::try_from(index).ok()?), self.2))
     }
 
+    /// `all agents`, `20 % of the agents`.
+    pub(crate) fn describe(self, plural: &str) -> String {
+        match self.0 >= 1.0 {
+            true => format!("all {plural}"),
+            false => format!("{self} of the {plural}"),
+        }
+    }
+
     pub(crate) fn part(self) -> Option<Part> {
         self.2
     }

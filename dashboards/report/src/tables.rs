@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use record::capacity::Measurement;
 use record::evaluation::grouped;
 use record::fleet::OperationEnd;
-use record::internal::{Details, LoggedRequest};
+use record::internal::{Details, LoggedRequest, pluralize};
 use record::responses::ErrorKind;
 use record::series::Gauge;
 use record::timeline::StepStatus;
@@ -131,9 +131,9 @@ pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
             },
             name: format!("invariant {}", invariant::name(it.number)),
             detail: format!(
-                "{} checks, {} violations{}",
-                grouped(it.judged),
-                grouped(it.breaches),
+                "{}, {}{}",
+                pluralize(it.judged, "check"),
+                pluralize(it.breaches, "violation"),
                 it.broken
                     .first()
                     .map(|example| format!(": {example}"))
@@ -202,13 +202,13 @@ pub(crate) fn about(result: &RunResult) -> String {
         format!("started {}", run.started_at)
     };
     format!(
-        "{}{} agents against {} for {}, {when}, seed {}.",
+        "{}{} against {} for {}, {when}, seed {}.",
         if result.capacity.is_some() {
             "Capacity search with up to "
         } else {
             ""
         },
-        grouped(result.fleet.agents),
+        pluralize(result.fleet.agents, "agent"),
         run.portal.as_deref().unwrap_or("the mock portal"),
         run.window.until,
         run.seed

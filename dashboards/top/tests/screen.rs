@@ -389,7 +389,7 @@ fn replay_shows_final_expectations_throughout() {
     replay.show(&mut screen);
     let output = render(&screen, 120, 24);
     assert!(
-        output.contains("at the end of the run: 3 of 6 pass"),
+        output.contains("at the end of the run: 1 FAILED, 3 passed"),
         "{output}"
     );
 }

@@ -99,7 +99,7 @@ def test_state_changes_go_through_the_adapter(lab, adapter):
         ("UnreadableDocument", ALL_OK, [], 6, "unreadable document: host.snapshot_retention"),
         ("WrongReleaseKey", ALL_OK, [], 6, "release 2026.11.1: no signature matches --release-key"),
         ("MisnamedDocument", CONVERGED, [], 1, "unknown response fields: sync.desired_state"),
-        ("AcceptsAnyClock", SKEWED, [SKEW], 1, "end `clock_skew`: 0"),
+        ("AcceptsAnyClock", SKEWED, [SKEW], 1, "end as `clock_skew`: 0"),
         ("WithholdsOperations", SAVED, [SAVE], 1, "end as `succeeded`: 0 of 4"),
         ("StoresEventsTwice", RESULTS, [SAVE], 6, "reach the portal exactly once: 0 of 4"),
         ("RejectsRepeatedEnrollment", ENROLLED, [LOST_ENROLLMENT], 1, "HTTP 401 token_used: token [redacted] was already"),
@@ -166,7 +166,7 @@ def test_steps_are_skipped_without_control(lab, optional, exits):
     text = scenario([ENROLLED, SAVED, CONVERGED], [SAVE], f"{DOCUMENT}\n{optional}", seconds=6)
     run = lab.run(text, *tokens(lab, lab.reference()), exits=exits)
     assert run.verdicts == ["pass", "skipped", "skipped"]
-    assert "skipped step at 2s: operation `snapshot.save` for 100 % of the clusters (needs --control)" in run.stderr
+    assert "skipped step at 2s: operation `snapshot.save` for all clusters (needs --control)" in run.stderr
     assert "no agent ever received a document" in run.stderr
 
 

@@ -75,7 +75,7 @@ fn finds_known_limit_with_one_enrollment_per_agent() {
     );
     assert_eq!(
         output.assert_verdict(0, "PASS"),
-        "PASS capacity is 11 agents; 12 do not pass (at least 80 % of sync requests end `ok`: 0 %)"
+        "PASS capacity is 11 agents; 12 do not pass (at least 80 % of sync requests end as `ok`: 0 %)"
     );
     assert_eq!(
         sizes(&capacity),

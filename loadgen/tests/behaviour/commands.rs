@@ -75,8 +75,8 @@ fn explain_describes_scenario_without_running_it() {
         "  50 agents in 50 clusters, seed 9",
         "  nodes: 50 agents, 1 server per cluster, a sync every 0.3 s",
         "  2 s long, evaluated from 0 s to 2 s",
-        "  in steady state, 167/s syncs; operations add further requests",
-        "  1 s         operation `snapshot.save` for 100 % of the clusters",
+        "  in steady state, syncs arrive at 167/s; operations add further requests",
+        "  1 s         operation `snapshot.save` for all clusters",
         "  all agents are enrolled",
         "  pacing               sync intervals and backoffs stay within their bounds",
         "  3   1 % of the requests start more than 30 s late, or more than 100 % never start",
@@ -157,8 +157,7 @@ fn timeline_steps_are_printed_and_recorded() {
     )));
     let output = dir.run(&[]);
     output.assert_verdict(0, "PASS");
-    let save =
-        "timeline, 500 ms: operation `snapshot.save` for 100 % of the clusters: applied to all 5";
+    let save = "timeline, 500 ms: operation `snapshot.save` for all clusters: applied to all 5";
     assert_eq!(
         output.stderr.lines().filter(|line| *line == save).count(),
         1,

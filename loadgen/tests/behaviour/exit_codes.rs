@@ -49,15 +49,15 @@ const PASSING: &[&str] = &[
 const FAILING: &[(&str, &str)] = &[
     (
         r#"latency = { of = "lateness", percentile = 99, at_most = "1us" }"#,
-        "99 % of requests start at most 1 µs late: …, broken first at ",
+        "99 % of requests start at most 1 µs late: …, violated first at ",
     ),
     (
         r#"latency = { of = "connect", percentile = 99, at_most = "1us" }"#,
-        "99 % of connections are made within 1 µs: …, broken first at ",
+        "99 % of connections are made within 1 µs: …, violated first at ",
     ),
     (
         r#"latency = { of = "service", endpoint = "sync", percentile = 99, at_most = "1us" }"#,
-        "99 % of sync requests end `ok` within 1 µs of being sent: ",
+        "99 % of sync requests end as `ok` within 1 µs of being sent: ",
     ),
     (
         r#"latency = { of = "response", endpoint = "sync", percentile = 50, at_most = "1us" }"#,
@@ -65,19 +65,19 @@ const FAILING: &[(&str, &str)] = &[
     ),
     (
         r#"count = { endpoint = "sync", outcome = "ok", exactly = 0 }"#,
-        "exactly 0 sync requests end `ok`: ",
+        "no sync requests end as `ok`: ",
     ),
     (
         r#"share = { endpoint = "sync", outcome = "ok", at_most = 0.5 }"#,
-        "at most 50 % of sync requests end `ok`: 100 %…, broken first at ",
+        "at most 50 % of sync requests end as `ok`: 100 %…, violated first at ",
     ),
     (
         r#"share = { endpoint = "sync", outcome = "ok", at_most = 0.5, from = "1s" }"#,
-        "from 1 s on at most 50 % of sync requests end `ok`: 100 % (1 s to 8 s), broken first at 1 s",
+        "from 1 s on, at most 50 % of sync requests end as `ok`: 100 % (1 s to 8 s), violated first at 1 s",
     ),
     (
         r#"throughput = { endpoint = "sync", at_least = 1000000 }"#,
-        "at least 1000000/s of sync requests succeed: ",
+        "the rate of successful sync requests is at least 1000000/s: ",
     ),
     (
         r#"enrolled = { exactly = 4 }"#,
@@ -85,19 +85,19 @@ const FAILING: &[(&str, &str)] = &[
     ),
     (
         r#"convergence = { share = 1.0, within = "1us" }"#,
-        "100 % of the agents apply a new document within 1 µs: 0 %…, broken first at ",
+        "all agents apply a new document within 1 µs: 0 %…, violated first at ",
     ),
     (
         r#"staleness = { at_most = "1us" }"#,
-        "no agent goes longer than 1 µs without a successful sync: …, broken first at ",
+        "no agent goes longer than 1 µs without a successful sync: …, violated first at ",
     ),
     (
         r#"recovery = { after = "1s", within = "1us" }"#,
-        "after 1 s, 100 % of the agents recover within 1 µs: 0 % (1 s to 1 s), broken first at 1 s, by nodes-",
+        "after 1 s, all agents recover within 1 µs: 0 % (1 s to 1 s), violated first at 1 s, by nodes-",
     ),
     (
         r#"agents = { state = "healthy", at_most = 0.1 }"#,
-        "at no time are more than 10 % of the agents `healthy`: …, by nodes-",
+        "at most 10 % of the agents are `healthy` at any time: …, by nodes-",
     ),
     (
         "retries = { at_most = 0.5 }",
@@ -105,7 +105,7 @@ const FAILING: &[(&str, &str)] = &[
     ),
     (
         "results = { once = 0 }",
-        "exactly 0 operation results reach the portal exactly once: 5 of 5",
+        "no operation results reach the portal exactly once: 5 of 5",
     ),
     (
         r#"operations = { kind = "snapshot.save", state = "failed", exactly = "all" }"#,
@@ -323,7 +323,7 @@ fn expectation_without_samples_exits_5() {
         (
             scenario_expecting(r#"share = { endpoint = "sync", outcome = "ok", at_least = 0.5 }"#)
                 .replace("boot_time = \"0s\"", "boot_time = \"10h\""),
-            "at least 50 % of sync requests end `ok`: no data",
+            "at least 50 % of sync requests end as `ok`: no data",
         ),
         (
             scenario_expecting(r#"convergence = { share = 0.5, within = "1h" }"#),
@@ -419,8 +419,8 @@ fn duplicate_identity_exits_6() {
     dir.write("tokens", portal.tokens(5));
     let output = dir.run(&["--portal", &proxy.url, "--tokens", "tokens"]);
     let last = output.assert_verdict(6, "FAIL");
-    let agents =
-        last.strip_prefix("FAIL 4 identities are duplicated or shared between agents, broken by ");
+    let agents = last
+        .strip_prefix("FAIL 4 identities are duplicated or shared between agents, violated by ");
     assert_eq!(
         agents.map(|agents| agents.split(", ").count()),
         Some(4),

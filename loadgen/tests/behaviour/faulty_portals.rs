@@ -155,7 +155,7 @@ fn invalid_responses_fail_run_cleanly() {
         let output = process.wait();
         let last = output.assert_verdict(1, "FAIL");
         let expected =
-            "FAIL at least 50 % of sync requests end `ok`: 0 % (0 s to 2 s), broken first at ";
+            "FAIL at least 50 % of sync requests end as `ok`: 0 % (0 s to 2 s), violated first at ";
         assert!(last.starts_with(expected), "{last}");
         let result = dir.result();
         assert_counters_consistent(&result);
@@ -200,7 +200,7 @@ fn enrollment_after_end_does_not_count() {
     dir.write("tokens", portal.tokens(5));
     let output = dir.run(&["--portal", &proxy.url, "--tokens", "tokens"]);
     let last = output.assert_verdict(1, "FAIL");
-    let expected = "FAIL all agents are enrolled: 0 of 5 (at the end), broken by n-1 in c-1, n-2 in c-2, n-3 in c-3, n-4 in c-4, n-5 in c-5";
+    let expected = "FAIL all agents are enrolled: 0 of 5 (at the end), violated by n-1 in c-1, n-2 in c-2, n-3 in c-3, n-4 in c-4, n-5 in c-5";
     assert_eq!(last, expected);
     let result = dir.result();
     assert_counters_consistent(&result);

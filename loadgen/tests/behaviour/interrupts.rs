@@ -230,7 +230,7 @@ fn embedded_portal_run_prints_progress_and_handles_interrupt_130() {
     let mut process = dir.start(&[]);
     let line = process.wait_for_line("5s/600s");
     assert!(line.starts_with("5s/600s 5/5 enrolled | "), "{line}");
-    assert!(line.contains("0 of 1 pass, 1 SO FAR"), "{line}");
+    assert!(line.contains("none failed, 1 pending"), "{line}");
     assert!(line.chars().count() <= 120, "{line}");
     process.signal("-INT");
     let output = process.wait();

@@ -161,7 +161,7 @@ pub(super) fn assert_similar_counts(name: &str, live: &RunResult, simulated: &Ru
             let simulated_count = simulated[outcome];
             assert!(
                 is_near(*count, simulated_count),
-                "{name}: {count} {endpoint} requests end `{outcome}` live, {simulated_count} in virtual time"
+                "{name}: {count} {endpoint} requests end as `{outcome}` live, {simulated_count} in virtual time"
             );
         }
     }

@@ -500,7 +500,7 @@ fn timeline_is_shown_live_and_in_replay_0() {
     pty.wait_for_screen("Timeline: 0 of 1 begun, the next in ");
     pty.wait_for_screen("Timeline: 1 of 1 begun");
     pty.press("6");
-    pty.wait_for_screen("timeline, 4 s: 100 % of the agents are revoked: applied to all 5");
+    pty.wait_for_screen("timeline, 4 s: all agents are revoked: applied to all 5");
     // The filter also matches an agent's state.
     pty.press("4/revoked\r");
     pty.wait_for_screen("Agents: 5 with /revoked");
@@ -628,14 +628,14 @@ fn display_mode_does_not_affect_result() {
     ];
     for (mode, (code, last, result)) in modes.into_iter().zip(&runs) {
         assert_counters_consistent(result);
-        let expected = "FAIL at least 90 % of sync requests end `ok`: 25 % (0 s to 9 s)";
+        let expected = "FAIL at least 90 % of sync requests end as `ok`: 25 % (0 s to 9 s)";
         assert_eq!(*code, Some(1), "{mode:?}");
         assert_eq!(result.exit_code, 1, "{mode:?}");
         // The second of the first violation depends on the machine's timing.
         let last = last
             .as_deref()
             .unwrap_or(expected)
-            .split(", broken first")
+            .split(", violated first")
             .next();
         assert_eq!(last, Some(expected), "{mode:?}");
         let mut samples = 0;

@@ -322,7 +322,7 @@ fn failing_seeds_print_command_to_reproduce() {
     };
     let output = run(&["--seeds", "7..9"]);
     let reason = dir.result().reason;
-    let failure = "exactly 3 agents are enrolled: 4 of 4 (at the end), broken by nodes-";
+    let failure = "exactly 3 agents are enrolled: 4 of 4 (at the end), violated by nodes-";
     assert!(reason.starts_with(failure), "{reason}");
     let last = output.assert_verdict(1, "FAIL");
     assert_eq!(

@@ -7,15 +7,125 @@ use record::micros::Micros;
 
 use super::expectation::Expected;
 use super::{Evidence, Headcount, Limit, PeakLimit, Time};
+use crate::share::Share;
 
 impl Expected {
     /// A human-readable description.
     pub fn text(&self) -> String {
-        format!("{}{}", self.during(), self.text_without_range())
+        let sentence = self
+            .special_text()
+            .unwrap_or_else(|| self.general_text("end as"));
+        match self.during().to_string().trim_end() {
+            "" => sentence,
+            range => format!("{range}, {sentence}"),
+        }
     }
 
-    /// The description without the time range.
-    fn text_without_range(&self) -> String {
+    /// The description up to version 0.2.0, by which a declarations file may still name the expectation.
+    pub(super) fn former_text(&self) -> String {
+        format!("{}{}", self.during(), self.general_text("end"))
+    }
+
+    /// The description where the general one reads badly, mostly because the limit means none, one or all.
+    fn special_text(&self) -> Option<String> {
+        Some(match self {
+            Expected::Count {
+                endpoint,
+                outcome,
+                limit,
+                ..
+            } => {
+                let subject = limit.map(Headcount::Count).with_noun(
+                    &format!("{} ends", request(*endpoint)),
+                    &format!("{} end", requests(*endpoint)),
+                );
+                format!("{subject} as `{outcome}`")
+            }
+            Expected::Share {
+                endpoint,
+                outcome,
+                limit,
+                ..
+            } => {
+                format!(
+                    "{} {} end as `{outcome}`",
+                    limit.all_or_no()?,
+                    requests(Some(*endpoint))
+                )
+            }
+            Expected::Throughput {
+                endpoint, limit, ..
+            } => {
+                let rate = limit.describe(|rate| Quantity::PerSecond(*rate).to_string());
+                format!(
+                    "the rate of successful {} is {rate}",
+                    requests(Some(*endpoint))
+                )
+            }
+            Expected::Enrolled { limit } => {
+                format!("{} enrolled", limit.with_noun("agent is", "agents are"))
+            }
+            Expected::Convergence { share, within } => {
+                format!(
+                    "{} apply a new document within {}",
+                    share.describe("agents"),
+                    Micros::from(*within)
+                )
+            }
+            Expected::SyncDeficit { at_most, .. } if *at_most == Share::NONE => {
+                "none of the expected syncs are missing".to_owned()
+            }
+            Expected::Operations { kind, state, limit } => {
+                let subject = limit.with_noun(
+                    &format!("`{kind}` operation ends"),
+                    &format!("`{kind}` operations end"),
+                );
+                format!("{subject} as `{state}`")
+            }
+            Expected::Updated { to, limit } => {
+                let subject =
+                    limit.with_noun("agent has updated itself", "agents have updated themselves");
+                format!("{subject} to {to}")
+            }
+            Expected::Results { once } => {
+                let subject = Limit::Exactly(*once)
+                    .with_noun("operation result reaches", "operation results reach");
+                format!("{subject} the portal exactly once")
+            }
+            Expected::Recovery {
+                after,
+                share,
+                within,
+            } => {
+                let (after, within) = (Micros::from(*after), Micros::from(*within));
+                format!(
+                    "after {after}, {} recover within {within}",
+                    share.describe("agents")
+                )
+            }
+            Expected::Agents { state, limit, .. } => {
+                let state = state.label();
+                match *limit {
+                    Limit::AtMost(Share::NONE) => format!("no agent is `{state}` at any time"),
+                    Limit::AtMost(share) => {
+                        format!("at most {share} of the agents are `{state}` at any time")
+                    }
+                    Limit::AtLeast(Share::ALL) => format!("all agents are `{state}` at all times"),
+                    _ => format!(
+                        "{} of the agents are `{state}` at all times",
+                        limit.describe(ToString::to_string)
+                    ),
+                }
+            }
+            Expected::DuplicateIdentities { at_most: 1 } => {
+                "at most 1 identity is a duplicate".to_owned()
+            }
+            _ => return None,
+        })
+    }
+
+    /// The description for any limit, with `end` as the verb before an outcome. [`Self::former_text`] depends on its wording.
+    fn general_text(&self, end: &str) -> String {
         match self {
             Expected::Latency {
                 of,
@@ -36,7 +146,7 @@ impl Expected {
                     }
                     Time::Service => {
                         format!(
-                            "{percentile} % of {requests} end `{outcome}` within {at_most} of being sent"
+                            "{percentile} % of {requests} {end} `{outcome}` within {at_most} of being sent"
                         )
                     }
                     Time::Response => {
@@ -53,7 +163,7 @@ impl Expected {
                 ..
             } => {
                 let amount = limit.describe(|count| grouped(*count));
-                format!("{amount} {} end `{outcome}`", requests(*endpoint))
+                format!("{amount} {} {end} `{outcome}`", requests(*endpoint))
             }
             Expected::Share {
                 endpoint,
@@ -62,7 +172,10 @@ impl Expected {
                 ..
             } => {
                 let amount = limit.describe(ToString::to_string);
-                format!("{amount} of {} end `{outcome}`", requests(Some(*endpoint)))
+                format!(
+                    "{amount} of {} {end} `{outcome}`",
+                    requests(Some(*endpoint))
+                )
             }
             Expected::Throughput {
                 endpoint, limit, ..
@@ -163,6 +276,9 @@ impl Expected {
             }
             _ if self.covers_partial_run() => {
                 let window = self.window(evidence.window);
+                if window.until <= window.from {
+                    return format!("starts at {}", window.from.format_elapsed());
+                }
                 format!(
                     "{} to {}",
                     window.from.format_elapsed(),
@@ -190,6 +306,16 @@ impl<T> Limit<T> {
 }
 
 impl Limit<Headcount> {
+    /// `no agents are`, `at least 1 agent is`, `all agents are`.
+    fn with_noun(&self, singular: &str, plural: &str) -> String {
+        let (Limit::AtLeast(count) | Limit::AtMost(count) | Limit::Exactly(count)) = self;
+        match (self, count) {
+            (Limit::AtMost(_) | Limit::Exactly(_), Headcount::Count(0)) => format!("no {plural}"),
+            (_, Headcount::Count(1)) => format!("{} {singular}", self.describe_count()),
+            _ => format!("{} {plural}", self.describe_count()),
+        }
+    }
+
     fn describe_count(&self) -> String {
         match self {
             Limit::AtLeast(Headcount::All) | Limit::Exactly(Headcount::All) => "all".to_owned(),
@@ -202,9 +328,23 @@ impl Limit<Headcount> {
     }
 }
 
-fn requests(endpoint: Option<Endpoint>) -> String {
-    match endpoint {
-        Some(endpoint) => format!("{} requests", endpoint.label()),
-        None => "requests".to_owned(),
+impl Limit<Share> {
+    fn all_or_no(&self) -> Option<&'static str> {
+        match *self {
+            Limit::AtLeast(Share::ALL) | Limit::Exactly(Share::ALL) => Some("all"),
+            Limit::AtMost(Share::NONE) | Limit::Exactly(Share::NONE) => Some("no"),
+            _ => None,
+        }
     }
+}
+
+fn request(endpoint: Option<Endpoint>) -> String {
+    match endpoint {
+        Some(endpoint) => format!("{} request", endpoint.label()),
+        None => "request".to_owned(),
+    }
+}
+
+fn requests(endpoint: Option<Endpoint>) -> String {
+    request(endpoint) + "s"
 }

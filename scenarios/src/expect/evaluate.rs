@@ -12,12 +12,18 @@ use crate::share::Share;
 impl Expectation {
     /// Describes the expectation, including its population.
     pub fn text(&self) -> String {
+        self.qualify(self.expected.text())
+    }
+
+    /// The description up to version 0.2.0, by which a declarations file may still name the expectation.
+    pub fn former_text(&self) -> String {
+        self.qualify(self.expected.former_text())
+    }
+
+    fn qualify(&self, text: String) -> String {
         let text = match self.each.len() {
-            0 => self.expected.text(),
-            count => format!(
-                "{}, and likewise in all {count} repetitions",
-                self.expected.text()
-            ),
+            0 => text,
+            count => format!("{text}, and likewise in all {count} repetitions"),
         };
         match &self.population {
             None => text,

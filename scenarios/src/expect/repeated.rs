@@ -47,7 +47,24 @@ impl Expectation {
         let evaluations = self.repetitions().into_iter().map(|it| evaluate(&it));
         let mut worst =
             evaluations.min_by(|a, b| rank(a).cmp(&rank(b)).then(share(a).total_cmp(&share(b))))?;
-        worst.text += &format!(" (the worst of {} repetitions)", self.each.len());
+        worst.text += &self.repetition_suffix();
         Some(worst)
+    }
+
+    /// The text that this evaluation of the expectation had up to version 0.2.0.
+    pub(crate) fn former_text_of(&self, evaluation: &Evaluation) -> Option<String> {
+        let suffix = self.repetition_suffix();
+        let evaluated = self
+            .repetitions()
+            .into_iter()
+            .find(|it| it.text() + &suffix == evaluation.text)?;
+        Some(evaluated.former_text() + &suffix)
+    }
+
+    fn repetition_suffix(&self) -> String {
+        match self.each.len() {
+            0 => String::new(),
+            count => format!(" (the worst of {count} repetitions)"),
+        }
     }
 }

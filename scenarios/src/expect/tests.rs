@@ -193,32 +193,32 @@ fn rows() -> Vec<(Expected, Expected, &'static str)> {
         (
             latency_of(Time::Response, 99.0, 5),
             latency_of(Time::Response, 99.0, 4),
-            "99 % of sync requests with outcome `ok` finish within 4 ms of being due: 5 ms (10 s to 110 s), broken first at 10 s",
+            "99 % of sync requests with outcome `ok` finish within 4 ms of being due: 5 ms (10 s to 110 s), violated first at 10 s",
         ),
         (
             latency_of(Time::Service, 50.0, 2),
             latency_of(Time::Service, 50.0, 1),
-            "50 % of sync requests end `ok` within 1 ms of being sent: 2 ms (10 s to 110 s), broken first at 10 s",
+            "50 % of sync requests end as `ok` within 1 ms of being sent: 2 ms (10 s to 110 s), violated first at 10 s",
         ),
         (
             latency_of(Time::Lateness, 99.9, 2),
             latency_of(Time::Lateness, 99.9, 1),
-            "99.9 % of requests start at most 1 ms late: 2 ms (10 s to 110 s), broken first at 10 s",
+            "99.9 % of requests start at most 1 ms late: 2 ms (10 s to 110 s), violated first at 10 s",
         ),
         (
             count(Exactly(1)),
             count(AtMost(0)),
-            "at most 0 sync requests end `replayed`: 1 (whole run), broken first at 60 s",
+            "no sync requests end as `replayed`: 1 (whole run), violated first at 60 s",
         ),
         (
             share_of(AtLeast(share(0.99))),
             share_of(AtLeast(share(0.999))),
-            "at least 99.9 % of sync requests end `ok`: 99 % (10 s to 110 s), broken first at 60 s",
+            "at least 99.9 % of sync requests end as `ok`: 99 % (10 s to 110 s), violated first at 60 s",
         ),
         (
             throughput(AtLeast(0.99)),
             throughput(AtLeast(1.0)),
-            "at least 1/s of sync requests succeed: 0.99/s (10 s to 110 s), broken first at 60 s",
+            "the rate of successful sync requests is at least 1/s: 0.99/s (10 s to 110 s), violated first at 60 s",
         ),
         (
             Expected::Enrolled {
@@ -242,32 +242,32 @@ fn rows() -> Vec<(Expected, Expected, &'static str)> {
         (
             missing(0.1),
             missing(0.09),
-            "at most 9 % of the expected syncs are missing: 10 % (10 s to 110 s), broken by n-4 in c",
+            "at most 9 % of the expected syncs are missing: 10 % (10 s to 110 s), violated by n-4 in c",
         ),
         (
             saved(OperationEnd::Succeeded, Exactly(Headcount::Count(8))),
             saved(OperationEnd::Succeeded, Exactly(Headcount::All)),
-            "all `snapshot.save` operations end as `succeeded`: 8 of 9 (at the end), broken first at 60 s, by n-5 in c",
+            "all `snapshot.save` operations end as `succeeded`: 8 of 9 (at the end), violated first at 60 s, by n-5 in c",
         ),
         (
             saved(OperationEnd::Failed, AtMost(Headcount::Count(1))),
             saved(OperationEnd::Failed, AtMost(Headcount::Count(0))),
-            "at most 0 `snapshot.save` operations end as `failed`: 1 of 9 (at the end), broken first at 60 s, by n-5 in c",
+            "no `snapshot.save` operations end as `failed`: 1 of 9 (at the end), violated first at 60 s, by n-5 in c",
         ),
         (
             healthy(AtLeast(share(0.8))),
             healthy(AtLeast(share(0.81))),
-            "at no time are less than 81 % of the agents `healthy`: 80 % (10 s to 110 s), broken first at 70 s",
+            "at least 81 % of the agents are `healthy` at all times: 80 % (10 s to 110 s), violated first at 70 s",
         ),
         (
             healthy(AtMost(share(0.9))),
             healthy(AtMost(share(0.89))),
-            "at no time are more than 89 % of the agents `healthy`: 90 % (10 s to 110 s), broken first at 10 s",
+            "at most 89 % of the agents are `healthy` at any time: 90 % (10 s to 110 s), violated first at 10 s",
         ),
         (
             agents(Gauge::InFlight, AtMost(share(0.1))),
             agents(Gauge::InFlight, AtMost(share(0.09))),
-            "at no time are more than 9 % of the agents `in_flight`: 10 % (10 s to 110 s), broken first at 70 s",
+            "at most 9 % of the agents are `in_flight` at any time: 10 % (10 s to 110 s), violated first at 70 s",
         ),
     ]
 }
@@ -382,24 +382,24 @@ fn failure_names_time_and_agents() {
         during,
     };
     for (expected, suffix) in [
-        (none, ", broken first at 60 s, by n-7 in c"),
-        (all, ", broken first at 60 s, by n-8 in c"),
-        (none_in_range, ", broken first at 60 s, by n-9 in c"),
+        (none, ", violated first at 60 s, by n-7 in c"),
+        (all, ", violated first at 60 s, by n-8 in c"),
+        (none_in_range, ", violated first at 60 s, by n-9 in c"),
         (fast, ", by n-10 in c"),
         (
             healthy(Limit::AtLeast(share(0.81))),
-            ", broken first at 70 s, by n-11 in c",
+            ", violated first at 70 s, by n-11 in c",
         ),
         (
             healthy(Limit::AtMost(share(0.89))),
-            ", broken first at 10 s, by n-12 in c",
+            ", violated first at 10 s, by n-12 in c",
         ),
         (
             Expected::Convergence {
                 share: Share::ALL,
                 within: Duration::from_secs(17),
             },
-            ", broken first at 33 s, by n-13 in c",
+            ", violated first at 33 s, by n-13 in c",
         ),
         (
             Expected::Staleness {
@@ -407,7 +407,7 @@ fn failure_names_time_and_agents() {
                 at_most: Duration::from_secs(30),
                 during,
             },
-            ", broken first at 33 s, by n-14 in c",
+            ", violated first at 33 s, by n-14 in c",
         ),
     ] {
         let criterion = expected.violation_criterion(WINDOW).unwrap();

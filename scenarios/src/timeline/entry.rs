@@ -112,7 +112,7 @@ impl Condition {
     pub fn text(&self) -> String {
         match self {
             Self::Agents(AgentsCondition { state, share }) => {
-                format!("{share} of the agents are `{}`", state.label())
+                format!("{} are `{}`", share.describe("agents"), state.label())
             }
             Self::Requests(RequestsCondition {
                 endpoint,
@@ -122,8 +122,13 @@ impl Condition {
                 let destination = endpoint.map_or_else(String::new, |destination| {
                     format!(" to {}", destination.label())
                 });
-                let (count, outcome) = (grouped(*count), outcome.label());
-                format!("{count} requests{destination} have ended as `{outcome}`")
+                match *count {
+                    1 => format!("a request{destination} has ended as `{outcome}`"),
+                    count => format!(
+                        "{} requests{destination} have ended as `{outcome}`",
+                        grouped(count)
+                    ),
+                }
             }
         }
     }
@@ -431,7 +436,8 @@ impl Action {
             Action::Operation(operation) => operation.text(),
             Action::Revoke { share } => {
                 format!(
-                    "{share} of the agents{} are revoked",
+                    "{}{} are revoked",
+                    share.describe("agents"),
                     scope(share.population())
                 )
             }
@@ -446,12 +452,15 @@ impl Action {
             }
             Action::Release(release) => {
                 let defect = match release.defect {
-                    None => String::new(),
-                    Some(defect) => format!(", its agent `{}`", defect.word()),
+                    None => "",
+                    Some(Defect::OtherHash) => "; its agent does not match the manifest",
+                    Some(Defect::DoesNotRun) => "; its agent does not run",
+                    Some(Defect::DiesAtStart) => "; its agent crashes at every start",
+                    Some(Defect::NeverSyncs) => "; its agent never syncs",
                 };
                 let floor = match release.floor {
                     None => String::new(),
-                    Some(floor) => format!(", floor {floor}"),
+                    Some(floor) => format!(" with rollback floor {floor}"),
                 };
                 format!("release {} is published{floor}{defect}", release.version)
             }
@@ -464,7 +473,8 @@ impl Action {
                     false => format!("for {}", duration_text(*lasts)),
                 };
                 format!(
-                    "{share} of the nodes{} lose power {lasts}",
+                    "{}{} lose power {lasts}",
+                    share.describe("nodes"),
                     scope(share.population())
                 )
             }
@@ -484,20 +494,21 @@ impl ServerSelector {
 impl OperationSpec {
     fn text(&self) -> String {
         let mut text = format!(
-            "operation `{}` for {} of the clusters",
-            self.kind, self.share
+            "operation `{}` for {}",
+            self.kind,
+            self.share.describe("clusters")
         );
         if let Some(population) = &self.population {
             text.push_str(&format!(" of `{population}`"));
         }
         if let Some(Part { count, .. }) = self.share.part() {
-            text.push_str(&format!(", one of {count} parts"));
+            text.push_str(&format!(", spread over {count} steps"));
         }
         if let Some(target) = self.target {
             text.push_str(&format!(", run by {}", target.text()));
         }
         if let Some(node) = self.node {
-            text.push_str(&format!(", about {}", node.text()));
+            text.push_str(&format!(", acting on {}", node.text()));
         }
         text
     }

@@ -240,7 +240,7 @@ fn failed_expectation_fails_run() {
     check(
         &mut result,
         1,
-        "FAIL at least 99 % of sync requests end `ok`: 98.89 % (10 s to 100 s), broken first at 50 s",
+        "FAIL at least 99 % of sync requests end as `ok`: 98.89 % (10 s to 100 s), violated first at 50 s",
     );
 }
 
@@ -406,43 +406,43 @@ const OUTAGE_CASES: &[(&str, &str, &str)] = &[
     (
         r#"count = { outcome = "reset", exactly = 0, from = "60s" }"#,
         r#"count = { outcome = "reset", at_most = 20, from = "30s", to = "60s" }"#,
-        "from 30 s to 60 s at most 20 requests end `reset`: 40 (30 s to 60 s), broken first at 50 s",
+        "from 30 s to 60 s, at most 20 requests end as `reset`: 40 (30 s to 60 s), violated first at 50 s",
     ),
     (
         r#"share = { endpoint = "sync", outcome = "ok", at_least = 1.0, from = "60s" }"#,
         r#"share = { endpoint = "sync", outcome = "ok", at_least = 1.0, from = "59s" }"#,
-        "from 59 s on at least 100 % of sync requests end `ok`: 97.87 % (59 s to 100 s), broken first at 59 s",
+        "from 59 s on, all sync requests end as `ok`: 97.87 % (59 s to 100 s), violated first at 59 s",
     ),
     (
         r#"share = { endpoint = "sync", outcome = "reset", at_most = 0.0, to = "40s" }"#,
         r#"share = { endpoint = "sync", outcome = "reset", at_most = 0.5, from = "30s", to = "60s" }"#,
-        "from 30 s to 60 s at most 50 % of sync requests end `reset`: 66.67 % (30 s to 60 s), broken first at 40 s",
+        "from 30 s to 60 s, at most 50 % of sync requests end as `reset`: 66.67 % (30 s to 60 s), violated first at 40 s",
     ),
     (
         r#"throughput = { endpoint = "sync", at_least = 2, from = "60s" }"#,
         r#"throughput = { endpoint = "sync", at_least = 1.5, from = "20s", to = "60s" }"#,
-        "from 20 s to 60 s at least 1.5/s of sync requests succeed: 1/s (20 s to 60 s), broken first at 40 s",
+        "from 20 s to 60 s, the rate of successful sync requests is at least 1.5/s: 1/s (20 s to 60 s), violated first at 40 s",
     ),
     (
         r#"latency = { of = "response", endpoint = "sync", percentile = 100, at_most = "6ms", from = "62s" }"#,
         r#"latency = { of = "response", percentile = 90, at_most = "50ms", from = "55s", to = "65s" }"#,
-        "from 55 s to 65 s 90 % of requests with outcome `ok` finish within 50 ms of being due: 95 ms (55 s to 65 s), broken first at 60 s",
+        "from 55 s to 65 s, 90 % of requests with outcome `ok` finish within 50 ms of being due: 95 ms (55 s to 65 s), violated first at 60 s",
     ),
     (
         r#"retries = { endpoint = "sync", at_most = 1, from = "60s" }"#,
         r#"retries = { at_most = 2.9, from = "30s", to = "60s" }"#,
-        "from 30 s to 60 s there are at most 2.9 times as many requests as successes: 3 times (30 s to 60 s), broken first at 40 s",
+        "from 30 s to 60 s, there are at most 2.9 times as many requests as successes: 3 times (30 s to 60 s), violated first at 40 s",
     ),
     // Without any success, the ratio is reported as its lower bound.
     (
         "retries = { at_most = 1.3 }",
         r#"retries = { at_most = 40, from = "40s", to = "60s" }"#,
-        "from 40 s to 60 s there are at most 40 times as many requests as successes: 41 times (40 s to 60 s)",
+        "from 40 s to 60 s, there are at most 40 times as many requests as successes: 41 times (40 s to 60 s)",
     ),
     (
         r#"recovery = { after = "60s", share = 0.9, within = "9s" }"#,
         r#"recovery = { after = "60s", within = "8s" }"#,
-        "after 60 s, 100 % of the agents recover within 8 s: 80 % (60 s to 68 s), broken first at 68 s, by n-9 in c, n-8 in c",
+        "after 60 s, all agents recover within 8 s: 80 % (60 s to 68 s), violated first at 68 s, by n-9 in c, n-8 in c",
     ),
     (
         "results = { once = 9 }",
@@ -452,18 +452,18 @@ const OUTAGE_CASES: &[(&str, &str, &str)] = &[
     (
         r#"staleness = { at_most = "29s" }"#,
         r#"staleness = { at_most = "22s" }"#,
-        "no agent goes longer than 22 s without a successful sync: 29 s (whole run), broken first at 62 s, by n-8 in c, n-7 in c, n-6 in c, n-5 in c, n-4 in c and 2 more",
+        "no agent goes longer than 22 s without a successful sync: 29 s (whole run), violated first at 62 s, by n-8 in c, n-7 in c, n-6 in c, n-5 in c, n-4 in c and 2 more",
     ),
     // A gap that ended before the range is ignored, and one that overlaps it counts in full.
     (
         r#"staleness = { at_most = "29s", from = "65s" }"#,
         r#"staleness = { at_most = "28s", from = "65s" }"#,
-        "from 65 s on no agent goes longer than 28 s without a successful sync: 29 s (65 s to 100 s), broken first at 68 s, by n-8 in c",
+        "from 65 s on, no agent goes longer than 28 s without a successful sync: 29 s (65 s to 100 s), violated first at 68 s, by n-8 in c",
     ),
     (
         "enrolled = { at_least = 9 }",
         r#"enrolled = { exactly = "all" }"#,
-        "all agents are enrolled: 9 of 10 (at the end), broken by n-3 in c",
+        "all agents are enrolled: 9 of 10 (at the end), violated by n-3 in c",
     ),
 ];
 
@@ -530,7 +530,7 @@ fn peak_limit_allows_for_random_variation() {
         assert_eq!(decision.exit.code(), code, "{expected}: {decision:?}");
         if code == 1 {
             let message = decision.line().unwrap_or_default();
-            assert!(message.ends_with("broken first at 50 s"), "{message}");
+            assert!(message.ends_with("violated first at 50 s"), "{message}");
         }
     }
 }
@@ -671,11 +671,11 @@ fn invariant_violation_overrides_passed_expectations() {
     check(
         &mut duplicated,
         6,
-        "FAIL 1 identities are duplicated or shared between agents",
+        "FAIL 1 identity is duplicated or shared between agents",
     );
     let (at, span) = (Micros::from_seconds(3), Micros::ZERO);
     duplicated.fleet.doubled.record_at(at, span, || name(7));
-    let line = "FAIL 1 identities are duplicated or shared between agents, broken first at 3 s, by n-7 in c";
+    let line = "FAIL 1 identity is duplicated or shared between agents, violated first at 3 s, by n-7 in c";
     check(&mut duplicated, 6, line);
 }
 
@@ -766,12 +766,12 @@ fn random_variation_does_not_fail_reduced_fleet() {
         (
             90,
             5,
-            "NO_DATA at least 99 % of sync requests end `ok`: 98.89 % (10 s to 100 s), which may be random variation in a fleet this small",
+            "NO_DATA at least 99 % of sync requests end as `ok`: 98.89 % (10 s to 100 s), which may be random variation in a fleet this small",
         ),
         (
             9,
             1,
-            "FAIL at least 99 % of sync requests end `ok`: 88.89 % (10 s to 100 s), broken first at 18 s",
+            "FAIL at least 99 % of sync requests end as `ok`: 88.89 % (10 s to 100 s), violated first at 18 s",
         ),
     ];
     for (one_in, code, line) in rows {
@@ -957,4 +957,53 @@ fn only_the_unchanged_list_of_a_shipped_scenario_adapts_to_processes() {
         assert_eq!(decision.exit.code(), code, "{decision:?}");
         assert!(decision.reason.contains("steps-recorded"), "{decision:?}");
     }
+}
+
+#[test]
+fn limits_of_none_one_and_all_are_put_into_words() {
+    for (expectation, text, former) in [
+        (
+            "agents = { state = 'idle', at_most = 0.0, from = '20s' }",
+            "from 20 s on, no agent is `idle` at any time",
+            "from 20 s on at no time are more than 0 % of the agents `idle`",
+        ),
+        (
+            "count = { outcome = 'reset', at_least = 1 }",
+            "at least 1 request ends as `reset`",
+            "at least 1 requests end `reset`",
+        ),
+        (
+            "share = { endpoint = 'sync', outcome = 'ok', at_least = 1.0 }",
+            "all sync requests end as `ok`",
+            "at least 100 % of sync requests end `ok`",
+        ),
+    ] {
+        let scenario = Scenario::parse("s", &format!("{TEXT}[[expect]]\n{expectation}")).unwrap();
+        assert_eq!(scenario.expect[3].text(), text);
+        assert_eq!(scenario.expect[3].former_text(), former);
+    }
+}
+
+#[test]
+fn expected_failure_can_be_declared_in_the_former_wording() {
+    let text = format!("{TEXT}[[expect]]\ncount = {{ outcome = 'ok', exactly = 0 }}");
+    let scenario = Scenario::parse("s", &text).unwrap();
+    for (name, code) in [
+        ("no requests end as `ok`", 0),
+        ("exactly 0 requests end `ok`", 0),
+        ("exactly 0 requests end `reset`", 1),
+    ] {
+        let file = format!("expected_failure = [{{ check = '{name}', reason = 'known' }}]");
+        let mut result = run(on_time);
+        result.details.declarations = scenario::internal::parse_declarations("d", &file).unwrap();
+        assert_eq!(scenario.evaluate(&mut result).exit.code(), code, "{name}");
+    }
+}
+
+#[test]
+fn window_that_has_not_begun_shows_its_start() {
+    let mut result = run(on_time);
+    result.run.window.until = Micros::from_seconds(5);
+    let evaluation = scenario().expect[1].evaluate_so_far(&Evidence::from(&result.released));
+    assert_eq!(evaluation.place, "starts at 10 s");
 }

@@ -243,7 +243,7 @@ fn split_operation_selects_each_of_its_clusters_once() {
     assert!(
         steps[1]
             .text()
-            .ends_with("50 % of the clusters, one of 3 parts")
+            .ends_with("50 % of the clusters, spread over 3 steps")
     );
     let error = scenario("crash = { share = 0.5 }").unwrap_err().to_string();
     assert!(error.contains("applies only to `operation`"), "{error}");

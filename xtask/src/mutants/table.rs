@@ -27,27 +27,27 @@ pub(super) const AGENTS_BY_SCENARIO: &[(&str, u64)] = &[
 
 // Expectations, identified by a substring of their text.
 const ENROLLED: Check = Expectation("agents are enrolled");
-const OPERATIONS: Check = Expectation("operations end as");
+const OPERATIONS: Check = Expectation("` operation");
 const UNFINISHED: Check = Expectation("operations end as `unfinished`");
 const RESULTS: Check = Expectation("operation results reach the portal");
 const CONVERGENCE: Check = Expectation("apply a new document within");
 const SYNCS: Check = Expectation("of sync requests end");
 const PEAK: Check = Expectation("the peak rate");
-const RECOVERY: Check = Expectation("of the agents recover within");
+const RECOVERY: Check = Expectation("agents recover within");
 const RETRIES: Check = Expectation("times as many sync requests as successes");
-const REVOKED: Check = Expectation("sync requests end `revoked`");
+const REVOKED: Check = Expectation("sync requests end as `revoked`");
 const DEFICIT: Check = Expectation("of the expected syncs are missing");
 const UPDATED: Check = Expectation("have updated themselves to");
 const BURST: Check = Expectation("of the agents send in any second");
-const IDLE: Check = Expectation("of the agents `idle`");
-const STILL_ENROLLED: Check = Expectation("of the agents `enrolled`");
-const CONVERGED: Check = Expectation("of the agents `converged`");
-const UPDATING: Check = Expectation("of the agents `updating`");
+const IDLE: Check = Expectation("`idle` at a");
+const STILL_ENROLLED: Check = Expectation("`enrolled` at a");
+const CONVERGED: Check = Expectation("`converged` at a");
+const UPDATING: Check = Expectation("`updating` at a");
 const FRESH: Check = Expectation("without a successful sync");
-const NO_WRONG_KEYS: Check = Expectation("requests end `bad_signature`");
+const NO_WRONG_KEYS: Check = Expectation("requests end as `bad_signature`");
 const GAPS: Check = Expectation("gaps between successful syncs");
-const REPLAYED: Check = Expectation("sync requests end `replayed`");
-const ENROLL_REQUESTS: Check = Expectation("of enroll requests end");
+const REPLAYED: Check = Expectation("sync requests end as `replayed`");
+const ENROLL_REQUESTS: Check = Expectation("enroll requests end");
 const ONE_IDENTITY: Check = Expectation("no agent has a duplicate identity");
 
 pub(crate) const MUTANTS: &[Mutant] = &[

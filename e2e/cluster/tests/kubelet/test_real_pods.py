@@ -170,7 +170,7 @@ def test_a_search_finds_a_limit_that_no_single_pod_reaches(user, server):
     process.send_signal(signal.SIGHUP)
     end(process, 130)
     line = verdict(user.collect("search"), 0)
-    assert line == "PASS capacity is 11 agents; 12 do not pass (at least 80 % of sync requests end `ok`: 0 %)"
+    assert line == "PASS capacity is 11 agents; 12 do not pass (at least 80 % of sync requests end as `ok`: 0 %)"
     result = user.result()
     steps = [(it["agents"], it["verdict"]) for it in result["capacity"]["steps"]]
     assert steps == [(10, "pass"), (12, "fail"), (11, "pass"), (12, "fail"), (11, "pass")]

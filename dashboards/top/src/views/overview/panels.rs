@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 
 use ratatui::text::Line;
 use record::evaluation::{Bound, grouped};
+use record::internal::pluralize;
 use record::series::Gauge;
 use record::{Evaluation, Outcome, Quantity, Snapshot, Verdict, snapshot};
 
@@ -100,7 +101,7 @@ pub(super) fn errors(scene: &Scene<'_>, width: u16) -> Panel {
     let failed = errors.iter().map(|it| it.1).fold(0, u64::saturating_add);
     let total = totals.total();
     let heading = match failed {
-        0 => format!("Errors: none in {} requests", grouped(total)),
+        0 => format!("Errors: none in {}", pluralize(total, "request")),
         _ => format!(
             "Errors: {} of {} requests ({})",
             grouped(failed),
@@ -175,7 +176,10 @@ pub(super) fn expectations(scene: &Scene<'_>) -> Panel {
             Bound::Exactly(limit) => format!("= {limit}"),
         };
         [
-            with_spaces(evaluation.verdict.capitals()),
+            match evaluation.verdict {
+                Verdict::SoFar => "PENDING".to_owned(),
+                verdict => with_spaces(verdict.capitals()),
+            },
             evaluation
                 .formatted_value()
                 .unwrap_or_else(|| "-".to_owned()),

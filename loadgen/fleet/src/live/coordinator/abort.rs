@@ -33,6 +33,7 @@ impl Coordinator {
         let has_failed = self.scenario.expect.iter().any(|it| {
             skips.expectation(it, has_documents).is_none()
                 && !self.is_expected_to_fail(&it.text())
+                && !self.is_expected_to_fail(&it.former_text())
                 && it.is_lost(&evidence, self.window.until, rate)
         });
         if has_failed || self.has_violations(totals).await {

@@ -71,6 +71,7 @@ impl MetricsCollector {
             true => " (injected)",
             false => "",
         };
+        let detail = detail.filter(|it| *it != code);
         let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
         let text = format!("{endpoint}: {status}{code}{injected}{detail}");
         let failure = Event {
