@@ -3,7 +3,7 @@
 //! [`pbx`] and [`checkin`] hold the messages, [`sign`] and [`seal`] the cryptography, [`verified`] the signed release
 //! manifests, and [`json`] the strict parser. This crate does no I/O. `docs/protocol.md` describes the protocol.
 //!
-//! Sign a request as an agent does, and verify it as a portal does:
+//! Start with [`sign`]. Sign a request as an agent does, and verify it as a portal does:
 //!
 //! ```
 //! use protocol::dialect::Dialect;

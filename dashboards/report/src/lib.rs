@@ -1,4 +1,14 @@
 //! Renders a [`RunResult`] as HTML, JUnit XML, Markdown or CSV, and [compares](compare) two results. This crate does no I/O.
+//!
+//! Start with the `result.json` of a run, and pass it to [`html`], [`markdown`], [`csv()`] or [`junit::of_run`]:
+//!
+//! ```
+//! # let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/pictures/example.json");
+//! let result = record::RunResult::read(&std::fs::read(path)?)?;
+//! assert!(report::markdown(&result).starts_with("# PASS: storm-426"));
+//! assert!(report::junit::of_run(&result).contains("<testcase"));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 mod charts;
 pub mod compare;

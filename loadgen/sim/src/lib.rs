@@ -3,6 +3,22 @@
 //! [`host`] and [`cluster`] model a server and its Kubernetes API, for live and virtual runs alike.
 //! [`simulation`] connects agents and a portal without I/O, so a seed always gives the same run.
 //! [`invariants`] checks the rules that must hold in every run.
+//!
+//! Start with [`simulation::Simulation`]. To run a scenario file, use the `fleet` crate instead.
+//!
+//! ```
+//! use agent_core::port::Unwatched;
+//! use agent_core::time::Monotonic;
+//! use fleet_sim::simulation::{Nodes, Settings, Simulation};
+//!
+//! let settings = Settings::new(1);
+//! let portal = settings.portal();
+//! let mut simulation = Simulation::new(settings, portal);
+//! let agents = Nodes::new(3).join(&mut simulation, |_, _| Unwatched).unwrap();
+//!
+//! simulation.run_until(Monotonic::from_ms(120_000)).unwrap();
+//! assert_eq!(agents.filter(|agent| simulation.durable(*agent).identity.is_some()).count(), 3);
+//! ```
 
 pub mod addons;
 pub mod boxes;

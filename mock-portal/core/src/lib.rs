@@ -3,6 +3,24 @@
 //! A request and the current time go in; a response and the resulting state changes come out, so a server can persist the
 //! changes before it responds. [`control`] is the interface for tests, [`fault`] applies fault rules, and [`manager`] serves
 //! check-ins. This crate shares only `protocol` with the agent.
+//!
+//! Start with [`Portal::respond`]. For a portal that listens on a port, use the `mock-portal` crate instead.
+//!
+//! ```
+//! use portal_core::{Body, Portal, PortalNow, RawRequest, Settings};
+//! use protocol::time::Timestamp;
+//!
+//! let portal = Portal::new(Settings::of_seed(1));
+//! let now = PortalNow { wall: Timestamp::from_unix_ms(1_796_000_000_000), monotonic_ms: 0 };
+//! let unsigned = RawRequest {
+//!     method: "POST",
+//!     target: "/agent/v1/sync",
+//!     headers: &[("content-type", b"application/json")],
+//!     body: Body::Complete(b"{}"),
+//! };
+//! let (response, _changes) = portal.respond(&unsigned, now);
+//! assert_eq!(response.status(), 400);
+//! ```
 
 pub mod clock;
 pub mod control;
