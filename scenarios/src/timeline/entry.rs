@@ -363,7 +363,7 @@ impl TimelineEntry {
                 if let Some(share) = share.valid()
                     && share.value.of(agents) == 0
                 {
-                    let message = format!("selects none of the {agents} agents");
+                    let message = format!("selects no agent out of {agents}");
                     reader.report_at(share, message, None);
                 }
             }

@@ -178,7 +178,7 @@ fn population_limits_faults_crashes_and_revocations() {
     };
     let errors = parse(&steps, few).unwrap_err().to_string();
     assert!(
-        errors.contains("crash.share: selects none of the 1 agents"),
+        errors.contains("crash.share: selects no agent out of 1"),
         "{errors}"
     );
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use agent_core::limits::Limits;
 use record::Micros;
 use record::capacity::{Measurement, Purpose};
-use record::evaluation::grouped;
+use record::internal::pluralize;
 use record::shard::ShardId;
 use scenario::capacity::{Outage, Search};
 use scenario::internal::{NoScalableExpectation, Scenario};
@@ -74,7 +74,7 @@ impl fmt::Display for Event<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Started(agents, purpose) => {
-                write!(f, "measuring {} agents ({purpose})", grouped(*agents))
+                write!(f, "measuring {} ({purpose})", pluralize(*agents, "agent"))
             }
             Self::Measured(step) => {
                 let [_, _, rate, errors, _, p99, _, result] = step.cells();

@@ -298,11 +298,13 @@ impl ResourcePlan {
             true => ": it will be late; run fewer agents, or a slower tempo",
             false => "",
         };
+        let share = match cores * 100.0 {
+            percent if percent < 1.0 => "under 1".to_owned(),
+            percent => format!("at least {percent:.0}"),
+        };
         self.told.push(format!(
-            "CPU: at least {:.0} % of a core for {:.0} syncs per second, {} cores{warning}",
-            cores * 100.0,
-            requirements.syncs_a_second,
-            available.cpus
+            "CPU: {share} % of a core for {:.0} syncs per second, {} cores{warning}",
+            requirements.syncs_a_second, available.cpus
         ));
     }
 }
@@ -342,7 +344,7 @@ mod tests {
                 [
                     "open files: 2200 needed, 20000 allowed",
                     "memory: about 184 MiB needed, 8192 MiB free",
-                    "CPU: at least 0 % of a core for 33 syncs per second, 2 cores",
+                    "CPU: under 1 % of a core for 33 syncs per second, 2 cores",
                 ]
             );
             assert_eq!((plan.shards, plan.parts()), (0, 1));
