@@ -1,13 +1,13 @@
 //! Evaluates a whole run. This module collects the findings, and `record` derives the verdict from
 //! them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use protocol::limits::{LEASE_MARGIN_MS, LEASE_TIME_SCALE_MIN};
 use record::counters::EndpointCounters;
 use record::evaluation::{Evaluation, ViolationDetails, grouped};
-use record::internal::{CpuPressure, Details};
+use record::internal::{CpuPressure, Details, pluralize};
 use record::invariant::{FLOOD, is_about_portal};
 use record::label::Label;
 use record::latencies::LatencyKind;
@@ -22,7 +22,7 @@ use crate::expect::expectation::Expectation;
 use crate::failed_checks::Outcomes;
 use crate::fault::Audit;
 use crate::fault::rule::FaultRule;
-use crate::invariants::{InvariantId, InvariantSet, PortalKind};
+use crate::invariants::{InvariantId, PortalKind};
 use crate::response_checks::ResponseCheck;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
@@ -92,10 +92,8 @@ impl Scenario {
             .as_ref()
             .map(|reason| format!("stopped early: {reason}"));
         step_problems.splice(..0, stopped);
-        let mut required = self.required_invariants(portal_kind_of(result));
-        let untested = self.processes.untested(&required);
-        required.retain(|invariant| skips.invariant(*invariant).is_none());
-        required.retain(|invariant| !expected_to_fail.contains(&invariant.get()));
+        let unchecked =
+            self.require_invariants(result, portal_kind_of(result), skips, &expected_to_fail);
         let mut findings = Findings {
             interrupted: interrupted(result),
             preflight: never_responded(&result.account.total()),
@@ -104,9 +102,7 @@ impl Scenario {
             no_data: step_problems.clone(),
             ..Findings::default()
         };
-        findings
-            .no_data
-            .extend(self.unchecked_invariants(&required, result));
+        findings.no_data.extend(unchecked.problems);
         let has_documents = result.fleet.responses.agents_with_document > 0;
         let mut skipped = 0;
         for (expectation, evaluation) in self.expect.iter().zip(&mut evaluations) {
@@ -118,7 +114,7 @@ impl Scenario {
                 }
                 continue;
             }
-            if !outcomes.record_expectation(&expectation.expected, evaluation) {
+            if !outcomes.record_expectation(expectation, evaluation) {
                 count(evaluation, expectation.allow_empty, &mut findings);
             }
         }
@@ -133,7 +129,7 @@ impl Scenario {
             clauses.extend(failures::describe(result));
             clauses.extend(slowdown.clone());
             clauses.extend(coarse_peaks);
-            clauses.extend(untested);
+            clauses.extend(unchecked.caveats);
             clauses.extend(audit.warnings.first().cloned());
             if audit.warnings.len() > 1 {
                 clauses.push("the notes have more warnings about faults".to_owned());
@@ -157,12 +153,6 @@ impl Scenario {
             .reason
             .extend(clauses.iter().flat_map(|it| ["; ", it]));
         result.expectations = evaluations;
-        for report in &mut result.referees {
-            let is_required = required
-                .iter()
-                .any(|invariant| invariant.get() == report.number);
-            report.owed = is_required;
-        }
         result.set_decision(&decision);
         (decision, clauses)
     }
@@ -395,11 +385,8 @@ impl Scenario {
         if result.fleet.duplicate_identities > 0 {
             let offenders = ViolationDetails::from_agents(&result.fleet.doubled);
             let offenders =
-                offenders.map_or_else(String::new, |offenders| format!(", broken {offenders}"));
-            messages.push(format!(
-                "{} identities are duplicated or shared between agents{offenders}",
-                grouped(result.fleet.duplicate_identities)
-            ));
+                offenders.map_or_else(String::new, |offenders| format!(", violated {offenders}"));
+            messages.push(describe_duplicates(result) + &offenders);
         }
         // Causes come before their effects: an agent with a shared identity cannot open its secrets.
         messages.extend(record::summary::violations(result));
@@ -423,37 +410,6 @@ impl Scenario {
         let tolerated = tolerated.mul_f64(tempo.max(LEASE_TIME_SCALE_MIN));
         let limit = Micros::from(self.generator.lateness_p99_at_most.min(tolerated));
         (checks_durations && max_lateness > limit).then_some(max_lateness)
-    }
-
-    /// Describes the required invariants that were never checked.
-    fn unchecked_invariants(
-        &self,
-        required: &BTreeSet<InvariantId>,
-        result: &RunResult,
-    ) -> Vec<String> {
-        let was_checked = |number| {
-            let report = result
-                .referees
-                .iter()
-                .find(|report| report.number == number);
-            report.is_some_and(|report| report.judged > 0)
-        };
-        let reason = match self.referees {
-            InvariantSet::Named(_) => "the scenario requires it",
-            InvariantSet::Default => "this scenario requires it by default",
-        };
-        required
-            .iter()
-            .copied()
-            .filter(|invariant| !was_checked(invariant.get()))
-            .map(|invariant| {
-                format!(
-                    "invariant {} was never checked, but {reason}: {}",
-                    invariant.get(),
-                    self.remedy(invariant)
-                )
-            })
-            .collect()
     }
 }
 
@@ -509,16 +465,21 @@ pub(crate) fn never_responded(total: &EndpointCounters) -> Vec<String> {
     )]
 }
 
+pub(crate) fn describe_duplicates(result: &RunResult) -> String {
+    let subject = match result.fleet.duplicate_identities {
+        1 => "1 identity is".to_owned(),
+        count => format!("{} identities are", grouped(count)),
+    };
+    format!("{subject} duplicated or shared between agents")
+}
+
 /// Describes the violations of one invariant.
 pub(crate) fn describe_violations(report: &InvariantReport) -> String {
-    let count = match report.breaches {
-        1 => "1 violation".to_owned(),
-        more => format!("{} violations", grouped(more)),
-    };
+    let count = pluralize(report.breaches, "violation");
     let first = report.broken.first();
     format!(
         "invariant {} ({}) had {count}: {}",
-        report.number,
+        record::invariant::name(report.number),
         report.name,
         first.map_or("no details", String::as_str)
     )
@@ -534,7 +495,9 @@ fn caveats(result: &RunResult, skipped: usize, unchecked_content: bool) -> Vec<S
         .count();
     if skipped + steps > 0 {
         clauses.push(format!(
-            "skipped as optional: {skipped} of the expectations, {steps} of the steps"
+            "skipped as optional: {} and {}",
+            pluralize(skipped as u64, "expectation"),
+            pluralize(steps as u64, "step")
         ));
     }
     let fleet = &result.fleet;

@@ -106,7 +106,7 @@ fn default_invariants_are_required_only_if_exercised() {
     assert_eq!(
         parse(&named).no_data_warnings(PortalKind::Embedded),
         [
-            "invariant 9 cannot be checked, but the scenario requires it: it needs a document with secrets; or leave it out: `invariants = [1, 12]`"
+            "invariant no-secret-leak cannot be checked, but the scenario requires it: it needs a document with secrets; otherwise remove it from `invariants`"
         ]
     );
     for shipped in shipped() {
@@ -243,7 +243,7 @@ fn split_operation_selects_each_of_its_clusters_once() {
     assert!(
         steps[1]
             .text()
-            .ends_with("50 % of the clusters, one of 3 parts")
+            .ends_with("50 % of the clusters, spread over 3 steps")
     );
     let error = scenario("crash = { share = 0.5 }").unwrap_err().to_string();
     assert!(error.contains("applies only to `operation`"), "{error}");
