@@ -19,7 +19,7 @@
 //!     body: Body::Complete(b"{}"),
 //! };
 //! let (response, _changes) = portal.respond(&unsigned, now);
-//! assert_eq!(response.status(), 400);
+//! assert_eq!(response.code(), Some(protocol::problem::ProblemCode::BadSignature));
 //! ```
 
 pub mod clock;
