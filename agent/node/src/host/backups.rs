@@ -1,17 +1,28 @@
-//! The settings of k3s's uploads that depend on the node and the cluster: the bucket's CA and its retention (FILE-17).
+//! On-demand snapshots (OP-1), and the settings of k3s's uploads that depend on the node and the cluster:
+//! the bucket's CA and its retention (FILE-17).
 
 use std::time::Duration;
 
+use agent_core::internal::pbx::TaskOutput;
 use agent_core::pbx::k3s::s3_endpoint;
+use agent_core::pbx::task::Bucket as BucketOf;
+use agent_drive::crash_point;
 use agent_drive::files::Root;
 use agent_drive::tls::Trust;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use protocol::id::{NodeName, SnapshotName};
 use protocol::pbx::enroll::S3Access;
 use reqwest::Method;
 
+use super::bucket::Buckets;
+use super::cluster::Cluster;
 use super::download::Downloads;
-use super::{Node, TaskError};
+use super::k3s::datastore::Datastore;
+use super::k3s::log::K3sLog;
+use super::k3s::{K3sFiles, retention};
+use super::support::now;
+use super::task::{LogSink, TaskError};
 use crate::config::Config;
 use crate::trust::CaFile;
 
@@ -80,14 +91,25 @@ impl PrivateCa {
     }
 }
 
-impl Node<'_> {
+pub(super) struct Backups<'a> {
+    pub(super) root: &'a Root,
+    pub(super) name: &'a NodeName,
+    pub(super) k3s: &'a K3sFiles,
+    pub(super) datastore: &'a Datastore,
+    pub(super) cluster: &'a Cluster,
+    pub(super) private_ca: Option<&'a PrivateCa>,
+    pub(super) buckets: Buckets<'a>,
+    pub(super) k3s_log: K3sLog<'a>,
+}
+
+impl Backups<'_> {
     /// The keys to add to the Secret. A server that is enrolling may not know the desired retention yet, and never lowers it.
     pub(super) async fn upload_settings(
         &self,
         s3: &S3Access,
         is_enrolling: bool,
     ) -> Result<Vec<(&'static str, String)>, TaskError> {
-        let cluster = &self.0.cluster;
+        let cluster = self.cluster;
         let mut stored = cluster
             .read_secret(SECRET, &[CA, RETENTION, SERVERS])
             .await?;
@@ -100,11 +122,10 @@ impl Node<'_> {
         // k3s counts the snapshots of all servers together. The factor never decreases: a restore
         // temporarily removes the other servers, and that must not delete most of the history.
         let servers = cluster
-            .server_count(&self.0.name)
+            .server_count(self.name)
             .await?
             .max(stored_number(SERVERS));
         let per_server = self
-            .0
             .k3s
             .settings()
             .get("etcd-snapshot-retention")
@@ -115,7 +136,7 @@ impl Node<'_> {
         if is_enrolling {
             retention = retention.max(stored_number(RETENTION));
         }
-        let ca = match &self.0.private_ca {
+        let ca = match self.private_ca {
             Some(ca) => match ca.is_needed_for(&s3.endpoint).await {
                 Some(true) => ca.pem().or_else(|| stored.remove(CA)),
                 Some(false) => None,
@@ -133,11 +154,11 @@ impl Node<'_> {
 
     /// Switches the bucket's retention off during an on-demand snapshot, or k3s would apply it to all snapshots whose names
     /// start like the new one's. If this is interrupted, the leader's next write of the Secret switches it on again.
-    pub(super) async fn without_bucket_retention<T>(
+    async fn without_bucket_retention<T>(
         &self,
         save: impl Future<Output = T>,
     ) -> Result<T, TaskError> {
-        let cluster = &self.0.cluster;
+        let cluster = self.cluster;
         let Some(retention) = cluster
             .read_secret(SECRET, &[RETENTION])
             .await?
@@ -151,5 +172,57 @@ impl Node<'_> {
             tracing::warn!("cannot restore {RETENTION}: {error}");
         }
         Ok(saved)
+    }
+
+    pub(super) async fn save_snapshot(
+        &self,
+        name: &SnapshotName,
+        log_line: LogSink<'_>,
+    ) -> Result<TaskOutput, TaskError> {
+        let since = now();
+        let saved = self.without_bucket_retention(self.datastore.save(name, log_line));
+        let name = match saved.await? {
+            Ok(name) => name,
+            Err(error) => {
+                let TaskError(error) = error.into();
+                return Err(TaskError(
+                    match self.k3s_log.error_cause(&error, since).await {
+                        Some(cause) => format!("k3s cannot take the snapshot: {cause}"),
+                        None => error,
+                    },
+                ));
+            }
+        };
+        crash_point!("snapshot.saved");
+        Ok(TaskOutput::SnapshotSaved { name })
+    }
+
+    /// Confirms that the bucket has an object of the same size as the local snapshot. The reported
+    /// hash is the local copy's.
+    pub(super) async fn confirm_snapshot(
+        &self,
+        name: &SnapshotName,
+        source: &BucketOf,
+    ) -> Result<TaskOutput, TaskError> {
+        let bucket = self.buckets.bucket_of(source)?;
+        let local = self.datastore.local_copy(name)?;
+        let location = bucket.location(name);
+        match bucket.size_of(name).await? {
+            None => Err(TaskError(format!(
+                "{location} does not exist: k3s did not upload it"
+            ))),
+            Some(size) if size != local.size => Err(TaskError(format!(
+                "{location} has {size} bytes, and the copy on this node {}",
+                local.size
+            ))),
+            Some(size) => {
+                retention::prune_snapshots(self.root, &bucket).await;
+                Ok(TaskOutput::SnapshotConfirmed {
+                    size,
+                    sha256: local.sha256,
+                    location,
+                })
+            }
+        }
     }
 }

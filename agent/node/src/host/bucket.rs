@@ -5,7 +5,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use agent_core::internal::pbx::TaskOutput;
 use agent_core::pbx::k3s::s3_endpoint;
+use agent_core::pbx::task::Bucket as BucketOf;
 use jiff::Timestamp;
 use protocol::id::SnapshotName;
 use protocol::pbx::enroll::S3Access;
@@ -15,8 +17,11 @@ use reqwest::{Method, Response, StatusCode};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 
+use super::credentials::SecretSource;
 use super::download::retry::{Failure, with_retries};
 use super::download::{DownloadError, Downloads, check_status};
+use super::support::now;
+use super::task::TaskError;
 
 /// How long a signed request is valid.
 const SIGNATURE_LIFETIME_SECONDS: u64 = 900;
@@ -90,7 +95,7 @@ impl<'a> Bucket<'a> {
     ) -> Result<Response, Failure> {
         let signed =
             |time| action.sign_with_time(Duration::from_secs(SIGNATURE_LIFETIME_SECONDS), &time);
-        let local = super::now();
+        let local = now();
         let response = self
             .downloads
             .attempt(method.clone(), signed(local), label)
@@ -181,5 +186,30 @@ impl<'a> Bucket<'a> {
                 return Ok(count);
             }
         }
+    }
+}
+
+/// Opens buckets with their sealed credentials.
+pub(super) struct Buckets<'a> {
+    pub(super) secrets: &'a dyn SecretSource,
+    pub(super) downloads: &'a Downloads,
+}
+
+impl Buckets<'_> {
+    fn bucket(&self, access: &S3Access) -> Result<Bucket<'_>, TaskError> {
+        let open = |sealed: &Sealed| self.secrets.open_sealed(sealed);
+        Ok(Bucket::of(access, open, self.downloads)?)
+    }
+
+    pub(super) fn bucket_of(&self, source: &BucketOf) -> Result<Bucket<'_>, TaskError> {
+        match source {
+            BucketOf::Bootstrap => self.bucket(&self.secrets.bootstrap()?.secrets.s3),
+            BucketOf::Document(access) => self.bucket(access),
+        }
+    }
+
+    pub(super) async fn list_bucket(&self, access: &S3Access) -> Result<TaskOutput, TaskError> {
+        let objects = self.bucket(access)?.count().await?;
+        Ok(TaskOutput::BucketListed { objects })
     }
 }

@@ -43,8 +43,8 @@ use serde::de::DeserializeOwned;
 
 pub(super) use self::drain::{Obstacles, Pods};
 use super::download::error_chain;
-use super::k3s::KUBECONFIG;
 
+pub(super) const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 /// All agents write as one field manager, so that a new leader owns the fields of the previous one.
 const FIELD_MANAGER: &str = "pbx-agent";
 /// The namespace of the agents' Leases and of issued ServiceAccounts.

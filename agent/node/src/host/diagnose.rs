@@ -4,40 +4,53 @@
 use agent_core::pbx::diagnostics::internal::bundle_redacted;
 use agent_core::pbx::diagnostics::{SECTION_LINES_MAX, Section};
 use agent_drive::files::Root;
+use protocol::id::AgentVersion;
 use protocol::pbx::operation::DiagCollectResult;
 use tokio::process::Command;
 
-use super::binaries::AGENT_UNIT;
-use super::k3s_log::{JOURNALCTL, printable};
+use super::cluster::Cluster;
+use super::k3s;
+use super::k3s::log::{JOURNALCTL, printable};
 use super::systemd::Units;
-use super::{NodeInner, k3s};
+use super::updates::binaries::AGENT_UNIT;
+use super::updates::slots::Slots;
 use crate::child;
 use crate::redact::Redactor;
 
-pub(super) async fn collect(node: &NodeInner<'_>, redactor: &Redactor) -> DiagCollectResult {
-    let sections = [
-        (Section::Versions, versions(node).await),
-        (Section::Units, units(&node.units).await),
-        (Section::K3sLog, journal(&node.root, k3s::UNIT).await),
-        (Section::AgentLog, journal(&node.root, AGENT_UNIT).await),
-    ];
-    let redact = |text: String| text.lines().map(|it| printable(it, redactor)).collect();
-    bundle_redacted(sections.map(|(it, text)| (it, redact(text))).into())
+pub(super) struct Diagnostics<'a> {
+    pub(super) root: &'a Root,
+    pub(super) agent_version: &'a AgentVersion,
+    pub(super) units: &'a Units,
+    pub(super) slots: &'a Slots,
+    pub(super) cluster: &'a Cluster,
 }
 
-async fn versions(node: &NodeInner<'_>) -> String {
-    let boot = node.slots.report();
-    let kernel = rustix::system::uname();
-    let k3s = node.cluster.version().await;
-    let k3s = k3s.unwrap_or_else(|error| error.to_string());
-    format!(
-        "pbx-agent {}\nk3s {k3s}\n{} {}\nimage {} {}",
-        node.agent_version,
-        kernel.sysname().to_string_lossy(),
-        kernel.release().to_string_lossy(),
-        boot.entry,
-        boot.image_sha256,
-    )
+impl Diagnostics<'_> {
+    pub(super) async fn collect(&self, redactor: &Redactor) -> DiagCollectResult {
+        let sections = [
+            (Section::Versions, self.versions().await),
+            (Section::Units, units(self.units).await),
+            (Section::K3sLog, journal(self.root, k3s::UNIT).await),
+            (Section::AgentLog, journal(self.root, AGENT_UNIT).await),
+        ];
+        let redact = |text: String| text.lines().map(|it| printable(it, redactor)).collect();
+        bundle_redacted(sections.map(|(it, text)| (it, redact(text))).into())
+    }
+
+    async fn versions(&self) -> String {
+        let boot = self.slots.report();
+        let kernel = rustix::system::uname();
+        let k3s = self.cluster.version().await;
+        let k3s = k3s.unwrap_or_else(|error| error.to_string());
+        format!(
+            "pbx-agent {}\nk3s {k3s}\n{} {}\nimage {} {}",
+            self.agent_version,
+            kernel.sysname().to_string_lossy(),
+            kernel.release().to_string_lossy(),
+            boot.entry,
+            boot.image_sha256,
+        )
+    }
 }
 
 async fn units(units: &Units) -> String {

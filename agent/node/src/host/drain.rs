@@ -8,24 +8,28 @@ use agent_drive::files::{Durability, replace};
 use protocol::id::{NodeName, OperationId};
 use protocol::pbx::operation::DrainOptions;
 
-use super::cluster::{Obstacles, Pods};
-use super::datastore::LogSink;
-use super::operations::operation;
-use super::{Node, TaskError, file_error};
+use super::cluster::{Cluster, Obstacles, Pods};
+use super::task::{LogSink, TaskError, file_error, operation};
+use crate::state::StateDir;
 
 /// The ID of the latest drain and the pods that it found, so that a restarted agent does not evict their replacements.
 const PLAN: &str = "drain.json";
 
-impl Node<'_> {
+pub(super) struct Drain<'a> {
+    pub(super) state_dir: &'a StateDir,
+    pub(super) cluster: &'a Cluster,
+}
+
+impl Drain<'_> {
     pub(super) async fn cordon(
         &self,
         task: &Recorded<Task>,
         node: &NodeName,
     ) -> Result<TaskOutput, TaskError> {
-        self.0.cluster.cordon(node).await?;
-        let pods = self.0.cluster.pods_to_evict(node).await?;
+        self.cluster.cordon(node).await?;
+        let pods = self.cluster.pods_to_evict(node).await?;
         let (path, plan) = (
-            self.0.state_dir.path().join(PLAN),
+            self.state_dir.path().join(PLAN),
             serde_json::to_vec(&(operation(task)?, &pods))?,
         );
         replace(&path, 0o600, &plan, Durability::PowerLoss)
@@ -36,7 +40,7 @@ impl Node<'_> {
     }
 
     /// Evicts nothing if a pod is protected. Returns the pods that remain.
-    pub(super) async fn drain(
+    pub(super) async fn evict(
         &self,
         task: &Recorded<Task>,
         node: &NodeName,
@@ -44,8 +48,8 @@ impl Node<'_> {
         grace_period: Option<u32>,
         log: LogSink<'_>,
     ) -> Result<Obstacles, TaskError> {
-        let (cluster, id) = (&self.0.cluster, operation(task)?);
-        let plan = fs::read(self.0.state_dir.path().join(PLAN)).unwrap_or_default();
+        let (cluster, id) = (self.cluster, operation(task)?);
+        let plan = fs::read(self.state_dir.path().join(PLAN)).unwrap_or_default();
         let pods = match serde_json::from_slice::<(OperationId, Pods)>(&plan) {
             Ok((planned, pods)) if planned == *id => pods,
             // An earlier agent version began this drain.
@@ -69,8 +73,8 @@ impl Node<'_> {
         node: &NodeName,
         options: DrainOptions,
     ) -> Result<TaskOutput, TaskError> {
-        let pods = self.0.cluster.pods_to_evict(node).await?;
-        let remaining = with_reasons(&self.0.cluster.preview_drain(node, &pods, options).await?);
+        let pods = self.cluster.pods_to_evict(node).await?;
+        let remaining = with_reasons(&self.cluster.preview_drain(node, &pods, options).await?);
         Ok(match remaining.is_empty() {
             true => TaskOutput::Cordoned {
                 pods: pods.into_keys().collect(),

@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -19,11 +20,15 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, RootCertStore};
 use serde_json::{Map, Value};
 
-use super::datastore::DATA;
-use super::encryption::{KEY_FILE, KEY_STATE, Keys, stale_key_state};
+use super::bucket::Buckets;
+use super::k3s::datastore::DATA;
+use super::k3s::encryption::{KEY_FILE, KEY_STATE, Keys, stale_key_state};
+use super::k3s::service::Service;
+use super::k3s::supervisor::Supervisor;
 use super::k3s::{DROP_INS, ENCRYPTION, K3sFiles, OUTDATED_TOKEN};
-use super::supervisor::Supervisor;
-use super::{Node, TaskError, now, task_error};
+use super::problems::Problems;
+use super::support::now;
+use super::task::{TaskError, task_error};
 use crate::records;
 
 /// The checks run in every fourth cycle, which is about every two minutes.
@@ -50,7 +55,7 @@ const CERTIFICATES: [&str; 11] = [
 ];
 
 #[derive(Default)]
-pub(super) struct Monitor {
+pub(super) struct MonitorState {
     cycles: AtomicU32,
     /// The latest snapshot that was found in the bucket. It is not requested again.
     uploaded: Mutex<Option<SnapshotName>>,
@@ -66,31 +71,40 @@ struct Snapshot {
     size: u64,
 }
 
-impl Node<'_> {
+pub(super) struct Monitor<'a> {
+    pub(super) root: &'a Root,
+    pub(super) problems: &'a Problems,
+    pub(super) k3s: &'a K3sFiles,
+    pub(super) state: &'a MonitorState,
+    pub(super) buckets: Buckets<'a>,
+    pub(super) service: Service<'a>,
+}
+
+impl Monitor<'_> {
     /// Updates the node's problems. While a restart is pending, k3s may still follow an earlier schedule.
-    pub(super) async fn monitor(&self, restart_pending: bool) {
+    pub(super) async fn update_problems(&self, restart_pending: bool) {
         if !self
-            .0
-            .monitor
+            .state
             .cycles
             .fetch_add(1, Relaxed)
             .is_multiple_of(CYCLES)
         {
             return;
         }
-        let (root, settings) = (&self.0.root, self.0.k3s.settings());
-        self.set_problem("the disk is nearly full", full_disk(root));
-        self.set_problem(
+        let (root, settings) = (self.root, self.k3s.settings());
+        self.problems
+            .set("the disk is nearly full", full_disk(root));
+        self.problems.set(
             "a k3s certificate needs renewal",
             expiring_certificate(root),
         );
-        self.set_problem(
+        self.problems.set(
             "the k3s token is outdated",
-            (self.0.k3s.has_outdated_token()).then(|| OUTDATED_TOKEN.to_owned()),
+            (self.k3s.has_outdated_token()).then(|| OUTDATED_TOKEN.to_owned()),
         );
         // While k3s does not respond, the last finding stands.
         match self.has_unstored_key(&settings).await {
-            Ok(is_unstored) => self.set_problem(
+            Ok(is_unstored) => self.problems.set(
                 "snapshots cannot be restored on another machine",
                 is_unstored.then(|| key_repair(root)),
             ),
@@ -98,13 +112,14 @@ impl Node<'_> {
         }
         let snapshots = scheduled_snapshots(root, &settings);
         let overdue = overdue(root, &settings, snapshots.last()).filter(|_| !restart_pending);
-        self.set_problem("k3s takes no scheduled snapshots", overdue);
+        self.problems
+            .set("k3s takes no scheduled snapshots", overdue);
 
         let failure = match last_finished(&snapshots, now().as_second()) {
             Some(snapshot) => self.check_upload(snapshot).await.err(),
             None => None,
         };
-        self.set_problem(
+        self.problems.set(
             "scheduled snapshots may not be reaching the bucket",
             failure.map(|TaskError(cause)| cause),
         );
@@ -116,13 +131,16 @@ impl Node<'_> {
         if !settings.get(ENCRYPTION).is_some_and(is_on) {
             return Ok(false);
         }
-        let checked = &self.0.monitor.keys_stored_by;
+        let checked = &self.state.keys_stored_by;
         let checked = || checked.lock().unwrap_or_else(PoisonError::into_inner);
-        let (own, invocation) = (Keys::of_node(&self.0.root)?, self.k3s_invocation().await?);
+        let (own, invocation) = (
+            Keys::of_node(self.root)?,
+            self.service.k3s_invocation().await?,
+        );
         if own.is_empty() || (invocation.is_some() && *checked() == invocation) {
             return Ok(false);
         }
-        let k3s = Supervisor::local(&self.0.root)?;
+        let k3s = Supervisor::local(self.root)?;
         let (stored, _) = tokio::time::timeout(REQUEST_TIMEOUT, k3s.bootstrap()).await??;
         let is_stored = stored.is_some_and(|stored| stored.contains_all(&own));
         *checked() = invocation.filter(|_| is_stored);
@@ -131,8 +149,7 @@ impl Node<'_> {
 
     async fn check_upload(&self, snapshot: &Snapshot) -> Result<(), TaskError> {
         let uploaded = || {
-            self.0
-                .monitor
+            self.state
                 .uploaded
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
@@ -140,13 +157,13 @@ impl Node<'_> {
         if uploaded().as_ref() == Some(&snapshot.name) {
             return Ok(());
         }
-        let document = records::peek(&self.0.root)?.durable.document;
-        let bucket = self.bucket_of(
-            &match document.and_then(|it| DesiredState::read(&it.raw).ok()) {
-                Some(desired) => BucketOf::Document(Box::new(desired.secrets.s3)),
-                None => BucketOf::Bootstrap,
-            },
-        )?;
+        let document = records::peek(self.root)?.durable.document;
+        let bucket = self.buckets.bucket_of(&match document
+            .and_then(|it| DesiredState::read(&it.raw).ok())
+        {
+            Some(desired) => BucketOf::Document(Box::new(desired.secrets.s3)),
+            None => BucketOf::Bootstrap,
+        })?;
         let size = tokio::time::timeout(REQUEST_TIMEOUT, bucket.size_of(&snapshot.name)).await;
         if size.map_err(|_| task_error("the bucket does not respond"))?? != Some(snapshot.size) {
             let location = bucket.location(&snapshot.name);

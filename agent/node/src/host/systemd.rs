@@ -23,7 +23,6 @@ use zbus::proxy::CacheProperties;
 use zbus::{ObjectPath, OwnedObjectPath};
 
 use crate::child;
-
 pub use crate::deprecated::in_host_systemd::*;
 
 /// The directory for unit files written by an administrator or the agent.

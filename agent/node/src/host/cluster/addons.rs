@@ -24,7 +24,7 @@ use super::helm::{Revision, chart_status, release_of};
 use super::managed::{applied_at, empty_object, fingerprint, resource};
 use super::secret_values::{addon_secret_name, values_of_secret};
 use super::{ApiError, Cluster, KUBE_SYSTEM, Result, qualified_name, uid};
-use crate::host::now;
+use crate::host::support::now;
 use crate::redact::Redactor;
 
 impl Cluster {

@@ -17,8 +17,8 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::{ApiError, Cluster, FIELD_MANAGER, Result, qualified_name, uid};
-use crate::host::datastore::LogSink;
-use crate::host::wait;
+use crate::host::support::wait;
+use crate::host::task::LogSink;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const TIMEOUT_SECONDS: u64 = 300;

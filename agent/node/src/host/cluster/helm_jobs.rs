@@ -20,7 +20,7 @@ use super::helm::{Revision, failed_revision, job_condition, job_name, release_of
 use super::helm_errors::ErrorSource;
 use super::managed::applied_at;
 use super::{ApiError, Cluster, FIELD_MANAGER, KUBE_SYSTEM, Kind, Result, uid};
-use crate::host::now;
+use crate::host::support::now;
 
 /// The HelmChart's annotation that holds [`Attempts`], so that they outlive the Job and the leader.
 pub(super) const ATTEMPTS: &str = "pbx.io/helm-attempts";

@@ -15,7 +15,7 @@ use protocol::time::Timestamp;
 
 use super::nodes::is_ready;
 use super::{ApiError, Cluster, NAMESPACE, Result, named, post_params, with_probe_timeout};
-use crate::host::now;
+use crate::host::support::now;
 
 const LEADER: &str = "pbx-agent-leader";
 const RESTART: &str = "pbx-agent-restart";

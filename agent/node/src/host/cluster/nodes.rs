@@ -16,7 +16,7 @@ use protocol::id::NodeName;
 use serde_json::json;
 
 use super::{ApiError, Cluster, FIELD_MANAGER, Result, uid};
-use crate::host::wait;
+use crate::host::support::wait;
 
 // Node annotations of k3s's etcd member controller.
 const MEMBER: &str = "etcd.k3s.cattle.io/node-name";

@@ -11,7 +11,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use kube::Client;
 use kube::client::Body;
 
-use crate::host::wait;
+use crate::host::support::wait;
 
 /// The delay before each retry. Together with `Retry-After`, a request waits at most 12 s.
 const DELAYS_MS: [u64; 5] = [250, 500, 1_000, 2_000, 4_000];
@@ -86,7 +86,7 @@ mod tests {
 
     use super::super::{ApiError, Cluster};
     use super::*;
-    use crate::host::k3s::KUBECONFIG;
+    use crate::host::cluster::KUBECONFIG;
 
     #[test]
     fn only_safe_requests_are_repeated() {

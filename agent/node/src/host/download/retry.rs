@@ -8,7 +8,7 @@ use reqwest::StatusCode;
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 
 use super::{DownloadError, error_chain, failed};
-use crate::host::wait;
+use crate::host::support::wait;
 use crate::trust::Rejection;
 
 /// The waits between attempts. They fit into the 5 s that the monitor gives the bucket.

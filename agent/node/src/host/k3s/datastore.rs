@@ -1,0 +1,664 @@
+//! The node's etcd datastore: takes snapshots (OP-1) and restores one (OP-3). `aside` keeps the previous data.
+//!
+//! Destructive steps leave evidence that survives an agent crash and a power loss. A reset runs as
+//! its own unit, which continues without the agent and creates a file when it finishes.
+
+mod aside;
+mod member;
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Stdio};
+
+use agent_core::internal::pbx::TaskOutput;
+use agent_core::limits::OPERATION_LOG_BYTES_MAX;
+use agent_core::machine::Evidence;
+use agent_drive::crash_point;
+use agent_drive::files::{Durability, Root, replace};
+use protocol::hash::Sha256Hex;
+use protocol::id::{OperationId, SnapshotName};
+use protocol::pbx::sync::UnitState;
+use sha2::{Digest as _, Sha256};
+use tokio::process::Command;
+
+pub(in crate::host) use self::aside::DataId;
+pub(in crate::host) use self::member::{Condition, condition};
+use super::files::{self, K3sFiles, SNAPSHOTS};
+use super::log::exit_reason;
+use super::snapshot::current_token_hash;
+use crate::child;
+use crate::host::bucket::{Bucket, BucketError};
+use crate::host::download::FileDigest;
+use crate::host::support::{file_contains, hash_file};
+use crate::host::systemd::{Launch, UNITS, UnitError, Units};
+use crate::host::task::LogSink;
+use crate::uninstall::{Leftover, leftovers};
+
+/// The possible locations of the k3s binary.
+const K3S_BINARIES: [&str; 2] = ["/usr/local/bin/k3s", "/usr/bin/k3s"];
+/// `PATH`, the only environment variable that k3s receives.
+const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// etcd's data and its snapshots.
+pub(in crate::host) const DATA: &str = "/var/lib/rancher/k3s/server/db";
+/// The logs and completion markers of restores.
+const RESTORES: &str = "/var/lib/pbx-agent/restore";
+/// Holds a downloaded or unpacked snapshot until it is restored.
+const FETCHED: &str = "/var/lib/pbx-agent/restore/snapshot";
+const RESET_UNIT_PREFIX: &str = "pbx-restore-";
+/// k3s prints this only after a completed reset. Its exit code alone is not reliable.
+const RESET_COMPLETE_MESSAGE: &str = "restart without --cluster-reset flag";
+/// A snapshot ends with the SHA-256 of its content.
+const HASH_BYTES: u64 = 32;
+/// k3s needs space for the new data, for the copy that it reads at each start, and for defragmentation.
+const SPACE_FACTOR: u64 = 3;
+/// etcd allocates two log files, whatever the size of its data.
+const LOG_BYTES: u64 = 2 * 64_000_000;
+
+/// The cluster's state on this node.
+#[derive(Debug)]
+pub(in crate::host) struct Datastore(Root);
+
+#[derive(Debug, thiserror::Error)]
+pub(in crate::host) enum DatastoreError {
+    #[error("there is no k3s on this node: neither {} nor {}", K3S_BINARIES[0], K3S_BINARIES[1])]
+    NoBinary,
+    #[error("{}: {action} failed: {error}", .path.display())]
+    Io {
+        path: PathBuf,
+        action: &'static str,
+        error: io::Error,
+    },
+    #[error("k3s ended with {status}: {last}")]
+    Failed { status: ExitStatus, last: String },
+    /// k3s exited successfully without saving a snapshot.
+    #[error("k3s saved no snapshot; see `journalctl -u k3s`")]
+    NothingSaved,
+    #[error("there is no snapshot {name} on this node, in {}", .directory.display())]
+    NoSnapshot {
+        name: SnapshotName,
+        directory: PathBuf,
+    },
+    #[error("the directory that was {} is gone", .0.display())]
+    PreviousGone(PathBuf),
+    /// The file is truncated or is not a snapshot.
+    #[error("{}: the snapshot is damaged: {reason}", .path.display())]
+    Corrupt { path: PathBuf, reason: String },
+    #[error("{}: {free} bytes are free, and the new datastore needs {needed}; free some disk space", .path.display())]
+    NoSpace {
+        path: PathBuf,
+        /// In bytes.
+        free: u64,
+        /// In bytes.
+        needed: u64,
+    },
+    #[error("k3s did not reset the cluster: {0}")]
+    ResetFailed(String),
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error(transparent)]
+    Unit(#[from] UnitError),
+}
+
+/// The unit and files of a reset.
+struct Reset {
+    unit: String,
+    /// Created and synced to disk before k3s starts.
+    log: PathBuf,
+    /// Created once k3s has exited successfully.
+    done_marker: PathBuf,
+}
+
+impl Reset {
+    fn is_complete(&self) -> bool {
+        self.done_marker.exists()
+            && file_contains(&self.log, RESET_COMPLETE_MESSAGE).unwrap_or(false)
+    }
+
+    fn last_line(&self) -> String {
+        let log = child::read_log(&self.log).unwrap_or_default();
+        last_line(&log)
+    }
+}
+
+impl Datastore {
+    pub(in crate::host) fn of(root: &Root) -> Self {
+        Self(root.clone())
+    }
+
+    /// Whether k3s has run on this node before.
+    pub(in crate::host) fn exists(&self) -> bool {
+        ["etcd", "state.db"]
+            .iter()
+            .any(|name| self.0.path(DATA).join(name).exists())
+    }
+
+    /// The hash of the token that opens this datastore. `None` if that cannot be read, which can happen while etcd writes.
+    pub(in crate::host) async fn token_hash(&self) -> Option<String> {
+        let file = self.0.path(DATA).join("etcd/member/snap/db");
+        let hash = tokio::task::spawn_blocking(move || current_token_hash(&file));
+        let hash = hash.await.ok()?;
+        (hash.inspect_err(|error| tracing::debug!("cannot read the datastore: {error}"))).ok()?
+    }
+
+    /// Deletes the snapshot that was downloaded or unpacked for a restore.
+    pub(in crate::host) fn discard_fetched(&self) {
+        let _ = fs::remove_dir_all(self.0.path(FETCHED));
+    }
+
+    fn binary(&self) -> Result<PathBuf, DatastoreError> {
+        let mut programs = K3S_BINARIES.iter().map(|path| self.0.path(path));
+        (programs.find(|path| path.exists())).ok_or(DatastoreError::NoBinary)
+    }
+
+    /// Makes k3s take a snapshot, and returns the name that k3s gave it. k3s's configuration
+    /// decides whether it is also uploaded.
+    pub(in crate::host) async fn save(
+        &self,
+        name: &SnapshotName,
+        log_line: LogSink<'_>,
+    ) -> Result<SnapshotName, DatastoreError> {
+        let binary = self.binary()?;
+        let result = child::output(
+            Command::new(&binary)
+                .args(["etcd-snapshot", "save", "--name", name.as_str()])
+                .env_clear()
+                .env("PATH", SEARCH_PATH),
+            child::LINES_MAX,
+        )
+        .await;
+        let output = result.map_err(io_error(&binary, "starting it"))?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        stderr.lines().for_each(log_line);
+        if !output.status.success() {
+            return Err(DatastoreError::Failed {
+                status: output.status,
+                last: last_line(&stderr),
+            });
+        }
+        // k3s prints a line for each copy. If it cannot save the local copy, it prints none and
+        // still exits successfully.
+        let saved = stderr.lines().find_map(|line| {
+            let (_, rest) = line.split_once("Snapshot ")?;
+            rest.split_once(" saved")?.0.parse().ok()
+        });
+        saved.ok_or(DatastoreError::NothingSaved)
+    }
+
+    /// A snapshot from before `etcd-snapshot-dir` was set is still in the default directory.
+    fn local_snapshot(&self, name: &SnapshotName) -> Result<PathBuf, DatastoreError> {
+        let directory = K3sFiles::of(&self.0).snapshot_directory();
+        let files = [&directory, &self.0.path(SNAPSHOTS)].map(|it| it.join(name.as_str()));
+        let file = files.into_iter().find(|it| it.exists());
+        file.ok_or_else(|| DatastoreError::NoSnapshot {
+            name: name.clone(),
+            directory,
+        })
+    }
+
+    /// The size and hash of a snapshot's local copy.
+    pub(in crate::host) fn local_copy(
+        &self,
+        name: &SnapshotName,
+    ) -> Result<FileDigest, DatastoreError> {
+        let path = self.local_snapshot(name)?;
+        let size = fs::metadata(&path).map_err(io_error(&path, "reading it"))?;
+        Ok(FileDigest {
+            size: size.len(),
+            sha256: hash_file(&path).map_err(io_error(&path, "reading it"))?,
+        })
+    }
+
+    /// Returns the path of an unpacked and verified snapshot, after checking that there is space to
+    /// restore it. If `bucket` is given, the snapshot is downloaded from it, unless an earlier call
+    /// has done so.
+    pub(in crate::host) async fn prepare_snapshot(
+        &self,
+        name: &SnapshotName,
+        bucket: Option<&Bucket<'_>>,
+    ) -> Result<PathBuf, DatastoreError> {
+        let directory = self.0.path(FETCHED);
+        let mut builder = DirBuilder::new();
+        builder.recursive(true).mode(0o700);
+        builder
+            .create(&directory)
+            .map_err(io_error(&directory, "creating it"))?;
+        let file = match bucket {
+            None => self.local_snapshot(name)?,
+            Some(bucket) => {
+                let file = directory.join(name.as_str());
+                if !file.exists() {
+                    bucket.fetch(name, &file).await?;
+                }
+                file
+            }
+        };
+        let unpacked = unpack(&file, &directory).and_then(|unpacked| {
+            let raw = unpacked.unwrap_or(file);
+            verify_snapshot(&raw).map(|size| (raw, size))
+        });
+        let (raw, size) = unpacked.inspect_err(|_| {
+            // The next attempt downloads it again.
+            let _ = fs::remove_dir_all(&directory);
+        })?;
+        self.check_space(size)
+            .inspect_err(|_| self.discard_fetched())?;
+        Ok(raw)
+    }
+
+    /// Fails unless a new datastore of this size fits beside the current one.
+    pub(in crate::host) fn check_space(&self, size: u64) -> Result<(), DatastoreError> {
+        let path = self.0.path(DATA);
+        let existing = path.ancestors().find(|it| it.exists()).unwrap_or(&path);
+        let disk = rustix::fs::statvfs(existing)
+            .map_err(|error| io_error(existing, "checking free space")(error.into()))?;
+        let free = disk.f_bavail * disk.f_frsize;
+        let needed = size.saturating_mul(SPACE_FACTOR).saturating_add(LOG_BYTES);
+        match free < needed {
+            true => Err(DatastoreError::NoSpace { path, free, needed }),
+            false => Ok(()),
+        }
+    }
+
+    pub(in crate::host) fn was_reset_by(&self, operation: &OperationId) -> bool {
+        self.reset_files(operation).is_complete()
+    }
+
+    fn reset_files(&self, operation: &OperationId) -> Reset {
+        let directory = self.0.path(RESTORES);
+        Reset {
+            unit: format!("{RESET_UNIT_PREFIX}{operation}.service"),
+            log: directory.join(format!("{operation}.log")),
+            done_marker: directory.join(format!("{operation}.ended")),
+        }
+    }
+
+    /// Resets the cluster to a prepared snapshot. k3s must be stopped.
+    pub(in crate::host) async fn reset(
+        &self,
+        operation: &OperationId,
+        snapshot: &Path,
+        units: &Units,
+        log_line: LogSink<'_>,
+    ) -> Result<(), DatastoreError> {
+        let binary = self.binary()?;
+        let reset = self.reset_files(operation);
+        let restore = format!("--cluster-reset-restore-path={}", snapshot.display());
+        // S3 is disabled, because during a reset k3s rejects credentials in a Secret, and a command
+        // line would expose them.
+        let arguments = ["--cluster-reset", &restore, "--etcd-s3=false", "--server="];
+        let text = format!(
+            "\
+[Unit]
+Description=Resets the cluster to a snapshot, for operation {operation} of pbx-agent
+CollectMode=inactive-or-failed
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+TimeoutStartSec=infinity
+ExecStartPre=/bin/sync {} {}
+{}
+ExecStartPost=/bin/touch {}
+StandardOutput=append:{}
+",
+            reset.log.display(),
+            self.0.path(RESTORES).display(),
+            launch_lines(&binary, &units.launch(files::UNIT).await?, &arguments),
+            reset.done_marker.display(),
+            reset.log.display(),
+        );
+        (units.install(&self.0.path(UNITS), &reset.unit, &text)).await?;
+        crash_point!("restore.begun");
+        let result = match self.0.is_system_root() {
+            true => units.start(&reset.unit).await.map_err(DatastoreError::from),
+            // An alternative root has no systemd, so its k3s binary is run directly.
+            false => {
+                let log = File::create(&reset.log).map_err(io_error(&reset.log, "creating it"))?;
+                let mut k3s = Command::new(&binary);
+                k3s.arg("server")
+                    .args(arguments)
+                    .env_clear()
+                    .env("PATH", SEARCH_PATH)
+                    .kill_on_drop(true);
+                k3s.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+                let status = k3s
+                    .status()
+                    .await
+                    .map_err(io_error(&binary, "starting it"))?;
+                match status.success() {
+                    true => File::create(&reset.done_marker)
+                        .map(drop)
+                        .map_err(io_error(&reset.done_marker, "creating it")),
+                    false => Err(DatastoreError::ResetFailed(reset.last_line())),
+                }
+            }
+        };
+        let log = child::read_log(&reset.log).unwrap_or_default();
+        log.lines().for_each(log_line);
+        if fs::metadata(&reset.log).is_ok_and(|it| it.len() > OPERATION_LOG_BYTES_MAX as u64) {
+            // The shortened log must still show whether the reset completed.
+            let marker = if reset.is_complete() {
+                RESET_COMPLETE_MESSAGE
+            } else {
+                ""
+            };
+            let _ = replace(
+                &reset.log,
+                0o600,
+                format!("{log}\n{marker}\n").as_bytes(),
+                Durability::PowerLoss,
+            );
+        }
+        // systemd knows only that the unit failed.
+        if matches!(result, Err(DatastoreError::Unit(UnitError::Job { .. })))
+            && !log.trim().is_empty()
+        {
+            return Err(DatastoreError::ResetFailed(reset.last_line()));
+        }
+        result?;
+        crash_point!("restore.ended");
+        if !reset.is_complete() {
+            return Err(DatastoreError::ResetFailed(reset.last_line()));
+        }
+        // The bucket still has the snapshot, so the download only wastes space.
+        self.discard_fetched();
+        Ok(())
+    }
+
+    /// Checks how far a reset got. Waits for a reset that is still running after an agent restart.
+    pub(in crate::host) async fn reset_evidence(
+        &self,
+        operation: &OperationId,
+        units: &Units,
+    ) -> Evidence<TaskOutput> {
+        let reset = self.reset_files(operation);
+        if matches!(units.state(&reset.unit).await, Ok(UnitState::Activating)) {
+            // Starting the unit joins the running job. The files checked below show the outcome.
+            let _ = units.start(&reset.unit).await;
+        }
+        if !reset.log.exists() {
+            return Evidence::NotStarted;
+        }
+        match reset.is_complete() {
+            true => Evidence::Completed(TaskOutput::Plain),
+            false => Evidence::Unclear(format!(
+                "the cluster reset started but did not finish; last output of k3s: {}",
+                reset.last_line()
+            )),
+        }
+    }
+
+    /// The installed units of resets.
+    pub(in crate::host) fn reset_units(&self) -> Vec<String> {
+        let units = leftovers(&self.0).into_iter().filter_map(|it| match it {
+            Leftover::Unit(path) => Some(path.file_name()?.to_str()?.to_owned()),
+            _ => None,
+        });
+        units
+            .filter(|name| name.starts_with(RESET_UNIT_PREFIX))
+            .collect()
+    }
+
+    pub(in crate::host) async fn is_resetting(
+        &self,
+        units: &Units,
+    ) -> Result<bool, DatastoreError> {
+        for unit in self.reset_units() {
+            if is_busy(units.state(&unit).await?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Ends a reset that is still running.
+    pub(in crate::host) async fn stop_resets(&self, units: &Units) -> Result<(), DatastoreError> {
+        for unit in self.reset_units() {
+            units.stop(&unit).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes those of these units that have ended. Anyone who started one would reset the cluster again.
+    pub(in crate::host) async fn remove_reset_units(
+        &self,
+        names: &[String],
+        units: &Units,
+    ) -> Result<(), DatastoreError> {
+        for unit in names {
+            if !is_busy(units.state(unit).await?) {
+                units.uninstall(&self.0.path(UNITS), [unit, unit]).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the process of a reset unit in this state may still run.
+fn is_busy(state: UnitState) -> bool {
+    matches!(state, UnitState::Activating | UnitState::Deactivating)
+}
+
+/// The lines of a unit that runs `k3s server` as k3s's own unit does, with further arguments. Without that unit's flags, a reset
+/// could give the etcd member another address or name.
+fn launch_lines(binary: &Path, k3s: &Launch, arguments: &[&str]) -> String {
+    let variables = k3s
+        .environment
+        .iter()
+        .map(|it| format!("Environment={}\n", quote_for_unit(it)));
+    let files = k3s.environment_files.iter().map(|(path, is_optional)| {
+        let prefix = if *is_optional { "-" } else { "" };
+        format!("EnvironmentFile={prefix}{}\n", path.replace('%', "%%"))
+    });
+    let flags = k3s
+        .command_line
+        .iter()
+        .skip_while(|it| *it != "server")
+        .skip(1);
+    // k3s rejects a flag that is given in both of its forms.
+    let flags = flags.map(|it| match it.split('=').next() {
+        Some("-s") => it.replacen("-s", "--server", 1),
+        _ => it.clone(),
+    });
+    let words = flags.chain(arguments.iter().map(|it| it.replace('$', "$$")));
+    let words: Vec<_> = words.map(|it| quote_for_unit(&it)).collect();
+    let command = format!("ExecStart={} server {}", binary.display(), words.join(" "));
+    variables.chain(files).chain([command]).collect()
+}
+
+/// One word in a unit. In a command line, systemd still expands its variables.
+fn quote_for_unit(word: &str) -> String {
+    let word = word.replace('\\', r"\\").replace('"', r#"\""#);
+    format!("\"{}\"", word.replace('%', "%%").replace('\n', r"\n"))
+}
+
+fn io_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> DatastoreError {
+    let path = path.to_owned();
+    move |error| DatastoreError::Io {
+        path,
+        action,
+        error,
+    }
+}
+
+/// The reason with which k3s ended, or else its last line.
+fn last_line(text: &str) -> String {
+    let lines = || text.lines().rev().filter(|line| !line.trim().is_empty());
+    let line = lines().find_map(exit_reason).or_else(|| lines().next());
+    line.unwrap_or("nothing").to_owned()
+}
+
+/// Unpacks a compressed snapshot into `directory`, or returns `None` if it is not compressed. k3s's
+/// own unpacking fails for some paths.
+fn unpack(file: &Path, directory: &Path) -> Result<Option<PathBuf>, DatastoreError> {
+    const ZIP: [u8; 4] = *b"PK\x03\x04";
+    let mut reader = File::open(file).map_err(io_error(file, "opening it"))?;
+    let mut magic = [0; ZIP.len()];
+    if reader.read_exact(&mut magic).is_err() || magic != ZIP {
+        return Ok(None);
+    }
+    let corrupt = |reason: String| DatastoreError::Corrupt {
+        path: file.to_owned(),
+        reason,
+    };
+    let mut archive = zip::ZipArchive::new(reader).map_err(|reason| corrupt(reason.to_string()))?;
+    let mut content = archive
+        .by_index(0)
+        .map_err(|reason| corrupt(reason.to_string()))?;
+    let name = file.file_stem().unwrap_or_default();
+    let raw = directory.join(name).with_added_extension("raw");
+    let mut out = File::create(&raw).map_err(io_error(&raw, "creating it"))?;
+    io::copy(&mut content, &mut out).map_err(io_error(&raw, "unpacking into it"))?;
+    Ok(Some(raw))
+}
+
+/// Verifies the hash that follows etcd's pages, and returns the snapshot's size.
+fn verify_snapshot(file: &Path) -> Result<u64, DatastoreError> {
+    let read_error = |error| io_error(file, "reading it")(error);
+    let corrupt = |reason: &str| DatastoreError::Corrupt {
+        path: file.to_owned(),
+        reason: reason.to_owned(),
+    };
+    let mut reader = File::open(file).map_err(read_error)?;
+    let size = reader.metadata().map_err(read_error)?.len();
+    let pages = size
+        .checked_sub(HASH_BYTES)
+        .filter(|pages| *pages > 0 && pages % 512 == 0);
+    let pages = pages.ok_or_else(|| corrupt("it does not end with a hash"))?;
+    let mut hash = Sha256::new();
+    let (mut remaining, mut buffer) = (pages, vec![0; 64 * 1024]);
+    while remaining > 0 {
+        let count = buffer
+            .len()
+            .min(usize::try_from(remaining).unwrap_or(usize::MAX));
+        reader
+            .read_exact(&mut buffer[..count])
+            .map_err(read_error)?;
+        hash.update(&buffer[..count]);
+        remaining -= count as u64;
+    }
+    let mut stored_hash = [0; HASH_BYTES as usize];
+    reader.seek(SeekFrom::Start(pages)).map_err(read_error)?;
+    reader.read_exact(&mut stored_hash).map_err(read_error)?;
+    match Sha256Hex::from_bytes(hash.finalize().into()) == Sha256Hex::from_bytes(stored_hash) {
+        true => Ok(size),
+        false => Err(corrupt("its checksum does not match")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    /// A snapshot of two pages, in etcd's format.
+    fn snapshot() -> Vec<u8> {
+        let mut pages = vec![7; 8192];
+        let hash = Sha256::digest(&pages);
+        pages.extend_from_slice(&hash);
+        pages
+    }
+
+    fn node() -> (tempfile::TempDir, Datastore) {
+        let directory = tempfile::tempdir().unwrap();
+        let datastore = Datastore::of(&Root::new(directory.path()));
+        fs::create_dir_all(datastore.0.path(SNAPSHOTS)).unwrap();
+        (directory, datastore)
+    }
+
+    // rule OP-3
+    #[tokio::test]
+    async fn op_3_only_intact_snapshot_is_restored() {
+        let (_temp_dir, datastore) = node();
+        let mut zipped = zip::ZipWriter::new(io::Cursor::new(Vec::new()));
+        let options = zip::write::SimpleFileOptions::default();
+        zipped.start_file("nightly", options).unwrap();
+        zipped.write_all(&snapshot()).unwrap();
+        let zipped = zipped.finish().unwrap().into_inner();
+        let mut changed = snapshot();
+        changed[17] ^= 1;
+        let rows = [
+            (snapshot(), Ok(())),
+            (zipped.clone(), Ok(())),
+            (changed, Err("its checksum does not match")),
+            (
+                snapshot()[..8192].to_owned(),
+                Err("does not end with a hash"),
+            ),
+            (Vec::new(), Err("does not end with a hash")),
+            (
+                zipped[..zipped.len() - 30].to_owned(),
+                Err("snapshot is damaged"),
+            ),
+        ];
+        let name: SnapshotName = "nightly-n-1-1".parse().unwrap();
+        for (content, expected) in rows {
+            fs::write(datastore.0.path(SNAPSHOTS).join(name.as_str()), content).unwrap();
+            match (datastore.prepare_snapshot(&name, None).await, expected) {
+                (Ok(path), Ok(())) => assert_eq!(fs::read(path).unwrap(), snapshot()),
+                (Err(error), Err(fragment)) => {
+                    assert!(error.to_string().contains(fragment), "{error}");
+                }
+                (result, _) => panic!("{result:?}, expected {expected:?}"),
+            }
+        }
+        let other = "other".parse().unwrap();
+        let missing = datastore.prepare_snapshot(&other, None).await.unwrap_err();
+        let expected = "there is no snapshot other on this node, in ";
+        assert!(missing.to_string().starts_with(expected), "{missing}");
+    }
+
+    // Otherwise, an agent crash between writing the unit and starting it would leave the node
+    // without k3s.
+    #[tokio::test]
+    async fn reset_counts_as_started_only_after_unit_ran() {
+        let (_temp_dir, datastore) = node();
+        let units = Units::of(&datastore.0).await.unwrap();
+        let operation = "op_1".parse().unwrap();
+        let reset = datastore.reset_files(&operation);
+        let directory = datastore.0.path(UNITS);
+        units
+            .install(&directory, &reset.unit, "[Unit]\n")
+            .await
+            .unwrap();
+        let before = datastore.reset_evidence(&operation, &units).await;
+        assert_eq!(before, Evidence::NotStarted);
+
+        fs::create_dir_all(datastore.0.path(RESTORES)).unwrap();
+        fs::write(&reset.log, "starting\n").unwrap();
+        let started = datastore.reset_evidence(&operation, &units).await;
+        assert!(matches!(started, Evidence::Unclear(reason) if reason.ends_with("starting")));
+
+        fs::write(&reset.log, RESET_COMPLETE_MESSAGE).unwrap();
+        fs::write(&reset.done_marker, "").unwrap();
+        let finished = datastore.reset_evidence(&operation, &units).await;
+        assert_eq!(finished, Evidence::Completed(TaskOutput::Plain));
+    }
+
+    #[test]
+    fn reset_runs_with_the_flags_and_environment_of_k3s() {
+        let words = [
+            "/bin/k3s",
+            "server",
+            "--node-ip",
+            "${IP}",
+            "-s",
+            "https://a",
+        ];
+        let k3s = Launch {
+            command_line: words.map(str::to_owned).into(),
+            environment: vec!["A=$b 5%".to_owned()],
+            environment_files: vec![("/etc/k3s.env".to_owned(), true)],
+        };
+        let expected = r#"Environment="A=$b 5%%"
+EnvironmentFile=-/etc/k3s.env
+ExecStart=/k3s server "--node-ip" "${IP}" "--server" "https://a" "/a b/%%i$$c\"\\""#;
+        assert_eq!(
+            launch_lines(Path::new("/k3s"), &k3s, &[r#"/a b/%i$c"\"#]),
+            expected
+        );
+    }
+}

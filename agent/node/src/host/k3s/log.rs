@@ -1,0 +1,247 @@
+//! Shows k3s's output without the node's secrets, and finds the reason for a failed start in it.
+
+use std::time::Duration;
+
+use agent_core::machine::LogLine;
+use agent_core::pbx::diagnostics::without_secret;
+use agent_drive::files::Root;
+use jiff::{SignedDuration, Timestamp};
+use protocol::pbx::enroll::EnrollResponse;
+use protocol::pbx::sync::DesiredState;
+use tokio::process::Command;
+
+use super::files::{self, K3sFiles, Token};
+use crate::host::credentials::SecretSource;
+use crate::host::support::{now, wait};
+use crate::host::task::TaskError;
+use crate::redact::Redactor;
+use crate::{child, records};
+
+/// A k3s that keeps failing exits at least this often.
+pub(in crate::host) const RECENT: SignedDuration = SignedDuration::from_mins(2);
+pub(in crate::host) const JOURNALCTL: &str = "/usr/bin/journalctl";
+/// How long journald may take to store a line.
+pub(super) const JOURNAL_DELAY: Duration = Duration::from_secs(1);
+
+pub(in crate::host) struct K3sLog<'a> {
+    pub(in crate::host) root: &'a Root,
+    pub(in crate::host) secrets: &'a dyn SecretSource,
+    pub(in crate::host) k3s: &'a K3sFiles,
+}
+
+impl K3sLog<'_> {
+    /// Knows the secrets of the enrollment, the document and k3s's configuration. They come from files, because logs matter
+    /// most while the API is down.
+    pub(in crate::host) fn redactor(&self) -> Redactor {
+        self.try_redactor().unwrap_or_else(|TaskError(cause)| {
+            tracing::warn!("withholding output, because the secrets in it are unknown: {cause}");
+            Redactor::everything()
+        })
+    }
+
+    fn try_redactor(&self) -> Result<Redactor, TaskError> {
+        // k3s's configuration and the document repeat the secrets of the enrollment, if that file is lost.
+        let bootstrap = self.secrets.bootstrap().ok();
+        let document = records::peek(self.root)?.durable.document;
+        let desired = document.map(|it| serde_json::from_str::<DesiredState>(it.raw.get()));
+        let desired = desired.transpose()?;
+        let opened: Vec<_> = (bootstrap.iter().flat_map(EnrollResponse::sealed_values))
+            .map(|(_, sealed)| sealed)
+            .chain((desired.iter().flat_map(DesiredState::sealed_values)).map(|(_, sealed)| sealed))
+            .filter_map(|sealed| self.secrets.open_sealed(sealed))
+            .collect();
+        let configured = self.k3s.secrets();
+        // The rest of a full token is public, and would match ordinary words.
+        let values = (opened.iter().map(|it| it.expose()))
+            .chain(configured.iter().map(String::as_bytes))
+            .map(|it| str::from_utf8(it).map_or(it, |it| Token::parse(it).password.as_bytes()));
+        Ok(Redactor::new(values))
+    }
+
+    /// The reason that k3s logged for its latest exit, if it has exited with an error since `since`.
+    pub(in crate::host) async fn exit_reason(&self, since: Timestamp) -> Option<String> {
+        let log = log_since(self.root, since).await?;
+        let reason = latest_exit(&log, || self.redactor())?;
+        Some(format!("{reason:.500}"))
+    }
+
+    /// The cause that the server logged for an error of which its command line shows only an ID.
+    pub(in crate::host) async fn error_cause(
+        &self,
+        error: &str,
+        since: Timestamp,
+    ) -> Option<String> {
+        let id = error.split_once("error ID ")?.1.get(..5)?;
+        wait(JOURNAL_DELAY).await;
+        let (log, prefix) = (
+            log_since(self.root, since).await?,
+            format!("error ID {id}: "),
+        );
+        let (_, cause) = log.lines().rev().find_map(|it| it.split_once(&prefix))?;
+        Some(format!(
+            "{:.500}",
+            self.redactor().redact(cause.trim_end_matches('"'))
+        ))
+    }
+
+    pub(in crate::host) async fn recent_exit_reason(&self) -> Option<String> {
+        self.exit_reason(now().checked_sub(RECENT).ok()?).await
+    }
+}
+
+/// Removes the known secrets from a line. A line with a keyword such as `token` may hold an unknown one and is left out, unless
+/// it is the reason for an exit: most of those have such a word.
+pub(in crate::host) fn printable(line: &str, redactor: &Redactor) -> String {
+    let line = LogLine::new(redactor.redact(line));
+    match exit_reason(line.as_str()).is_some() {
+        true => line.into_string(),
+        false => without_secret(line),
+    }
+}
+
+/// The message of a line with which k3s ends, unless it has a full token, whose password this node may not know.
+pub(in crate::host) fn exit_reason(line: &str) -> Option<&str> {
+    let reason = match line.trim_start().strip_prefix(r#"{"level":"#) {
+        // etcd's line is JSON. The message and the error lie between the caller and the stack trace.
+        Some(rest) if rest.starts_with(r#""fatal""#) || rest.starts_with(r#""panic""#) => {
+            let fields = rest.split_once(r#""msg":"#)?.1;
+            fields
+                .split(r#","stacktrace":"#)
+                .next()?
+                .trim_end_matches('}')
+        }
+        _ => {
+            let fatal = line.split_once("level=fatal msg=");
+            fatal
+                .or_else(|| line.split_once("level=error msg=\"Shutdown request received: "))?
+                .1
+        }
+    };
+    let has_token = reason.contains("K10") && reason.contains("::");
+    (!has_token).then(|| reason.trim_matches(['"', '\\', ' ']))
+}
+
+/// Describes the latest exit in a log. An embedded component, a panic or a signal ends k3s without a reason of its own, which leaves
+/// systemd's status and the last error before it.
+fn latest_exit(log: &str, redactor: impl FnOnce() -> Redactor) -> Option<String> {
+    if let Some(reason) = log.lines().rev().find_map(exit_reason) {
+        // Each layer of k3s escapes the quotes once more.
+        let reason = redactor().redact(reason);
+        return Some(
+            Vec::from_iter(reason.split('"').map(|it| it.trim_end_matches('\\'))).join("\""),
+        );
+    }
+    let (before, exit) = log.rsplit_once("Main process exited, ")?;
+    let status = exit.lines().next()?;
+    Some(match before.lines().rev().find_map(error_message) {
+        Some(error) => format!(
+            "{status}; its last error was {}",
+            printable(error, &redactor())
+        ),
+        None => status.to_owned(),
+    })
+}
+
+/// The message of an error in the format of logrus, klog or a Go panic.
+fn error_message(line: &str) -> Option<&str> {
+    let date = line.strip_prefix(['E', 'F']).and_then(|it| it.get(..4));
+    let (_, message) = match date.is_some_and(|it| it.parse::<u16>().is_ok()) {
+        true => line.split_once("] ")?,
+        false if line.starts_with("panic: ") => ("", line),
+        false => line.split_once("level=error msg=")?,
+    };
+    Some(message)
+}
+
+/// k3s's log, from the file in its setting `log` or else from the journal. An alternative root has no journal.
+pub(in crate::host) async fn log_since(root: &Root, since: Timestamp) -> Option<String> {
+    if let Some(file) = K3sFiles::of(root).log_file() {
+        let is_recent = |line: &&str| {
+            let time = line
+                .strip_prefix("time=\"")
+                .and_then(|it| it.split_once('"'));
+            let time = time.and_then(|it| it.0.parse::<Timestamp>().ok());
+            time.is_some_and(|it| it.as_second() >= since.as_second())
+        };
+        let log = child::read_log(&file).ok()?;
+        return Some(log.split_inclusive('\n').filter(is_recent).collect());
+    }
+    if !root.is_system_root() {
+        return None;
+    }
+    let since = format!("--since=@{}", since.as_second());
+    let mut command = Command::new(JOURNALCTL);
+    command.env_clear().args(["--unit", files::UNIT, &since]);
+    command.args(["--output=cat", "--no-pager", "--quiet"]);
+    let output = child::output(&mut command, 2 * child::LINES_MAX).await;
+    Some(String::from_utf8_lossy(&output.ok()?.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exit_without_a_reason_is_described_by_its_status_and_last_error() {
+        let describe = |log: &str| latest_exit(log, || Redactor::new(["swordfish"]));
+        let exit = "k3s.service: Main process exited, code=exited, status=1/FAILURE";
+        for (line, shown) in [
+            (
+                r#"E1228 07:51:15.147880     887 controllermanager.go:250] "Error starting controllers" err="bad mask""#,
+                r#""Error starting controllers" err="bad mask""#,
+            ),
+            (r#"time="x" level=error msg="swordfish""#, r#""[redacted]""#),
+            ("panic: nil map", "panic: nil map"),
+        ] {
+            let log = format!("panic: earlier\n{line}\nI1228 a.go:1] noise\n{exit}\npanic: later");
+            let expected = format!("code=exited, status=1/FAILURE; its last error was {shown}");
+            assert_eq!(describe(&log), Some(expected));
+            assert_eq!(describe(line), None);
+        }
+        let unknown_secret = describe(&format!("panic: the token is tuna\n{exit}"));
+        assert!(!unknown_secret.unwrap().contains("tuna"));
+        assert_eq!(describe(exit).unwrap(), "code=exited, status=1/FAILURE");
+    }
+
+    #[test]
+    fn nested_quotes_lose_their_escapes() {
+        let reason = latest_exit(r#"level=fatal msg="no \\\"a\b\\\" here""#, || {
+            Redactor::new(["swordfish"])
+        });
+        assert_eq!(reason.unwrap(), r#"no "a\b" here"#);
+    }
+
+    #[test]
+    fn fatal_line_of_etcd_is_an_exit_reason() {
+        let line = r#"{"level":"fatal","ts":"x","msg":"failed to create WAL","error":"no space left on device","stacktrace":"a"}"#;
+        let reason = exit_reason(line).unwrap();
+        assert!(
+            reason.starts_with("failed to create WAL")
+                && reason.ends_with("no space left on device")
+        );
+        assert_eq!(exit_reason(&line.replace("fatal", "warn")), None);
+    }
+
+    #[test]
+    fn exit_reason_is_shown_without_known_secrets() {
+        let redactor = Redactor::new(["swordfish"]);
+        let reason = "failed to save bootstrap data: bootstrap data already found and encrypted with different token";
+        for line in [
+            format!(r#"time="2026-12-01T00:00:00Z" level=fatal msg="{reason}""#),
+            format!(r#"level=error msg="Shutdown request received: \"{reason}\"""#),
+        ] {
+            assert_eq!(exit_reason(&line), Some(reason));
+            assert_eq!(printable(&line, &redactor), line);
+        }
+        assert_eq!(printable(reason, &Redactor::everything()), "[redacted]");
+        for line in [
+            r#"level=fatal msg="invalid token K10ab::server:tuna""#,
+            r#"level=fatal msg="invalid token swordfish""#,
+            r#"level=info msg="joining with swordfish""#,
+            r#"level=info msg="the token is swordfish or tuna""#,
+        ] {
+            let shown = printable(line, &redactor);
+            assert!(!shown.contains("swordfish") && !shown.contains("tuna"));
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Prunes files that k3s never deletes. A failure only postpones the pruning to the next operation.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use agent_drive::files::Root;
+
+use super::datastore::DATA;
+use super::files::K3sFiles;
+use crate::host::bucket::Bucket;
+
+const SNAPSHOTS_RETAINED: usize = 5;
+const DATASTORES_RETAINED: usize = 3;
+
+/// Deletes older on-demand snapshots of which the bucket has a copy. k3s prunes the scheduled ones.
+pub(in crate::host) async fn prune_snapshots(root: &Root, bucket: &Bucket<'_>) {
+    let k3s = K3sFiles::of(root);
+    let scheduled = k3s.merged().text("etcd-snapshot-name");
+    let scheduled = format!("{}-", scheduled.as_deref().unwrap_or("etcd-snapshot"));
+    for (name, path) in surplus(&k3s.snapshot_directory(), SNAPSHOTS_RETAINED, |name| {
+        !name.starts_with(&scheduled)
+    }) {
+        let (Ok(name), Ok(local)) = (name.parse(), fs::metadata(&path)) else {
+            continue;
+        };
+        let Ok(size) = bucket.size_of(&name).await else {
+            return;
+        };
+        if size == Some(local.len())
+            && let Err(error) = fs::remove_file(&path)
+        {
+            tracing::warn!("cannot prune {}: {error}", path.display());
+        }
+    }
+}
+
+/// Deletes the oldest of the datastores that restores have set aside.
+pub(in crate::host) fn prune_datastores(root: &Root) {
+    for (_, path) in surplus(&root.path(DATA), DATASTORES_RETAINED, |name| {
+        name.starts_with("etcd-old-")
+    }) {
+        if let Err(error) = fs::remove_dir_all(&path) {
+            tracing::warn!("cannot prune {}: {error}", path.display());
+        }
+    }
+}
+
+/// The matching entries beyond the newest `keep`, by the Unix time that k3s appends to their names.
+fn surplus(
+    directory: &Path,
+    keep: usize,
+    matches: impl Fn(&str) -> bool,
+) -> Vec<(String, PathBuf)> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut dated: Vec<_> = entries
+        .filter_map(|entry| {
+            let name = entry
+                .file_name()
+                .into_string()
+                .ok()
+                .filter(|name| matches(name))?;
+            let time: u64 = name
+                .trim_end_matches(".zip")
+                .rsplit_once('-')?
+                .1
+                .parse()
+                .ok()?;
+            Some((time, (name, entry.path())))
+        })
+        .collect();
+    dated.sort();
+    dated
+        .into_iter()
+        .rev()
+        .skip(keep)
+        .map(|(_, entry)| entry)
+        .collect()
+}

@@ -1,0 +1,184 @@
+//! Starts, stops, restarts and monitors the k3s service (ENR-6, SYNC-5).
+
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use agent_core::internal::pbx::TaskOutput;
+use agent_drive::crash_point;
+use protocol::id::NodeName;
+use protocol::pbx::sync::UnitState;
+use serde_json::Value;
+
+use super::compatibility::overriding_flag;
+use super::files::{self, K3sFiles};
+use super::log::{JOURNAL_DELAY, K3sLog, RECENT};
+use crate::host::cluster::Cluster;
+use crate::host::problems::Problems;
+use crate::host::support::{now, wait};
+use crate::host::systemd::{UnitError, Units};
+use crate::host::task::{LogSink, TaskError, task_error};
+
+pub(in crate::host) const RESTART_DEFERRED: &str = "the k3s restart is waiting";
+const API_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// After this long the agent stops waiting and lets systemd finish the restart, so that a hung k3s
+/// cannot block a restore.
+const RESTART_WAIT: Duration = Duration::from_secs(15);
+
+pub(in crate::host) struct Service<'a> {
+    pub(in crate::host) name: &'a NodeName,
+    pub(in crate::host) problems: &'a Problems,
+    pub(in crate::host) units: &'a Units,
+    pub(in crate::host) k3s: &'a K3sFiles,
+    pub(in crate::host) cluster: &'a Cluster,
+    pub(in crate::host) k3s_log: K3sLog<'a>,
+}
+
+impl Service<'_> {
+    pub(in crate::host) async fn start_k3s(&self) -> Result<(), TaskError> {
+        if !self.k3s.is_configured() {
+            return Err(task_error("k3s is not configured yet"));
+        }
+        self.units.enable(files::UNIT).await?;
+        crash_point!("k3s.enabled");
+        self.with_exit_reason(self.units.start(files::UNIT)).await?;
+        crash_point!("k3s.started");
+        Ok(())
+    }
+
+    /// Runs a job that starts k3s, and leaves it to systemd after [`RESTART_WAIT`].
+    pub(in crate::host) async fn briefly(
+        &self,
+        job: impl Future<Output = Result<(), UnitError>>,
+    ) -> Result<(), TaskError> {
+        let job = async {
+            tokio::time::timeout(RESTART_WAIT, job)
+                .await
+                .unwrap_or(Ok(()))
+        };
+        self.with_exit_reason(job).await
+    }
+
+    /// Runs a job that starts k3s. If it fails, systemd knows only that, so the reason is taken from k3s's log.
+    pub(in crate::host) async fn with_exit_reason(
+        &self,
+        job: impl Future<Output = Result<(), UnitError>>,
+    ) -> Result<(), TaskError> {
+        let since = now();
+        let Err(error) = job.await else { return Ok(()) };
+        if matches!(error, UnitError::Job { .. }) {
+            wait(JOURNAL_DELAY).await;
+            if let Some(reason) = self.k3s_log.exit_reason(since).await {
+                return Err(TaskError(format!("k3s failed to start: {reason}")));
+            }
+        }
+        Err(error.into())
+    }
+
+    /// The settings that k3s would start with, from its files and its unit's command line.
+    pub(in crate::host) async fn with_command_line(
+        &self,
+        mut settings: files::Settings,
+    ) -> Result<files::Settings, TaskError> {
+        settings.add_arguments(&self.units.launch(files::UNIT).await?.command_line);
+        Ok(settings)
+    }
+
+    /// Fails if k3s would not use these settings from its files, or keeps its data where an undo does not reach it.
+    pub(in crate::host) async fn check_overrides(
+        &self,
+        wanted: &[(&'static str, Value)],
+    ) -> Result<(), TaskError> {
+        let directory = self
+            .with_command_line(self.k3s.merged())
+            .await?
+            .text("data-dir");
+        if directory.is_some_and(|it| Path::new(&it).join("server") != Path::new(files::SERVER)) {
+            return Err(task_error(
+                "k3s has its own `data-dir`, which the agent does not support; mount it at /var/lib/rancher/k3s",
+            ));
+        }
+        let flags = self.with_command_line(files::Settings::default()).await?;
+        overriding_flag(&flags, wanted).map_or(Ok(()), |key| Err(TaskError(format!(
+"{} passes `--{key}`, which the operation must change; move it to k3s's config.yaml", files::UNIT))))
+    }
+
+    /// Restarts k3s when it is this server's turn. A k3s that is not running needs no turn.
+    /// `stays_out` returns whether a failed rejoin keeps the server out of its cluster.
+    pub(in crate::host) async fn restart_k3s(
+        &self,
+        stays_out: impl FnOnce() -> Result<bool, TaskError>,
+    ) -> Result<TaskOutput, TaskError> {
+        if !self.k3s.is_configured() {
+            return Err(task_error("k3s is not configured yet"));
+        }
+        if self.k3s.is_etcd_only() || stays_out()? {
+            self.problems
+                .set(RESTART_DEFERRED, Some("a rejoin has failed".to_owned()));
+            return Ok(TaskOutput::RestartDeferred);
+        }
+        if self.units.state(files::UNIT).await? == UnitState::Active
+            && let Err(reason) = self.take_restart_turn().await
+        {
+            self.problems.set(RESTART_DEFERRED, Some(reason));
+            return Ok(TaskOutput::RestartDeferred);
+        }
+        self.briefly(self.units.restart(files::UNIT)).await?;
+        crash_point!("k3s.restarted");
+        Ok(TaskOutput::Plain)
+    }
+
+    async fn take_restart_turn(&self) -> Result<(), String> {
+        match self.k3s.has_outdated_token() {
+            true => Err(files::OUTDATED_TOKEN.to_owned()),
+            false => self.cluster.take_restart_turn(self.name).await,
+        }
+    }
+
+    /// Waits until the API is ready or the engine's deadline ends the task. Logs each new cause of the wait.
+    pub(in crate::host) async fn wait_for_api(&self, log: LogSink<'_>) {
+        let mut logged = String::new();
+        while let Err(error) = self.cluster.version().await {
+            let line = format!("waiting for k3s: {}", error.summary());
+            if line != logged {
+                tracing::info!("{line}");
+                log(&line);
+                logged = line;
+            }
+            wait(API_POLL_INTERVAL).await;
+        }
+    }
+
+    /// The invocation ID of the running k3s.
+    pub(in crate::host) async fn k3s_invocation(&self) -> Result<Option<String>, UnitError> {
+        self.units.invocation_id(files::UNIT).await
+    }
+
+    pub(in crate::host) async fn stop_k3s(&self) -> Result<(), TaskError> {
+        self.units.stop(files::UNIT).await?;
+        crash_point!("k3s.stopped");
+        Ok(())
+    }
+
+    pub(in crate::host) async fn is_k3s_running(&self) -> Result<bool, TaskError> {
+        let state = self.units.state(files::UNIT).await?;
+        Ok(!matches!(state, UnitState::Inactive | UnitState::Failed))
+    }
+
+    pub(in crate::host) async fn is_k3s_ready(&self) -> bool {
+        // The kubeconfig of a server with only etcd leads to the API of another.
+        !self.k3s.is_etcd_only()
+            && matches!(self.is_k3s_running().await, Ok(true))
+            && self.cluster.version().await.is_ok()
+    }
+
+    /// Whether a k3s that is not ready has more against it than a recent start or a slow response.
+    pub(in crate::host) async fn is_k3s_failing(&self) -> Result<bool, TaskError> {
+        let units = self.units;
+        let hangs = units.state(files::UNIT).await? == UnitState::Activating
+            && units.started_at(files::UNIT).await? < SystemTime::from(now().checked_sub(RECENT)?);
+        Ok(self.is_k3s_running().await?
+            && (hangs
+                || self.k3s.is_etcd_only()
+                || self.k3s_log.recent_exit_reason().await.is_some()))
+    }
+}

@@ -1,0 +1,235 @@
+use super::*;
+
+// rule OP-14
+#[tokio::test]
+async fn server_that_was_not_failing_gets_its_data_back() {
+    for (was_running, was_ready) in [(true, true), (true, false), (false, false)] {
+        let server = Server::new().await;
+        server.is_ready.store(was_ready, Ordering::Relaxed);
+        if !was_running {
+            server.node.service().stop_k3s().await.unwrap();
+        }
+        server.restore().await.unwrap();
+        assert_eq!(server.undo().await.datastore, Reversal::Restored);
+        server.assert_state("n-1-old", was_running);
+        assert_eq!(server.read("cred/passwd"), "n-1-old");
+        assert_eq!(server.read("db/etcd-rejected-op_1/name"), "n-1-restored");
+        assert_fails(
+            server
+                .node
+                .checkpoints()
+                .ensure_not_failed(&server.operation),
+            "it exits",
+        );
+        assert_eq!(server.problem().await, None);
+    }
+}
+
+// rule OP-14
+#[tokio::test]
+async fn server_that_was_failing_keeps_both_sets_of_data() {
+    let causes: [fn(&Server); 3] = [
+        Server::keep_exiting,
+        |it| it.write(DATABASE, [0; 9000]),
+        |it| it.write("db/etcd/tombstone", ""),
+    ];
+    for cause in causes {
+        let server = Server::new().await;
+        cause(&server);
+        server.restore().await.unwrap();
+        server.keep_exiting();
+        let undone = server.undo().await;
+        assert_eq!(undone.datastore, Reversal::KeptNew);
+        let previous = Path::new(undone.remarks[1].split_once("kept in ").unwrap().1);
+        assert_eq!(fs::read(previous.join("name")).unwrap(), b"n-1-old");
+        assert!(server.problem().await.unwrap().contains("cluster.restore"));
+        server.is_ready.store(true, Ordering::Relaxed);
+        assert_eq!(server.problem().await, None);
+        server.assert_state("n-1-restored", true);
+    }
+}
+
+// k3s would found an empty cluster on the remains.
+#[tokio::test]
+async fn incomplete_reset_is_undone_with_its_tombstone() {
+    let server = Server::new().await;
+    server.keep_exiting();
+    server.write("db/etcd/tombstone", "");
+    server.write("/broken", "");
+    assert_fails(server.restore().await, "did not reset");
+    assert_eq!(server.undo().await.datastore, Reversal::Restored);
+    server.assert_state("n-1-old", true);
+    assert!(server.path("db/etcd/tombstone").exists());
+}
+
+#[tokio::test]
+async fn member_that_only_lacked_a_quorum_gets_its_data_back() {
+    let (server, _other) = pair().await;
+    server.keep_exiting();
+    server.restore().await.unwrap();
+    assert_eq!(server.undo().await.datastore, Reversal::Restored);
+    server.assert_state("n-1-old", true);
+}
+
+#[tokio::test]
+async fn restore_that_another_server_has_joined_is_not_undone() {
+    let server = Server::new().await;
+    server.restore().await.unwrap();
+    server.join(&K3sServer::start(TOKEN).await, "n-1-restored");
+    assert_eq!(server.undo().await.datastore, Reversal::KeptNew);
+    server.assert_state("n-1-restored", true);
+}
+
+// rule OP-3
+#[tokio::test]
+async fn restore_is_refused_only_while_others_have_a_quorum() {
+    for source in ["database", "memory", "setting", "setting without a CA"] {
+        let (server, other) = pair().await;
+        other.add_member(3, "n-3-0a", || true);
+        match source {
+            "database" => {}
+            "memory" => {
+                server.write(
+                    "db/etcd/config",
+                    format!("advertise-client-urls: {}", other.etcd_url),
+                );
+                server.node.verification().watch_cluster().await;
+                server.write("db/etcd/config", "");
+            }
+            _ => server.write(CONFIG, format!("token: {TOKEN}\nserver: {}", other.url)),
+        }
+        if source != "database" {
+            server.write(DATABASE, "corrupt");
+        }
+        if source == "setting without a CA" {
+            fs::remove_dir_all(server.path("tls")).unwrap();
+        }
+        server.keep_exiting();
+        assert_fails(server.restore().await, "k3s still runs on n-2");
+        server.assert_state("n-1-old", true);
+
+        other.state().members[2].is_running = Box::new(|| false);
+        server.restore().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn other_cluster_at_a_known_address_does_not_block_a_restore() {
+    let (server, _other) = pair().await;
+    server.trust(&K3sServer::start(TOKEN).await);
+    server.restore().await.unwrap();
+    server.assert_state("n-1-restored", true);
+}
+
+#[tokio::test]
+async fn restore_is_refused_if_it_cannot_be_checked_or_undone() {
+    for (file, text, expected) in [
+        (
+            "/var/lib/pbx-agent/etcd-members.json",
+            "[",
+            "cannot read the cluster's servers",
+        ),
+        (
+            "/etc/rancher/k3s/config.yaml.d/a.yaml",
+            "data-dir: /data",
+            "`data-dir`",
+        ),
+    ] {
+        let server = Server::new().await;
+        server.write(file, text);
+        assert_fails(server.restore().await, expected);
+        server.assert_state("n-1-old", true);
+    }
+}
+
+#[tokio::test]
+async fn operation_that_was_lost_is_undone_unless_k3s_works() {
+    for (works, member) in [(true, "n-1-restored"), (false, "n-1-old")] {
+        let server = Server::new().await;
+        server.restore().await.unwrap();
+        server.is_ready.store(works, Ordering::Relaxed);
+        assert_eq!(server.problem().await, None);
+        server.assert_state(member, true);
+        assert!(server.node.checkpoints().stored().unwrap().is_none());
+    }
+}
+
+// rule OP-13
+#[tokio::test]
+async fn only_components_with_an_election_need_a_lease() {
+    let server = Server::new().await;
+    let tainted =
+        json!({"spec": {"taints": [{"key": "node.cloudprovider.kubernetes.io/uninitialized"}]}});
+    for (config, node, expected) in [
+        ("", json!({}), "kube-controller-manager kube-scheduler"),
+        (
+            "disable-scheduler: true",
+            json!({}),
+            "kube-controller-manager",
+        ),
+        (
+            "kube-controller-manager-arg: [--leader-elect=false]",
+            json!({}),
+            "kube-scheduler",
+        ),
+        ("", tainted.clone(), "kube-controller-manager"),
+        (
+            "disable-cloud-controller: true",
+            tainted,
+            "kube-controller-manager kube-scheduler",
+        ),
+    ] {
+        server.write(CONFIG, config);
+        server.api.put("/api/v1/nodes/n-1", node);
+        let Ok(TaskOutput::K3sChecked(status)) = server
+            .node
+            .verification()
+            .check_k3s(&server.operation)
+            .await
+        else {
+            panic!("no status")
+        };
+        let leases = status.cluster.unwrap().leases;
+        assert!(leases.iter().all(|it| it.1.is_some()));
+        assert_eq!(
+            Vec::from_iter(leases.iter().map(|it| it.0)).join(" "),
+            expected
+        );
+    }
+}
+
+// rule OP-13
+#[tokio::test]
+async fn commit_reports_the_parts_that_do_not_work_until_they_do() {
+    let server = Server::new().await;
+    let client = json!({"service": {"namespace": "a", "name": "b"}});
+    let webhook = |policy| json!({"name": policy, "failurePolicy": policy, "clientConfig": client});
+    let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations/it";
+    server.api.put(
+        path,
+        json!({"webhooks": [webhook("Fail"), webhook("Ignore")]}),
+    );
+    server.restore().await.unwrap();
+    let findings = ["Node n-1 is not Ready", "webhook Fail has no backend"].map(str::to_owned);
+    assert_eq!(
+        server
+            .node
+            .verification()
+            .commit_and_report()
+            .await
+            .unwrap(),
+        TaskOutput::Committed(findings.to_vec())
+    );
+
+    server.api.booted("n-1", "boot");
+    server.node.verification().watch_cluster().await;
+    assert!(server.node.0.problems.current().values().eq(&findings[1..]));
+    let slice =
+        json!({"metadata": {"labels": {"kubernetes.io/service-name": "b"}}, "endpoints": [{}]});
+    server.api.put(
+        "/apis/discovery.k8s.io/v1/namespaces/a/endpointslices/b",
+        slice,
+    );
+    server.node.verification().watch_cluster().await;
+    assert!(server.node.0.problems.current().is_empty());
+}

@@ -1,0 +1,62 @@
+//! Randomness, time, and reading of large files.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+use std::time::Duration;
+
+use agent_core::port::Clock as _;
+use agent_drive::NodeClock;
+use protocol::hash::Sha256Hex;
+use rand::rngs::{StdRng, SysError, SysRng};
+use rand::{SeedableRng as _, TryRng as _};
+use sha2::{Digest as _, Sha256};
+
+/// Random bytes from the operating system's secure generator.
+pub fn random_bytes<const N: usize>() -> Result<[u8; N], SysError> {
+    let mut bytes = [0; N];
+    SysRng.try_fill_bytes(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// A cryptographically secure generator for sealing. Once seeded, it cannot fail.
+pub(super) fn secure_rng() -> Result<StdRng, SysError> {
+    Ok(StdRng::from_seed(random_bytes()?))
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "neither k3s's manifest scan nor API startup sends a notification"
+)]
+pub(super) async fn wait(duration: Duration) {
+    tokio::time::sleep(duration).await;
+}
+
+/// The node's wall clock.
+pub(super) fn now() -> jiff::Timestamp {
+    jiff::Timestamp::from_millisecond(NodeClock::start().now().wall.unix_ms()).unwrap_or_default()
+}
+
+/// Whether a file of any size contains `text`.
+pub(super) fn file_contains(file: &Path, text: &str) -> io::Result<bool> {
+    let (mut file, mut window) = (File::open(file)?, Vec::new());
+    while file.by_ref().take(64 * 1024).read_to_end(&mut window)? > 0 {
+        if memchr::memmem::find(&window, text.as_bytes()).is_some() {
+            return Ok(true);
+        }
+        window.drain(..window.len().saturating_sub(text.len()));
+    }
+    Ok(false)
+}
+
+/// Hashes a file in bounded memory.
+pub(super) fn hash_file(file: &Path) -> io::Result<Sha256Hex> {
+    let mut reader = File::open(file)?;
+    let (mut hash, mut buffer) = (Sha256::new(), vec![0; 64 * 1024]);
+    loop {
+        match reader.read(&mut buffer)? {
+            0 => return Ok(Sha256Hex::from_bytes(hash.finalize().into())),
+            count => hash.update(&buffer[..count]),
+        }
+    }
+}
