@@ -75,15 +75,41 @@ pub fn parse_certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, T
 
 /// Checks a server's PEM certificate and key. Returns the reason if they are certainly unusable.
 pub fn key_pair_problem(certificate: &[u8], key: &[u8]) -> Option<&'static str> {
+    check_key_pair(certificate, key).map(KeyPairProblem::message)
+}
+
+/// Why a certificate and its key are unusable.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyPairProblem {
+    NoCertificate,
+    NoKey,
+    Mismatch,
+}
+
+impl KeyPairProblem {
+    pub fn message(self) -> &'static str {
+        match self {
+            Self::NoCertificate => "there is no certificate in its file",
+            Self::NoKey => "there is no key in its file",
+            Self::Mismatch => "the key does not match the certificate",
+        }
+    }
+}
+
+/// Like [`key_pair_problem`], for a caller that decides on the problem.
+#[doc(hidden)]
+pub fn check_key_pair(certificate: &[u8], key: &[u8]) -> Option<KeyPairProblem> {
     let Ok(chain) = parse_certificates(certificate) else {
-        return Some("there is no certificate in its file");
+        return Some(KeyPairProblem::NoCertificate);
     };
     let Ok(key) = PrivateKeyDer::from_pem_slice(key) else {
-        return Some("there is no key in its file");
+        return Some(KeyPairProblem::NoKey);
     };
     // The server may support key types that this provider does not, so other errors are ignored.
     match CertifiedKey::from_der(chain, key, &provider()) {
-        Err(rustls::Error::InconsistentKeys(_)) => Some("the key does not match the certificate"),
+        Err(rustls::Error::InconsistentKeys(_)) => Some(KeyPairProblem::Mismatch),
         _ => None,
     }
 }

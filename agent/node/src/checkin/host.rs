@@ -43,7 +43,7 @@ use agent_core::machine::{
 use agent_core::port;
 use agent_drive::crash_point;
 use agent_drive::files::{self, Durability, Root, replace, temp_path};
-use agent_drive::tls::key_pair_problem;
+use agent_drive::tls::check_key_pair;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use protocol::checkin::{RawSnapshot, Service, UnitState};
@@ -240,8 +240,8 @@ impl<'a> Host<'a> {
                 read_regular_file(&self.path(&certificate)),
                 read_regular_file(&self.path(&key)),
             ) {
-                (Ok(certificate), Ok(key)) => match key_pair_problem(&certificate, &key) {
-                    Some(reason) if !query.nginx => reason.to_owned(),
+                (Ok(certificate), Ok(key)) => match check_key_pair(&certificate, &key) {
+                    Some(reason) if !query.nginx => reason.message().to_owned(),
                     // nginx reads more formats, so it decides below.
                     problem => {
                         let doubt = problem.map(|it| Doubt::new(it, &certificate, &key));

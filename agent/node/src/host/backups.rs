@@ -18,7 +18,7 @@ use reqwest::Method;
 use super::bucket::Buckets;
 use super::cluster::Cluster;
 use super::download::Downloads;
-use super::k3s::datastore::Datastore;
+use super::k3s::datastore::{Datastore, DatastoreError};
 use super::k3s::log::K3sLog;
 use super::k3s::{K3sFiles, retention};
 use super::support::now;
@@ -80,13 +80,10 @@ impl PrivateCa {
         let Ok(public) = Downloads::new(&Trust::Platform, self.proxy.as_deref()) else {
             return Some(true);
         };
-        let request = public.send(Method::HEAD, format!("https://{host}/").parse().ok()?, host);
+        let request = public.attempt(Method::HEAD, format!("https://{host}/").parse().ok()?, host);
         match tokio::time::timeout(PROBE_TIMEOUT, request).await.ok()? {
             Ok(_) => Some(false),
-            Err(error) => error
-                .to_string()
-                .contains("invalid peer certificate")
-                .then_some(true),
+            Err(failure) => failure.is_invalid_certificate().then_some(true),
         }
     }
 }
@@ -184,13 +181,16 @@ impl Backups<'_> {
         let name = match saved.await? {
             Ok(name) => name,
             Err(error) => {
-                let TaskError(error) = error.into();
-                return Err(TaskError(
-                    match self.k3s_log.error_cause(&error, since).await {
-                        Some(cause) => format!("k3s cannot take the snapshot: {cause}"),
-                        None => error,
-                    },
-                ));
+                let cause = match &error {
+                    DatastoreError::Failed { last, .. } => {
+                        self.k3s_log.error_cause(last, since).await
+                    }
+                    _ => None,
+                };
+                return Err(match cause {
+                    Some(cause) => TaskError(format!("k3s cannot take the snapshot: {cause}")),
+                    None => error.into(),
+                });
             }
         };
         crash_point!("snapshot.saved");

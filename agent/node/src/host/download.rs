@@ -156,16 +156,6 @@ impl Downloads {
 
     /// Sends a request without a body and returns the response, regardless of its status. Errors
     /// show `label` instead of the URL, which may contain a signature.
-    pub(super) async fn send(
-        &self,
-        method: Method,
-        url: reqwest::Url,
-        label: &str,
-    ) -> Result<Response, DownloadError> {
-        Ok(self.attempt(method, url, label).await?)
-    }
-
-    /// Like [`Self::send`], for a caller that retries.
     pub(super) async fn attempt(
         &self,
         method: Method,

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use agent_core::checkin::nginx::PATH;
 use agent_core::internal::checkin::{CertificateDetails, HostState};
+use agent_drive::tls::KeyPairProblem;
 use memchr::memmem;
 use protocol::time::Timestamp;
 use rustls::pki_types::pem::PemObject as _;
@@ -18,22 +19,20 @@ use super::Host;
 use super::nginx::Verdict;
 use crate::child;
 
-const MISMATCH: &str = "the key does not match the certificate";
-
 /// A problem that the agent's own parser found in a pair.
 pub(super) struct Doubt {
-    reason: &'static str,
+    reason: KeyPairProblem,
     /// False if the files may only be in a format that the parser does not know.
     is_definite: bool,
 }
 
 impl Doubt {
-    pub(super) fn new(reason: &'static str, certificate: &[u8], key: &[u8]) -> Self {
+    pub(super) fn new(reason: KeyPairProblem, certificate: &[u8], key: &[u8]) -> Self {
         let is_pem = memmem::find(certificate, b"CERTIFICATE-----").is_some()
             && memmem::find(key, b"PRIVATE KEY-----").is_some();
         Self {
             reason,
-            is_definite: reason == MISMATCH || !is_pem,
+            is_definite: reason == KeyPairProblem::Mismatch || !is_pem,
         }
     }
 }
@@ -101,14 +100,16 @@ impl Host<'_> {
         let mut unusable = Vec::new();
         for (domain, verdict) in self.test_tls_servers(&untested).await {
             let doubt = doubts.get(&domain).filter(|doubt| doubt.is_definite);
-            let doubt = doubt.map(|doubt| doubt.reason.to_owned());
+            let doubt = doubt.map(|doubt| doubt.reason.message().to_owned());
             let reason = match verdict {
                 Verdict::Rejected(reason) => doubt.or(Some(reason)),
                 Verdict::Unknown => doubt,
                 Verdict::Accepted => {
                     let (certificate, key) = paths(&domain);
                     match self.have_same_key_type(&certificate, &key).await {
-                        Some(is_same) => (!is_same).then(|| MISMATCH.to_owned()),
+                        Some(is_same) => {
+                            (!is_same).then(|| KeyPairProblem::Mismatch.message().to_owned())
+                        }
                         None => doubt,
                     }
                 }

@@ -32,14 +32,21 @@ pub(in crate::host) struct Failure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Permanent,
-    Transient { retry_after: Duration },
+    /// Also permanent.
+    InvalidCertificate,
+    Transient {
+        retry_after: Duration,
+    },
     Timeout,
 }
 
 impl Failure {
     /// A request that got no complete response. Only TLS errors and redirect loops are permanent.
     pub(in crate::host) fn of_transport(label: &str, error: reqwest::Error) -> Self {
-        let kind = if error.is_builder() || error.is_redirect() || is_tls_error(&error) {
+        let tls = tls_error(&error);
+        let kind = if matches!(tls, Some(rustls::Error::InvalidCertificate(_))) {
+            Kind::InvalidCertificate
+        } else if error.is_builder() || error.is_redirect() || tls.is_some() {
             Kind::Permanent
         } else if error.is_timeout() {
             Kind::Timeout
@@ -60,6 +67,10 @@ impl Failure {
         };
         let error = failed(label, reason);
         Self { error, kind }
+    }
+
+    pub(in crate::host) fn is_invalid_certificate(&self) -> bool {
+        self.kind == Kind::InvalidCertificate
     }
 
     pub(super) fn of_status(error: DownloadError, status: StatusCode, headers: &HeaderMap) -> Self {
@@ -90,13 +101,13 @@ impl From<Failure> for DownloadError {
     }
 }
 
-fn is_tls_error(error: &(dyn Error + 'static)) -> bool {
+fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     // `io::Error::source` skips the error that it wraps.
     let cause = match error.downcast_ref::<io::Error>() {
         Some(error) => error.get_ref().map(|inner| inner as &(dyn Error + 'static)),
         None => error.source(),
     };
-    error.is::<rustls::Error>() || cause.is_some_and(is_tls_error)
+    error.downcast_ref().or_else(|| tls_error(cause?))
 }
 
 /// Runs `attempt` until it succeeds, fails permanently or reaches a limit. Returns the last error.

@@ -163,3 +163,30 @@ async fn permanent_failures_are_not_retried() {
     let result = downloads.fetch_verified(&url, 0, Sha256Hex::of(b"")).await;
     assert_eq!((result.is_err(), requests.load(SeqCst)), (true, 1));
 }
+
+#[tokio::test]
+async fn invalid_certificate_differs_from_other_tls_failures() {
+    let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let key = pair.signing_key.serialize_der().try_into().unwrap();
+    let config = rustls::ServerConfig::builder_with_provider(agent_drive::tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![pair.cert.der().clone()], key)
+        .unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let untrusted = format!("https://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        let (stream, _) = listener.accept().await.unwrap();
+        let _ = tokio_rustls::TlsAcceptor::from(Arc::new(config))
+            .accept(stream)
+            .await;
+    });
+    let without_tls = serve(Vec::new()).await.0.replace("http:", "https:");
+    let downloads = Downloads::new(&Trust::Platform, None).unwrap();
+    for (url, expected) in [(untrusted, true), (without_tls, false)] {
+        let request = downloads.attempt(Method::HEAD, url.parse().unwrap(), "bucket");
+        let failure = request.await.unwrap_err();
+        assert_eq!(failure.is_invalid_certificate(), expected, "{failure:?}");
+    }
+}
