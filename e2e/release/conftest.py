@@ -9,7 +9,10 @@ from release_files import MANIFEST, TEMPLATE, agent, image, sh
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--binaries", type=Path, help="the directory with pbx-release, mock-portal and examples/k3s")
+    parser.addoption(
+        "--binaries", type=Path, help="the directory with pbx-release, mock-portal and examples/k3s, or cargo-binstall"
+    )
+    parser.addoption("--archive", type=Path, help="the archive of the tools, for test_binstall.py")
 
 
 @pytest.fixture(autouse=True)

@@ -3,6 +3,8 @@
 //!
 //! `PBX_RELEASE_KEYS` sets the release keys that pbx-agent trusts (UPD-4). `PBX_AGENT_VERSION` overrides its version.
 
+pub(crate) mod tools;
+
 use std::fs::{self, Permissions};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt as _;
@@ -14,7 +16,6 @@ use anyhow::{Context as _, Result, ensure};
 use crate::binaries::Build;
 use crate::mutants::ensure_no_mutants;
 use crate::project::Project;
-use crate::release::{LOADGEN, MOCK_PORTAL, PBX_RELEASE};
 use crate::test_hooks;
 
 const AMD64: &str = "x86_64-unknown-linux-gnu";
@@ -214,40 +215,6 @@ fn supports_packed_relocations(library: &str) -> bool {
     minor.is_some_and(|minor| minor >= 36)
 }
 
-/// Packs `loadgen`, `mock-portal` and `pbx-release`. Returns the names of the bare `loadgen` and of the archive.
-fn pack_tools(project: &Project, dist_dir: &Path) -> Result<[String; 2]> {
-    let (loadgen, portal) = (
-        LOADGEN.build_with_pgo(project)?,
-        MOCK_PORTAL.build(project)?,
-    );
-    let suffix = format!(
-        "{}-linux-{}",
-        parse_version(&stdout_of(&loadgen, TARGET, &["--version"])?)?,
-        debian_arch(TARGET)
-    );
-    let (bare, name) = (format!("loadgen-{suffix}"), format!("pbx-lab-{suffix}"));
-    fs::copy(&loadgen, dist_dir.join(&bare)).with_context(|| format!("write {bare}"))?;
-    let staging = staging_dir(project)?;
-    let tree = staging.path().join(&name);
-    fs::create_dir_all(&tree)?;
-    for file in ["README.md", "LICENSE-APACHE", "LICENSE-MIT"]
-        .map(|it| project.root.join(it))
-        .into_iter()
-        .chain([loadgen, portal, PBX_RELEASE.build(project)?])
-    {
-        fs::copy(&file, tree.join(file.file_name().context("no file name")?))?;
-    }
-    let archive = format!("{name}.tar.gz");
-    tar(
-        project,
-        &dist_dir.join(&archive),
-        staging.path(),
-        &name,
-        false,
-    )?;
-    Ok([bare, archive])
-}
-
 /// A directory for the content of an archive, which is removed on drop.
 fn staging_dir(project: &Project) -> Result<tempfile::TempDir> {
     tempfile::tempdir_in(&project.target).context("create a staging directory")
@@ -317,7 +284,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         packed.extend(pack(project, agent, options, &dist_dir, out)?);
     }
     if options.target == TARGET && !options.agents_only && !options.quick {
-        packed.extend(pack_tools(project, &dist_dir)?);
+        packed.extend(tools::build_and_pack(project, &dist_dir)?);
     }
     // Keep the checksums of files that earlier runs built for other targets.
     let earlier = fs::read_to_string(dist_dir.join("SHA256SUMS")).unwrap_or_default();

@@ -26,6 +26,17 @@ const CARGO_DENY: CargoTool = CargoTool {
     arguments: &["--debug", "--no-default-features"],
 };
 
+/// Version 1.24 needs a newer compiler than this workspace.
+const CARGO_BINSTALL: CargoTool = CargoTool {
+    name: "cargo-binstall",
+    version: "1.16.2",
+    arguments: &[
+        "--debug",
+        "--no-default-features",
+        "--features=rustls,fancy-no-backtrace",
+    ],
+};
+
 const CARGO_SEMVER_CHECKS: CargoTool = CargoTool {
     name: "cargo-semver-checks",
     version: "0.51.0",
@@ -111,6 +122,11 @@ pub(crate) fn valgrind(project: &Project) -> Result<PathBuf> {
 /// Installs `cargo-deny` if necessary and returns its path.
 pub(crate) fn cargo_deny(project: &Project) -> Result<PathBuf> {
     cargo(project, &CARGO_DENY)
+}
+
+/// Installs `cargo-binstall` if necessary and returns its path.
+pub(crate) fn cargo_binstall(project: &Project) -> Result<PathBuf> {
+    cargo(project, &CARGO_BINSTALL)
 }
 
 /// Installs `cargo-semver-checks` if necessary and returns its path.

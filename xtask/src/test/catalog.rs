@@ -207,6 +207,24 @@ pub(super) const TIERS: &[Tier] = &[
         run: tiers::python_client,
     },
     Tier {
+        name: "binstall",
+        description: "cargo-binstall installs the tools' archive from a local server",
+        inputs: &[
+            PYTEST,
+            LOADGEN,
+            PORTAL,
+            RELEASE_TOOL,
+            Files("e2e/release"),
+            Files("xtask/src/dist.rs"),
+            Files("xtask/src/dist"),
+        ],
+        group: Background,
+        minutes: 5,
+        is_default: false,
+        min_count: 4,
+        run: pytest::binstall,
+    },
+    Tier {
         name: "hostile-requests",
         description: "the portal follows its OpenAPI documents under generated requests",
         inputs: &[

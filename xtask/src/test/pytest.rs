@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 use super::Outcome;
 use super::count::{Count, number_before};
 use crate::binaries::Build;
+use crate::dist::tools::Tools;
 use crate::project::Project;
 use crate::{test_agents, tools};
 
@@ -149,6 +150,27 @@ pub(super) fn add_release_tests(
         count.passed += added.passed;
     }
     Ok(Outcome::Ran(count))
+}
+
+pub(super) fn binstall(project: &Project) -> Result<Outcome> {
+    let binaries = Tools {
+        loadgen: Build::Plain.binary(project, "loadgen")?,
+        portal: Build::Plain.binary(project, "mock-portal")?,
+        release: Build::Plain.binary(project, "pbx-release")?,
+    };
+    let dist = tempfile::tempdir_in(&project.target)?;
+    let [_, archive] = binaries.pack(project, dist.path(), true)?;
+    let binstall = tools::cargo_binstall(project)?;
+    let directory = binstall
+        .parent()
+        .context("cargo-binstall has no directory")?;
+    let mut pytest = Command::new(tools::python(project, &tools::RELEASE)?);
+    pytest
+        .args(["-m", "pytest", "--quiet", "--tb=short"])
+        .arg(format!("{RELEASE}/test_binstall.py"))
+        .arg(format!("--binaries={}", directory.display()))
+        .arg(format!("--archive={}", dist.path().join(archive).display()));
+    run(project, "binstall", &mut pytest)
 }
 
 pub(super) fn firmware(project: &Project) -> Result<Outcome> {
