@@ -37,21 +37,22 @@ def server(tmp_path: Path) -> Iterator[str]:
         http.shutdown()
 
 
-def binstall(arguments: str, code: int = 0) -> str:
-    """Installs all three tools into cargo/bin. The empty environment keeps out the user's tokens, proxies and settings."""
+def binstall(workspace: Path, arguments: str = "", code: int = 0) -> None:
+    """Installs each tool into cargo/bin. The empty environment keeps out the user's tokens, proxies and settings."""
     Path("cargo").mkdir()
-    return sh(
-        'env -i HOME="$PWD" CARGO_HOME="$PWD/cargo" "$(command -v cargo-binstall)" --no-confirm --disable-telemetry '
-        "--disable-strategies quick-install,compile --no-discover-github-token --root-certificates server.pem "
-        f"--maximum-resolution-timeout 300 {arguments} {' '.join(DIRECTORIES)}",
-        code,
-    )
+    for name in DIRECTORIES:
+        sh(
+            f"""env -i --chdir='{workspace}' HOME="$PWD" CARGO_HOME="$PWD/cargo" "$(command -v cargo-binstall)" binstall """
+            "--no-confirm --disable-telemetry --disable-strategies quick-install,compile --no-discover-github-token "
+            f'--root-certificates "$PWD/server.pem" --maximum-resolution-timeout 300 --manifest-path . {arguments} {name}',
+            code,
+        )
 
 
 def test_packed_tools_install_and_run(server: str, request: pytest.FixtureRequest) -> None:
     archive = Path(shutil.copy(request.config.getoption("--archive"), "."))
     assert archive.name in [f"pbx-lab-{VERSION}-linux-{arch}.tar.gz" for arch in ("amd64", "arm64")]
-    binstall(f"--manifest-path '{checkout(None)}' --pkg-url {server}/{archive.name}")
+    binstall(checkout(None), f"--pkg-url {server}/{archive.name}")
     assert sorted(os.listdir("cargo/bin")) == sorted(DIRECTORIES)
     for name in DIRECTORIES:
         assert sh(f"cargo/bin/{name} --version").split()[:2] == [name, VERSION]
@@ -66,12 +67,12 @@ def test_repository_leads_to_the_archive_of_each_target(server: str, cpu: str, a
         for name in DIRECTORIES:
             Path(name).write_text(name)
             archive.add(name, f"{stem}/{name}")
-    binstall(f"--manifest-path '{checkout(server)}' --targets={cpu}-unknown-linux-gnu")
+    binstall(checkout(server), f"--targets={cpu}-unknown-linux-gnu")
     assert [Path("cargo/bin", name).read_text() for name in DIRECTORIES] == list(DIRECTORIES)
 
 
 def test_missing_archive_installs_nothing(server: str) -> None:
-    binstall(f"--manifest-path '{checkout(server)}'", NO_FALLBACK)
+    binstall(checkout(server), code=NO_FALLBACK)
     assert not list(Path("cargo").glob("bin/*"))
 
 
