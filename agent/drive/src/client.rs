@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base_url::BaseUrl;
 use crate::header_files::HeaderSource;
-use crate::tls::{Trust, client_config, present_certificate};
+use crate::tls::{Trust, fleet_client_config, present_certificate};
 use crate::transport::{Settings, Transport};
 
 /// The size limit of a certificate, key, header or dialect file.
@@ -161,9 +161,9 @@ impl Client {
     pub fn tls(&self) -> Result<ClientConfig, String> {
         let mut config = match &self.ca_pem {
             Some(pem) => Trust::also_pem(pem.as_bytes())
-                .and_then(|trust| client_config(&trust))
+                .and_then(|trust| fleet_client_config(&trust))
                 .map_err(|error| format!("--ca-file: {error}"))?,
-            None => client_config(&Trust::Platform).map_err(|error| error.to_string())?,
+            None => fleet_client_config(&Trust::Platform).map_err(|error| error.to_string())?,
         };
         if let Some(pem) = &self.identity_pem {
             present_certificate(&mut config, pem.as_bytes())

@@ -4,6 +4,7 @@
 //! portal. Sessions are not shared between connections, so two agents in one process look as
 //! unrelated to the portal as agents on two nodes (case L34).
 
+mod chain_cache;
 mod self_signed;
 
 use std::fmt;
@@ -12,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{
     ClientSessionStore, Resumption, Tls12ClientSessionValue, Tls13ClientSessionValue,
-    WantsClientCert,
+    WantsClientCert, WebPkiServerVerifier,
 };
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -105,16 +106,40 @@ pub fn client_config(trust: &Trust) -> Result<ClientConfig, TlsConfigError> {
     match trust {
         Trust::Platform => client_config_with(platform_verifier(&[])?),
         Trust::Also(authorities) => client_config_with(platform_verifier(authorities)?),
+        Trust::Only(authorities) => Ok(finish(
+            builder()?.with_root_certificates(root_store(authorities)?),
+        )),
+    }
+}
+
+/// Like [`client_config`], for many agents that connect to the same server. `trust` must have an authority.
+#[doc(hidden)]
+pub fn fleet_client_config(trust: &Trust) -> Result<ClientConfig, TlsConfigError> {
+    client_config_with(Arc::new(chain_cache::ChainCache::new(verifier(trust)?)))
+}
+
+fn verifier(trust: &Trust) -> Result<Arc<dyn ServerCertVerifier>, TlsConfigError> {
+    match trust {
+        Trust::Platform => platform_verifier(&[]),
+        Trust::Also(authorities) => platform_verifier(authorities),
         Trust::Only(authorities) => {
-            let mut roots = RootCertStore::empty();
-            for authority in authorities {
-                roots
-                    .add(authority.clone())
-                    .map_err(TlsConfigError::Roots)?;
-            }
-            Ok(finish(builder()?.with_root_certificates(roots)))
+            let builder = WebPkiServerVerifier::builder_with_provider(
+                root_store(authorities)?.into(),
+                provider(),
+            );
+            Ok(builder.build().map_err(|_| TlsConfigError::NoCertificate)?)
         }
     }
+}
+
+fn root_store(authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, TlsConfigError> {
+    let mut roots = RootCertStore::empty();
+    for authority in authorities {
+        roots
+            .add(authority.clone())
+            .map_err(TlsConfigError::Roots)?;
+    }
+    Ok(roots)
 }
 
 /// Like [`client_config`], with the caller's verifier.

@@ -2,7 +2,7 @@
 
 use agent_drive::base_url::InvalidUrl;
 use agent_drive::client::Client;
-use agent_drive::tls::{TlsConfigError, Trust, client_config};
+use agent_drive::tls::{TlsConfigError, Trust, fleet_client_config};
 use agent_drive::transport::InvalidHost;
 use agent_drive::{BaseUrl, Settings, Timeouts, Transport};
 use protocol::checkin::{self};
@@ -67,7 +67,7 @@ impl TargetAddress {
             true => BaseUrl::parse_manager(&self.url),
             false => BaseUrl::parse(&self.url, &Dialect::default()),
         }?;
-        let tls = client_config(&trust)?;
+        let tls = fleet_client_config(&trust)?;
         let settings = Settings {
             proxy: None,
             time_outs: Timeouts::default(),
