@@ -45,7 +45,7 @@ use protocol::id::{
 use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse, FirstManifest};
 use protocol::pbx::operation::Step;
 use protocol::pbx::sync::{BootReport, K3sReport, UnitState};
-use protocol::seal::{Sealed, SealingSecretKey};
+use protocol::seal::Sealed;
 use protocol::sign::Signature;
 use protocol::verified::ReleaseKeys;
 use rand_chacha::ChaCha20Rng;
@@ -68,6 +68,7 @@ use self::slots::{RebootEvidence, Slots};
 use crate::addons::{self};
 use crate::cluster::{ApiDown, Data, SimCluster};
 use crate::faults::NodeFaults;
+use crate::sealing::SealingKey;
 use crate::signing::NodeKey;
 
 pub use crate::deprecated::in_host::*;
@@ -206,7 +207,7 @@ impl Bootstrap {
 struct Keys {
     handle: KeyHandle,
     signing: NodeKey,
-    sealing: SealingSecretKey,
+    sealing: SealingKey,
     /// The portal has newer keys. These decrypt only values already stored on the node, not new
     /// ones (SEAL-3).
     is_retired: bool,

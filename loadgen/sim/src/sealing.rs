@@ -17,19 +17,42 @@ pub fn seal(recipient: &SealingPublicKey, secret: &[u8], rng: &mut ChaCha20Rng) 
     protocol::seal::seal(recipient, secret, rng)
 }
 
-/// Like [`SealingSecretKey::open`].
-pub(crate) fn open(key: &SealingSecretKey, sealed: &Sealed) -> Result<Secret, Unopenable> {
+/// A simulated node's [`SealingSecretKey`].
+#[derive(Debug)]
+pub(crate) struct SealingKey {
+    key: SealingSecretKey,
     #[cfg(feature = "fast-signing")]
-    if let Some(secret) = fast::open(key, sealed) {
-        return Ok(secret);
+    fast: Option<fast::KeyPair>,
+}
+
+impl SealingKey {
+    pub(crate) fn from_seed(seed: [u8; 32]) -> Self {
+        Self {
+            key: SealingSecretKey::from_seed(seed),
+            #[cfg(feature = "fast-signing")]
+            fast: fast::KeyPair::new(&seed),
+        }
     }
-    key.open(sealed)
+
+    pub(crate) fn public(&self) -> SealingPublicKey {
+        #[cfg(feature = "fast-signing")]
+        if let Some(pair) = &self.fast {
+            return SealingPublicKey(pair.public);
+        }
+        self.key.public()
+    }
+
+    pub(crate) fn open(&self, sealed: &Sealed) -> Result<Secret, Unopenable> {
+        #[cfg(feature = "fast-signing")]
+        if let Some(secret) = self.fast.as_ref().and_then(|it| it.open(sealed)) {
+            return Ok(secret);
+        }
+        self.key.open(sealed)
+    }
 }
 
 #[cfg(feature = "fast-signing")]
 mod fast {
-    use std::cell::RefCell;
-
     use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};
     use blake2::{Blake2b, Digest as _};
     use crypto_secretbox::aead::Aead as _;
@@ -37,7 +60,7 @@ mod fast {
     use crypto_secretbox::{Kdf as _, Key, KeyInit as _, Nonce, XSalsa20Poly1305};
     use rand_chacha::rand_core::Rng as _;
 
-    use super::{ChaCha20Rng, Sealed, SealingPublicKey, SealingSecretKey, Secret};
+    use super::{ChaCha20Rng, Sealed, SealingPublicKey, Secret};
 
     pub(super) fn seal(
         recipient: &SealingPublicKey,
@@ -56,34 +79,16 @@ mod fast {
         ))
     }
 
-    pub(super) fn open(key: &SealingSecretKey, sealed: &Sealed) -> Option<Secret> {
-        thread_local! {
-            /// A node opens several boxes in a row, and importing its key costs a fifth of each.
-            static LAST_KEY: RefCell<Option<KeyPair>> = const { RefCell::new(None) };
-        }
-        let (ephemeral, ciphertext) = sealed.as_bytes().split_first_chunk()?;
-        LAST_KEY.with_borrow_mut(|last| {
-            if last.as_ref().is_none_or(|it| it.seed != *key.seed()) {
-                *last = KeyPair::new(key.seed());
-            }
-            let recipient = last.as_ref()?;
-            let cipher = recipient.cipher(ephemeral)?;
-            let secret = cipher.decrypt(&nonce(ephemeral, &recipient.public), ciphertext);
-            secret.ok().map(Secret::from)
-        })
-    }
-
-    struct KeyPair {
-        seed: [u8; 32],
+    #[derive(Debug)]
+    pub(super) struct KeyPair {
         private: PrivateKey,
-        public: [u8; 32],
+        pub(super) public: [u8; 32],
     }
 
     impl KeyPair {
-        fn new(seed: &[u8; 32]) -> Option<Self> {
+        pub(super) fn new(seed: &[u8; 32]) -> Option<Self> {
             let private = PrivateKey::from_private_key(&X25519, seed).ok()?;
             Some(Self {
-                seed: *seed,
                 public: private
                     .compute_public_key()
                     .ok()?
@@ -92,6 +97,13 @@ mod fast {
                     .ok()?,
                 private,
             })
+        }
+
+        pub(super) fn open(&self, sealed: &Sealed) -> Option<Secret> {
+            let (ephemeral, ciphertext) = sealed.as_bytes().split_first_chunk()?;
+            let cipher = self.cipher(ephemeral)?;
+            let secret = cipher.decrypt(&nonce(ephemeral, &self.public), ciphertext);
+            secret.ok().map(Secret::from)
         }
 
         /// The cipher that this key shares with `peer`.
@@ -122,15 +134,19 @@ mod tests {
     #[test]
     fn boxes_match_reference_implementation() {
         for seed in 0..32 {
-            let key = SealingSecretKey::from_seed([seed; 32]);
+            let key = SealingKey::from_seed([seed; 32]);
+            assert_eq!(
+                key.public(),
+                SealingSecretKey::from_seed([seed; 32]).public()
+            );
             let secret = vec![seed; usize::from(seed) * 7];
             let rng = || ChaCha20Rng::from_seed([!seed; 32]);
             let reference = protocol::seal::seal(&key.public(), &secret, &mut rng());
             assert_eq!(seal(&key.public(), &secret, &mut rng()), reference);
-            assert_eq!(open(&key, &reference).unwrap().expose(), secret);
+            assert_eq!(key.open(&reference).unwrap().expose(), secret);
             #[cfg(feature = "fast-signing")]
             assert!(
-                fast::open(&key, &reference).is_some()
+                key.fast.as_ref().unwrap().open(&reference).is_some()
                     && fast::seal(&key.public(), &secret, &mut rng()).is_some()
             );
         }
@@ -138,7 +154,7 @@ mod tests {
 
     #[test]
     fn invalid_boxes_have_the_errors_of_a_real_node() {
-        let key = SealingSecretKey::from_seed([1; 32]);
+        let key = SealingKey::from_seed([1; 32]);
         let other = SealingSecretKey::from_seed([2; 32]).public();
         for (sealed, error) in [
             (
@@ -148,7 +164,7 @@ mod tests {
             (Sealed::from_bytes(vec![0; 64]), Unopenable::LowOrder),
             (Sealed::from_bytes(vec![9; 40]), Unopenable::TooShort),
         ] {
-            assert_eq!(open(&key, &sealed).unwrap_err(), error);
+            assert_eq!(key.open(&sealed).unwrap_err(), error);
         }
     }
 }

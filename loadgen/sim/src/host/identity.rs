@@ -5,15 +5,16 @@ use std::sync::Arc;
 use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::KeyHandle;
 use protocol::pbx::enroll::EnrollResponse;
-use protocol::seal::{Sealed, SealingPublicKey, SealingSecretKey, Secret};
+use protocol::seal::{Sealed, SealingPublicKey, Secret};
 use protocol::sign::SigningPublicKey;
 use protocol::sign::rotation_proof_bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::effects::{EffectCounter, TaskError};
 use super::{Bootstrap, Keys, SimHost};
+use crate::boxes;
+use crate::sealing::SealingKey;
 use crate::signing::NodeKey;
-use crate::{boxes, sealing};
 
 /// How many secrets stay cached besides those of the enrollment and of the latest message.
 const OLDER_SECRETS_MAX: usize = 8;
@@ -107,7 +108,7 @@ impl SimHost {
             hash.finalize().into()
         };
         let (signing, public) = NodeKey::from_seed(seed(b"signing"));
-        let sealing = SealingSecretKey::from_seed(seed(b"sealing"));
+        let sealing = SealingKey::from_seed(seed(b"sealing"));
         let handle = KeyHandle {
             signing: public,
             sealing: sealing.public(),
@@ -197,5 +198,5 @@ fn unseal<'a>(
     let fake = keys
         .clone()
         .find_map(|it| Some((it, boxes::open(&it.handle.sealing, sealed)?)));
-    fake.or_else(|| keys.find_map(|it| Some((it, sealing::open(&it.sealing, sealed).ok()?))))
+    fake.or_else(|| keys.find_map(|it| Some((it, it.sealing.open(sealed).ok()?))))
 }

@@ -8,7 +8,7 @@ use protocol::hash::Sha256Hex;
 use protocol::pbx::operation::ServerRejoinParams;
 use protocol::pbx::operation::{Role, Step};
 use protocol::pbx::sync::ApiState;
-use protocol::seal::seal;
+use protocol::seal::{SealingSecretKey, seal};
 use protocol::sign::rotation_proof_bytes;
 use protocol::time::Timestamp;
 use rand_chacha::ChaCha8Rng;
