@@ -277,7 +277,7 @@ impl LineFinder {
             if self.matched == 0 {
                 // The needle's first byte occurs only once in it, so it is safe to skip to the next
                 // newline.
-                match bytes[index..].iter().position(|byte| *byte == b'\n') {
+                match memchr::memchr(b'\n', &bytes[index..]) {
                     Some(skip) => index += skip,
                     None => return found,
                 }

@@ -79,7 +79,11 @@ fn parse_with_cached_document(document: &RawJson, body: &[u8]) -> Option<SyncRes
         .windows(FIELD_KEY.len())
         .position(|it| it == FIELD_KEY)?;
     let (before, rest) = body.split_at(key_offset + FIELD_KEY.len());
-    let after = rest.strip_prefix(document.get().as_bytes())?;
+    // Python's default format has a space here.
+    let after = rest
+        .strip_prefix(b" ")
+        .unwrap_or(rest)
+        .strip_prefix(document.get().as_bytes())?;
     let substituted = [before, PLACEHOLDER, after].concat();
     let PlaceholderResponse {
         portal_time,

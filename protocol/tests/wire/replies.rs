@@ -515,6 +515,8 @@ fn cached_reader_matches_uncached_parser() {
     // (response, whether the cached document is reused)
     for (body, is_reused) in [
         (response_with(&known), true),
+        (response_with(&format!(" {known}")), true),
+        (response_with(&format!("\u{c}{known}")), false),
         (format!(r#"{{"desired":{known}, {TIME}}}"#), true),
         (
             format!(r#"{{{TIME}, {}, "desired":{known}}}"#, operation("{}")),

@@ -18,6 +18,7 @@ use protocol::verified::{ReleaseKeys, SignedManifest};
 use record::responses::Violation;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
+use twox_hash::XxHash3_128;
 
 use crate::content::release_summary;
 
@@ -38,6 +39,37 @@ pub(super) enum Finding {
 pub(super) struct Inspector {
     /// Most syncs repeat the previous document, which need not be parsed again.
     last_document: Option<(Sha256Hex, Option<JsonError>)>,
+    /// The previous sync response, if it had no findings.
+    routine_sync: Option<Fingerprint>,
+}
+
+/// Identifies a response apart from its `portal_time`.
+#[derive(Debug)]
+struct Fingerprint {
+    /// The lengths and hashes of the bytes before and after the time.
+    lengths: [usize; 2],
+    hashes: [u128; 2],
+}
+
+impl Fingerprint {
+    /// `time` must be borrowed from `body`.
+    fn new(body: &[u8], time: &RawValue) -> Option<Self> {
+        let time = time.get().as_bytes();
+        let start = body.element_offset(time.first()?)?;
+        let parts = [&body[..start], &body[start + time.len()..]];
+        Some(Self {
+            lengths: parts.map(<[u8]>::len),
+            hashes: parts.map(XxHash3_128::oneshot),
+        })
+    }
+
+    fn matches(&self, body: &[u8]) -> bool {
+        let [start, rest] = self.lengths;
+        let end = body.len().saturating_sub(rest);
+        body.get(start..end)
+            .is_some_and(|time| serde_json::from_slice::<&RawValue>(time).is_ok())
+            && [&body[..start], &body[end..]].map(XxHash3_128::oneshot) == self.hashes
+    }
 }
 
 impl Inspector {
@@ -81,6 +113,15 @@ impl Inspector {
             Endpoint::Manifest => &["payload", "payloadType", "signatures"],
             Endpoint::RotateKey => &["active_key_id"],
         };
+        let is_sync = route.endpoint == Endpoint::Sync;
+        let is_translated = invalid.document.is_none();
+        if is_sync {
+            self.routine_sync
+                .take_if(|it| !is_translated || !it.matches(&response.body));
+            if self.routine_sync.is_some() {
+                return Vec::new();
+            }
+        }
         // Anything but a JSON object, such as a proxy's page, is counted as a failed request.
         let Ok(fields) =
             serde_json::from_slice::<BTreeMap<String, Option<&RawValue>>>(&response.body)
@@ -119,6 +160,10 @@ impl Inspector {
             .collect();
         if !parts.is_empty() {
             findings.push(Finding::Text(json!({route.endpoint.label(): parts})));
+        }
+        if is_sync && is_translated && findings.is_empty() {
+            self.routine_sync =
+                field("portal_time").and_then(|time| Fingerprint::new(&response.body, time));
         }
         findings
     }
@@ -190,4 +235,72 @@ fn manifest(route: &Route, body: &[u8], keys: &ReleaseKeys) -> Option<Finding> {
         Violation::BadManifest,
         format!("release {release}: {reason}"),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A body, and whether its document has a translation error.
+    type Response<'a> = (&'a str, bool);
+
+    const ROUTINE: &str =
+        r#"{"desired": {"portal_time": 1}, "portal_time": "T", "operation": null}"#;
+
+    fn inspect(inspector: &mut Inspector, (body, is_invalid): Response<'_>) -> String {
+        let response = RawResponse {
+            status: 200,
+            headers: http::HeaderMap::new(),
+            body: body.to_owned().into(),
+        };
+        let mut invalid = InvalidParts::default();
+        invalid.document = json::parse::<Value>(b"").err().filter(|_| is_invalid);
+        let route = Route::plain(Endpoint::Sync);
+        format!(
+            "{:?}",
+            inspector.inspect(&route, &response, &invalid, &ReleaseKeys::none())
+        )
+    }
+
+    #[test]
+    fn response_with_only_a_new_time_is_recognized() {
+        let mut inspector = Inspector::default();
+        assert_ne!(inspect(&mut inspector, (ROUTINE, false)), "[]");
+        assert_eq!(inspect(&mut inspector, (ROUTINE, false)), "[]");
+        let fingerprint = inspector.routine_sync.unwrap();
+        assert!(fingerprint.matches(ROUTINE.replace('T', "later").as_bytes()));
+    }
+
+    #[test]
+    fn skipping_repeats_changes_no_finding() {
+        let bodies = [
+            ("T", "later"),
+            ("1", "2"),
+            ("T", r#"T", "leak": "secret"#),
+            ("T", r#"T", "desired": "secret"#),
+            ("null", r#""op""#),
+            (r#"{"portal_time": 1}"#, "null"),
+            (ROUTINE, "{}"),
+        ]
+        .map(|(old, new)| ROUTINE.replace(old, new));
+        let routine = (ROUTINE, false);
+        for changed in bodies.iter().flat_map(|it| [(&**it, false), (&**it, true)]) {
+            let (mut skipping, mut reference) = (Inspector::default(), Inspector::default());
+            for response in [
+                [routine; 3],
+                [changed; 3],
+                [routine; 3],
+                [changed, routine, changed],
+            ]
+            .concat()
+            {
+                reference.routine_sync = None;
+                assert_eq!(
+                    inspect(&mut skipping, response),
+                    inspect(&mut reference, response),
+                    "{changed:?}"
+                );
+            }
+        }
+    }
 }
