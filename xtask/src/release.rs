@@ -38,9 +38,15 @@ pub(crate) const LOADGEN: ReleaseBuild = ReleaseBuild {
     ],
 };
 
-/// The load generator as `cargo install` builds it.
+/// The load generator as `cargo install` builds it, but with the symbols that Callgrind needs.
 pub(crate) const LOADGEN_RELEASE: ReleaseBuild = ReleaseBuild {
-    cargo_args: &["build", "--release", "--bin", "loadgen"],
+    cargo_args: &[
+        "build",
+        "--release",
+        "--bin",
+        "loadgen",
+        "--config=profile.release.package.loadgen.strip=false",
+    ],
     training_runs: &[],
     ..LOADGEN
 };

@@ -96,7 +96,12 @@ pub(crate) fn peers(project: &Project) -> Result<[PathBuf; 3]> {
     // Full paths, so that other versions in `PATH` are not taken for these.
     let binaries = format!("'{}' '{}'", wrk.display(), k6.display());
     conda(project, &home, &["wrk=4.2.0", "k6=1.2.3"], &binaries, "")?;
-    Ok([wrk, cargo(project, &OHA)?, k6])
+    Ok([wrk, oha(project)?, k6])
+}
+
+/// Installs oha if necessary and returns its path.
+pub(crate) fn oha(project: &Project) -> Result<PathBuf> {
+    cargo(project, &OHA)
 }
 
 /// Installs Valgrind if necessary and returns its path.

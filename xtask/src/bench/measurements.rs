@@ -19,6 +19,7 @@ pub(super) enum Subject {
     Loadgen,
     /// `loadgen`, wrk, oha and k6.
     LoadgenAndPeers,
+    /// `loadgen`, Valgrind and oha.
     LoadgenAndValgrind,
     /// The published `pbx-agent`.
     Node,
@@ -56,6 +57,26 @@ impl Metric {
 /// The share of all CPUs that other processes used during a run, in percent.
 pub(super) const BACKGROUND_LOAD: &str = "others_percent";
 
+const LARGER_FLEET: &[Metric] = &[
+    metric("generator_cores", "Cores used by the generator", ""),
+    metric("portal_cores", "Cores used by the portals", ""),
+    metric("requests", "Requests", ""),
+    metric("errors", "Failed requests", "").at_most(0.0),
+    metric(
+        "account_errors",
+        "Counters that differ from the portals'",
+        "",
+    )
+    .at_most(0.0),
+    metric("response_p99_ms", "Sync response, p99 (wall time)", "ms").at_most(250.0),
+    metric(
+        "whole_run_p99_ms",
+        "Sync response, p99 of the whole run (wall time)",
+        "ms",
+    ),
+    metric("lateness_p99_ms", "Lateness, p99 (wall time)", "ms").at_most(100.0),
+];
+
 /// All measurements, in the order of the page.
 pub(super) const MEASUREMENTS: &[Measurement] = &[
     Measurement {
@@ -79,7 +100,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 "A signed sync against a request of wrk",
                 "times",
             )
-            .at_most(2.5),
+            .at_most(2.2),
             metric(
                 "oha_ratio",
                 "A signed sync against a request of oha",
@@ -134,25 +155,15 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         runs: 1,
         subject: Subject::Loadgen,
         method: "As for 100,000 agents, but they start over eight minutes.",
-        metrics: &[
-            metric("generator_cores", "Cores used by the generator", ""),
-            metric("portal_cores", "Cores used by the portals", ""),
-            metric("requests", "Requests", ""),
-            metric("errors", "Failed requests", "").at_most(0.0),
-            metric(
-                "account_errors",
-                "Counters that differ from the portals'",
-                "",
-            )
-            .at_most(0.0),
-            metric("response_p99_ms", "Sync response, p99 (wall time)", "ms").at_most(250.0),
-            metric(
-                "whole_run_p99_ms",
-                "Sync response, p99 of the whole run (wall time)",
-                "ms",
-            ),
-            metric("lateness_p99_ms", "Lateness, p99 (wall time)", "ms").at_most(100.0),
-        ],
+        metrics: LARGER_FLEET,
+    },
+    Measurement {
+        name: "fleet-200k",
+        title: "200,000 live agents",
+        runs: 1,
+        subject: Subject::Loadgen,
+        method: "As for 100,000 agents, but they start over ten minutes.",
+        metrics: LARGER_FLEET,
     },
     Measurement {
         name: "sim",
@@ -173,15 +184,35 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         title: "Instructions per sync",
         runs: 1,
         subject: Subject::LoadgenAndValgrind,
-        method: "Valgrind 3.27.1 counts the instructions outside the kernel for agents with the document of `steady`. Each figure is \
-                 the difference between two runs: 100 agents for 130 and 10 minutes of virtual time, and 30 agents for one live minute \
-                 at tempos of 0.02 and 0.1. \
-                 CPU times on a shared machine vary by half, so look here for a regression. Valgrind's CPU has no SHA or AVX-512 \
-                 instructions, which makes the live counts higher than a real CPU's.",
+        method: "Callgrind 3.27.1 counts the instructions outside the kernel for agents with the document of `steady`. Each figure is \
+                 the difference between two runs. Virtual time: 100 agents for 130 and 10 minutes. A live sync, with its share of \
+                 Lease renewals and add-on checks: 30 agents for one minute at tempos of 0.02 and 0.2. An enrollment, with its TLS \
+                 handshake, first sync and first document: 80 and 30 agents, less their later syncs. oha: 6,000 and 1,000 requests \
+                 over 30 connections, without pauses. A stage includes the functions that it calls, unless they belong to another; \
+                 inlined code counts for its caller. Valgrind's CPU has no SHA or AVX-512 instructions, so hashes count far more \
+                 than on a real CPU. Look here for a regression: other programs hardly change the counts, as long as the agents \
+                 keep their pace.",
         metrics: &[
-            metric("virtual_instructions", "Virtual time, with the portal", ""),
-            metric("live_instructions", "`loadgen`, live", ""),
-            metric("portal_instructions", "Mock portal, live", ""),
+            metric(
+                "virtual_instructions",
+                "Sync in virtual time, with the portal",
+                "",
+            ),
+            metric("live_instructions", "Sync, `loadgen`", ""),
+            metric("portal_instructions", "Sync, mock portal", ""),
+            metric("oha_instructions", "Unsigned request, oha 1.16.0", ""),
+            metric(
+                "floor_instructions",
+                "Floor: oha's request, Ed25519 and the body hash",
+                "",
+            ),
+            metric("floor_ratio", "`loadgen`'s sync against the floor", "times").at_most(1.15),
+            metric("enrollment_instructions", "Enrollment, `loadgen`", ""),
+            metric(
+                "portal_enrollment_instructions",
+                "Enrollment, mock portal",
+                "",
+            ),
         ],
     },
     Measurement {

@@ -91,7 +91,7 @@ fn command(project: &Project, measurement: &Measurement) -> Result<Command> {
             if measurement.subject == Subject::LoadgenAndPeers {
                 command.args(tools::peers(project)?);
             } else if measurement.subject == Subject::LoadgenAndValgrind {
-                command.arg(tools::valgrind(project)?);
+                command.args([tools::valgrind(project)?, tools::oha(project)?]);
             }
         }
         Subject::Node => {

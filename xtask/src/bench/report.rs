@@ -1,5 +1,6 @@
 //! Renders `docs/benchmarks.md`, with one section per measurement, without I/O.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use super::Run;
@@ -73,6 +74,7 @@ pub(super) fn section(measurement: &Measurement, provenance: &Provenance, runs: 
         });
         let _ = writeln!(text, "| {} | {median} |{range} {limit} |", metric.label);
     }
+    text += &stage_table(runs);
     let _ = write!(
         text,
         "\n{}\n\n`cargo xtask bench {}` at {provenance}.",
@@ -86,6 +88,36 @@ pub(super) fn section(measurement: &Measurement, provenance: &Provenance, runs: 
         );
     }
     text + "\n"
+}
+
+/// A table of the figures named `COLUMN/STAGE`, in thousands, with the largest stage first. It is empty if there are none.
+fn stage_table(runs: &[Run]) -> String {
+    let names = runs.iter().flat_map(Run::keys);
+    let (columns, stages): (BTreeSet<_>, BTreeSet<_>) =
+        names.filter_map(|it| it.split_once('/')).unzip();
+    if columns.is_empty() {
+        return String::new();
+    }
+    let (columns, mut stages) = (Vec::from_iter(columns), Vec::from_iter(stages));
+    let row = |stage: &str| -> Vec<f64> {
+        let cells = columns
+            .iter()
+            .map(|it| spread(runs, &format!("{it}/{stage}")));
+        cells
+            .map(|it| it.map_or(0.0, |[_, median, _]| (median / 1e3).round()))
+            .collect()
+    };
+    stages.sort_by(|a, b| f64::total_cmp(&row(b).iter().sum(), &row(a).iter().sum()));
+    let mut text = format!(
+        "\n| Stage, in thousands | {} |\n|---|{}\n",
+        columns.join(" | "),
+        "---|".repeat(columns.len())
+    );
+    for stage in stages {
+        let cells = Vec::from_iter(row(stage).into_iter().map(|it| format_value(it, "")));
+        let _ = writeln!(text, "| {stage} | {} |", cells.join(" | "));
+    }
+    text
 }
 
 /// Replaces one measurement's section, and keeps those of the others.
@@ -138,6 +170,16 @@ mod tests {
             .iter()
             .map(|value| [("sync_us".to_owned(), *value)].into())
             .collect()
+    }
+
+    #[test]
+    fn stages_are_a_table_with_the_largest_first() {
+        let run = [("A/HTTP", 1_400.0), ("A/TLS", 2e6), ("B/TLS", 600.0)];
+        assert_eq!(
+            stage_table(&[run.map(|(name, count)| (name.to_owned(), count)).into()]),
+            "\n| Stage, in thousands | A | B |\n|---|---|---|\n| TLS | 2,000 | 1 |\n| HTTP | 1 | 0 |\n"
+        );
+        assert_eq!(stage_table(&runs(&[1.0])), "");
     }
 
     #[test]

@@ -50,18 +50,29 @@ pub(crate) fn live(loadgen: &str, peers: [Peer<'_>; 3]) -> Result<Measurements> 
     Ok(measurements)
 }
 
-/// `large-fleet` with half as many agents again, and more time for them to start.
-pub(crate) fn largest_fleet(loadgen: &str) -> Result<Measurements> {
-    let file = modified("large-fleet", LARGEST_FLEET, |_| {})?;
+/// `large-fleet` with other `keys`: more agents, and more time for them to start.
+pub(crate) fn larger_fleet(loadgen: &str, keys: &str) -> Result<Measurements> {
+    let file = modified("large-fleet", keys, |_| {})?;
     fleet(loadgen, &file.path().to_string_lossy())
 }
 
-const LARGEST_FLEET: &str = r#"
+pub(crate) const AGENTS_150K: &str = r#"
 duration = "11m"
 warm_up = "9m"
 population = [{ name = "nodes", count = 150000, arrival = { stages = [
   { share = 0.21, over = "1m" }, { share = 0.18, over = "1m" }, { share = 0.15, over = "1m" }, { share = 0.13, over = "1m" },
   { share = 0.11, over = "1m" }, { share = 0.09, over = "1m" }, { share = 0.07, over = "1m" }, { share = 0.06, over = "1m" },
+] } }]
+"#;
+
+/// The rate falls so that enrollments and syncs together stay within two cores.
+pub(crate) const AGENTS_200K: &str = r#"
+duration = "750s"
+warm_up = "630s"
+population = [{ name = "nodes", count = 200000, arrival = { stages = [
+  { share = 0.19, over = "1m" }, { share = 0.16, over = "1m" }, { share = 0.14, over = "1m" }, { share = 0.12, over = "1m" },
+  { share = 0.10, over = "1m" }, { share = 0.08, over = "1m" }, { share = 0.07, over = "1m" }, { share = 0.06, over = "1m" },
+  { share = 0.08, over = "2m" },
 ] } }]
 "#;
 

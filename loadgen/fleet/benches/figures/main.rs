@@ -4,6 +4,7 @@
 //! `cargo xtask bench` runs this binary, checks the limits and writes the page. An invalid run, such
 //! as one with a failed request or a missing agent, is an error and yields no result.
 
+mod callgrind;
 mod commands;
 mod example;
 mod instructions;
@@ -11,6 +12,7 @@ mod loadgen;
 mod machine;
 mod noop_server;
 mod peers;
+mod stages;
 
 use std::collections::BTreeMap;
 use std::env;
@@ -53,8 +55,9 @@ fn run() -> Result<()> {
             commands::live(loadgen, [Peer::Wrk(wrk), Peer::Oha(oha), Peer::K6(k6)])?
         }
         ["large-fleet", loadgen] => commands::fleet(loadgen, "large-fleet")?,
-        ["largest-fleet", loadgen] => commands::largest_fleet(loadgen)?,
-        ["instructions", loadgen, valgrind] => instructions::measure(loadgen, valgrind)?,
+        ["largest-fleet", loadgen] => commands::larger_fleet(loadgen, commands::AGENTS_150K)?,
+        ["fleet-200k", loadgen] => commands::larger_fleet(loadgen, commands::AGENTS_200K)?,
+        ["instructions", loadgen, valgrind, oha] => instructions::measure(loadgen, valgrind, oha)?,
         ["sim", loadgen] => commands::virtual_time(loadgen)?,
         _ => bail!("name one measurement; `cargo xtask bench` makes all of them"),
     };

@@ -223,10 +223,9 @@ impl Peer<'_> {
     fn command(self, directory: &Path, port: u16, connections: u64) -> Command {
         let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/peers");
         let body = directory.join(REPORT);
-        let url = format!("https://127.0.0.1:{port}/sync");
+        let url = sync_url(port);
         let connections = connections.to_string();
         let duration = format!("{CLIENT_SECONDS_MAX}s");
-        let json = "application/json";
         let command = |program: &str, arguments: &[&str]| {
             let mut command = Command::new(program);
             command
@@ -235,8 +234,7 @@ impl Peer<'_> {
                 .env("PEER_URL", &url);
             command
         };
-        let path = |path: &Path| path.to_string_lossy().into_owned();
-        let (body, script) = (path(&body), |name: &str| path(&scripts.join(name)));
+        let script = |name: &str| scripts.join(name).to_string_lossy().into_owned();
         match self {
             Peer::Wrk(program) => command(
                 program,
@@ -254,26 +252,11 @@ impl Peer<'_> {
                     &url,
                 ],
             ),
-            Peer::Oha(program) => command(
-                program,
-                &[
-                    "--no-tui",
-                    "--insecure",
-                    "-c",
-                    &connections,
-                    "-z",
-                    &duration,
-                    "-m",
-                    "POST",
-                    "-T",
-                    json,
-                    "-H",
-                    "accept: application/json",
-                    "-D",
-                    &body,
-                    &url,
-                ],
-            ),
+            Peer::Oha(program) => {
+                let mut oha = command(program, &["-c", &connections, "-z", &duration]);
+                oha.args(oha_arguments(directory, port));
+                oha
+            }
             Peer::K6(program) => command(
                 program,
                 &[
@@ -292,4 +275,26 @@ impl Peer<'_> {
             ),
         }
     }
+}
+
+fn sync_url(port: u16) -> String {
+    format!("https://127.0.0.1:{port}/sync")
+}
+
+/// The arguments with which oha posts the report in the no-op server's `directory`.
+pub(crate) fn oha_arguments(directory: &Path, port: u16) -> [String; 11] {
+    [
+        "--no-tui",
+        "--insecure",
+        "-m",
+        "POST",
+        "-T",
+        "application/json",
+        "-H",
+        "accept: application/json",
+        "-D",
+        &directory.join(REPORT).to_string_lossy(),
+        &sync_url(port),
+    ]
+    .map(String::from)
 }
