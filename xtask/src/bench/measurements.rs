@@ -186,8 +186,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         subject: Subject::LoadgenAndValgrind,
         method: "Callgrind 3.27.1 counts the instructions outside the kernel for agents with the document of `steady`. Each figure is \
                  the difference between two runs. Virtual time: 100 agents for 130 and 10 minutes. A live sync, with its share of \
-                 Lease renewals and add-on checks: 30 agents for one minute at tempos of 0.02 and 0.2. An enrollment, with its TLS \
-                 handshake, first sync and first document: 80 and 30 agents, less their later syncs. oha: 6,000 and 1,000 requests \
+                 Lease renewals and add-on checks: 30 agents for one minute at tempos of 0.02 and 0.1. An enrollment, with its TLS \
+                 handshake, first sync and first document: 80 and 30 agents at 0.2, less their later syncs. oha: 6,000 and 1,000 requests \
                  over 30 connections, without pauses. A stage includes the functions that it calls, unless they belong to another; \
                  inlined code counts for its caller. Valgrind's CPU has no SHA or AVX-512 instructions, so hashes count far more \
                  than on a real CPU. Look here for a regression: other programs hardly change the counts, as long as the agents \

@@ -59,7 +59,7 @@ pub(crate) fn measure(loadgen: &str, valgrind: &str, oha: &str) -> Result<Measur
         count(valgrind, &[&[loadgen], command, &[&path]].concat())
     };
     let sim = |duration| run(&["sim", "--duration", duration], steady(VIRTUAL_AGENTS)?);
-    // The live runs are equally long, so that the progress reports of each second cancel out.
+    // The live runs are equally long, so that the progress reports of each second mostly cancel out.
     let live = |agents, tempo| {
         run(
             &["run", "--shards=1", "--duration=60s"],
@@ -68,9 +68,10 @@ pub(crate) fn measure(loadgen: &str, valgrind: &str, oha: &str) -> Result<Measur
     };
     let oha = oha_request(valgrind, oha)?;
     let [simulated, _] = sim("130m")?.plus(-1.0, &sim("10m")?).per_sync().totals();
-    let slow = live(LIVE_AGENTS, 0.2)?;
-    let sync = live(LIVE_AGENTS, 0.02)?.plus(-1.0, &slow).per_sync();
-    let extra = live(LIVE_AGENTS + EXTRA_ENROLLMENTS, 0.2)?.plus(-1.0, &slow);
+    let sync = live(LIVE_AGENTS, 0.02)?
+        .plus(-1.0, &live(LIVE_AGENTS, 0.1)?)
+        .per_sync();
+    let extra = live(LIVE_AGENTS + EXTRA_ENROLLMENTS, 0.2)?.plus(-1.0, &live(LIVE_AGENTS, 0.2)?);
     let agent = extra.divided_by(EXTRA_ENROLLMENTS as f64);
     let later_syncs = agent.syncs - 1.0;
     let enrollment = agent.plus(-later_syncs, &sync);

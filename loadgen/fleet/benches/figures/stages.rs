@@ -6,7 +6,15 @@ pub(crate) const OTHER: &str = "Other";
 
 /// Each stage with parts of function names. The first match applies.
 const STAGES: &[(&str, &[&str])] = &[
-    (SIGNATURE, &["ED25519_", "ed25519_", "protocol::sign::"]),
+    (
+        SIGNATURE,
+        &[
+            "ED25519_",
+            "ed25519_",
+            "protocol::sign::",
+            "fleet_sim::signing",
+        ],
+    ),
     (BODY_HASH, &["dialect::signed::", "::signed_bytes"]),
     (
         "Sealed boxes",
@@ -15,6 +23,19 @@ const STAGES: &[(&str, &[&str])] = &[
             "protocol::seal::Sealing",
             "aws_lc_rs::agreement",
             "crypto_secretbox::",
+        ],
+    ),
+    (
+        "Setup, progress reports and result",
+        &[
+            "fleet::worker",
+            "fleet::live::shard",
+            "fleet::live::coordinator",
+            "fleet::live::run",
+            "fleet::metrics::sum",
+            "fleet::targets::embedded",
+            "console::",
+            "loadgen::",
         ],
     ),
     ("TLS", &["rustls::", "webpki::"]),
@@ -50,10 +71,7 @@ const STAGES: &[(&str, &[&str])] = &[
             "fleet_sim::trace",
         ],
     ),
-    (
-        "Metrics and histories",
-        &["fleet::metrics", "ContentWatch", "record::"],
-    ),
+    ("Metrics and histories", &["fleet::metrics", "ContentWatch"]),
     ("Simulated node", &["fleet_sim::", "fleet::live::node"]),
     (
         "Driver, timers and sockets",
