@@ -253,8 +253,10 @@ mod tests {
             headers: http::HeaderMap::new(),
             body: body.to_owned().into(),
         };
-        let mut invalid = InvalidParts::default();
-        invalid.document = json::parse::<Value>(b"").err().filter(|_| is_invalid);
+        let invalid = InvalidParts {
+            document: json::parse::<Value>(b"").err().filter(|_| is_invalid),
+            ..InvalidParts::default()
+        };
         let route = Route::plain(Endpoint::Sync);
         format!(
             "{:?}",
