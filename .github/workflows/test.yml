@@ -46,7 +46,7 @@ jobs:
       matrix:
         tiers:
           - format tidy lint python-lint deny doc api released
-          - vectors python-client hostile-requests dashboards fuzz mutants main-job
+          - manual vectors python-client hostile-requests dashboards fuzz mutants main-job
           - own-portal own-agent
           - cluster
     container:
@@ -62,7 +62,7 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update
           apt-get install --yes --no-install-recommends \
-            chromium chromium-driver jq nginx-light openssl prometheus prometheus-node-exporter python3-venv
+            chromium chromium-driver jq libfaketime nginx-light openssl prometheus prometheus-node-exporter python3-venv
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: mamba-org/setup-micromamba@v2
         with:

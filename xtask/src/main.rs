@@ -5,6 +5,7 @@ mod binaries;
 mod dist;
 mod extended_tests;
 mod fuzz;
+mod manual;
 mod mutants;
 mod pictures;
 mod project;
@@ -47,6 +48,8 @@ enum Command {
     Dist(dist::Options),
     /// Build pbx-agent in several versions with a test key, for `loadgen run --builds target/test-agents`.
     TestAgents(test_agents::Options),
+    /// Regenerate the command reference, build the manual in target/manual and check its links.
+    Manual(manual::Options),
     /// Regenerate the dashboard pictures in docs/pictures.
     Pictures,
     /// Check the invariants of ARCHITECTURE.md, and the links, paths and rule IDs in the documentation.
@@ -71,6 +74,7 @@ fn run(cli: Cli) -> Result<()> {
         Command::Prove(options) => extended_tests::run(&project, &options, &mut io::stdout()),
         Command::Dist(options) => dist::run(&project, &options, &mut io::stdout()),
         Command::TestAgents(options) => test_agents::run(&project, &options, &mut io::stdout()),
+        Command::Manual(options) => manual::run(&project, &options, &mut io::stdout()),
         Command::Pictures => pictures::run(&project, &mut io::stdout()),
         Command::Tidy => tidy::run(&project.root, &mut io::stdout()).map(drop),
     }

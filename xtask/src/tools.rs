@@ -99,6 +99,21 @@ pub(crate) fn peers(project: &Project) -> Result<[PathBuf; 3]> {
     Ok([wrk, cargo(project, &OHA)?, k6])
 }
 
+/// Installs mdBook and the link checker lychee if necessary, and returns their directory.
+pub(crate) fn manual(project: &Project) -> Result<PathBuf> {
+    let home = project.tools.join("mdbook-0.5.2-lychee-0.23.0");
+    let directory = home.join("bin");
+    let binaries = format!("'{0}/mdbook' '{0}/lychee'", directory.display());
+    conda(
+        project,
+        &home,
+        &["mdbook=0.5.2", "lychee=0.23.0"],
+        &binaries,
+        "",
+    )?;
+    Ok(directory)
+}
+
 /// Installs Valgrind if necessary and returns its path.
 pub(crate) fn valgrind(project: &Project) -> Result<PathBuf> {
     let home = project.tools.join("valgrind-3.27.1");

@@ -134,6 +134,16 @@ pub(super) const TIERS: &[Tier] = &[
         run: tiers::doc,
     },
     Tier {
+        name: "manual",
+        description: "the command reference is current, the manual builds, and its links and anchors resolve",
+        inputs: EVERYTHING,
+        group: Exclusive,
+        minutes: 1,
+        is_default: true,
+        min_count: 1000,
+        run: tiers::manual,
+    },
+    Tier {
         name: "api",
         description: "no library crate breaks the API of the latest release",
         inputs: RUST,

@@ -11,7 +11,7 @@ use crate::fuzz::{self, Fuzzer};
 use crate::mutants::{MUTANTS, MutantRunner, ensure_compiled_out, mutants_in_binary};
 use crate::project::{CommandOutput, Project, parallel_map};
 use crate::watchdog::KILLED;
-use crate::{dist, test_hooks, tidy, tools};
+use crate::{dist, manual, test_hooks, tidy, tools};
 
 /// The paths whose changes invalidate the results of benchmarks and extended tests.
 pub(crate) const PRODUCT_PATHS: &[&str] = &[
@@ -140,6 +140,18 @@ pub(super) fn doc(project: &Project) -> Result<Outcome> {
         "cannot build the documentation",
     )?;
     Ok(artifacts(project, &output, ".html", "crates"))
+}
+
+pub(super) fn manual(project: &Project) -> Result<Outcome> {
+    let tools = match tools::manual(project) {
+        Ok(directory) => directory,
+        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
+    };
+    Ok(Outcome::Ran(Count {
+        passed: manual::check(project, &tools)?,
+        failed: 0,
+        description: "links".to_owned(),
+    }))
 }
 
 /// Counts the workspace's artifacts with a file ending in `suffix`, whether rebuilt or already

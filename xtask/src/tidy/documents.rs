@@ -53,7 +53,7 @@ pub(super) fn check(tree: &Tree) -> Findings {
 }
 
 /// Relative targets of `[text](target)` in a line, without their anchors.
-fn links(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn links(text: &str) -> impl Iterator<Item = &str> {
     text.split("](").skip(1).filter_map(|rest| {
         let target = rest.split(')').next()?.split('#').next()?;
         (!target.is_empty() && !target.contains("://")).then_some(target)
@@ -76,7 +76,7 @@ fn is_path(tree: &Tree, span: &str) -> bool {
 }
 
 /// Resolves `target` relative to the directory of the file `from`.
-fn resolve_link(from: &str, target: &str) -> String {
+pub(crate) fn resolve_link(from: &str, target: &str) -> String {
     let mut parts: Vec<&str> = from.split('/').collect();
     parts.pop();
     for part in target.trim_end_matches('/').split('/') {

@@ -5,7 +5,7 @@
 
 mod code;
 mod crates;
-mod documents;
+pub(crate) mod documents;
 mod markdown;
 mod purity;
 mod rules;
