@@ -90,7 +90,7 @@ fn entries(lines: &[&str]) -> Vec<Entry> {
     for line in lines.iter().filter(|line| !line.is_empty()) {
         match entries.last_mut() {
             Some(entry) if line.starts_with(DESCRIPTION_INDENT) => {
-                entry.lines.push(line.trim().to_owned())
+                entry.lines.push(line.trim().to_owned());
             }
             _ => {
                 let mut columns = line.trim().splitn(2, "  ").map(|it| it.trim().to_owned());
