@@ -162,7 +162,7 @@ fn build_agent(project: &Project, name: &str, target: &str) -> Result<PathBuf> {
     let mut flags = "-C target-feature=+crt-static".to_owned();
     if target == AMD64 {
         // The linker runs in the workspace's root. The script is untested on arm64.
-        flags.push_str(" -C link-arg=-Txtask/rustc/static.ld");
+        flags.push_str(" -C symbol-mangling-version=v0 -C link-arg=-Txtask/rustc/static.ld");
     }
     let mut failure = format!("{name} does not build");
     if let Some(cpu) = cross_cpu(target) {
