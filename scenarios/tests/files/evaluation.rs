@@ -891,7 +891,7 @@ fn invariants_are_accepted_by_name() {
 }
 
 fn requiring(list: &str) -> Scenario {
-    Scenario::parse("small.toml", &TEXT.replacen("[6]", list, 1)).unwrap()
+    Scenario::parse("small.toml", &TEXT.replacen("[6]", list, 1)).expect("the scenario is valid")
 }
 
 #[test]
