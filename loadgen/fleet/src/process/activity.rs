@@ -5,9 +5,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The nanoseconds of each thread.
+/// The nanoseconds that each thread has run, and that it has waited.
 #[derive(Default)]
-pub(crate) struct Activity(BTreeMap<PathBuf, u64>);
+pub(crate) struct Activity(BTreeMap<PathBuf, [u64; 2]>);
 
 impl Activity {
     /// Reads a process and its descendants. Any of them may end meanwhile.
@@ -23,18 +23,24 @@ impl Activity {
                     let text = fs::read_to_string(thread.path().join(name)).unwrap_or_default();
                     Vec::from_iter(text.split_whitespace().flat_map(str::parse::<u64>))
                 };
-                threads.insert(thread.path(), numbers("schedstat").iter().take(2).sum());
+                if let Some(times) = numbers("schedstat").first_chunk() {
+                    threads.insert(thread.path(), *times);
+                }
                 pending.extend(numbers("children"));
             }
         }
         Self(threads)
     }
 
-    pub(crate) fn since(&self, earlier: &Self) -> Duration {
-        let added = |(thread, time): (_, &u64)| {
-            time.saturating_sub(*earlier.0.get::<PathBuf>(thread).unwrap_or(&0))
-        };
-        Duration::from_nanos(self.0.iter().map(added).sum())
+    /// Running counts only up to `running_max`, since an agent may always have a busy thread. Waiting is the machine's doing.
+    pub(crate) fn since(&self, earlier: &Self, running_max: Duration) -> Duration {
+        let [running, waiting] = [0, 1].map(|kind| {
+            let added = self.0.iter().map(|(thread, times)| {
+                times[kind].saturating_sub(earlier.0.get(thread).map_or(0, |it| it[kind]))
+            });
+            Duration::from_nanos(added.sum())
+        });
+        running.min(running_max) + waiting
     }
 }
 
@@ -42,17 +48,20 @@ impl Activity {
 mod tests {
     use super::*;
 
+    fn activity<const N: usize>(threads: [(&str, [u64; 2]); N]) -> Activity {
+        Activity(threads.map(|(name, times)| (name.into(), times)).into())
+    }
+
     #[test]
     fn ended_threads_do_not_hide_the_work_of_others() {
-        let activity = |threads: [(&str, u64); 2]| {
-            Activity(threads.map(|(name, time)| (name.into(), time)).into())
-        };
-        let later = activity([("kept", 15), ("new", 2)]);
-        assert_eq!(
-            later
-                .since(&activity([("kept", 10), ("ended", 900)]))
-                .as_nanos(),
-            7
-        );
+        let earlier = activity([("kept", [10, 0]), ("ended", [900, 900])]);
+        let later = activity([("kept", [15, 0]), ("new", [1, 1])]);
+        assert_eq!(later.since(&earlier, Duration::MAX).as_nanos(), 7);
+    }
+
+    #[test]
+    fn only_running_is_limited() {
+        let (later, limit) = (activity([("busy", [50, 700])]), Duration::from_nanos(3));
+        assert_eq!(later.since(&Activity::default(), limit).as_nanos(), 703);
     }
 }

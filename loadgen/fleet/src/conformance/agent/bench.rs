@@ -161,8 +161,7 @@ impl Bench {
     pub(super) fn lap(&mut self) -> Duration {
         let (since, before) =
             std::mem::replace(&mut self.lap, (Instant::now(), self.agent.activity()));
-        // The limit is for an agent that always has a busy thread.
-        self.stalls.delay_since(since) + self.lap.1.since(&before).min(STALL)
+        self.stalls.delay_since(since) + self.lap.1.since(&before, STALL)
     }
 
     /// Marks a case after which the agent is of no use to others.
@@ -302,7 +301,10 @@ impl Bench {
             return Ok(Some(exchange));
         }
         // An agent that hardly gets a processor is late, and not silent.
-        let busy = self.agent.activity().since(&Activity::default());
+        let busy = self
+            .agent
+            .activity()
+            .since(&Activity::default(), Duration::MAX);
         self.wait_until(deadline + busy.min(START_TIMEOUT), matches)
             .await
     }
