@@ -511,8 +511,7 @@ fn run_clock_starts_after_preparation() {
     assert!(output.stderr.contains(progress), "{}", output.stderr);
     let result = dir.result();
     let elapsed_ms = result.run.ended_at.unix_ms() - result.run.started_at.unix_ms();
-    // A pause between reading the two clocks shortens the run on the wall clock.
-    assert!((1_000..4_000).contains(&elapsed_ms), "{elapsed_ms}");
+    assert!((2_000..4_000).contains(&elapsed_ms), "{elapsed_ms}");
     let latest = result.figures.lateness.unwrap().max;
     assert!(latest < record::Micros::from_seconds(3), "{latest}");
 }
