@@ -15,6 +15,7 @@ mod report;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -42,6 +43,9 @@ pub(crate) struct Options {
     /// Rerun parts that already passed at this commit.
     #[arg(long)]
     again: bool,
+    /// Run only the first N parts of each test. Its row states the smaller size.
+    #[arg(long, value_name = "N")]
+    parts: Option<NonZeroUsize>,
     /// List the extended tests with their number of parts and their purpose, without running them.
     #[arg(long)]
     list: bool,
@@ -80,7 +84,8 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         .map(|extended_test| PreparedTest::new(project, extended_test))
         .collect::<Result<_>>()?;
     for prepared in &prepared_tests {
-        let parts: Vec<Part> = prepared.extended_test.parts();
+        let mut parts: Vec<Part> = prepared.extended_test.parts();
+        parts.truncate(options.parts.map_or(usize::MAX, NonZeroUsize::get));
         // A failed part does not stop the others, so that one run reports all failures.
         let results = parallel_map(&parts, |index, part| {
             let label = format!("{} ({} of {})", part.name(), index + 1, parts.len());
