@@ -159,9 +159,14 @@ impl Bench {
 
     /// How much may have been added to a wait since the last call: by late timers, and while the agent was not asleep.
     pub(super) fn lap(&mut self) -> Duration {
+        self.lap_with(STALL)
+    }
+
+    /// Like [`Self::lap`], with another limit on the time that the agent ran.
+    pub(super) fn lap_with(&mut self, running_max: Duration) -> Duration {
         let (since, before) =
             std::mem::replace(&mut self.lap, (Instant::now(), self.agent.activity()));
-        self.stalls.delay_since(since) + self.lap.1.since(&before, STALL)
+        self.stalls.delay_since(since) + self.lap.1.since(&before, running_max)
     }
 
     /// Marks a case after which the agent is of no use to others.

@@ -156,7 +156,10 @@ impl Bench {
         let first = self
             .expect(&expected, |_, it| it.is(endpoint) && it.began > started)
             .await?;
-        Ok(self.measured(first.began - started))
+        // A start can take any amount of work, and none of it is jitter.
+        let work = self.lap_with(Duration::MAX);
+        let time = first.began - started;
+        Ok(Wait::new(self.unscaled(time), self.unscaled(work)))
     }
 
     fn list(&self, waits: &[Wait]) -> String {
