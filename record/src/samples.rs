@@ -161,6 +161,15 @@ impl Samples {
         self.connections.add(&other.connections);
     }
 
+    /// Empties the histograms of service times.
+    #[doc(hidden)]
+    pub fn discard_service_times(&mut self) {
+        let cells = self.cells.iter_mut().flat_map(|(_, row)| row.iter_mut());
+        for cell in cells.filter_map(|(_, cell)| cell.as_mut()) {
+            cell.service = Histogram::new();
+        }
+    }
+
     /// The durations of one outcome at one endpoint, or `None` if no request had that outcome.
     pub fn cell(&self, endpoint: Endpoint, outcome: Outcome) -> Option<&Cell> {
         self.cells[endpoint][outcome].as_deref()

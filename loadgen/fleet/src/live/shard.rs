@@ -38,7 +38,7 @@ pub(super) use self::evidence::{CollectExchanges, FailedChecks, ShareSecrets};
 pub use self::external::{UpdateRelay, UseExternal};
 pub(super) use self::lifecycle::Drain;
 pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
-pub(super) use self::progress::ShowWithVersions;
+pub(super) use self::progress::{InterimTotals, ShowWithVersions};
 pub use self::progress::{Look, Scrape, ShardSample, ShardTotals, Show, Violations, Weigh};
 pub use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
 pub(super) use self::results::{AttachHistories, CollectDetails, CountInjections};
@@ -374,6 +374,7 @@ worker_commands! {
         CollectDetails,
         CountInjections,
         ShowWithVersions,
+        InterimTotals,
         Drain,
         CollectExchanges,
         FailedChecks,

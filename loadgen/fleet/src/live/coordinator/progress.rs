@@ -14,7 +14,8 @@ use tokio::sync::{Semaphore, watch};
 
 use super::Coordinator;
 use crate::live::shard::{
-    CollectDetails, Hold, Look, Scrape, ShardSample, ShardTotals, Show, ShowWithVersions, Weigh,
+    CollectDetails, Hold, InterimTotals, Look, Scrape, ShardSample, ShardTotals, Show,
+    ShowWithVersions,
 };
 use crate::live::user_requests::DashboardRequest;
 use crate::usage::contention::Contention;
@@ -219,7 +220,7 @@ impl Coordinator {
         now
     }
 
-    /// The sum of all shards' metrics up to `at`.
+    /// The sum of all shards' metrics up to `at`, with service and connection times only if an expectation limits them.
     pub(super) async fn totals(&mut self, at: Micros) -> ShardTotals {
         let mut total = ShardTotals {
             recorded: RequestMetrics::default(),
@@ -228,10 +229,11 @@ impl Coordinator {
         };
         // Summing keeps a core busy. If all shards did it at once, their agents would wait for a core, and report that as latency.
         let turns = Semaphore::new((self.headroom.cores.limit as usize / 2).max(1));
+        let command = InterimTotals::new(at, &self.scenario.expect);
         let parts = self
             .broadcast(async |shard| {
                 let _turn = turns.acquire().await;
-                shard.agents.send(Weigh { at }).await
+                shard.agents.send(command).await
             })
             .await;
         for part in parts.iter().flatten() {

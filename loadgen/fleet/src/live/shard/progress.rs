@@ -3,9 +3,12 @@
 use record::agents::{AgentName, AgentPage, AgentQuery};
 use record::exposition::Exposition;
 use record::label::ByLabel;
+use record::samples::Connections;
 use record::series::Gauge;
 use record::snapshot::{LastSyncs, RecentMetrics};
 use record::{Fleet, Micros, RequestCounters, RequestMetrics};
+use scenario::expect::Time;
+use scenario::internal::{Expectation, Expected};
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
@@ -151,6 +154,50 @@ impl Command<Shard> for Weigh {
     }
 }
 
+/// Like [`Weigh`], without the histograms that the scenario's expectations do not read. Compressing them is most of the cost.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct InterimTotals {
+    at: Micros,
+    needs_service: bool,
+    needs_connect: bool,
+}
+
+impl InterimTotals {
+    pub(crate) fn new(at: Micros, expectations: &[Expectation]) -> Self {
+        let is_read = |time| {
+            let mut expected = expectations.iter().map(|it| &it.expected);
+            expected.any(|it| matches!(it, Expected::Latency { of, .. } if *of == time))
+        };
+        Self {
+            at,
+            needs_service: is_read(Time::Service),
+            needs_connect: is_read(Time::Connect),
+        }
+    }
+
+    fn discard_unread(self, metrics: &mut RequestMetrics) {
+        let windows = metrics.excerpts.iter_mut().map(|it| &mut it.samples);
+        for samples in windows.chain([&mut metrics.samples]) {
+            if !self.needs_service {
+                samples.discard_service_times();
+            }
+            if !self.needs_connect {
+                samples.connections = Connections::default();
+            }
+        }
+    }
+}
+
+impl Command<Shard> for InterimTotals {
+    type Response = Option<ShardTotals>;
+
+    async fn run(self, shard: &mut Shard) -> Option<ShardTotals> {
+        let mut totals = Weigh { at: self.at }.run(shard).await?;
+        self.discard_unread(&mut totals.recorded);
+        Some(totals)
+    }
+}
+
 /// One second's sample of a shard.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ShardSample {
@@ -231,5 +278,51 @@ impl Command<Shard> for Violations {
             .filter(|it| it.breaches > 0)
             .map(|it| it.number)
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::endpoint::Endpoint;
+    use record::outcome::Outcome;
+    use record::samples::{ConnectTimes, Sample};
+    use scenario::internal::Scenario;
+
+    use super::*;
+
+    #[test]
+    fn interim_totals_keep_the_histograms_that_an_expectation_reads() {
+        let sample = Sample {
+            endpoint: Endpoint::Sync,
+            outcome: Outcome::Ok,
+            intended: Micros(0),
+            started: Micros(1),
+            first_byte_out: Some(Micros(3)),
+            ended: Micros(9),
+            connect: Some(ConnectTimes {
+                total: Micros(2),
+                dns: None,
+                tcp: None,
+                tls: None,
+            }),
+        };
+        for (time, kept) in [
+            ("response", (0, 0)),
+            ("service", (1, 0)),
+            ("connect", (0, 1)),
+        ] {
+            let steady = scenario::shipped::find("steady").unwrap().text;
+            let text = format!(
+                "{steady}\n[[expect]]\nlatency = {{ of = '{time}', percentile = 99, at_most = '1s' }}\n"
+            );
+            let scenario = Scenario::parse("test", &text).unwrap();
+            let mut metrics = RequestMetrics::default();
+            metrics.samples.record(&sample);
+            InterimTotals::new(sample.ended, &scenario.expect).discard_unread(&mut metrics);
+            let samples = &metrics.samples;
+            let cell = samples.cell(Endpoint::Sync, Outcome::Ok).unwrap();
+            assert_eq!((cell.service.count(), samples.connections.total()), kept);
+            assert_eq!((cell.response.count(), samples.lateness.count()), (1, 1));
+        }
     }
 }
