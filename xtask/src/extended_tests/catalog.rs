@@ -112,7 +112,7 @@ pub(super) const EXTENDED_TESTS: &[ExtendedTest] = &[
         paths: SIMULATION_PATHS,
         cases: Some(Cases {
             total: 5_000,
-            per_part: 1_250,
+            per_part: 500,
         }),
     },
     ExtendedTest {
@@ -128,7 +128,7 @@ pub(super) const EXTENDED_TESTS: &[ExtendedTest] = &[
         paths: SIMULATION_PATHS,
         cases: Some(Cases {
             total: 2_000,
-            per_part: 100,
+            per_part: 25,
         }),
     },
     herd(
@@ -228,7 +228,7 @@ pub(super) const EXTENDED_TESTS: &[ExtendedTest] = &[
         paths: PRODUCT_PATHS,
         cases: Some(Cases {
             total: 500,
-            per_part: 50,
+            per_part: 5,
         }),
     },
 ];
