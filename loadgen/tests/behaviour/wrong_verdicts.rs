@@ -210,3 +210,26 @@ fn shrink_sees_through_node_names_and_relative_times() {
         "to 1 agent, 1 step",
     );
 }
+
+#[test]
+fn convergence_is_not_due_while_an_idle_agents_server_costs_the_quorum() {
+    let corrupt = r#"at = "3m", do.inject = { name = "corrupt", fault.k3s = "corrupt_datastore", when.node = "n-1", lasts = "5m" }"#;
+    let restore = r#"at = "4m", do.operation = { kind = "cluster.restore", params = { snapshot = "none", source = "local" } }"#;
+    let reject = r#"at = "6m", do.inject = { name = "reject", fault.problem.code = "bad_signature", when.node = "n-1", lasts = "1m" }"#;
+    let document = format!(r#"at = "9m", do.set_document = {DOCUMENT}"#);
+    for (steps, code, expected) in [
+        (
+            &[corrupt, restore, reject, &document][..],
+            5,
+            "convergence was never checked",
+        ),
+        (&[corrupt, restore, &document], 0, "PASS"),
+        (&[reject, &document], 0, "PASS"),
+    ] {
+        let scenario = text(steps, "duplicate_identities.at_most = 0")
+            .replace("20m", "2h")
+            .replace("count = 10", "count = 2, servers_per_cluster = 2")
+            .replace("invariants = []", r#"invariants = ["convergence"]"#);
+        run(&scenario, &["sim"], code, expected);
+    }
+}

@@ -4,6 +4,7 @@
 mod backend;
 mod hosts;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use agent_core::pbx::durable::Durable;
@@ -17,7 +18,7 @@ use fleet_sim::simulation::{
     BootRandomness, NodeSpec, PowerCut, Settings, Simulation, release_keys,
 };
 use portal_core::Portal;
-use protocol::id::Generation;
+use protocol::id::{ClusterId, Generation};
 use protocol::pbx::operation::{EventState, OperationKind};
 use record::PortalCounters;
 use record::internal::Details;
@@ -71,6 +72,7 @@ pub(super) struct Partition<'a> {
 
 /// The data that the partition tracks for one agent.
 struct TrackedAgent {
+    cluster: ClusterId,
     arrives_at: Monotonic,
     /// The generation that the agent is expected to apply.
     expected_generation: Option<Generation>,
@@ -215,6 +217,7 @@ impl<'a> Partition<'a> {
                     spec
                 };
                 self.agents.push(TrackedAgent {
+                    cluster: spec.cluster.clone(),
                     arrives_at,
                     expected_generation: None,
                     modelled_ms,
@@ -450,17 +453,33 @@ impl<'a> Partition<'a> {
         }
     }
 
+    /// The clusters that have an idle agent and no API. A simulated server is repaired only while its agent works, so the other
+    /// servers may never get their quorum back.
+    fn stuck_clusters(&self) -> HashSet<ClusterId> {
+        let is_stuck = |(number, agent): &(usize, &TrackedAgent)| {
+            let cluster = self.simulation.cluster(&agent.cluster);
+            agent.expected_generation.is_some()
+                && cluster.is_some_and(|it| it.lock().is_ok_and(|it| !it.is_up()))
+                && self.simulation.durable(*number).idle.is_some()
+        };
+        let agents = self.agents.iter().enumerate().filter(is_stuck);
+        agents.map(|(_, agent)| agent.cluster.clone()).collect()
+    }
+
     /// Reports to the invariant checkers since when each agent has been free of faults and able to
     /// converge (invariant 10).
     fn report_fault_free_periods(&mut self) {
         let now = self.simulation.now();
         let last_node_fault = self.simulation.settings().node_faults.last_active(now);
         let now = NodeClock::accurate(self.simulation.settings().started_at).read(now);
+        let stuck = self.stuck_clusters();
         for (number, agent) in self.agents.iter().enumerate() {
             let Some(expected_generation) = agent.expected_generation else {
                 continue;
             };
-            if is_stopped_by_failed_restore(&self.simulation.durable(number)) {
+            if stuck.contains(&agent.cluster)
+                || is_stopped_by_failed_restore(&self.simulation.durable(number))
+            {
                 continue;
             }
             let last_fault = self.simulation.last_fault(number).unwrap_or_default();
