@@ -40,6 +40,8 @@ def server(new_server, disk):
 
 @pytest.fixture(scope="module")
 def snapshot(server):
+    # Any `cluster-cidr` fits a snapshot from before this.
+    until(lambda: server.kube.get(f"{NODES}/n-1")["spec"]["podCIDR"])
     server.mark("saved")
     server.kube.create(WEBHOOKS, "policy", webhooks=[WEBHOOK])
     name = server.succeeds("snapshot.save", name="one")["name"]
