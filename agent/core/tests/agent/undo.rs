@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use agent_core::internal::pbx::{Reversal, TaskOutput, Undone};
 use agent_core::limits::RESUMES_MAX;
-use agent_core::machine::{Action, Input, Machine as _};
+use agent_core::machine::{Action, Evidence, Input, Machine as _};
 use agent_core::seed::Seed;
 use protocol::pbx::operation::{EventState, Reason, SnapshotSource, Step};
+use protocol::problem::ProblemCode;
 
 use crate::operations::restore;
 use crate::world::{World, failure};
@@ -118,6 +119,24 @@ fn restore_that_keeps_crashing_is_undone_before_it_fails() {
     let end = world.run_operation().pop().unwrap();
     assert_eq!(end.reason, Some(Reason::ResumeLimit));
     assert_eq!(world.tasks(), ["UndoDatastore"]);
+}
+
+// rules ANS-4, FAIL-6
+#[test]
+fn revocation_pauses_a_restore_until_it_is_lifted() {
+    let mut world = restore_until("StopK3s", |_| {});
+    world.sync();
+    world.reject(ProblemCode::Revoked);
+    world.tasks();
+    world.unblock_ok();
+    assert!(world.is_silent_for_a_day());
+    assert_eq!(world.tasks(), ["StopK3s"]);
+
+    world.crash();
+    world.node.evidence = Some(Evidence::NotStarted);
+    let end = world.run_operation().pop().unwrap();
+    assert_eq!(end.state, EventState::Succeeded);
+    assert!(world.tasks().contains(&"StartK3s"));
 }
 
 #[test]
