@@ -211,6 +211,14 @@ fn shrink_sees_through_node_names_and_relative_times() {
     );
 }
 
+/// A scenario that requires one cluster of two servers to converge.
+fn two_servers(steps: &[&str]) -> String {
+    text(steps, "duplicate_identities.at_most = 0")
+        .replace("20m", "2h")
+        .replace("count = 10", "count = 2, servers_per_cluster = 2")
+        .replace("invariants = []", r#"invariants = ["convergence"]"#)
+}
+
 #[test]
 fn convergence_is_not_due_while_an_idle_agents_server_costs_the_quorum() {
     let corrupt = r#"at = "3m", do.inject = { name = "corrupt", fault.k3s = "corrupt_datastore", when.node = "n-1", lasts = "5m" }"#;
@@ -226,10 +234,18 @@ fn convergence_is_not_due_while_an_idle_agents_server_costs_the_quorum() {
         (&[corrupt, restore, &document], 0, "PASS"),
         (&[reject, &document], 0, "PASS"),
     ] {
-        let scenario = text(steps, "duplicate_identities.at_most = 0")
-            .replace("20m", "2h")
-            .replace("count = 10", "count = 2, servers_per_cluster = 2")
-            .replace("invariants = []", r#"invariants = ["convergence"]"#);
-        run(&scenario, &["sim"], code, expected);
+        run(&two_servers(steps), &["sim"], code, expected);
     }
+}
+
+#[test]
+fn convergence_is_due_if_an_active_agent_leaves_the_api_down() {
+    let scenario = two_servers(&[
+        r#"at = "3m", do.inject = { name = "fails", fault.k3s = "fails_at_next_start", lasts = "5m" }"#,
+        r#"at = "4m", do.operation = { kind = "server.rejoin", params = { server_url = "https://10.0.0.2:6443", token = "join-token" } }"#,
+        &format!(r#"at = "30m", do.set_document = {DOCUMENT}"#),
+    ]);
+    run(&scenario, &["sim"], 0, "PASS");
+    let without_undo = ["sim", "--mutant=skips-the-undo"];
+    run(&scenario, &without_undo, 6, "FAIL invariant convergence");
 }
