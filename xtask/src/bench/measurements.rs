@@ -88,13 +88,16 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                  connection as fast as the mock portal responds, with content checks and invariants. The cost is the difference \
                  between a 20 s and an 8 s run. Then each other program posts the same report, unsigned, over 1,000 TLS connections \
                  to a server that returns a fixed response, for 4 s. Its memory is the difference between 1,000 and 100 \
-                 connections. Ratios are taken within each run.",
+                 connections. The floor is a request of oha plus the signature and the hash, which are timed in a loop with warm \
+                 caches. Ratios are taken within each run.",
         metrics: &[
             metric("sync_us", "`loadgen`, per signed sync", "µs"),
             metric("portal_us", "Mock portal, per signed sync", "µs"),
             metric("wrk_us", "wrk 4.2.0, per unsigned request", "µs"),
             metric("oha_us", "oha 1.16.0, per unsigned request", "µs"),
             metric("k6_us", "k6 1.2.3, per unsigned request", "µs"),
+            metric("signature_us", "Ed25519 and the body hash alone", "µs"),
+            metric("floor_ratio", "The floor against a request of wrk", "times"),
             metric(
                 "wrk_ratio",
                 "A signed sync against a request of wrk",

@@ -12,7 +12,7 @@ use record::{Micros, Outcome};
 use crate::loadgen::{finish, modified, only_syncs, run, start, syncs};
 use crate::machine::{ProcessTree, resident_kib, threads_of, uptime_seconds, wait};
 use crate::peers::{self, Peer};
-use crate::{Measurements, named};
+use crate::{Measurements, named, signature};
 
 /// Shipped scenarios in virtual time.
 pub(crate) fn virtual_time(loadgen: &str) -> Result<Measurements> {
@@ -47,6 +47,12 @@ pub(crate) fn live(loadgen: &str, peers: [Peer<'_>; 3]) -> Result<Measurements> 
             (format!("{name}_ratio"), sync_us / cost.request_us),
         ]);
     }
+    let signature_us = signature::measure()?;
+    let floor_ratio = (measurements["oha_us"] + signature_us) / measurements["wrk_us"];
+    measurements.extend(named([
+        ("signature_us", signature_us),
+        ("floor_ratio", floor_ratio),
+    ]));
     Ok(measurements)
 }
 

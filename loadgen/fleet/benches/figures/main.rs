@@ -12,6 +12,7 @@ mod loadgen;
 mod machine;
 mod noop_server;
 mod peers;
+mod signature;
 mod stages;
 
 use std::collections::BTreeMap;
