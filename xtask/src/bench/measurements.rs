@@ -194,7 +194,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                  over 30 connections, without pauses. A stage includes the functions that it calls, unless they belong to another; \
                  inlined code counts for its caller. Valgrind's CPU has no SHA or AVX-512 instructions, so hashes count far more \
                  than on a real CPU. Look here for a regression: other programs hardly change the counts, as long as the agents \
-                 keep their pace.",
+                 keep their pace. The limit for an enrollment is two thirds of the 11.42 million that this method counts for \
+                 release 56b8330.",
         metrics: &[
             metric(
                 "virtual_instructions",
@@ -210,7 +211,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 "",
             ),
             metric("floor_ratio", "`loadgen`'s sync against the floor", "times").at_most(1.15),
-            metric("enrollment_instructions", "Enrollment, `loadgen`", ""),
+            metric("enrollment_instructions", "Enrollment, `loadgen`", "").at_most(7_615_000.0),
             metric(
                 "portal_enrollment_instructions",
                 "Enrollment, mock portal",
