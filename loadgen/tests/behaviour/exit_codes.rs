@@ -92,7 +92,8 @@ const FAILING: &[(&str, &str)] = &[
         "no agent goes longer than 1 µs without a successful sync: …, violated first at ",
     ),
     (
-        r#"recovery = { after = "1s", within = "1us" }"#,
+        // Syncs are timed in whole milliseconds, so none can fall in this window.
+        r#"recovery = { after = "1000500us", within = "1us" }"#,
         "after 1 s, all agents recover within 1 µs: 0 % (1 s to 1 s), violated first at 1 s, by nodes-",
     ),
     (
