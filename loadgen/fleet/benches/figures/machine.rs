@@ -12,16 +12,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Returns the monotonic time since boot.
 pub(crate) fn uptime_seconds() -> f64 {
-    seconds(ClockId::Monotonic)
-}
-
-/// Returns the CPU time of the calling thread.
-pub(crate) fn thread_cpu_seconds() -> f64 {
-    seconds(ClockId::ThreadCPUTime)
-}
-
-fn seconds(clock: ClockId) -> f64 {
-    let time = clock_gettime(clock);
+    let time = clock_gettime(ClockId::Monotonic);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 

@@ -3,6 +3,7 @@
 use std::hint::black_box;
 
 use anyhow::Result;
+use fleet::usage::thread_cpu_us;
 use fleet_sim::signing::NodeKey;
 use protocol::dialect::Dialect;
 use protocol::endpoint::{Endpoint, Route};
@@ -11,7 +12,6 @@ use protocol::sign::canonical;
 use protocol::time::UnixSeconds;
 
 use crate::example::settled_node;
-use crate::machine::thread_cpu_seconds;
 
 const ROUNDS: u32 = 100_000;
 
@@ -27,10 +27,10 @@ pub(crate) fn measure() -> Result<f64> {
         &Sha256Hex::of(&report),
     );
     let (key, _) = NodeKey::from_seed([1; 32]);
-    let before = thread_cpu_seconds();
+    let before = thread_cpu_us();
     for _ in 0..ROUNDS {
         black_box(Sha256Hex::of(black_box(&report)));
         black_box(key.sign(black_box(&signed)));
     }
-    Ok((thread_cpu_seconds() - before) * 1e6 / f64::from(ROUNDS))
+    Ok((thread_cpu_us() - before) as f64 / f64::from(ROUNDS))
 }
