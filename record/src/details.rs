@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::agents::AgentName;
 use crate::cpu_pressure::CpuPressure;
 use crate::declarations::Declarations;
+use crate::diagnosis::Finding;
 use crate::failed_checks::{CheckCounts, ExchangePool, FailedCheck, StalledOperations};
 use crate::histogram::Histogram;
 use crate::label::ByLabel;
@@ -48,6 +49,9 @@ pub struct Details {
     /// The deliberate defect that `--mutant` enabled.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub mutant: Option<String>,
+    /// Patterns in the portal's response times, the most important first.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub findings: Vec<Finding>,
 }
 
 /// The body bytes of the requests that got a response, in a live run.

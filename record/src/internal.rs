@@ -5,6 +5,7 @@
 pub use crate::cpu_pressure::{CpuPressure, CpuUsage, LatenessCause};
 pub use crate::declarations::{Declaration, Declarations, ExpectedFailures, shared_secrets_clause};
 pub use crate::details::{Dashboard, Details, Traffic};
+pub use crate::diagnosis::{Finding, FindingKind};
 pub use crate::failed_checks::{
     CheckCounts, ExchangeGroup, ExchangePool, FailedCheck, GROUPS_PER_KIND, GROUPS_PER_TOPIC,
     StalledOperations, Topic,

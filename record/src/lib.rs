@@ -25,6 +25,7 @@ mod cpu_pressure;
 mod declarations;
 mod deprecated;
 mod details;
+mod diagnosis;
 pub mod evaluation;
 pub mod exposition;
 mod failed_checks;
