@@ -21,7 +21,7 @@ pub mod release {
 
 pub mod checkin {
     pub use crate::checkin::host_task::{
-        CertificateDetails, HostState, InspectRequest, Task, TaskOutput,
+        CertificateDetails, HostState, InspectRequest, OwnerAliases, Task, TaskOutput,
     };
     pub use crate::checkin::leases::{LEASES, RESERVATIONS, without_blocking_leases};
     pub use crate::checkin::local_settings::LocalSettings;

@@ -357,15 +357,14 @@ impl Apply {
             self.warnings.extend(warnings);
         }
         self.changed = (desired.files.into_iter())
-            .filter(|file| !file.matches(host_state.files.get(&file.path)))
+            .filter(|file| !host_state.has_file(file))
             .collect();
         let to_replacement = |file: &File| FileReplacement {
             path: file.path.clone(),
             was_there: host_state.files.contains_key(&file.path),
         };
         self.replacements = self.changed.iter().map(to_replacement).collect();
-        let differs =
-            |directory: &DirectorySpec| !directory.matches(host_state.files.get(&directory.path));
+        let differs = |directory: &DirectorySpec| !host_state.has_directory(directory);
         self.directories = desired.folders.into_iter().filter(differs).collect();
         if host_state.left_over.is_empty() {
             return self.create_directories();

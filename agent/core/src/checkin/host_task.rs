@@ -128,6 +128,24 @@ pub struct HostState {
     pub absent_certificates: BTreeSet<String>,
     /// The status of each unit that the host could query.
     pub units: BTreeMap<&'static str, UnitStatus>,
+    pub owner_aliases: OwnerAliases,
+}
+
+/// The users and groups that share their ID with another, each with the name under which the host reports that ID.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OwnerAliases {
+    pub users: BTreeMap<String, String>,
+    pub groups: BTreeMap<String, String>,
+}
+
+impl OwnerAliases {
+    /// The `user:group` that the host reports for a file of `owner`.
+    fn resolve(&self, owner: &str) -> String {
+        let (user, group) = owner.split_once(':').unwrap_or((owner, owner));
+        let user = self.users.get(user).map_or(user, String::as_str);
+        let group = self.groups.get(group).map_or(group, String::as_str);
+        format!("{user}:{group}")
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -138,6 +156,23 @@ pub struct CertificateDetails {
 }
 
 impl HostState {
+    /// Whether the file exists with its content, mode and owner.
+    pub fn has_file(&self, file: &File) -> bool {
+        let actual = self.entry_with(&file.path, file.mode, file.owner);
+        actual.is_some_and(|it| it.content.as_deref() == Some(file.content.as_bytes()))
+    }
+
+    /// Whether the directory exists with its mode and owner.
+    pub(super) fn has_directory(&self, directory: &DirectorySpec) -> bool {
+        self.entry_with(&directory.path, directory.mode, directory.owner)
+            .is_some()
+    }
+
+    fn entry_with(&self, path: &str, mode: u32, owner: &str) -> Option<&FileState> {
+        let entry = self.files.get(path)?;
+        (entry.mode == mode && entry.owner == self.owner_aliases.resolve(owner)).then_some(entry)
+    }
+
     /// A file's content; empty if there is none.
     pub fn text(&self, path: &str) -> std::borrow::Cow<'_, str> {
         String::from_utf8_lossy(

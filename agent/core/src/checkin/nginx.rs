@@ -125,9 +125,8 @@ pub(super) fn desired_files(
     let current = host_state.text(PATH);
     let is_degraded =
         !host_state.no_certificate.is_empty() || !host_state.bad_auth_servers.is_empty();
-    let keep_current = host_state.nginx_runs
-        && is_degraded
-        && render(&current)?.matches(host_state.files.get(PATH));
+    let keep_current =
+        host_state.nginx_runs && is_degraded && host_state.has_file(&render(&current)?);
     let loaded = if keep_current { &current } else { "" };
     let mut problems = [entries.skipped.0.clone(), port_problems].concat();
     for (domain, reason) in &host_state.no_certificate {

@@ -247,6 +247,7 @@ impl From<HostState> for internal::HostState {
             probes: probes.collect(),
             absent_certificates: absent.map(|(domain, _)| domain.clone()).collect(),
             units: BTreeMap::new(),
+            owner_aliases: internal::OwnerAliases::default(),
             nginx_old_workers: 0,
             certificate_details: BTreeMap::new(),
             files: released.files,

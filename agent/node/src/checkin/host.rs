@@ -208,8 +208,11 @@ impl<'a> Host<'a> {
     /// # Errors
     /// Fails if an existing file cannot be read.
     pub(crate) async fn inspect_state(&self, query: &InspectRequest) -> io::Result<HostState> {
-        let mut host_state = HostState::default();
         let owners = Owners::of(&self.0.root);
+        let mut host_state = HostState {
+            owner_aliases: owners.aliases(),
+            ..HostState::default()
+        };
         for path in &query.files {
             let stored_file = match LocalSettings::ALL.iter().any(|it| it.path() == path) {
                 true => self.read_local_settings(path)?,

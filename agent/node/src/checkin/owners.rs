@@ -1,9 +1,11 @@
 //! Maps between names and IDs using the host's `/etc/passwd` and `/etc/group` (passwd(5),
 //! group(5)). The name `root` always means the agent's own effective user and group.
 
+use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 
+use agent_core::internal::checkin::OwnerAliases;
 use agent_drive::files::Root;
 use rustix::fs::{Gid, Uid};
 use rustix::process::{getegid, geteuid};
@@ -44,7 +46,15 @@ impl Owners {
         }
     }
 
-    /// A file's owner as `user:group`.
+    /// The names that [`Self::name`] never returns, because an earlier entry has the same ID.
+    pub(super) fn aliases(&self) -> OwnerAliases {
+        OwnerAliases {
+            users: aliases(&self.users),
+            groups: aliases(&self.groups),
+        }
+    }
+
+    /// A file's owner as `user:group`, with the first name of each ID.
     pub(super) fn name(&self, metadata: &Metadata) -> String {
         let name = |entries: &[(String, u32)], id: u32| {
             let entry = entries.iter().find(|(_, it)| *it == id);
@@ -69,4 +79,18 @@ impl Owners {
             Gid::from_raw(lookup("group", &self.groups, group)?),
         ))
     }
+}
+
+fn aliases(entries: &[(String, u32)]) -> BTreeMap<String, String> {
+    let mut first_names = BTreeMap::new();
+    let mut aliases = BTreeMap::new();
+    for (name, id) in entries {
+        let first_name = *first_names.entry(id).or_insert(name);
+        aliases.entry(name).or_insert(first_name);
+    }
+    aliases
+        .into_iter()
+        .filter(|(name, first_name)| name != first_name)
+        .map(|(name, first_name)| (name.clone(), first_name.clone()))
+        .collect()
 }

@@ -186,15 +186,14 @@ async fn preview_service(
         .await
         .map_err(|error| error.to_string())?;
     let desired = (managed.wants)(snapshot, facts, &host_state).map_err(to_message)?;
-    let files = desired
+    let changes = desired
         .files
         .iter()
-        .map(|file| (file, host_state.files.get(&file.path)));
-    let changes = files.filter(|(file, current)| !file.matches(*current));
+        .filter(|file| !host_state.has_file(file));
     let mut secrets = host.secrets();
     secrets.add_snapshot(snapshot);
     preview.files = changes
-        .map(|(file, current)| change(file, current, &secrets))
+        .map(|file| change(file, host_state.files.get(&file.path), &secrets))
         .collect();
     let suspension = host_state.suspension(managed.unit);
     preview.lacking.extend(suspension.map(|it| it.to_string()));

@@ -299,6 +299,28 @@ fn svc_11_check_does_not_acquire_mail_claim() {
     assert!(lab.portal.manager.mail_config().host.is_some());
 }
 
+// `useradd --non-unique` and `groupadd --non-unique` give an ID a second name.
+#[test]
+fn owner_whose_id_has_an_earlier_name_causes_no_change() {
+    let lab = Lab::new();
+    lab.install_mail();
+    for file in ["etc/passwd", "etc/group"] {
+        let entries = lab.read(file);
+        let earlier = entries.lines().map(|entry| format!("earlier-{entry}\n"));
+        lab.write(file, &(earlier.collect::<String>() + &entries));
+    }
+    lab.portal.manager.set_mail(Default::default());
+    let with_mail = [("AGENT_SERVICES", "mail")];
+    assert_eq!(lab.run_with(&with_mail).code, 0);
+    assert_eq!(lab.report()["postfix"]["lastApply"], "success");
+
+    assert_eq!(lab.run_with(&with_mail).stderr, "");
+    let check = lab.command().envs(with_mail).arg("check").output().unwrap();
+    let stdout = String::from_utf8(check.stdout).unwrap();
+    assert!(stdout.contains("postfix: nothing would change"), "{stdout}");
+    assert!(!stdout.contains("would be corrected"), "{stdout}");
+}
+
 // rules SVC-11, MAIL-3: neither another shell's settings nor lost state make a check release the
 // claim.
 #[test]
