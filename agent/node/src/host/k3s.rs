@@ -1,7 +1,7 @@
 //! The local k3s, and clients for the other servers of its cluster.
 //!
 //! - `files`: its configuration; `setup`: the first version of that.
-//! - `service`: its unit; `log`: its output.
+//! - `service`: its unit; `suspension`: whether the operator keeps that down; `log`: its output.
 //! - `datastore`: its etcd data; `snapshot`: a snapshot's content; `encryption`: its keys; `retention`: pruning.
 //! - `etcd`, `supervisor`: clients for etcd and for k3s's own endpoints.
 //! - `join`, `compatibility`: whether this server fits into a cluster.
@@ -18,6 +18,7 @@ pub(super) mod service;
 pub(super) mod setup;
 pub(super) mod snapshot;
 pub(super) mod supervisor;
+mod suspension;
 
 pub(crate) use self::files::RUNNING_CONFIG;
 pub(super) use self::files::{

@@ -179,6 +179,10 @@ trait Service {
     fn result(&self) -> zbus::Result<String>;
     #[zbus(property(emits_changed_signal = "false"), name = "RuntimeMaxUSec")]
     fn runtime_max_usec(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn restart(&self) -> zbus::Result<String>;
+    #[zbus(property(emits_changed_signal = "false"), name = "RestartUSec")]
+    fn restart_usec(&self) -> zbus::Result<u64>;
 }
 
 async fn service<'a>(bus: &zbus::Connection, unit: &str) -> zbus::Result<ServiceProxy<'a>> {
@@ -388,7 +392,11 @@ impl Units {
             }
             // The count starts again after a stop, so the time distinguishes the runs.
             Self::Noted(directory) => {
-                let file = directory.join(unit);
+                let mut file = directory.join(unit);
+                // A stopped unit keeps its ID in systemd. A stand-in for the operator does that by renaming the file.
+                if !file.exists() {
+                    file = directory.join(format!("{unit}.stopped"));
+                }
                 let started = fs::metadata(&file).and_then(|it| it.modified()).ok();
                 Ok(fs::read_to_string(file)
                     .ok()

@@ -53,6 +53,7 @@ use crate::machine::{FIRST_ENTRY, KEY_ID};
 use crate::supervisor::JOIN_TOKEN;
 
 const AGENT_PATH: &str = "var/lib/pbx-agent/bin/pbx-agent";
+const K3S_UNIT: &str = "run/pbx-agent/units/k3s.service";
 const REAL_BINARY: &str = env!("CARGO_BIN_EXE_pbx-agent");
 /// Another server of the cluster.
 const OTHER: &str = "n-2";
@@ -100,6 +101,12 @@ trait Host {
 
     /// Adds another server to the cluster, either serving or silent.
     fn add_other_server(&mut self, serves: bool);
+
+    /// `systemctl stop k3s`.
+    fn stop_k3s(&mut self);
+
+    /// `systemctl start k3s`.
+    fn start_k3s(&mut self);
 }
 
 const REBOOTED: &str = "the node went down";
@@ -182,6 +189,16 @@ impl Host for RealHost<'_> {
             self.lab.kubernetes.add_silent_node(OTHER);
         }
     }
+
+    fn stop_k3s(&mut self) {
+        let stopped = self.lab.path(&format!("{K3S_UNIT}.stopped"));
+        fs::rename(self.lab.path(K3S_UNIT), stopped).unwrap();
+    }
+
+    fn start_k3s(&mut self) {
+        fs::remove_file(self.lab.path(&format!("{K3S_UNIT}.stopped"))).unwrap();
+        self.lab.write(K3S_UNIT, "1");
+    }
 }
 
 /// The simulated host, in virtual time.
@@ -262,6 +279,14 @@ impl Host for SimulatedHost {
             }
         }
         self.now = self.now.plus_ms(1_000);
+    }
+
+    fn stop_k3s(&mut self) {
+        self.host.stop_k3s_as_operator();
+    }
+
+    fn start_k3s(&mut self) {
+        self.host.start_k3s_as_operator(self.now);
     }
 }
 
@@ -468,6 +493,7 @@ fn run_scenario<H: Host>(host: &mut H, lab: &Lab) -> Vec<(&'static str, String)>
     let secrets = secrets(lab, &keys);
     lab.prepare_snapshot(&lab.read("etc/rancher/k3s/config.yaml"));
     configure(&mut scenario, &secrets);
+    configure_stopped_k3s(&mut scenario);
     grant_access(&mut scenario, &keys, &secrets);
     remove_server(&mut scenario);
     restore(&mut scenario, &secrets);
@@ -498,6 +524,27 @@ fn enroll<H: Host>(scenario: &mut Scenario<'_, H>, lab: &Lab) -> KeyHandle {
         scenario.expect_ok(task);
     }
     handle
+}
+
+// rule SYNC-5
+fn configure_stopped_k3s<H: Host>(scenario: &mut Scenario<'_, H>) {
+    let drop_ins = Task::WriteDropIns(DropIns {
+        snapshot_schedule: "0 3 * * *".to_owned(),
+        snapshot_retention: 14,
+        ingress_mode: None,
+    });
+    let pending = |restart_pending| TaskOutput::DropIns { restart_pending };
+    scenario.host.stop_k3s();
+    for _ in 0..2 {
+        assert_eq!(scenario.expect_ok(drop_ins.clone()), pending(true));
+        assert_eq!(
+            scenario.expect_ok(Task::RestartK3s),
+            TaskOutput::RestartDeferred
+        );
+    }
+    scenario.host.start_k3s();
+    assert_eq!(scenario.expect_ok(drop_ins), pending(false));
+    scenario.expect_ok(Task::WaitApi);
 }
 
 fn configure<H: Host>(scenario: &mut Scenario<'_, H>, secrets: &BootstrapSecrets) {

@@ -16,6 +16,20 @@ use crate::cluster::etcd::Member;
 use crate::faults::Activity;
 
 impl SimHost {
+    /// Does what `systemctl stop k3s` does.
+    #[doc(hidden)]
+    pub fn stop_k3s_as_operator(&mut self) {
+        self.stop_k3s();
+    }
+
+    /// Does what `systemctl start k3s` does.
+    #[doc(hidden)]
+    pub fn start_k3s_as_operator(&mut self, now: Monotonic) {
+        if self.k3s == K3s::Stopped {
+            self.start_k3s(now);
+        }
+    }
+
     pub(super) fn configure_k3s(
         &mut self,
         effects: &mut EffectCounter,
@@ -63,8 +77,8 @@ impl SimHost {
         if !self.k3s_configured {
             return Err(NO_CONFIG.into());
         }
-        // `begin` leaves k3s running unless it gets the restart Lease.
-        if matches!(self.k3s, K3s::Up { .. }) && self.k3s != K3s::RESTARTING {
+        // `begin` leaves k3s running unless it gets the restart Lease. Only the operator or an operation starts a stopped one.
+        if matches!(self.k3s, K3s::Up { .. } | K3s::Stopped) && self.k3s != K3s::RESTARTING {
             return Ok(TaskOutput::RestartDeferred);
         }
         effects.next()?;
@@ -83,8 +97,8 @@ impl SimHost {
             }
             effects.next()?;
             self.drop_ins.insert(name, content);
-            // k3s reads its configuration only at startup.
-            self.restart_pending |= self.k3s != K3s::Stopped;
+            // k3s reads its configuration only at startup. systemd remembers the last start of a stopped unit that is enabled.
+            self.restart_pending |= self.k3s != K3s::Stopped || self.k3s_enabled;
         }
         Ok(TaskOutput::DropIns {
             restart_pending: self.restart_pending,

@@ -739,8 +739,8 @@ fn changed_drop_in_marks_restart_pending() {
     fixture.run(stop(&snapshot)).unwrap();
     fixture.run(Task::WriteDropIns(drop_ins(14))).unwrap();
     assert!(
-        !fixture.host.observe(fixture.now).restart_pending,
-        "k3s reads the drop-in when it starts"
+        fixture.host.observe(fixture.now).restart_pending,
+        "k3s has yet to read the drop-in"
     );
     fixture.run(Task::StartK3s).unwrap();
     fixture.run(Task::WriteDropIns(drop_ins(14))).unwrap();

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use agent_core::internal::checkin::Activity;
 use agent_core::internal::pbx::TaskOutput;
 use agent_drive::crash_point;
 use protocol::id::NodeName;
@@ -12,6 +13,7 @@ use serde_json::Value;
 use super::compatibility::overriding_flag;
 use super::files::{self, K3sFiles};
 use super::log::{JOURNAL_DELAY, K3sLog, RECENT};
+use super::suspension::Suspension;
 use crate::host::cluster::Cluster;
 use crate::host::problems::Problems;
 use crate::host::support::{now, wait};
@@ -102,7 +104,7 @@ impl Service<'_> {
 "{} passes `--{key}`, which the operation must change; move it to k3s's config.yaml", files::UNIT))))
     }
 
-    /// Restarts k3s when it is this server's turn. A k3s that is not running needs no turn.
+    /// Restarts k3s when it is this server's turn. A k3s that has failed needs no turn, and a suspended one is left alone.
     /// `stays_out` returns whether a failed rejoin keeps the server out of its cluster.
     pub(in crate::host) async fn restart_k3s(
         &self,
@@ -111,20 +113,41 @@ impl Service<'_> {
         if !self.k3s.is_configured() {
             return Err(task_error("k3s is not configured yet"));
         }
-        if self.k3s.is_etcd_only() || stays_out()? {
-            self.problems
-                .set(RESTART_DEFERRED, Some("a rejoin has failed".to_owned()));
-            return Ok(TaskOutput::RestartDeferred);
-        }
-        if self.units.state(files::UNIT).await? == UnitState::Active
-            && let Err(reason) = self.take_restart_turn().await
-        {
-            self.problems.set(RESTART_DEFERRED, Some(reason));
+        let obstacle = if self.k3s.is_etcd_only() || stays_out()? {
+            Some("a rejoin has failed".to_owned())
+        } else {
+            self.prepare_restart().await?
+        };
+        if obstacle.is_some() {
+            self.problems.set(RESTART_DEFERRED, obstacle);
             return Ok(TaskOutput::RestartDeferred);
         }
         self.briefly(self.units.restart(files::UNIT)).await?;
         crash_point!("k3s.restarted");
         Ok(TaskOutput::Plain)
+    }
+
+    /// Takes this server's turn if it needs one. Returns the reason if the restart must wait.
+    async fn prepare_restart(&self) -> Result<Option<String>, UnitError> {
+        let mut suspension = self.suspension().await?;
+        if suspension.is_none() && self.units.state(files::UNIT).await? == UnitState::Active {
+            if let Err(reason) = self.take_restart_turn().await {
+                return Ok(Some(reason));
+            }
+            // The operator may have stopped k3s during those requests.
+            suspension = self.suspension().await?;
+        }
+        Ok(suspension.map(|it| it.to_string()))
+    }
+
+    /// Only meaningful outside a restore, a rejoin and their undo, in which the agent stops and disables k3s itself.
+    pub(in crate::host) async fn suspension(&self) -> Result<Option<Suspension>, UnitError> {
+        let (mut activity, enablement) = self.units.activity(files::UNIT).await?;
+        // Without a quorum, k3s never finishes starting, and a stop then can end as a failure.
+        if activity == Activity::Failed && self.units.was_kept_from_restarting(files::UNIT).await? {
+            activity = Activity::Stopped;
+        }
+        Ok(Suspension::of(activity, enablement))
     }
 
     async fn take_restart_turn(&self) -> Result<(), String> {

@@ -5,6 +5,7 @@ pub(in crate::host) mod etcd_snapshot;
 #[path = "../../../../../e2e/k3s_server.rs"]
 mod k3s_server;
 mod rejoin;
+mod restart;
 mod restore;
 mod update;
 
@@ -30,6 +31,7 @@ const TOKEN: &str = "own-token";
 const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const DATABASE: &str = "db/etcd/member/snap/db";
 const RUNNING: &str = "/run/pbx-agent/units/k3s.service";
+const STOPPED: &str = "/run/pbx-agent/units/k3s.service.stopped";
 const ETCD_ONLY: &str = "/etc/rancher/k3s/config.yaml.d/zz-pbx-etcd-only.yaml";
 
 /// The single server `n-1`, whose k3s works. It has the snapshot `nightly`.
@@ -153,6 +155,14 @@ impl Server {
             "/k3s.log",
             "time=\"2999-01-01T00:00:00Z\" level=fatal msg=\"it exits\"\n",
         );
+    }
+
+    fn stop_as_operator(&self) {
+        fs::rename(self.path(RUNNING), self.path(STOPPED)).unwrap();
+    }
+
+    fn start_as_operator(&self) {
+        self.write(RUNNING, "started by the operator");
     }
 
     /// Asserts the name of the etcd member whose data is in place, and whether k3s runs.

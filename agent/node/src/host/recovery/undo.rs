@@ -115,6 +115,14 @@ impl Undo<'_> {
         if checkpoint.resolution() == Some(Resolution::KeepVoting) && self.k3s.is_etcd_only() {
             // k3s must also be able to vote after its next start.
             self.datastore.discard_passwords()?;
+            // The undo has left k3s enabled and running, and would end by starting it.
+            if checkpoint.is_undone()
+                && let Some(suspension) = self.service.suspension().await?
+            {
+                return Ok(Some(format!(
+                    "the undo of a failed rejoin is waiting: {suspension}"
+                )));
+            }
             let removal = tokio::time::timeout(
                 RETRY_TIMEOUT,
                 self.removal.remove_new_member(&checkpoint.members),

@@ -25,6 +25,13 @@ trait History {
     fn active_enter_timestamp_monotonic(&self) -> zbus::Result<u64>;
     #[zbus(property(emits_changed_signal = "false"))]
     fn active_exit_timestamp_monotonic(&self) -> zbus::Result<u64>;
+    #[zbus(
+        property(emits_changed_signal = "false"),
+        name = "StartLimitIntervalUSec"
+    )]
+    fn start_limit_interval_usec(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn start_limit_burst(&self) -> zbus::Result<u32>;
     #[zbus(property(emits_changed_signal = "false"))]
     fn wanted_by(&self) -> zbus::Result<Vec<String>>;
     #[zbus(property(emits_changed_signal = "false"))]
@@ -72,7 +79,42 @@ async fn was_stopped(
     Ok(started < deactivated && is_requested)
 }
 
+/// A service's `Restart=`, `RestartSec=`, `StartLimitBurst=` and `StartLimitIntervalSec=`.
+struct RestartPolicy<'a> {
+    restart: &'a str,
+    delay_micros: u64,
+    burst: u32,
+    interval_micros: u64,
+}
+
+impl RestartPolicy<'_> {
+    /// Whether systemd starts a failing service again without ever reaching the start limit, which a zero switches off.
+    fn never_gives_up(&self) -> bool {
+        let burst_micros = self.delay_micros.saturating_mul(self.burst.into());
+        matches!(self.restart, "always" | "on-failure")
+            && (self.burst == 0 || burst_micros >= self.interval_micros)
+    }
+}
+
 impl Units {
+    /// Whether a service stays failed although systemd would have started it again, which takes a stop request.
+    /// [`Self::activity`] cannot tell that from a failed start if the request came while the service was starting.
+    pub(crate) async fn was_kept_from_restarting(&self, unit: &str) -> Result<bool, UnitError> {
+        let Self::Systemd(bus) = self else {
+            return Ok(false);
+        };
+        let path = ManagerProxy::new(bus).await?.load_unit(unit).await?;
+        let history = history(bus, path).await?;
+        let service = service(bus, unit).await?;
+        let policy = RestartPolicy {
+            restart: &service.restart().await?,
+            delay_micros: service.restart_usec().await?,
+            burst: history.start_limit_burst().await?,
+            interval_micros: history.start_limit_interval_usec().await?,
+        };
+        Ok(policy.never_gives_up() && self.state(unit).await? == UnitState::Failed)
+    }
+
     /// A unit that does not exist counts as enabled and never started, so that starting it reports the error.
     pub(crate) async fn activity(&self, unit: &str) -> Result<(Activity, Enablement), UnitError> {
         let Self::Systemd(bus) = self else {
@@ -131,5 +173,35 @@ impl Units {
             pending.extend(direct.filter(|it| found.insert(it.clone())));
         }
         Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn systemd_gives_up_without_a_restart_setting_or_at_the_start_limit() {
+        for (restart, delay_ms, burst, interval_ms, never_gives_up) in [
+            // The unit that k3s installs, with systemd's default limit.
+            ("always", 5_000, 5, 10_000, true),
+            ("on-failure", 5_000, 5, 10_000, true),
+            ("no", 5_000, 5, 10_000, false),
+            ("always", 100, 5, 10_000, false),
+            ("always", 100, 0, 10_000, true),
+            ("always", 100, 5, 0, true),
+        ] {
+            let policy = RestartPolicy {
+                restart,
+                delay_micros: delay_ms * 1_000,
+                burst,
+                interval_micros: interval_ms * 1_000,
+            };
+            assert_eq!(
+                policy.never_gives_up(),
+                never_gives_up,
+                "{restart} {delay_ms} {burst} {interval_ms}"
+            );
+        }
     }
 }
