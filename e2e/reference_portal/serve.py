@@ -89,8 +89,9 @@ def serve_json(
     respond: Callable[[str, str, Message, bytes], tuple[int, Any]],
     variant: Variant | None = None,
     threads: bool = False,
+    extra_headers: Callable[[], dict[str, str]] = dict,
 ) -> None:
-    """Serves `respond` forever."""
+    """Serves `respond` forever. `extra_headers` is called after it, on the same thread."""
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
@@ -118,6 +119,8 @@ def serve_json(
             self.send_response_only(status)
             self.send_header("Content-Type", content_type)
             self.send_header("Content-Length", str(len(data)))
+            for name, value in extra_headers().items():
+                self.send_header(name, value)
             self.end_headers()
             self.wfile.write(data)
 
@@ -176,7 +179,12 @@ class Worker:
 
 
 def start_nginx(
-    directory: Path, listener: socket.socket, workers: list[Worker], extra: str, variant: Variant | None
+    directory: Path,
+    listener: socket.socket,
+    upstreams: list[socket.socket],
+    extra: str = "",
+    variant: Variant | None = None,
+    balancing: str = "",
 ) -> subprocess.Popen[bytes]:
     """Starts nginx on a socket that already listens, so that the port is known and usable at once."""
     nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin") or sys.exit("nginx is not installed")
@@ -186,7 +194,7 @@ def start_nginx(
     too_large = {"status": 413, "code": "body_too_large"}
     config = NGINX_CONFIG.format(
         port=listener.getsockname()[1],
-        upstream=" ".join(f"server {address(worker.listener)} max_fails=0;" for worker in workers),
+        upstream=balancing + " ".join(f"server {address(upstream)} max_fails=0;" for upstream in upstreams),
         extra=extra,
         error_type=(variant or Variant).error_type,
         too_large=json.dumps(variant.write_error(too_large) if variant else too_large),
@@ -195,6 +203,19 @@ def start_nginx(
     listener.setblocking(False)
     command = [nginx, "-p", str(directory.resolve()), "-c", "nginx.conf", "-e", "stderr", "-g", "error_log stderr;"]
     return subprocess.Popen(command, env={"NGINX": f"{listener.fileno()};"}, pass_fds=[listener.fileno()])
+
+
+def announce_and_wait(nginx: subprocess.Popen[bytes], listener: socket.socket, control: socket.socket) -> int:
+    """Prints the URLs, and returns the exit code of nginx, which SIGTERM or Ctrl-C stops."""
+    for stop in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(stop, lambda *_: nginx.terminate())
+    print(json.dumps({"portal": f"https://{address(listener)}", "control": f"http://{address(control)}"}), flush=True)
+    return nginx.wait()
+
+
+def raise_open_files_limit() -> None:
+    _, open_files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (open_files_max, open_files_max))
 
 
 def main() -> None:
@@ -209,8 +230,7 @@ def main() -> None:
     parser.add_argument("--nginx-directives", default="", help="extra directives for nginx's server block")
     options = parser.parse_args()
 
-    _, open_files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (open_files_max, open_files_max))
+    raise_open_files_limit()
     options.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     db = store.connect(options.directory)
     (options.directory / "release.pub").write_text(store.encode(bytes(store.release_key(db).verify_key)) + "\n")
@@ -227,11 +247,9 @@ def main() -> None:
 
     control, listener = listen(options.control_port), listen(options.port)
     threading.Thread(target=serve_json, args=(control, control_api), daemon=True).start()
-    nginx = start_nginx(options.directory, listener, workers, options.nginx_directives, VARIANTS.get(options.variant))
-    for stop in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(stop, lambda *_: nginx.terminate())
-    print(json.dumps({"portal": f"https://{address(listener)}", "control": f"http://{address(control)}"}), flush=True)
-    sys.exit(nginx.wait())
+    upstreams = [worker.listener for worker in workers]
+    nginx = start_nginx(options.directory, listener, upstreams, options.nginx_directives, VARIANTS.get(options.variant))
+    sys.exit(announce_and_wait(nginx, listener, control))
 
 
 if __name__ == "__main__":

@@ -2,11 +2,13 @@
 //! project's tools directory; the rest of the machine is not modified.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 
 use anyhow::{Context, Result};
+use tempfile::TempDir;
 
 use crate::project::Project;
 
@@ -128,6 +130,35 @@ pub(crate) fn manual(project: &Project) -> Result<PathBuf> {
         "",
     )?;
     Ok(directory)
+}
+
+/// Installs PostgreSQL if necessary and returns the directory of its programs.
+///
+/// Root has to run them as another user, who may not reach the tools directory, and an installation cannot be moved. Root therefore
+/// gets a temporary one from the cached packages, which lasts as long as the second value.
+pub(crate) fn postgresql(project: &Project) -> Result<(PathBuf, Option<TempDir>)> {
+    let is_root = project
+        .run(
+            "find user",
+            Command::new("sh").args(["-c", "[ $(id -u) = 0 ]"]),
+        )?
+        .success;
+    let temporary = is_root
+        .then(|| {
+            tempfile::Builder::new()
+                .permissions(fs::Permissions::from_mode(0o755))
+                .tempdir()
+        })
+        .transpose()
+        .context("create a directory for PostgreSQL")?;
+    let home = temporary
+        .as_ref()
+        .map_or(project.tools.as_path(), TempDir::path)
+        .join("postgresql-18.6");
+    let directory = home.join("bin");
+    let binaries = format!("'{0}/initdb' '{0}/postgres'", directory.display());
+    conda(project, &home, &["postgresql=18.6"], &binaries, "")?;
+    Ok((directory, temporary))
 }
 
 /// Installs Valgrind if necessary and returns its path.

@@ -252,7 +252,7 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "own-portal",
-        description: "loadgen passes an independent portal behind nginx and fails its wrong variants",
+        description: "loadgen passes an independent portal, fails its wrong variants and diagnoses its slow ones",
         inputs: &[
             PYTEST,
             LOADGEN,
@@ -261,9 +261,9 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/reference_portal"),
         ],
         group: Exclusive,
-        minutes: 15,
+        minutes: 18,
         is_default: true,
-        min_count: 280,
+        min_count: 294,
         run: pytest::own_portal,
     },
     Tier {

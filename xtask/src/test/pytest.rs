@@ -61,15 +61,41 @@ pub(super) fn lint(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn own_portal(project: &Project) -> Result<Outcome> {
+    let (postgres, _temporary) = match tools::postgresql(project) {
+        Ok(installation) => installation,
+        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
+    };
     Build::Plain.binary(project, "pbx-agent")?;
+    let pytest = |name, arguments: &[&str]| {
+        let programs = ["nginx", "openssl"];
+        with_loadgen(
+            project,
+            name,
+            &programs,
+            &tools::REFERENCE_PORTAL,
+            arguments,
+        )
+    };
+    let findings = format!("{REFERENCE_PORTAL}/tests/test_findings.py");
     // The tests mostly wait, so more of them than there are cores can run at once.
-    with_loadgen(
-        project,
+    let outcome = pytest(
         "own-portal",
-        &["nginx", "openssl"],
-        &tools::REFERENCE_PORTAL,
-        &["--numprocesses=5", "--dist=worksteal", REFERENCE_PORTAL],
-    )
+        &[
+            "--numprocesses=5",
+            "--dist=worksteal",
+            &format!("--ignore={findings}"),
+            REFERENCE_PORTAL,
+        ],
+    )?;
+    let Outcome::Ran(mut count) = outcome else {
+        return Ok(outcome);
+    };
+    // These run alone, because other tests would slow the healthy portals down.
+    let postgres = format!("--postgres={}", postgres.display());
+    if let Outcome::Ran(added) = pytest("own-portal-findings", &[&postgres, &findings])? {
+        count.passed += added.passed;
+    }
+    Ok(Outcome::Ran(count))
 }
 
 /// These tests mostly wait, so many run at once.

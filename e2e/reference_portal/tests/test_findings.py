@@ -1,0 +1,64 @@
+"""Real causes of slowness on PostgreSQL get their findings, and healthy portals get none.
+
+Run this file alone and without xdist: other tests would slow the portals down, which is a finding too.
+"""
+
+import re
+
+import pytest
+
+from performance import rates
+from performance.causes import CAUSES, CONTROLS, PORTALS
+from performance.trials import Trial, run_together
+
+WITH_SERVER_TIMING = {"healthy-pair", "small-pool", "growing-table"}
+
+
+@pytest.fixture(scope="module")
+def run_portals(pytestconfig, tmp_path_factory):
+    postgres = pytestconfig.getoption("postgres")
+    assert postgres, "install PostgreSQL, or name the directory of initdb with --postgres"
+
+    def run(names):
+        trials = [Trial(name, agents=30, seed=1, server_timing=name in WITH_SERVER_TIMING) for name in names]
+        runs = run_together(trials, pytestconfig.getoption("binaries") / "loadgen", postgres, tmp_path_factory.mktemp("runs"))
+        return dict(zip(names, runs, strict=True))
+
+    return run
+
+
+@pytest.fixture(scope="module")
+def runs(run_portals):
+    return run_portals(PORTALS)
+
+
+@pytest.fixture
+def passed_run(runs, run_portals, panic_watch):
+    """Returns a portal's run. A test that is repeated because its run was overloaded gets a new one."""
+
+    def get(name):
+        run = runs[name] = runs.get(name) or run_portals([name])[name]
+        print(run.output)
+        panic_watch.record(run.output)
+        if run.verdict.startswith("OVERLOADED"):
+            del runs[name]
+        assert run.verdict.startswith("PASS"), run.verdict
+        return run
+
+    return get
+
+
+@pytest.mark.parametrize("cause", CAUSES)
+def test_a_cause_gets_its_finding(passed_run, cause):
+    assert rates.has_right_finding(run := passed_run(cause)), rates.describe(run)
+
+
+@pytest.mark.parametrize("control", CONTROLS)
+def test_a_healthy_portal_gets_no_finding(passed_run, control):
+    assert passed_run(control).findings == []
+
+
+@pytest.mark.parametrize(("cause", "part"), [("small-pool", "pool"), ("growing-table", "db")])
+def test_server_timing_names_the_part_that_grew(passed_run, cause, part):
+    texts = [finding["text"] for finding in passed_run(cause).findings]
+    assert any(re.search(rf"Server-Timing.*\b{part}\b|\b{part}\b.*Server-Timing", text) for text in texts), texts
