@@ -131,7 +131,7 @@ class SlowInstance(Healthy):
 
     finding = "slow_part"
     percentile = "p95"
-    instances = [Instance(), Instance(settings="-c synchronous_commit=on -c commit_delay=50000 -c commit_siblings=0")]
+    instances = [Instance(), Instance(settings="-c synchronous_commit=on -c commit_delay=100000 -c commit_siblings=0")]
 
 
 CONTROLS: dict[str, type[Healthy]] = {"healthy": Healthy, "healthy-pair": HealthyPair}
