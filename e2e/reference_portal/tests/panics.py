@@ -51,7 +51,8 @@ def panic_watch(tmp_path_factory, monkeypatch):
         watch.check()
 
 
-@pytest.hookimpl(wrapper=True)
+# The innermost wrapper, so that pytest still captures the output.
+@pytest.hookimpl(wrapper=True, trylast=True)
 def pytest_runtest_call(item):
     """A panic replaces the test's own failure, which could be one for which the test is repeated."""
     try:
