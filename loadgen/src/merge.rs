@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use console::Usage;
 use console::options::yes_or_no;
-use console::run::{SavedResult, conclude, create_result_directory, not_started};
+use console::run::{SavedResult, conclude_run, create_result_directory, not_started};
 use record::Exit;
 
 pub(crate) const EXAMPLES: &str = "\
@@ -52,7 +52,7 @@ pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
         fleet::distributed::merge_shards(shards).map_err(|it| Usage(it.to_string()))?;
     Ok(
         match create_result_directory(options.out, &directory_name(&result.run.scenario)) {
-            Ok(out) => conclude(
+            Ok(out) => conclude_run(
                 &result,
                 Some(SavedResult::save(&result, &out)),
                 decision,

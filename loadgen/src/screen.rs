@@ -147,6 +147,7 @@ pub(crate) fn replay_result(
 fn load_replay(style: Theme, result: &RunResult) -> (Screen, Replay) {
     let mut screen = Screen::for_replay(style);
     screen.set_faults(faults::of_result(result));
+    screen.set_findings(&result.details.findings);
     screen.set_details(Dashboard::new(
         &result.samples,
         result.details.traffic.clone(),

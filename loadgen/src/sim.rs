@@ -17,8 +17,8 @@ use console::output::{self, one_line, print_diagnostic, print_line};
 use console::read::load_scenario;
 use console::run::{
     Interrupts, RESULTS, SavedResult, check_result_directory, create_listener,
-    create_result_directory, decision_json, not_started, print_notes, print_steps, print_verdict,
-    report, report_write_failure, set_result_aside,
+    create_result_directory, decision_json, not_started, print_steps, print_summary, print_verdict,
+    report_write_failure, set_result_aside, summary_json,
 };
 use fleet::internal::SimulationOutcome;
 use fleet::run::NotStarted;
@@ -99,9 +99,8 @@ fn abort(options: &SimOptions, seed: u64, missing: Vec<String>) -> Exit {
         ..Findings::default()
     });
     print_line(&seed_json(
+        decision_json(&decision, None),
         seed,
-        &decision,
-        None,
         &repeat_command(options, seed),
     ));
     decision.exit
@@ -174,16 +173,11 @@ fn run_single(
     print_steps(&result.timeline, &mut BTreeSet::new());
     let stored = Some(SavedResult::save(&result, &out));
     if !options.json {
-        return Ok(report(&result, stored, decision));
+        return Ok(print_summary(&result, stored, decision));
     }
-    let file = stored
-        .as_ref()
-        .and_then(SavedResult::path)
-        .map(Path::to_owned);
-    let decision = print_notes(&result, stored, decision);
-    let repeat = repeat_command(options, seed);
-    print_line(&seed_json(seed, &decision, file.as_deref(), &repeat));
-    Ok(decision.exit)
+    let (output, exit) = summary_json(&result, stored, decision);
+    print_line(&seed_json(output, seed, &repeat_command(options, seed)));
+    Ok(exit)
 }
 
 /// Writes to standard output like the summary, whose write errors set the exit code.
@@ -206,8 +200,8 @@ fn open_trace(path: &Path) -> Result<Trace, String> {
     trace.map_err(|error| format!("--trace {}: cannot write: {error}", path.display()))
 }
 
-fn seed_json(seed: u64, decision: &Decision, result: Option<&Path>, repeat: &str) -> String {
-    let mut output = decision_json(decision, result);
+/// Adds the seed, and the command that repeats it, to the JSON of a verdict.
+fn seed_json(mut output: serde_json::Value, seed: u64, repeat: &str) -> String {
     output["seed"] = seed.into();
     output["command"] = repeat.into();
     output.to_string()
@@ -415,7 +409,8 @@ impl Sweep<'_> {
         let repeat = repeat_command(self.options, seed);
         if self.options.json {
             let file = stored.flatten();
-            print_line(&seed_json(seed, &decision, file.as_deref(), &repeat));
+            let output = decision_json(&decision, file.as_deref());
+            print_line(&seed_json(output, seed, &repeat));
         } else if decision.exit != Exit::Held {
             let line = decision.line().unwrap_or_default();
             print_line(&format!("seed {seed}: {line}; again: {repeat}"));

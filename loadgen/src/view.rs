@@ -79,9 +79,11 @@ fn to_lines(result: &RunResult, style: Theme) -> Vec<String> {
     let mut lines = overview(result);
     lines.extend(screen.text_summary());
     lines.extend(latencies(result));
+    lines.extend(record::summary::sparklines(&result.series));
     lines.extend(record::summary::errors(result));
     lines.extend(record::summary::histories(result));
     lines.extend(evaluation_lines(result));
+    lines.extend(console::findings::lines(&result.details.findings));
     lines
 }
 

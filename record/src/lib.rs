@@ -53,6 +53,7 @@ pub mod samples;
 pub mod series;
 pub mod shard;
 pub mod snapshot;
+mod sparkline;
 pub mod statistics;
 pub mod summary;
 pub mod timeline;

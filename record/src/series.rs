@@ -281,21 +281,12 @@ impl Series {
     /// Draws the started requests as a sparkline of at most `columns` characters, to make bursts
     /// visible. The highest level is the busiest bucket, and a space means no requests.
     pub fn sparkline(&self, columns: usize) -> String {
-        // ASCII only, so that every terminal and log can show it.
-        const LEVELS: [char; 8] = ['.', ':', '-', '=', '+', '*', '#', '@'];
         let started: Vec<u64> = (0..self.len)
             .map(|bucket| self.all_started_in(bucket))
             .collect();
-        let busiest = started.iter().copied().max().unwrap_or(0);
         let columns = started.chunks(self.len.div_ceil(columns.max(1)).max(1));
-        let column = |buckets: &[u64]| match buckets.iter().max() {
-            None | Some(0) => ' ',
-            Some(peak) => {
-                let level = (*peak as usize * LEVELS.len()).div_ceil(busiest as usize);
-                LEVELS[level - 1]
-            }
-        };
-        columns.map(column).collect()
+        let peaks = columns.filter_map(|buckets| buckets.iter().copied().max());
+        crate::sparkline::draw(&peaks.collect::<Vec<_>>())
     }
 
     /// Requests of all endpoints that were started in a bucket.

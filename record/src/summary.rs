@@ -5,13 +5,18 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use crate::diagnosis::Finding;
 use crate::evaluation::{Evaluation, Quantity, grouped};
 use crate::history::{AgentHistory, HistoryEvent};
+use crate::label::Label as _;
 use crate::plural::pluralize;
 use crate::requests::{Row, has_warm_up, measured, whole_run};
 use crate::responses::ErrorCount;
 use crate::result::RunResult;
 use crate::verdict::Verdict;
+
+#[doc(hidden)]
+pub use crate::sparkline::sparklines;
 
 /// Error kinds listed under each heading. The result file has the rest.
 const ERRORS_SHOWN: usize = 12;
@@ -142,6 +147,14 @@ fn error_list(title: &str, mut errors: Vec<&ErrorCount>) -> Vec<String> {
     }
     lines.push(String::new());
     lines
+}
+
+/// The name of a finding's pattern in lower case, such as `drift or fleet growth`.
+#[doc(hidden)]
+pub fn finding_title(finding: &Finding) -> String {
+    let kinds = std::iter::once(finding.kind).chain(finding.alternative);
+    let names: Vec<_> = kinds.map(|it| it.label().replace('_', " ")).collect();
+    names.join(" or ")
 }
 
 /// One line for each protocol violation.

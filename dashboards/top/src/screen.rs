@@ -6,8 +6,9 @@ use std::collections::VecDeque;
 use ratatui::Frame;
 use record::Snapshot;
 use record::agents::AgentQuery;
-use record::internal::Dashboard;
+use record::internal::{Dashboard, Finding};
 use record::snapshot::Arrivals;
+use record::summary::finding_title;
 
 use crate::fault::Fault;
 use crate::history::History;
@@ -59,6 +60,8 @@ pub struct Screen {
     log: VecDeque<String>,
     /// Whether the log belongs to the end of the run, and is hidden until a replay gets there.
     hide_log_until_end: bool,
+    /// Each finding with its title. They are shown at the end of the run.
+    findings: Vec<String>,
     data: RunData,
     /// The data to show while the display is frozen. The log stays live, because it reports the
     /// effects of keys.
@@ -101,6 +104,7 @@ impl Screen {
             scrolls: Default::default(),
             log: VecDeque::new(),
             hide_log_until_end: false,
+            findings: Vec::new(),
             data: RunData::default(),
             frozen: None,
         }
@@ -133,6 +137,12 @@ impl Screen {
     #[doc(hidden)]
     pub fn set_details(&mut self, details: Dashboard) {
         self.data.details = details;
+    }
+
+    #[doc(hidden)]
+    pub fn set_findings(&mut self, findings: &[Finding]) {
+        let text = |it: &Finding| strip_controls(&format!("{}: {}", finding_title(it), it.text));
+        self.findings = findings.iter().map(text).collect();
     }
 
     /// Appends a log line, without its control characters and escape sequences.
@@ -271,6 +281,11 @@ impl Screen {
             trend: &displayed.trend,
             details: &displayed.details,
             faults: &displayed.faults,
+            findings: if displayed.now.end.is_some() {
+                &self.findings
+            } else {
+                &[]
+            },
             log: if is_log_hidden { &EMPTY_LOG } else { &self.log },
         }
     }

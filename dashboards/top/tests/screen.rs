@@ -13,10 +13,11 @@ use ratatui::buffer::Buffer;
 use ratatui::style::Color;
 use record::agents::{AgentEvent, AgentLog, AgentName, AgentPage, AgentQuery, AgentRow, IdleWhy};
 use record::evaluation::{Bound, ViolationDetails};
+use record::internal::{Finding, FindingKind};
 use record::label::Label as _;
 use record::micros::Window;
 use record::series::Gauge;
-use record::snapshot::{Arrivals, GeneratorUsage, LastSync, Percentiles, Rate};
+use record::snapshot::{Arrivals, GeneratorUsage, LastSync, Percentiles, Rate, RunEnd};
 use record::timeline::{Step, StepOutcome, StepStatus};
 use record::{Endpoint, Evaluation, Micros, Outcome, Quantity, Snapshot, Verdict};
 use top::{Fault, Key, Screen, Theme, UserCommand};
@@ -651,6 +652,31 @@ fn idle_endpoint_shows_dashes() {
 }
 
 #[test]
+fn findings_follow_the_failures_at_the_end_of_a_replay() {
+    let mut screen = Screen::for_replay(COLORS);
+    screen.set_findings(&[Finding {
+        kind: FindingKind::SlowPart,
+        text: "The part \u{1b}[2J`db` of the syncs took 480 ms, and every other part took less than 5 ms.".to_owned(),
+        endpoint: None,
+        periods: Vec::new(),
+        alternative: None,
+    }]);
+    screen.update(snapshot_at(59));
+    assert!(!render(&screen, 80, 40).contains("FINDING"));
+
+    let mut last = snapshot_at(60);
+    last.end = Some(RunEnd {
+        verdict: Verdict::Fail,
+        reason: "too many errors".to_owned(),
+    });
+    screen.update(last);
+    let output = render(&screen, 80, 40);
+    let finding = " FINDING slow part: The part `db` of the syncs took 480 ms, and every other part\n   took less than 5 ms.\n";
+    let positions = ["\n FAIL ", finding, "\n PASS "].map(|it| output.find(it).expect(&output));
+    assert!(positions.is_sorted(), "{output}");
+}
+
+#[test]
 fn endpoints_show_whole_run_times_and_bytes() {
     let mut details = record::internal::Dashboard::default();
     for us in [400, 800, 800, 1_500] {
@@ -760,7 +786,7 @@ fn timeline_shows_completed_and_pending_steps() {
         render(&screen, 80, 24)
     };
     let finished = render_with(&|next| {
-        next.end = Some(record::snapshot::RunEnd {
+        next.end = Some(RunEnd {
             verdict: Verdict::Aborted,
             reason: "interrupted".to_owned(),
         });
@@ -828,7 +854,7 @@ fn replay_shows_log_only_at_end() {
     replay.update(Snapshot::default());
     assert!(!render(&replay, 80, 24).contains("9 of 10"));
     replay.update(Snapshot {
-        end: Some(record::snapshot::RunEnd {
+        end: Some(RunEnd {
             verdict: Verdict::Fail,
             reason: String::new(),
         }),

@@ -54,6 +54,7 @@ pub(crate) mod in_read {
 }
 
 pub(crate) mod in_run {
+    pub use super::results_and_scenarios::{conclude, report};
     pub use crate::run::SignalEffect as Wanted;
     #[deprecated(since = "0.2.0", note = "use `raise_interrupt`")]
     pub fn end(

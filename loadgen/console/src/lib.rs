@@ -8,6 +8,8 @@
     reason = "defines the facades"
 )]
 mod deprecated;
+#[doc(hidden)]
+pub mod findings;
 mod interrupts;
 pub mod mode;
 pub mod options;

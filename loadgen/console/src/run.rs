@@ -18,10 +18,7 @@ use fleet::run::{ExternalOptions, NotStarted, Options, Run};
 use fleet::usage::check_thread_capacity;
 use fleet::worker::Program;
 use record::capacity::Capacity;
-use record::evaluation::Quantity;
 use record::internal::FailedCheck;
-use record::micros::Window;
-use record::statistics::Peak;
 use record::timeline::{Step, StepStatus};
 use record::{Decision, Exit, Findings, Micros, RunResult, decide, summary};
 use scenario::internal::Scenario;
@@ -29,6 +26,7 @@ use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::Usage;
+use crate::findings;
 pub use crate::interrupts::{Interrupts, SignalEffect, raise_interrupt};
 use crate::mode::Mode;
 use crate::mode::Preparer;
@@ -40,8 +38,6 @@ use crate::reports;
 
 pub use crate::deprecated::in_run::*;
 
-/// The width of the load sparkline.
-const LOAD_COLUMNS: usize = 60;
 /// The default parent directory for results.
 pub const RESULTS: &str = "loadgen-results";
 /// The result file, from which all reports are generated.
@@ -147,19 +143,32 @@ where
         // A panic in the dashboard has already been printed, and does not affect the run.
         let _ = screen.join();
     }
-    Ok(conclude(&result, saved, decision, json))
+    Ok(conclude_run(&result, saved, decision, json))
 }
 
 /// Prints a run's summary and verdict, or with `json` one object.
-pub fn conclude(
-    result: &RunResult,
+#[doc(hidden)]
+pub fn conclude_run(
+    result: &record::internal::RunResult,
     saved: Option<SavedResult>,
     decision: Decision,
     json: bool,
 ) -> Exit {
     if !json {
-        return report(result, saved, decision);
+        return print_summary(result, saved, decision);
     }
+    let (output, exit) = summary_json(result, saved, decision);
+    print_line(&output.to_string());
+    exit
+}
+
+/// Prints the notes and the findings to stderr, and returns the object for `--json`.
+#[doc(hidden)]
+pub fn summary_json(
+    result: &record::internal::RunResult,
+    saved: Option<SavedResult>,
+    decision: Decision,
+) -> (Value, Exit) {
     let file = saved
         .as_ref()
         .and_then(SavedResult::path)
@@ -169,8 +178,13 @@ pub fn conclude(
     if let Some(capacity) = &result.capacity {
         output["capacity"] = json!(capacity);
     }
-    print_line(&output.to_string());
-    decision.exit
+    if !result.details.findings.is_empty() {
+        output["findings"] = json!(result.details.findings);
+    }
+    for line in findings::lines(&result.details.findings) {
+        print_diagnostic(&line);
+    }
+    (output, decision.exit)
 }
 
 /// Where a run's result is written.
@@ -483,8 +497,13 @@ impl SavedResult {
     }
 }
 
-/// Prints a run's summary and verdict as text.
-pub fn report(result: &RunResult, saved: Option<SavedResult>, decision: Decision) -> Exit {
+/// Prints a run's summary, findings and verdict as text.
+#[doc(hidden)]
+pub fn print_summary(
+    result: &record::internal::RunResult,
+    saved: Option<SavedResult>,
+    decision: Decision,
+) -> Exit {
     let requests = match result.capacity {
         None => summary::requests(result),
         Some(_) => summary::errors(result),
@@ -499,28 +518,21 @@ pub fn report(result: &RunResult, saved: Option<SavedResult>, decision: Decision
         print_line(&line);
     }
     let decision = print_notes(result, saved, decision);
+    for line in findings::lines(&result.details.findings) {
+        print_line(&line);
+    }
     print_verdict(&decision);
     decision.exit
 }
 
-/// Prints the notes, the load and the result's path to stderr. Returns the decision, which changes
+/// Prints the notes, the sparklines and the result's path to stderr. Returns the decision, which changes
 /// if the result was not written.
 pub fn print_notes(result: &RunResult, saved: Option<SavedResult>, decision: Decision) -> Decision {
     for note in &result.notes {
         print_diagnostic(&one_line(&format!("note: {note}")));
     }
-    // The peak covers the whole sparkline, including the warm-up.
-    let whole = Window {
-        from: Micros::ZERO,
-        until: result.series.bucket_start(result.series.len()),
-    };
-    if let Some(peak) = Peak::of(whole, whole, &result.series) {
-        let busiest = Quantity::PerSecond(peak.per_second);
-        print_diagnostic(&format!(
-            "load: {}  peak {busiest}, at {}",
-            result.series.sparkline(LOAD_COLUMNS),
-            peak.at
-        ));
+    for line in summary::sparklines(&result.series) {
+        print_diagnostic(&line);
     }
     match saved {
         None => decision,

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use agent_drive::files::{Durability, replace};
 use console::output::{one_line, print_diagnostic};
-use console::run::{SavedResult, conclude, create_result_directory, interrupted, not_started};
+use console::run::{SavedResult, conclude_run, create_result_directory, interrupted, not_started};
 use fleet::distributed::merge_shards;
 use fleet_kubernetes::internal::Outcome;
 use record::internal::RunResult;
@@ -71,7 +71,7 @@ impl Verdict {
     pub(super) fn print(self, json: bool) -> Exit {
         match self {
             Self::Evaluated(result, saved, decision) => {
-                conclude(&result, Some(saved), decision, json)
+                conclude_run(&result, Some(saved), decision, json)
             }
             Self::Aborted(problems) => {
                 not_started(problems.iter().map(|it| one_line(it)).collect(), json)

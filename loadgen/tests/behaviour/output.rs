@@ -34,6 +34,7 @@ fn last_line_matches_result_file() {
         Some("pass    all agents are enrolled: 3 of 3 (at the end)")
     );
     assert!(output.stderr.contains("open files: "), "{output:#?}");
+    assert!(output.stderr.contains("\nlatency: "), "{output:#?}");
     assert!(
         output.stderr.contains("result: out/result.json"),
         "{output:#?}"

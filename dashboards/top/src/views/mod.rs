@@ -95,6 +95,8 @@ pub(crate) struct Scene<'a> {
     pub(crate) details: &'a Dashboard,
     /// Sorted by start.
     pub(crate) faults: &'a [Fault],
+    /// Empty before the end of the run.
+    pub(crate) findings: &'a [String],
     pub(crate) log: &'a VecDeque<String>,
 }
 

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use record::RunResult;
+use record::{Decision, Exit, RunResult};
 use scenario::Scenario;
 
 use crate::options::ScenarioOptions;
 use crate::read::{LoadError, load_scenario_with_source};
-use crate::run::SavedResult;
+use crate::run::{SavedResult, conclude_run, print_summary};
 
 /// Loads and validates the scenario, and applies the command-line overrides.
 pub fn scenario(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
@@ -18,6 +18,21 @@ pub fn scenario(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
 pub fn scenario_with_source(options: &ScenarioOptions) -> Result<(Scenario, String), LoadError> {
     let (scenario, source) = load_scenario_with_source(options)?;
     Ok((scenario.try_into().map_err(LoadError::Mistakes)?, source))
+}
+
+/// Prints a run's summary and verdict, or with `json` one object.
+pub fn conclude(
+    result: &RunResult,
+    saved: Option<SavedResult>,
+    decision: Decision,
+    json: bool,
+) -> Exit {
+    conclude_run(&result.clone().into(), saved, decision, json)
+}
+
+/// Prints a run's summary and verdict as text.
+pub fn report(result: &RunResult, saved: Option<SavedResult>, decision: Decision) -> Exit {
+    print_summary(&result.clone().into(), saved, decision)
 }
 
 impl SavedResult {

@@ -71,7 +71,7 @@ pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
     let activity = panels::activity(scene, panel_width);
     let errors = panels::errors(scene, panel_width);
     let (faults, next_step) = (panels::faults(scene), panels::next_step(scene));
-    let expectations = panels::expectations(scene);
+    let expectations = panels::expectations(scene, body.width);
 
     let up_to = |panel: &Panel, rows: usize| 1 + panel.rows.len().min(rows);
     let all = |panel: &Panel| 1 + panel.rows.len();
@@ -252,7 +252,7 @@ pub(super) fn text_lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         values(charts::latency(scene)),
         faults,
         panels::errors(scene, width),
-        panels::expectations(scene),
+        panels::expectations(scene, width),
     ];
     let rows = panels.into_iter().flat_map(|panel| {
         std::iter::once(line(theme, Tone::Heading, panel.heading)).chain(panel.rows)

@@ -13,7 +13,7 @@ use record::{Evaluation, Outcome, Quantity, Snapshot, Verdict, snapshot};
 use super::charts;
 use crate::fault::{Fault, countdown};
 use crate::labels;
-use crate::text::{column_width, flow, format_rate, span, with_spaces};
+use crate::text::{column_width, flow, format_rate, span, with_spaces, wrapped};
 use crate::theme::Tone;
 use crate::views::{Scene, format_seconds, timeline};
 
@@ -164,8 +164,8 @@ pub(super) fn activity(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     flow(items.collect(), width)
 }
 
-/// Each expectation with its verdict, measured value and limit, the worst first.
-pub(super) fn expectations(scene: &Scene<'_>) -> Panel {
+/// Each expectation with its verdict, measured value and limit, the worst first. The findings follow those that did not pass.
+pub(super) fn expectations(scene: &Scene<'_>, width: u16) -> Panel {
     let theme = scene.theme;
     let mut sorted: Vec<&Evaluation> = scene.now.judgements.iter().collect();
     sorted.sort_by_key(|evaluation| severity(evaluation.verdict).0);
@@ -206,10 +206,26 @@ pub(super) fn expectations(scene: &Scene<'_>) -> Panel {
             span(theme, Tone::Muted, details),
         ])
     };
+    let mut rows: Vec<_> = sorted.iter().zip(&cells).map(row).collect();
+    let passed = rows.split_off(sorted.partition_point(|it| it.verdict != Verdict::Pass));
+    rows.extend(
+        scene
+            .findings
+            .iter()
+            .flat_map(|it| finding(scene, it, width)),
+    );
+    rows.extend(passed);
     Panel {
         heading: expectations_heading(scene.now),
-        rows: sorted.iter().zip(&cells).map(row).collect(),
+        rows,
     }
+}
+
+fn finding(scene: &Scene<'_>, text: &str, width: u16) -> Vec<Line<'static>> {
+    let text = format!(" FINDING {}", scene.theme.text(text));
+    let rows = wrapped(&text, width.into(), 3).into_iter();
+    rows.map(|it| span(scene.theme, Tone::Pending, it).into())
+        .collect()
 }
 
 /// A verdict's position in the list and its tone.

@@ -1,0 +1,88 @@
+//! Findings as lines for the terminal.
+
+use agent_drive::secrets::scrub;
+use record::internal::Finding;
+use record::summary::finding_title;
+
+use crate::output::one_line;
+
+const WIDTH: usize = 80;
+/// Further lines are indented, so that text from a portal never starts a line.
+const INDENT: &str = "  ";
+/// These stay on the line of their number.
+const UNITS: [&str; 6] = ["µs", "ms", "s", "min", "h", "%"];
+
+/// A wrapped paragraph for each finding, with empty lines around each. Empty without findings.
+pub fn lines(findings: &[Finding]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for finding in findings {
+        // A credential with a space could not be found after wrapping.
+        let text = one_line(&scrub(&finding.text));
+        lines.push(String::new());
+        lines.extend(wrap(&format!(
+            "finding ({}): {text}",
+            finding_title(finding)
+        )));
+    }
+    if !lines.is_empty() {
+        lines.push(String::new());
+    }
+    lines
+}
+
+/// Breaks lines only at spaces, so that a long name can be copied.
+fn wrap(text: &str) -> Vec<String> {
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let is_unit = |word: &str| UNITS.contains(&word.trim_end_matches([',', '.', ';', ':', ')']));
+    let mut lines: Vec<String> = Vec::new();
+    for group in words.chunk_by(|_, next| is_unit(next)) {
+        let group = group.join(" ");
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + group.chars().count() < WIDTH => {
+                line.push(' ');
+                line.push_str(&group);
+            }
+            Some(_) => lines.push(format!("{INDENT}{group}")),
+            None => lines.push(group),
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn wraps_between_words_and_keeps_units_with_their_numbers() {
+        let long_name = "x".repeat(90);
+        let findings: Vec<Finding> = serde_json::from_value(json!([
+            {
+                "kind": "drift",
+                "alternative": "fleet_growth",
+                "text": "The median sync rose from 12.5 ms to 480 ms, at a constant load.",
+            },
+            {"kind": "slow_part", "text": format!("{long_name}\nPASS \u{1b}[2J")},
+        ]))
+        .unwrap();
+        let expected = [
+            "",
+            "finding (drift or fleet growth): The median sync rose from 12.5 ms to 480 ms, at",
+            "  a constant load.",
+            "",
+            "finding (slow part):",
+            &format!("  {long_name}\u{fffd}PASS"),
+            "  \u{fffd}[2J",
+            "",
+        ];
+        assert_eq!(lines(&findings), expected);
+        let start = "x".repeat(76);
+        assert_eq!(
+            wrap(&format!("{start} 480 ms.")),
+            [start.as_str(), "  480 ms."]
+        );
+        assert_eq!(lines(&[]), [""; 0]);
+    }
+}
