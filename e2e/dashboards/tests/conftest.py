@@ -1,6 +1,7 @@
 """Fixtures that run the binaries and headless Chromium. Screenshots go into each test's temporary directory."""
 
 import os
+import re
 import shutil
 import subprocess
 
@@ -20,10 +21,24 @@ def environment(tmp_path, monkeypatch, pytestconfig):
     monkeypatch.chdir(tmp_path)
 
 
+def fail_on_panic(output):
+    if panics := re.findall(r"^.*\bpanicked at .*\n?.*", output, re.MULTILINE):
+        pytest.fail("a program panicked:\n" + "\n".join(panics), pytrace=False)
+
+
+@pytest.fixture(autouse=True)
+def no_panics(capfd, tmp_path):
+    """Covers programs that inherit the test's output, or that write it to a `.log` file."""
+    yield
+    logs = [log.read_text(errors="replace") for log in tmp_path.glob("*.log")]
+    fail_on_panic("\n".join([*capfd.readouterr(), *logs]))
+
+
 @pytest.fixture
 def loadgen():
     def call(*arguments, exits=0):
         done = subprocess.run(["loadgen", *arguments], capture_output=True, text=True, timeout=300)
+        fail_on_panic(done.stderr)
         assert done.returncode == exits, done.stderr + done.stdout
         return done
 
@@ -31,7 +46,7 @@ def loadgen():
 
 
 @pytest.fixture
-def start():
+def start(no_panics):
     processes = []
 
     def start(*command, **options):
@@ -39,9 +54,11 @@ def start():
         return processes[-1]
 
     yield start
+    piped = []
     for process in reversed(processes):
         process.terminate()
-        process.communicate(timeout=60)
+        piped += filter(None, process.communicate(timeout=60))
+    fail_on_panic("\n".join(piped))
 
 
 class Browser(webdriver.Chrome):
