@@ -39,7 +39,7 @@ pub(crate) fn report(options: &Options) -> Result<Exit, Usage> {
         Format::Html => console::reports::html_with_details(&result, &result.details),
         Format::Junit => report::junit::of_run_with_details(&result, &result.details),
         Format::Markdown => report::markdown_with_details(&result, &result.details),
-        Format::Csv => report::csv(&result),
+        Format::Csv => report::csv_with_details(&result, &result.details),
         Format::Har => {
             // A file keeps its last exchanges, and the first failure matters most.
             let failures = result.details.failures.iter().rev();

@@ -16,6 +16,6 @@ SECTIONS {
     *(.text.*_5fleet?* .text.*_9fleet_sim?* .text.*_8scenario?* .text.*_6record?* .text.*_6report?* .text.*_11portal_core?*)
     *(.text.*_9minijinja?* .text.*_11hickory_net?* .text.*_13hickory_proto?* .text.*_16hickory_resolver?* .text.*_4moka?*)
     *(.text.*_13jsonpath_rust?* .text.*_4pest?* .text.*_14regex_automata?* .text.*_12regex_syntax?* .text.*_12aho_corasick?*)
-    *(.text.*_5gimli?* .text.*_9addr2line?* .text.*_17annotate_snippets?* .text.*_8plotters?*)
+    *(.text.*_5gimli?* .text.*_9addr2line?* .text.*_17annotate_snippets?*)
   }
 } INSERT AFTER .text;

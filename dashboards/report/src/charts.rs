@@ -1,333 +1,304 @@
-//! Charts as SVG. The images contain only numbers; names go into HTML legends, where the template escapes them.
+//! Selects the data and the marks of each chart.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::error::Error;
 
-use plotters::prelude::*;
 use record::capacity::{Capacity, Measurement};
+use record::internal::{Finding, pluralize};
 use record::latencies::LatencyKind;
 use record::micros::Window;
 use record::series::Gauge;
-use record::{Label as _, Micros, RunResult};
-use serde_json::{Value, json};
+use record::summary::finding_title;
+use record::{Endpoint, Label as _, Micros, Outcome, RunResult};
+use serde_json::Value;
 
+use crate::marks::{Kind, Mark};
+use crate::plot::{Axis, COLORS, Line, Plot, Unit};
 use crate::tables::{is_error, is_virtual};
 use crate::{FaultBand, distribution, faults};
 
-/// Longer series keep the maximum of neighbouring points, so that peaks stay visible.
-const POINTS_MAX: usize = 480;
 /// Sparse series are averaged until a point covers this many requests, or only [`POINTS_MIN`] points remain.
 const REQUESTS_PER_POINT: u64 = 20;
 const POINTS_MIN: usize = 60;
 /// The percentile axis ends at p99.99.
 const NINES: f64 = 4.0;
-/// The image's width, and the horizontal extent of the plot inside it.
-const WIDTH: u32 = 520;
-pub(crate) const PLOT_LEFT: f64 = 56.0;
-pub(crate) const PLOT_RIGHT: f64 = 492.0;
-/// Legible on light and dark backgrounds.
-const COLORS: [RGBColor; 8] = [
-    RGBColor(59, 130, 246),
-    RGBColor(217, 130, 0),
-    RGBColor(16, 163, 117),
-    RGBColor(168, 85, 247),
-    RGBColor(229, 72, 77),
-    RGBColor(6, 172, 202),
-    RGBColor(219, 98, 168),
-    RGBColor(135, 140, 150),
-];
-const GREY: RGBColor = RGBColor(128, 128, 128);
 
-/// A name, and values by second or by fleet size. NaN marks a gap.
-type Line = (&'static str, Vec<(f64, f64)>);
-
-pub(crate) fn all(result: &RunResult, faults: &[FaultBand]) -> Vec<Value> {
-    let series = &result.series;
-    let run = Window {
-        from: Micros::ZERO,
-        ..result.run.window
-    };
-    let steps: Vec<_> = series.steps(run).collect();
-    let requests = result.account.total().started;
-    let chunk_size = |steps: usize| {
-        let needed = (REQUESTS_PER_POINT * steps as u64).div_ceil(requests.max(1));
-        (needed as usize).min(steps / POINTS_MIN).max(1)
-    };
-    let per_second = |count: &dyn Fn(Window) -> u64| -> Vec<(f64, f64)> {
-        let points = steps.chunks(chunk_size(steps.len())).map(|chunk| {
-            let sum: u64 = chunk.iter().map(|step| count(*step)).sum();
-            let seconds = chunk.len() as u64 * series.width_seconds();
-            (chunk[0].from.as_seconds(), sum as f64 / seconds as f64)
-        });
-        points.collect()
-    };
-    let means = match chunk_size(steps.len()) as u64 * series.width_seconds() {
-        1 => String::new(),
-        seconds => format!(" (means over {})", Micros::from_seconds(seconds)),
-    };
-    let percentiles = |metric| -> Vec<Line> {
-        let latencies = series.latencies();
-        let steps: Vec<_> = latencies.steps(run).collect();
-        [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)]
-            .map(|(name, quantile)| -> Line {
-                let points = steps.chunks(chunk_size(steps.len())).map(|chunk| {
-                    let window = Window {
-                        from: chunk[0].from,
-                        until: chunk[chunk.len() - 1].until,
-                    };
-                    let value = latencies.quantile(metric, window, quantile);
-                    (window.from.as_seconds(), value.map_or(f64::NAN, ms))
-                });
-                (name, points.collect())
-            })
-            .into()
-    };
-    let bucket = |step: Window| (step.from.0 / 1_000_000 / series.width_seconds()) as usize;
-    let rates = record::Endpoint::ALL.iter().map(|it| {
-        (
-            it.label(),
-            per_second(&|step| series.started_in(bucket(step), *it)),
-        )
-    });
-    // In a capacity search, the paused agents would dwarf the running ones.
-    let is_shown = |state: &Gauge| *state != Gauge::Waiting || result.capacity.is_none();
-    let states = Gauge::STATES.into_iter().filter(is_shown).map(|state| {
-        (
-            if state == Gauge::ToldToWait {
-                "rate_limited"
-            } else {
-                state.label()
-            },
-            steps
-                .iter()
-                .map(|step| {
-                    let share = series.shares_during(*step, state).next();
-                    (
-                        step.from.as_seconds(),
-                        share.map_or(f64::NAN, |it| it * result.fleet.agents as f64),
-                    )
-                })
-                .collect(),
-        )
-    });
-    let mut outcomes: Vec<_> = result
-        .account
-        .total()
-        .ended
-        .counted()
-        .filter(|(outcome, _)| is_error(*outcome))
-        .collect();
-    outcomes.sort_by_key(|(_, count)| Reverse(*count));
-    let (frequent, rare) = outcomes.split_at(outcomes.len().min(COLORS.len() - 1));
-    let errors = frequent
-        .chunks(1)
-        .map(|one| (one[0].0.label(), one))
-        .chain([("other", rare)])
-        .map(|(name, group)| {
-            let count = |step: Window| -> u64 {
-                group
-                    .iter()
-                    .flat_map(|(outcome, _)| {
-                        record::Endpoint::ALL
-                            .iter()
-                            .map(move |it| series.ended_in(bucket(step), *it, *outcome))
-                    })
-                    .sum()
-            };
-            (name, per_second(&count))
-        });
-    let [rates_title, errors_title] =
-        ["Requests", "Errors"].map(|it| format!("{it} per second{means}"));
-    let mut charts: Vec<(&str, Vec<Line>)> = vec![
-        (
-            "Response time of successful requests (ms)",
-            percentiles(LatencyKind::Response(None)),
-        ),
-        (rates_title.as_str(), rates.collect()),
-        (errors_title.as_str(), errors.collect()),
-        ("Agents by state", states.collect()),
-    ];
-    if !is_virtual(result) {
-        charts.push((
-            "Generator lateness (ms)",
-            percentiles(LatencyKind::Lateness),
-        ));
-    }
-    let shaded = faults::union(faults.iter().map(|it| it.window), run.until);
-    charts
-        .into_iter()
-        .map(|(title, lines)| chart(title, lines, Axis::Time(run.until, &shaded)))
-        .collect()
+/// Draws the charts whose horizontal axis is the time of a run.
+pub(crate) struct TimeCharts<'a> {
+    result: &'a RunResult,
+    /// The whole run, including the warm-up.
+    run: Window,
+    /// The marks that every chart has.
+    marks: Vec<Mark>,
 }
 
-fn ms(time: Micros) -> f64 {
-    time.as_seconds() * 1e3
+impl<'a> TimeCharts<'a> {
+    pub(crate) fn new(result: &'a RunResult, faults: &[FaultBand]) -> Self {
+        let run = Window {
+            from: Micros::ZERO,
+            ..result.run.window
+        };
+        let mut charts = Self {
+            result,
+            run,
+            marks: Vec::new(),
+        };
+        let mut marks = Vec::new();
+        if let Some(capacity) = &result.capacity {
+            marks.extend(capacity.steps.iter().map(|it| charts.measurement(it)));
+        } else if result.run.window.from > Micros::ZERO {
+            let warm_up = run.truncated_at(result.run.window.from);
+            marks.push(charts.mark(Kind::WarmUp, "warm-up".to_owned(), &[warm_up]));
+        }
+        for (name, periods) in faults::by_name(faults) {
+            marks.push(charts.mark(Kind::Fault, name.to_owned(), &periods));
+        }
+        charts.marks = marks;
+        charts
+    }
+
+    fn mark(&self, kind: Kind, name: String, periods: &[Window]) -> Mark {
+        Mark::during(kind, name, periods, self.run.until.as_seconds())
+    }
+
+    fn measurement(&self, step: &Measurement) -> Mark {
+        let kind = if step.passed() {
+            Kind::Measurement
+        } else {
+            Kind::Failure
+        };
+        let name = format!("{}: {}", pluralize(step.agents, "agent"), step.verdict);
+        self.mark(kind, name, &[step.window])
+    }
+
+    /// The response time of each endpoint that has any, the busiest first, with the findings that concern it.
+    pub(crate) fn by_endpoint(&self, findings: &[Finding]) -> Vec<Value> {
+        let successes = |endpoint| self.result.account.endpoint(endpoint).successes();
+        let mut endpoints = Endpoint::ALL.to_vec();
+        endpoints.sort_by_key(|it| Reverse(successes(*it)));
+        let chart = |endpoint: Endpoint| {
+            let mut marks = self.marks.clone();
+            for (number, finding) in (1_usize..).zip(findings) {
+                if finding.endpoint.is_none_or(|it| it == endpoint) {
+                    let name = format!("{number}. {}", finding_title(finding));
+                    marks.push(self.mark(Kind::Finding, name, &finding.periods));
+                }
+            }
+            let kind = LatencyKind::Response(Some(endpoint));
+            self.percentiles(endpoint.label(), kind, successes(endpoint), &marks)
+        };
+        let charts = endpoints.into_iter().map(chart);
+        charts.filter(|it| it.get("lines").is_some()).collect()
+    }
+
+    /// Requests, errors, agent states and the generator's lateness.
+    pub(crate) fn load(&self) -> Vec<Value> {
+        let series = &self.result.series;
+        let requests = self.result.account.total().started;
+        let steps: Vec<_> = series.steps(self.run).collect();
+        let points = group(&steps, steps.len(), requests);
+        let means = match points.first().map(Window::length) {
+            Some(length) if length > Micros::from_seconds(1) => format!(" (means over {length})"),
+            _ => String::new(),
+        };
+        let rates = Endpoint::ALL.iter().map(|endpoint| {
+            let started = |bucket| series.started_in(bucket, *endpoint);
+            self.rate(endpoint.label(), &points, started)
+        });
+        let plot = |title, points: &[Window], lines| {
+            self.plot(title, points, Unit::Number, lines, &self.marks)
+        };
+        let mut charts = vec![
+            plot(
+                format!("Requests per second{means}"),
+                &points,
+                rates.collect(),
+            ),
+            plot(
+                format!("Errors per second{means}"),
+                &points,
+                self.errors(&points),
+            ),
+            plot("Agents by state".to_owned(), &steps, self.states(&steps)),
+        ];
+        if !is_virtual(self.result) {
+            let kind = LatencyKind::Lateness;
+            charts.push(self.percentiles("Generator lateness", kind, requests, &self.marks));
+        }
+        charts
+    }
+
+    fn percentiles(&self, title: &str, kind: LatencyKind, requests: u64, marks: &[Mark]) -> Value {
+        let latencies = self.result.series.latencies();
+        let steps: Vec<_> = latencies.steps(self.run).collect();
+        let medians = steps
+            .iter()
+            .filter_map(|it| latencies.quantile(kind, *it, 0.5));
+        let points = group(&steps, medians.count(), requests);
+        let lines = [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)].map(|(name, quantile)| {
+            let times = points
+                .iter()
+                .map(|it| latencies.quantile(kind, *it, quantile));
+            let values = times.map(|it| it.map(micros)).collect();
+            Line { name, values }
+        });
+        self.plot(title.to_owned(), &points, Unit::Micros, lines.into(), marks)
+    }
+
+    /// `count` gives the events in a bucket of the series.
+    fn rate(&self, name: &'static str, points: &[Window], count: impl Fn(usize) -> u64) -> Line {
+        let bucket = |at: Micros| (at.0 / 1_000_000 / self.result.series.width_seconds()) as usize;
+        let rate = |it: &Window| it.rate((bucket(it.from)..bucket(it.until)).map(&count).sum());
+        let values = points.iter().map(rate).collect();
+        Line { name, values }
+    }
+
+    /// The most frequent errors, and the sum of the others.
+    fn errors(&self, points: &[Window]) -> Vec<Line> {
+        let total = self.result.account.total();
+        let mut outcomes: Vec<_> = total.ended.counted().map(|(outcome, _)| outcome).collect();
+        outcomes.retain(|it| is_error(*it));
+        outcomes.sort_by_key(|it| Reverse(total.ended[*it]));
+        let (frequent, rare) = outcomes.split_at(outcomes.len().min(COLORS.len() - 1));
+        let ended = |bucket, outcome: Outcome| -> u64 {
+            let endpoints = Endpoint::ALL.iter();
+            endpoints
+                .map(|it| self.result.series.ended_in(bucket, *it, outcome))
+                .sum()
+        };
+        let groups = frequent.chunks(1).map(|one| (one[0].label(), one));
+        let lines = groups.chain([("other", rare)]).map(|(name, outcomes)| {
+            self.rate(name, points, |bucket| {
+                outcomes.iter().map(|it| ended(bucket, *it)).sum()
+            })
+        });
+        lines.collect()
+    }
+
+    fn states(&self, steps: &[Window]) -> Vec<Line> {
+        let result = self.result;
+        // In a capacity search, the paused agents would dwarf the running ones.
+        let is_shown = |state: &Gauge| *state != Gauge::Waiting || result.capacity.is_none();
+        let line = |state: Gauge| {
+            let name = match state {
+                Gauge::ToldToWait => "rate_limited",
+                _ => state.label(),
+            };
+            let shares = steps
+                .iter()
+                .map(|it| result.series.shares_during(*it, state).next());
+            let values = shares
+                .map(|share| Some(share? * result.fleet.agents as f64))
+                .collect();
+            Line { name, values }
+        };
+        Gauge::STATES
+            .into_iter()
+            .filter(is_shown)
+            .map(line)
+            .collect()
+    }
+
+    fn plot(
+        &self,
+        title: String,
+        points: &[Window],
+        unit: Unit,
+        lines: Vec<Line>,
+        marks: &[Mark],
+    ) -> Value {
+        let step = points.first().map_or(1.0, |it| it.length().as_seconds());
+        let middle = |it: &Window| (it.from + it.until).as_seconds() / 2.0;
+        let plot = Plot {
+            title,
+            axis: Axis::Time { step },
+            end: self.run.until.as_seconds(),
+            positions: points.iter().map(middle).collect(),
+            unit,
+            lines,
+            marks,
+        };
+        plot.lay_out()
+    }
+}
+
+/// Joins neighbouring `steps` into the periods of a chart's points. The `requests` fall into `occupied` of the steps.
+fn group(steps: &[Window], occupied: usize, requests: u64) -> Vec<Window> {
+    let needed = (REQUESTS_PER_POINT * occupied as u64).div_ceil(requests.max(1));
+    let size = (needed as usize).min(steps.len() / POINTS_MIN).max(1);
+    let period = |chunk: &[Window]| Window {
+        from: chunk[0].from,
+        until: chunk[chunk.len() - 1].until,
+    };
+    steps.chunks(size).map(period).collect()
+}
+
+fn micros(time: Micros) -> f64 {
+    time.0 as f64
 }
 
 /// Each endpoint's response time by percentile, as far into the tail as its samples reach.
 pub(crate) fn by_percentile(result: &RunResult) -> Value {
     let nines: [f64; 81] = std::array::from_fn(|index| index as f64 * NINES / 80.0);
-    let lines = record::Endpoint::ALL.iter().map(|endpoint| -> Line {
+    let line = |endpoint: &Endpoint| {
         let histogram = distribution::successes(result, Some(*endpoint));
         let reach = (histogram.count() as f64).log10();
         let times = histogram.quantiles(nines.map(|it| 1.0 - 10_f64.powf(-it)));
-        let points = nines.into_iter().zip(times.into_iter().flatten().map(ms));
-        (
-            endpoint.label(),
-            points.filter(|it| it.0 <= reach).collect(),
-        )
-    });
-    chart(
-        "Response time by percentile (ms)",
-        lines.collect(),
-        Axis::Percentile,
-    )
+        let value = |index: usize| (nines[index] <= reach).then_some(micros(times?[index]));
+        Line {
+            name: endpoint.label(),
+            values: (0..nines.len()).map(value).collect(),
+        }
+    };
+    let plot = Plot {
+        title: "Response time by percentile".to_owned(),
+        axis: Axis::Percentile,
+        end: NINES,
+        positions: nines.into(),
+        unit: Unit::Micros,
+        lines: Endpoint::ALL.iter().map(line).collect(),
+        marks: &[],
+    };
+    plot.lay_out()
 }
 
 /// The latest measurement of each fleet size in a capacity search.
 pub(crate) fn by_agents(capacity: &Capacity) -> Vec<Value> {
     let sizes: BTreeMap<u64, _> = capacity.steps.iter().map(|it| (it.agents, it)).collect();
-    let line = |name, value: &dyn Fn(&Measurement) -> Option<f64>| -> Line {
-        let points = sizes
-            .iter()
-            .map(|(agents, it)| (*agents as f64, value(it).unwrap_or(f64::NAN)));
-        (name, points.collect())
+    let line = |name, value: &dyn Fn(&Measurement) -> Option<f64>| Line {
+        name,
+        values: sizes.values().copied().map(value).collect(),
     };
     let latency = vec![
-        line("p50", &|it| Some(ms(it.response?.p50))),
-        line("p95", &|it| Some(ms(it.response?.p95))),
-        line("p99", &|it| Some(ms(it.response?.p99))),
-        line("generator lateness, p99", &|it| it.lateness_p99.map(ms)),
+        line("p50", &|it| Some(micros(it.response?.p50))),
+        line("p95", &|it| Some(micros(it.response?.p95))),
+        line("p99", &|it| Some(micros(it.response?.p99))),
+        line("generator lateness, p99", &|it| it.lateness_p99.map(micros)),
     ];
     let errors = vec![line("errors", &|it| Some(it.error_share? * 100.0))];
-    let axis = Axis::Agents {
-        largest: sizes.keys().last().copied().unwrap_or(1),
-        upper_bound: capacity.upper_bound,
+    let end = 1.05 * sizes.keys().last().map_or(1, |it| *it.max(&1)) as f64;
+    let beyond = |agents: u64| {
+        Mark::new(
+            Kind::Failure,
+            "beyond the capacity".to_owned(),
+            [agents as f64, end],
+        )
+    };
+    let marks = Vec::from_iter(capacity.upper_bound.map(beyond));
+    let chart = |title: &str, unit, lines| {
+        let plot = Plot {
+            title: title.to_owned(),
+            axis: Axis::Agents,
+            end,
+            positions: sizes.keys().map(|it| *it as f64).collect(),
+            unit,
+            lines,
+            marks: &marks,
+        };
+        plot.lay_out()
     };
     vec![
-        chart("Response time against agents (ms)", latency, axis),
-        chart("Failed requests against agents (%)", errors, axis),
+        chart("Response time against agents", Unit::Micros, latency),
+        chart("Failed requests against agents (%)", Unit::Number, errors),
     ]
-}
-
-/// The horizontal axis, with the ranges to shade.
-#[derive(Clone, Copy)]
-enum Axis<'a> {
-    Time(Micros, &'a [Window]),
-    /// The number of nines: 1 is p90, and 2 is p99.
-    Percentile,
-    Agents {
-        largest: u64,
-        upper_bound: Option<u64>,
-    },
-}
-
-fn chart(title: &str, lines: Vec<Line>, axis: Axis<'_>) -> Value {
-    let lines: Vec<_> = lines
-        .into_iter()
-        .zip(COLORS)
-        .filter(|((_, points), _)| highest(points) > 0.0)
-        .collect();
-    let legend: Vec<_> = lines.iter().map(|((name, _), RGBColor(r, g, b))| json!({"name": name, "color": format!("rgb({r},{g},{b})")})).collect();
-    let mut svg = String::new();
-    if !lines.is_empty() {
-        draw(&mut svg, &lines, axis).expect("drawing into a String cannot fail");
-    }
-    json!({"title": title, "legend": legend, "svg": svg})
-}
-
-fn highest(points: &[(f64, f64)]) -> f64 {
-    points.iter().map(|it| it.1).fold(f64::NAN, f64::max)
-}
-
-fn draw(
-    svg: &mut String,
-    lines: &[(Line, RGBColor)],
-    axis: Axis<'_>,
-) -> Result<(), Box<dyn Error>> {
-    let (end, bands): (f64, Vec<[f64; 2]>) = match axis {
-        Axis::Time(end, faults) => {
-            let band = |it: &Window| [it.from, it.until].map(Micros::as_seconds);
-            (end.as_seconds(), faults.iter().map(band).collect())
-        }
-        Axis::Percentile => (NINES, Vec::new()),
-        Axis::Agents {
-            largest,
-            upper_bound,
-        } => {
-            let end = 1.05 * largest as f64;
-            (
-                end,
-                upper_bound.map(|it| [it as f64, end]).into_iter().collect(),
-            )
-        }
-    };
-    let is_time = matches!(axis, Axis::Time(..));
-    let top = 1.12
-        * lines
-            .iter()
-            .map(|((_, points), _)| highest(points))
-            .fold(0.0, f64::max);
-    let (scale, unit) = match end {
-        _ if !is_time => (1.0, ""),
-        ..=600.0 => (1.0, "s"),
-        ..=14_400.0 => (60.0, "min"),
-        _ => (3_600.0, "h"),
-    };
-    let number = |value: &f64| format!("{}", (value * 1e4).round() / 1e4);
-    let is_percentile = matches!(axis, Axis::Percentile);
-    let x_label = |x: &f64| match is_percentile {
-        true if *x == 0.0 => "min".to_owned(),
-        true => format!("p{}", number(&(100.0 - 10_f64.powf(2.0 - x)))),
-        false => format!("{} {unit}", number(x)),
-    };
-    let font = ("sans-serif", 16);
-    let area = SVGBackend::with_string(svg, (WIDTH, 210)).into_drawing_area();
-    let mut chart = ChartBuilder::on(&area)
-        .margin_top(8)
-        .margin_right(WIDTH - PLOT_RIGHT as u32)
-        .x_label_area_size(26)
-        .y_label_area_size(PLOT_LEFT as u32)
-        .build_cartesian_2d(0.0..end / scale, 0.0..top)?;
-    chart
-        .configure_mesh()
-        .disable_x_mesh()
-        .max_light_lines(0)
-        .x_labels(if is_percentile { 5 } else { 7 })
-        .y_labels(6)
-        .bold_line_style(GREY.mix(0.25))
-        .axis_style(GREY)
-        .label_style(font)
-        .x_label_formatter(&x_label)
-        .y_label_formatter(&number)
-        .draw()?;
-    for band in bands {
-        let [from, until] = band.map(|it| it / scale);
-        chart.draw_series([Rectangle::new(
-            [(from, 0.0), (until.max(from + end / scale / 200.0), top)],
-            COLORS[4].mix(0.12).filled(),
-        )])?;
-    }
-    for ((_, points), color) in lines {
-        let points: Vec<_> = points
-            .chunks(points.len().div_ceil(POINTS_MAX))
-            .map(|chunk| (chunk[0].0 / scale, highest(chunk)))
-            .collect();
-        for segment in points
-            .split(|point| point.1.is_nan())
-            .filter(|it| !it.is_empty())
-        {
-            chart.draw_series(
-                LineSeries::new(segment.iter().copied(), color.stroke_width(2)).point_size(
-                    if is_time || is_percentile {
-                        u32::from(segment.len() == 1)
-                    } else {
-                        2
-                    },
-                ),
-            )?;
-        }
-    }
-    Ok(area.present()?)
 }

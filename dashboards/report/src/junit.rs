@@ -7,14 +7,14 @@ use record::internal::Details;
 use record::{RunResult, Verdict};
 use serde_json::json;
 
-use crate::{tables, text};
+use crate::{findings, tables, text};
 
 /// One test for the verdict, so that an overloaded or interrupted run is never green, and one per check.
 pub fn of_run(result: &RunResult) -> String {
     of_run_with_details(result, &Details::default())
 }
 
-/// Like [`of_run`], with a skipped test for each expected failure.
+/// Like [`of_run`], with a skipped test for each expected failure, and the findings as the output of the verdict.
 #[doc(hidden)]
 pub fn of_run_with_details(result: &RunResult, details: &Details) -> String {
     let checks =
@@ -24,11 +24,12 @@ pub fn of_run_with_details(result: &RunResult, details: &Details) -> String {
                 (Verdict::NoData, Verdict::Pass) => (it.name, Verdict::Skipped, it.detail),
                 _ => (it.name, it.verdict, it.detail),
             });
-    timed_suite(
+    render(
         &result.run.scenario,
         &[result.run.window.until.into()],
         std::iter::once(("verdict".to_owned(), result.verdict, result.reason.clone()))
             .chain(checks),
+        &findings::plain(details),
     )
 }
 
@@ -43,6 +44,16 @@ pub fn timed_suite(
     name: &str,
     durations: &[Duration],
     tests: impl Iterator<Item = (String, Verdict, String)>,
+) -> String {
+    render(name, durations, tests, &[])
+}
+
+/// `output` has further lines for the first test.
+fn render(
+    name: &str,
+    durations: &[Duration],
+    tests: impl Iterator<Item = (String, Verdict, String)>,
+    output: &[String],
 ) -> String {
     let seconds = |it: Duration| format!("{:.3}", it.as_secs_f64());
     let mut name_counts = BTreeMap::<String, usize>::new();
@@ -60,12 +71,14 @@ pub fn timed_suite(
                 name
             };
             let element = match verdict {
-                Verdict::Pass => "system-out",
-                Verdict::Fail => "failure",
-                Verdict::Skipped => "skipped",
-                _ => "error",
+                Verdict::Pass => None,
+                Verdict::Fail => Some("failure"),
+                Verdict::Skipped => Some("skipped"),
+                _ => Some("error"),
             };
-            json!({"name": name, "element": element, "message": message, "time": time})
+            let mut lines = Vec::from_iter(element.is_none().then_some(&message));
+            lines.extend(output.iter().filter(|_| index == 0));
+            json!({"name": name, "element": element, "message": message, "output": lines, "time": time})
         })
         .collect();
     text::markup(

@@ -5,7 +5,13 @@
   <testsuite {{ totals() }}>
   {%- for test in tests %}
     <testcase classname="{{ name }}" name="{{ test.name }}" time="{{ test.time }}">
-      <{{ test.element }}{% if test.element != "system-out" %} message="{{ test.message }}"{% endif %}>{{ test.message }}</{{ test.element }}>
+      {%- if test.element %}
+      <{{ test.element }} message="{{ test.message }}">{{ test.message }}</{{ test.element }}>
+      {%- endif %}
+      {%- if test.output %}
+      <system-out>{% for line in test.output %}{% if not loop.first %}
+{% endif %}{{ line }}{% endfor %}</system-out>
+      {%- endif %}
     </testcase>
   {%- endfor %}
   </testsuite>

@@ -17,8 +17,12 @@ pub mod conformance;
 mod distribution;
 mod evidence;
 mod faults;
+mod findings;
 mod histories;
 pub mod junit;
+mod marks;
+mod plot;
+mod script;
 mod spreadsheet;
 mod tables;
 mod text;
@@ -30,7 +34,7 @@ use record::internal::Details;
 use record::micros::Window;
 use serde_json::json;
 
-pub use spreadsheet::csv;
+pub use spreadsheet::{csv, csv_with_details};
 
 /// A period during which a fault was active.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +45,7 @@ pub struct FaultBand {
     pub window: Window,
 }
 
-/// A self-contained page without scripts.
+/// A self-contained page. Its one inline script makes the charts interactive, and is not needed to read them.
 pub fn html(result: &RunResult, faults: &[FaultBand]) -> String {
     html_with_descriptions(result, faults, &BTreeMap::new())
 }
@@ -62,6 +66,7 @@ pub fn html_with_details(
     faults: &[FaultBand],
     descriptions: &BTreeMap<String, String>,
 ) -> String {
+    let time_charts = charts::TimeCharts::new(result, faults);
     text::markup(
         include_str!("report.html"),
         &json!({
@@ -70,18 +75,20 @@ pub fn html_with_details(
             "verdict": result.verdict,
             "reason": result.reason,
             "about": tables::about(result),
+            "findings": findings::for_html(details),
+            "responses": time_charts.by_endpoint(&details.findings),
             "histories": histories::by_expectation(result),
             "evidence": evidence::by_check(details),
             "problems": tables::problems(result, details),
-            "charts": charts::all(result, faults),
+            "charts": time_charts.load(),
             "capacity": result.capacity.as_ref().map(charts::by_agents),
             "steps": tables::capacity(result),
-            "lanes": faults::lanes(faults, result.run.window.until),
             "faults": faults::table(faults, descriptions),
             "bins": distribution::bins(&distribution::successes(result, None)),
             "percentiles": charts::by_percentile(result),
             "window": tables::window(result),
             "tables": tables::details(result, details),
+            "script": script::with_hash(),
         }),
     )
 }
@@ -99,6 +106,7 @@ pub fn markdown_with_details(result: &RunResult, details: &Details) -> String {
         "# {}: {scenario}\n\n**Reason:** {reason}\n\n{about}\n",
         result.verdict.capitals()
     );
+    page += &findings::markdown(details);
     for table in [tables::problems(result, details), tables::capacity(result)]
         .into_iter()
         .chain(tables::details(result, details))

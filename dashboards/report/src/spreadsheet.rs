@@ -1,12 +1,19 @@
 //! The CSV report: one value per row, with unformatted numbers.
 
+use record::internal::Details;
 use record::statistics::Distribution;
-use record::{RunResult, requests};
+use record::{Label as _, RunResult, requests};
 
 use crate::{tables, text};
 
 /// Columns: `section`, `name`, `field` and `value`.
 pub fn csv(result: &RunResult) -> String {
+    csv_with_details(result, &Details::default())
+}
+
+/// Like [`csv()`], with a row for each finding.
+#[doc(hidden)]
+pub fn csv_with_details(result: &RunResult, details: &Details) -> String {
     // Quotes also protect cells in spreadsheets that split at semicolons.
     let mut writer = csv::WriterBuilder::new()
         .quote_style(csv::QuoteStyle::NonNumeric)
@@ -22,6 +29,9 @@ pub fn csv(result: &RunResult) -> String {
     row("run", &result.run.scenario, "agents", &result.fleet.agents);
     if let Some(agents) = result.capacity.as_ref().and_then(|it| it.agents) {
         row("run", &result.run.scenario, "capacity", &agents);
+    }
+    for finding in &details.findings {
+        row("finding", finding.kind.label(), "text", &finding.text);
     }
     for (number, step) in (1..).zip(result.capacity.iter().flat_map(|it| &it.steps)) {
         let name = format!("step {number}");

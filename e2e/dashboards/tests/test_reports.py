@@ -33,9 +33,10 @@ def test_report_of_a_storm(loadgen, browser):
     loadgen("sim", "storm-426", "--out=out")
     browser.get(Path("out/report.html").resolve().as_uri())
     assert browser.one("h1").text == "PASS storm-426"
-    assert "protocol_too_old" in browser.all("figure")[2].text
-    assert [bool(it.find_elements("css selector", "rect")) for it in browser.all("[role=img] svg")] == [True] * 4 + [False]
-    first, second = browser.one(".lanes").find_elements("css selector", "text")
+    assert [it.text for it in browser.all("#responses figcaption")] == ["sync", "manifest", "enroll"]
+    assert "protocol_too_old" in browser.all("#load figure")[1].text
+    assert len(browser.all(".plot .fault")) == len(browser.all(".plot .warm-up")) == 6
+    first, second = browser.all("#responses figure:first-child .lane .fault span")
     assert [first.text, second.text] == ["tampered", "too-old, too-old-bad, too-old-none"]
     assert first.rect["y"] + first.rect["height"] <= second.rect["y"]
     assert "HTTP 426 protocol_too_old (release 2027.1.1) on sync requests for nodes none-*" in browser.one("#faults").text
@@ -45,7 +46,7 @@ def test_report_of_a_storm(loadgen, browser):
     endpoints = json.loads(Path("out/result.json").read_text())["figures"]["endpoints"]
     assert sum(int(row[2].replace(",", "")) for row in bins) == sum(it["successes"] for it in endpoints.values())
     assert bins[-1][3] == "100 %"
-    assert "p99.9" in browser.one("#distribution svg").text
+    assert "p99.9" in browser.one("#distribution .x-axis").text
     assert browser.execute_script("return performance.getEntriesByType('resource').length") == 0
     assert browser.get_log("browser") == []
     browser.check_layouts()
@@ -84,6 +85,7 @@ def test_failures_come_first_and_text_stays_text(loadgen, browser):
     result["fleet"]["responses"]["errors"][0]["example"] = result["run"]["portal"] = HOSTILE
     result["expectations"][0]["text"] = result["timeline"][0]["what"] = HOSTILE
     result["notes"] = ["`<img src=x>` is code", "one ` stays"]
+    result.setdefault("details", {})["findings"] = [{"kind": "slow_part", "text": HOSTILE + "</script>"}]
     Path("result.json").write_text(json.dumps(result))
     reports = {it: loadgen("report", ".", "--format", it).stdout for it in ("html", "junit", "markdown", "csv")}
     warning = loadgen("compare", "out", ".").stderr
@@ -95,10 +97,12 @@ def test_failures_come_first_and_text_stays_text(loadgen, browser):
     assert rows_of(browser, "#faults") == [["f", "60 s to 8 min", "HTTP 503 internal"]]
     assert rows_of(browser, "#notes") == [["<img src=x> is code"], ["one ` stays"]]
     assert browser.one("#notes code").text == "<img src=x>"
-    assert browser.all("img, script") == [] and HOSTILE[:50] in browser.one("main").text
+    assert browser.all("img") == [] and len(browser.all("script")) == 1 and HOSTILE[:50] in browser.one("main").text
+    assert HOSTILE[:50] in browser.one("#findings").text
     browser.check_layouts()
     suite = ElementTree.fromstring(reports["junit"])[0]
     assert int(suite.get("failures")) == len(suite.findall("*/failure")) == 2
+    assert suite[0].find("system-out").text.startswith(f"finding (slow part): {HOSTILE[:50]}")
     assert suite[2].get("name").startswith(HOSTILE[:50])
     rows = list(csv.reader(reports["csv"].splitlines()))
     assert {len(row) for row in rows} == {4}

@@ -315,6 +315,33 @@ fn result_matches_schema_and_view_prints_summary() {
     }
 }
 
+#[test]
+fn view_and_reports_show_findings_after_a_pass() {
+    let (dir, view) = run_and_view(&["out/result.json"]);
+    assert!(view.stdout.contains("(sync p95), peak at "), "{view:#?}");
+    let mut result: Value =
+        serde_json::from_slice(&fs::read(dir.path("out/result.json")).unwrap()).unwrap();
+    let text = "Syncs stopped for 2 s.";
+    result["details"]["findings"] = serde_json::json!([{"kind": "stalls", "text": text}]);
+    dir.write("out/result.json", result.to_string());
+    let view = dir.call(&["view", "out"]);
+    let verdict = view.assert_verdict(0, "PASS");
+    let end = format!("\n\nfinding (stalls): {text}\n\n{verdict}\n");
+    assert!(view.stdout.ends_with(&end), "{}", view.stdout);
+    for (format, expected) in [
+        ("html", format!("<li><b>Stalls.</b> {text}</li>")),
+        (
+            "markdown",
+            format!("## Findings\n\n1. **Stalls.** {text}\n"),
+        ),
+        ("junit", format!("\nfinding (stalls): {text}</system-out>")),
+        ("csv", format!(r#""finding","stalls","text","{text}""#)),
+    ] {
+        let report = dir.call(&["report", "out", "--format", format]).stdout;
+        assert!(report.contains(&expected), "{report}");
+    }
+}
+
 // A result file is untrusted input, so its text must not be able to control the terminal.
 #[test]
 fn view_replaces_control_characters() {

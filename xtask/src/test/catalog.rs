@@ -317,7 +317,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Exclusive,
         minutes: 3,
         is_default: true,
-        min_count: 17,
+        min_count: 27,
         run: pytest::dashboards,
     },
     Tier {

@@ -1,0 +1,39 @@
+//! Findings as each report lists them.
+
+use record::internal::{Details, Finding};
+use record::summary::finding_title;
+use serde_json::{Value, json};
+
+use crate::text;
+
+/// The title with a capital letter.
+fn heading(finding: &Finding) -> String {
+    let mut title = finding_title(finding);
+    if let Some(first) = title.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    title
+}
+
+pub(crate) fn for_html(details: &Details) -> Vec<Value> {
+    let value = |it: &Finding| json!({"title": heading(it), "text": it.text});
+    details.findings.iter().map(value).collect()
+}
+
+/// A section with a numbered list, or nothing.
+pub(crate) fn markdown(details: &Details) -> String {
+    if details.findings.is_empty() {
+        return String::new();
+    }
+    let items = (1_usize..).zip(&details.findings).map(|(number, finding)| {
+        let text = text::markdown(&finding.text);
+        format!("{number}. **{}.** {text}\n", heading(finding))
+    });
+    format!("\n## Findings\n\n{}", String::from_iter(items))
+}
+
+/// One line for each finding.
+pub(crate) fn plain(details: &Details) -> Vec<String> {
+    let line = |it: &Finding| format!("finding ({}): {}", finding_title(it), it.text);
+    details.findings.iter().map(line).collect()
+}
