@@ -57,6 +57,11 @@ class HealthyPair(Healthy):
     instances = [Instance(), Instance()]
 
 
+def scanned_rows(rows: int, load: Load) -> int:
+    """A large fleet syncs more often, so it gets a smaller table. Otherwise the scans would take the generator's CPU time."""
+    return rows // 2 if load.is_large else rows
+
+
 class MissingIndex(Healthy):
     """Enrollment stores a node's inventory. A sync looks up one item by its JSON fields, which have no index."""
 
@@ -68,7 +73,7 @@ class MissingIndex(Healthy):
         response = super().enroll(request)
         self.db.execute(
             "INSERT INTO inventory SELECT jsonb_build_object('agent', ?::text, 'package', n) FROM generate_series(1, ?::int) n",
-            (response["agent_id"], self.FLEET_ROWS // self.load.agents),
+            (response["agent_id"], scanned_rows(self.FLEET_ROWS, self.load) // self.load.agents),
         )
         return response
 
@@ -85,7 +90,7 @@ class GrowingTable(Healthy):
     FINAL_ROWS = 100_000
 
     def sync(self, agent: sqlite3.Row, report: Json) -> Json:
-        rows = round(self.FINAL_ROWS / self.load.syncs)
+        rows = round(scanned_rows(self.FINAL_ROWS, self.load) / self.load.syncs)
         self.db.execute("INSERT INTO samples SELECT ?, n, 64 FROM generate_series(1, ?::int) n", (agent["id"], rows))
         self.one("SELECT sum(bytes) FROM samples")
         return super().sync(agent, report)

@@ -13,9 +13,13 @@ class Load:
     seconds = 105
 
     @property
+    def is_large(self) -> bool:
+        return self.agents > 500
+
+    @property
     def ramp_seconds(self) -> int:
         """Enrollments cost far more CPU time than syncs, so a large fleet arrives more slowly."""
-        return 40 if self.agents <= 500 else 60
+        return 60 if self.is_large else 40
 
     @property
     def tempo(self) -> float:

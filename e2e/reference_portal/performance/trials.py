@@ -1,4 +1,8 @@
-"""Runs `loadgen` against several portals at once, each with its own database on one PostgreSQL server."""
+"""Runs `loadgen` against several portals at once, each with its own database on one PostgreSQL server.
+
+Each portal and generator has its own session. Linux can divide CPU time among sessions, and every PostgreSQL backend starts
+one, so a few busy backends would starve programs that share a session.
+"""
 
 import json
 import subprocess
@@ -72,7 +76,7 @@ def running_portal(trial: Trial, database: str, directory: Path) -> Iterator[Jso
     """Yields the URLs of a portal. Its errors go to our stderr."""
     command = [sys.executable, "-m", "performance.server", str(directory), f"--database={database}"]
     command += [f"--cause={trial.portal}", f"--agents={trial.agents}", *(["--server-timing"] if trial.server_timing else [])]
-    with terminating(subprocess.Popen(command, cwd=SOURCES, stdout=subprocess.PIPE)) as portal:
+    with terminating(subprocess.Popen(command, cwd=SOURCES, stdout=subprocess.PIPE, start_new_session=True)) as portal:
         if not (line := portal.stdout and portal.stdout.readline()):
             raise StartError(f"the portal of {trial.name} did not start")
         yield json.loads(line)
@@ -84,7 +88,9 @@ def start_loadgen(loadgen: Path, trial: Trial, urls: Json, directory: Path) -> s
     command = [str(loadgen.resolve()), "run", "scenario.toml", "--out=.", f"--seed={trial.seed}", "--shards=1"]
     command += ["--portal", urls["portal"], "--control", urls["control"], "--ca-file=cert.pem", "--release-key=release.pub"]
     with (directory / "loadgen.log").open("w") as log:
-        return subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        return subprocess.Popen(
+            command, cwd=directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+        )
 
 
 def run_together(trials: list[Trial], loadgen: Path, postgres: Path, out: Path) -> list[Run]:
