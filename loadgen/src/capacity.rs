@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::{Arg, Args};
 use console::Usage;
 use console::mode::Mode;
-use console::options::RunOptions;
-use console::run::{Frontend, run_as};
+use console::options::{RunOptions, TempoOption};
+use console::run::{Frontend, run_at_tempo};
 use fleet::capacity::Settings;
 use fleet::worker::Program;
 use record::Exit;
@@ -18,12 +18,13 @@ pub(crate) const EXAMPLES: &str = "\
 Examples:
   loadgen capacity large-fleet --agents 20000 --start 1000 \\
     --portal https://portal.example --tokens tokens.jsonl --i-own-this-target
+  loadgen capacity my.toml --tempo 0.1      ten times as fast
   loadgen capacity my.toml --outage 1m --json | jq .capacity.agents";
 
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
-  0    a fleet size was confirmed; it may be a lower bound
-  1    no fleet size was confirmed, not even a single agent
+  0    a fleet size passed; it may be a lower bound
+  1    no fleet size passed, or the portal stopped serving one that had
   2    usage or scenario error
   3    the generator cannot run a single agent, or lost a process
   4    a preflight check failed, or the portal never responded
@@ -51,12 +52,14 @@ pub(crate) struct Options {
     #[command(flatten)]
     run: RunOptions,
     #[command(flatten)]
+    tempo: TempoOption,
+    #[command(flatten)]
     search: SearchArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SearchArgs {
-    /// The first fleet size. A good guess saves time.
+    /// The first fleet size. It should pass; about half the limit saves the most time.
     #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u64).range(1..), env = "LOADGEN_START", help_heading = SEARCH)]
     start: u64,
     /// Stop when a failing size is at most this much larger than a passing one.
@@ -97,5 +100,10 @@ pub(crate) fn search(options: Options, program: Program) -> Result<Exit, Usage> 
         keeps_results: true,
         show: |_: &fleet::run::Run, _: &_| None,
     };
-    run_as(Mode::Capacity(settings), options.run, frontend)
+    run_at_tempo(
+        Mode::Capacity(settings),
+        options.run,
+        options.tempo,
+        frontend,
+    )
 }

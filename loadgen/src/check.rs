@@ -10,7 +10,7 @@ use crate::cli::CheckOptions;
 use crate::text::pluralize;
 
 pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
-    match load_scenario(&options.scenario) {
+    match load_scenario(&options.scenario).map(|it| it.with_tempo(options.tempo.get())) {
         Ok(scenario) => {
             if options.json {
                 print_line("[]");

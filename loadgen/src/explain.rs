@@ -21,7 +21,7 @@ use crate::text::pluralize;
 
 pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
     let scenario = match load_scenario(&options.scenario) {
-        Ok(scenario) => scenario,
+        Ok(scenario) => scenario.with_tempo(options.tempo.get()),
         Err(error) if options.json => {
             print_line(&error.to_json(&options.scenario.scenario).to_string());
             return Ok(Exit::Usage);

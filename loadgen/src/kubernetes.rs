@@ -52,8 +52,7 @@ pub(crate) fn command(options: Options, program: Program) -> Result<Exit, Usage>
 }
 
 fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Usage> {
-    let (mut scenario, source) = console::read::load_scenario_with_source(&options.run.scenario)?;
-    scenario.declarations = options.run.external.declarations()?;
+    let (mut scenario, source) = console::read::load_live_scenario(&options.run, options.tempo)?;
     if let Goal::Capacity(settings) = goal {
         let lines;
         (_, scenario, lines) =

@@ -45,7 +45,7 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
     if let Some(mutant) = options.mutant.clone() {
         protocol::mutant::choose(mutant);
     }
-    let scenario = load_scenario(&options.scenario)?;
+    let scenario = load_scenario(&options.scenario)?.with_tempo(options.tempo.get());
     if let Some(trace) = &options.trace
         && is_same_file(trace, Path::new(&options.scenario.scenario))
     {
@@ -218,6 +218,9 @@ fn repeat_command(options: &SimOptions, seed: u64) -> String {
     }
     if let Some(duration) = &options.scenario.duration {
         command.push_str(&format!(" --duration {}", quoted(duration)));
+    }
+    if let Some(tempo) = options.tempo.get() {
+        command.push_str(&format!(" --tempo {tempo}"));
     }
     #[cfg(any(debug_assertions, mutants))]
     if let Some(mutant) = &options.mutant {

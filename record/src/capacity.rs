@@ -14,7 +14,7 @@ labels! {
     pub enum Purpose as "purpose" {
         /// To narrow the range that contains the limit.
         Probe = "probe",
-        /// To rule out that the smallest failing size failed by accident.
+        /// To rule out that the smallest failing size failed by accident, or that the portal has changed since this size passed.
         Recheck = "recheck",
         /// To confirm the largest passing size in a longer window.
         Confirm = "confirm",
@@ -36,11 +36,11 @@ labels! {
 /// A capacity search.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Capacity {
-    /// The largest confirmed fleet; null if none was confirmed.
+    /// The largest fleet that the portal serves; null if the search found none.
     pub agents: Option<u64>,
     /// Why no larger fleet passed; null if the search did not finish.
     pub limited_by: Option<LimitedBy>,
-    /// The smallest fleet that did not pass.
+    /// The smallest fleet that did not pass, except those that an earlier, larger fleet may have spoilt.
     pub upper_bound: Option<u64>,
     /// The length of the outage before each measurement, if there was one.
     pub outage: Option<Micros>,

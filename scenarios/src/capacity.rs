@@ -2,6 +2,10 @@
 //!
 //! [`Search`] chooses the sizes, and [`Settling`] decides when a resized fleet is ready to be measured.
 
+mod ascent;
+mod explanation;
+mod history;
+mod median;
 mod search;
 mod settling;
 
@@ -10,12 +14,14 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
 use record::evaluation::{Evaluation, grouped};
-use record::internal::{CpuPressure, Details, pluralize};
+use record::internal::{CpuPressure, Details};
 use record::outcome::Outcome;
 use record::statistics::Distribution;
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 use record::{Histogram, Micros, RunResult, invariant};
 
+use self::ascent::LatencyLimit;
+use self::history::{Condition, History};
 pub use self::search::Search;
 pub use self::settling::Settling;
 use crate::evaluation::{interrupted, never_responded};
@@ -25,7 +31,6 @@ use crate::failed_checks::Outcomes;
 use crate::invariants::InvariantSet;
 use crate::scenario::validated::{NoScalableExpectation, Scenario};
 use crate::share::Share;
-use crate::slowdown;
 
 /// An outage before each measurement, and the recovery that is expected after it.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -90,6 +95,24 @@ impl Scenario {
         }
         self.referees = InvariantSet::Named([].into());
         Ok((self, ignored))
+    }
+
+    /// Like [`Search::next`], and approaches the scenario's latency limits from below.
+    pub fn next_size(&self, search: &Search, steps: &[Measurement]) -> Option<(u64, Purpose)> {
+        let limits = self.expect.iter().filter_map(|it| match it.expected {
+            Expected::Latency {
+                of: Time::Response | Time::Service,
+                outcome,
+                percentile,
+                at_most,
+                ..
+            } if outcome.is_success() => Some(LatencyLimit {
+                percentile,
+                at_most: at_most.into(),
+            }),
+            _ => None,
+        });
+        search.next_within(steps, &Vec::from_iter(limits))
     }
 
     /// Evaluates one fleet size. `evidence.agents` is the number of running agents.
@@ -191,7 +214,7 @@ impl Scenario {
             .map(|lateness| format!("its p99 lateness is {lateness}, and {limit} is allowed")))
     }
 
-    /// Writes the search, the last step's `evaluations` and the verdict into `result`.
+    /// Writes the search, the `evaluations` of its deciding step and the verdict into `result`.
     pub fn evaluate_capacity(
         &self,
         result: &mut RunResult,
@@ -225,7 +248,8 @@ impl Scenario {
         };
         evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));
         let has_failed_check = !findings.not_held.is_empty();
-        let mut summary = summary(&capacity);
+        let history = History::new(&capacity.steps);
+        let mut summary = explanation::summary(&capacity, &history);
         let allowed = Micros::from(self.generator.lateness_p99_at_most);
         let bound = (capacity.steps.iter()).rfind(|it| Some(it.agents) == capacity.upper_bound);
         if capacity.limited_by == Some(LimitedBy::Generator)
@@ -234,12 +258,11 @@ impl Scenario {
         {
             summary.push_str(&format!("; {pressure}"));
         }
-        if let Some(slowdown) = slowdown::in_search(&capacity.steps) {
-            summary.push_str(&format!("; {slowdown}"));
-            result.notes.insert(format!(
-                "{slowdown}; look for data that grows with each request or enrollment, or a backlog that outlasts an overload"
-            ));
+        let cause = explanation::cause(&capacity, &history);
+        if let Some(clause) = cause.as_ref().and_then(|it| it.clause.as_ref()) {
+            summary.push_str(&format!("; {clause}"));
         }
+        details.findings = Vec::from_iter(cause.map(|it| it.finding));
         if let Some(reason) = &result.stopped {
             summary.push_str(&format!("; stopped early: {reason}"));
         }
@@ -254,8 +277,8 @@ impl Scenario {
                 grouped(missing)
             ));
         }
-        let last = capacity.steps.last().map(|it| it.verdict);
-        match (capacity.agents, capacity.limited_by, last) {
+        let failure = history.failure().map(|it| it.verdict);
+        match (capacity.agents, capacity.limited_by, failure) {
             (Some(_), ..) => {}
             // Only an interruption, or a stopped or lost shard, leaves a search unfinished.
             (_, None, _) | (.., Some(Verdict::Overloaded)) => {
@@ -274,7 +297,17 @@ impl Scenario {
         for clause in outcomes.finish(result, details) {
             decision.reason.push_str(&format!("; {clause}"));
         }
-        (result.capacity, result.expectations) = (Some(capacity), evaluations);
+        let real_pace = capacity.agents.and_then(|it| self.real_pace_clause(it));
+        if let Some(clause) = real_pace.filter(|_| decision.exit == Exit::Held) {
+            decision.reason.push_str(&format!("; {clause}"));
+            if history.condition() == Condition::FleetGrowth {
+                decision
+                    .reason
+                    .push_str(", but that many enrolled agents would be slower");
+            }
+        }
+        result.capacity = Some(capacity);
+        result.expectations = evaluations;
         result.set_decision(&decision);
         decision
     }
@@ -299,55 +332,4 @@ fn applies_to_any_size(expected: &Expected, has_outage: bool) -> bool {
             Expected::SyncDeficit { .. } | Expected::Staleness { .. } => !has_outage,
             _ => false,
         }
-}
-
-/// The result of a search in one line.
-fn summary(capacity: &Capacity) -> String {
-    let steps = &capacity.steps;
-    let bound = steps
-        .iter()
-        .rfind(|it| Some(it.agents) == capacity.upper_bound);
-    let (above, reason) = bound.map_or((String::new(), ""), |it| (grouped(it.agents), &it.reason));
-    let outage = capacity
-        .outage
-        .map(|it| format!(" after an outage of {it}"))
-        .unwrap_or_default();
-    let passed = steps
-        .iter()
-        .filter(|it| it.passed())
-        .map(|it| it.agents)
-        .max();
-    match (
-        capacity.agents.map(|it| pluralize(it, "agent")),
-        capacity.limited_by,
-    ) {
-        (Some(agents), Some(LimitedBy::Portal)) => {
-            format!("capacity{outage} is {agents}; {above} do not pass ({reason})")
-        }
-        (Some(agents), Some(LimitedBy::Generator)) => format!(
-            "capacity{outage} is at least {agents}; the generator cannot run {above} ({reason})"
-        ),
-        (Some(agents), _) => {
-            format!("capacity{outage} is at least {agents}; raise --agents to search further")
-        }
-        (None, Some(limit)) => match (passed.map(grouped), limit) {
-            (None, LimitedBy::Generator) => {
-                format!("the generator cannot run a single agent ({reason})")
-            }
-            (None, _) => format!("not even a single agent passes ({reason})"),
-            (Some(passed), LimitedBy::Generator) => format!(
-                "no stable capacity: a fleet of {passed} passed, but later the generator could not run a single agent ({reason})"
-            ),
-            (Some(passed), _) => format!(
-                "no stable capacity: a fleet of {passed} passed, but later a single agent did not ({reason})"
-            ),
-        },
-        (None, None) => match search::bracket(steps).0 {
-            Some(agents) => format!(
-                "the search did not finish; {} passed, unconfirmed",
-                pluralize(agents, "agent")
-            ),
-            None => "the search did not finish; no fleet size has passed".to_owned(),
-        },
-    }
 }

@@ -32,7 +32,8 @@ impl Scenario {
     /// Evaluates a run of this scenario, writes each expectation's evaluation and the verdict into
     /// `result`, and returns the verdict. Any earlier evaluation is replaced.
     pub fn evaluate(&self, result: &mut record::internal::RunResult) -> Decision {
-        self.evaluate_with_caveats(result).0
+        let decision = self.evaluate_with_caveats(result).0;
+        self.add_real_pace(result, decision)
     }
 
     /// Like [`Self::evaluate`]. Also returns the clauses that qualify the verdict, with which its reason ends.

@@ -58,6 +58,9 @@ pub(crate) struct Reader {
     /// The spans of secrets, which are redacted from the stored copy of the text.
     pub(crate) secrets: Vec<Range<usize>>,
     pub(crate) resolved_times: BTreeMap<time::Relative, std::time::Duration>,
+    /// Whether a step or an expectation that does not fit into `--duration` goes into `overruns` instead of `errors`.
+    pub(crate) defers_overruns: bool,
+    pub(crate) overruns: Vec<crate::skip::overruns::Overrun>,
 }
 
 /// A value with its key path and origin.

@@ -8,6 +8,7 @@ pub use crate::fault::active::{ActiveRule, FaultRules, TriggeredFault};
 pub use crate::fault::catalog::{Fault, K3s as K3sFault};
 pub use crate::fault::rule::{FaultRule, Injection, When};
 pub use crate::response_checks::{CheckedResponse, CompiledChecks, ResponseCheck};
+pub use crate::scenario::tempo::{InvalidTempo, Tempo};
 pub use crate::scenario::validated::{NoScalableExpectation, Scenario};
 pub use crate::skip::processes::{Processes, TEST_BUILDS};
 pub use crate::skip::selection::Skips;

@@ -1,6 +1,7 @@
 //! The parts of a scenario that a run skips because its external target lacks a capability.
 
 mod needs;
+pub(crate) mod overruns;
 pub(crate) mod processes;
 pub(crate) mod selection;
 

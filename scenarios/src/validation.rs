@@ -67,7 +67,7 @@ pub(crate) enum Origin {
 }
 
 /// A validation error whose line and column have not been computed yet.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PendingError {
     pub(crate) origin: Origin,
     pub(crate) key: String,

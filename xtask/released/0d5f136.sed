@@ -55,3 +55,5 @@ s/^ *Task::DeleteNode { \.\. } => "DeleteNode",$/& _ => "a later task",/
 s/\(SuiteEvent::Ended(index, outcome)) => table.record(index, outcome\))/\1.check)/
 # The hidden options of an agent process.
 s/^ *install: args\.install,$/& builds: None,/
+# The hidden `--tempo` of a prepared run.
+s/\(run_prepared_by(.*options\.run,\) frontend)/\1 Default::default(), frontend)/

@@ -9,3 +9,5 @@ s/session\.plan(&cases, model, max_lag, /&None, /
 s/\.map(|it| format!(" --steps {}", it\.steps));/.and_then(|it| Some(format!(" --steps {}", it.steps.as_ref()?)));/
 # The hidden options of an agent process.
 s/^ *install: args\.install,$/& builds: None,/
+# The hidden `--tempo` of a prepared run.
+s/\(run_prepared_by(.*options\.run,\) frontend)/\1 Default::default(), frontend)/

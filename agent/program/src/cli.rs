@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use command_line::LogFormat;
-use console::options::{EXIT_CODES, RunOptions, WorkerOptions, yes_or_no};
+use console::options::{EXIT_CODES, WorkerOptions, yes_or_no};
 use console::read::shipped_names;
 
 const EXAMPLES: &str = "\
@@ -82,7 +82,7 @@ pub(crate) enum Command {
         mut_arg("out", |out| out.help("Directory for result.json [default: write no files]")),
         mut_arg("shards", |shards| shards.help("Number of worker processes [default: as many as the open-file limit requires]"))
     )]
-    Simulate(Box<RunOptions>),
+    Simulate(Box<crate::simulate::Options>),
     /// Internal: run one shard of a simulation.
     #[command(hide = true)]
     Worker(WorkerOptions),

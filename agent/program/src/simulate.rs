@@ -3,14 +3,24 @@
 
 use std::process::ExitCode;
 
+use clap::Args;
 use command_line::LogFormat;
-use console::options::{RunOptions, WorkerOptions};
-use console::run::{Frontend, run};
+use console::mode::Mode;
+use console::options::{RunOptions, TempoOption, WorkerOptions};
+use console::run::{Frontend, run_at_tempo};
 use console::{exit_code, worker};
 
 const NAME: &str = env!("CARGO_PKG_NAME");
 
-pub(crate) fn simulate(options: RunOptions, log: &str, format: LogFormat) -> ExitCode {
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    run: RunOptions,
+    #[command(flatten)]
+    tempo: TempoOption,
+}
+
+pub(crate) fn simulate(options: Options, log: &str, format: LogFormat) -> ExitCode {
     let args = ["--log", log, "--log-format", format.as_str(), "worker"];
     let frontend = Frontend {
         version: (
@@ -22,7 +32,10 @@ pub(crate) fn simulate(options: RunOptions, log: &str, format: LogFormat) -> Exi
         keeps_results: false,
         show: |_: &_, _: &_| None,
     };
-    exit_code(run(options, frontend))
+    let mode = Mode::Whole {
+        abort_on_failure: false,
+    };
+    exit_code(run_at_tempo(mode, options.run, options.tempo, frontend))
 }
 
 /// Runs one shard of a simulation.

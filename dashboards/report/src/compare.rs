@@ -131,6 +131,10 @@ pub fn compare(baseline: &RunResult, candidate: &RunResult) -> Comparison {
         }),
         differs("agents", |it| it.fleet.agents.to_string()),
         differs("duration", |it| it.run.window.until.to_string()),
+        differs("--tempo", |it| {
+            let tempo = it.run.overrides.get("--tempo");
+            tempo.map_or("not given", String::as_str).to_owned()
+        }),
         differs("time", |it| {
             if is_virtual(it) { "virtual" } else { "real" }.to_owned()
         }),

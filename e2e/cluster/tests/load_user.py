@@ -122,4 +122,4 @@ def end(process, code):
 
 
 def verdict(process, code):
-    return end(process, code)[0].splitlines()[-1]
+    return end(process, code)[0].splitlines()[-1].split("; at the real pace, ")[0]

@@ -247,13 +247,13 @@ def test_abort_on_failure_adds_up_the_shards(user):
 
 
 def test_an_interrupted_search_keeps_the_steps_of_all_shards(user):
-    process = user.start(*user.tokens(12), "--start=6", command="capacity", scenario=SEARCH)
+    process = user.start(*user.tokens(12), "--start=10", command="capacity", scenario=SEARCH)
     wait_for(process, "measuring 12 agents")
     process.send_signal(signal.SIGINT)
-    assert verdict(process, 130) == "ABORTED the search did not finish; 6 agents passed, unconfirmed"
+    assert verdict(process, 130) == "ABORTED the search did not finish; 10 agents passed, unconfirmed"
     [step] = user.result()["capacity"]["steps"]
-    # Six agents that sync every 0.6 s; one shard has two of them.
-    assert step["verdict"] == "pass" and step["requests_per_second"] > 5
+    # Ten agents that sync every 0.6 s; one shard has at most four of them.
+    assert step["verdict"] == "pass" and step["requests_per_second"] > 9
     assert all(user.result(f"out/shards/{index}.json")["account"]["enroll"]["started"] >= 2 for index in range(3))
     end(user.loadgen("report", "out/result.json", "--format=markdown"), 0)
 

@@ -64,7 +64,7 @@ class Lab:
             scenario = "scenario.toml"
         done = self.call("loadgen", "run", scenario, "--out=out", *options)
         assert done.returncode == exits, done.stdout.splitlines()[-1:]
-        done.verdict = done.stdout.splitlines()[-1] if done.stdout else ""
+        done.verdict = done.stdout.splitlines()[-1].split("; at the real pace, ")[0] if done.stdout else ""
         if (self.directory / "out/result.json").exists():
             done.result = json.loads(self.read("out/result.json"))
             done.verdicts = [expectation["verdict"] for expectation in done.result["expectations"]]

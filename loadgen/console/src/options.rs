@@ -11,6 +11,7 @@ use fleet::credentials::{TokenCommand, TokenSource};
 use fleet::run::{ControlSource, ExternalOptions, ExternalPortal, Options, Sharding};
 use fleet::worker::Program;
 use record::internal::Declarations;
+use scenario::internal::Tempo;
 
 use crate::Usage;
 use crate::read::load_declarations;
@@ -67,6 +68,27 @@ pub struct ScenarioOptions {
         env = "LOADGEN_SEED"
     )]
     pub seed: Option<u64>,
+}
+
+/// An override for which the released [`ScenarioOptions`] has no field.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub struct TempoOption {
+    /// Time scale of the agents' intervals, from 0.001 to 1: 0.1 is ten times the real pace. It replaces each population's `tempo`;
+    /// the scenario's own times stay.
+    #[arg(
+        long,
+        value_name = "FACTOR",
+        allow_negative_numbers = true,
+        env = "LOADGEN_TEMPO"
+    )]
+    tempo: Option<Tempo>,
+}
+
+impl TempoOption {
+    pub fn get(self) -> Option<Tempo> {
+        self.tempo
+    }
 }
 
 /// A run.

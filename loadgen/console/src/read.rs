@@ -13,7 +13,7 @@ use scenario::{Overrides, ValidationErrors, shipped};
 use serde_json::{Value, json};
 
 use crate::Usage;
-use crate::options::ScenarioOptions;
+use crate::options::{RunOptions, ScenarioOptions, TempoOption};
 
 pub use crate::deprecated::in_read::*;
 pub use crate::deprecated::results_and_scenarios::{scenario, scenario_with_source};
@@ -73,13 +73,35 @@ pub fn load_scenario(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
 pub fn load_scenario_with_source(
     options: &ScenarioOptions,
 ) -> Result<(Scenario, String), LoadError> {
+    load(options, Scenario::parse_with)
+}
+
+/// Loads the scenario of a live run, and its source text. With an external target, the preflight checks the rest of `--duration`.
+#[doc(hidden)]
+pub fn load_live_scenario(
+    options: &RunOptions,
+    tempo: TempoOption,
+) -> Result<(Scenario, String), Usage> {
+    let (mut scenario, source) = if options.portal.is_some() || options.manager.is_some() {
+        load(&options.scenario, Scenario::parse_for_target)?
+    } else {
+        load_scenario_with_source(&options.scenario)?
+    };
+    scenario.declarations = options.external.declarations()?;
+    Ok((scenario.with_tempo(tempo.get()), source))
+}
+
+fn load(
+    options: &ScenarioOptions,
+    parse: fn(&str, &str, Overrides) -> Result<Scenario, ValidationErrors>,
+) -> Result<(Scenario, String), LoadError> {
     let overrides = Overrides {
         agents: options.agents,
         duration: options.duration.clone(),
         seed: options.seed,
     };
     let text = read_source(&options.scenario).map_err(LoadError::Unreadable)?;
-    let scenario = Scenario::parse_with(&options.scenario, &text, overrides);
+    let scenario = parse(&options.scenario, &text, overrides);
     Ok((scenario.map_err(LoadError::Mistakes)?, text))
 }
 

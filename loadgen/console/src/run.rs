@@ -30,10 +30,10 @@ use crate::findings;
 pub use crate::interrupts::{Interrupts, SignalEffect, raise_interrupt};
 use crate::mode::Mode;
 use crate::mode::Preparer;
-use crate::options::{RunOptions, fleet_options};
+use crate::options::{RunOptions, TempoOption, fleet_options};
 use crate::output::{self, one_line, print_diagnostic, print_line};
 pub use crate::preparation::{prepare, unless_interrupted};
-use crate::read::load_scenario;
+use crate::read::load_live_scenario;
 use crate::reports;
 
 pub use crate::deprecated::in_run::*;
@@ -86,22 +86,42 @@ pub fn run_as<S>(mode: Mode, options: RunOptions, frontend: Frontend<S>) -> Resu
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
-    run_prepared_by(Box::new(fleet::run::prepare_run), mode, options, frontend)
+    run_at_tempo(mode, options, TempoOption::default(), frontend)
 }
 
-/// Like [`run_as`], with the caller's preparation of a run that is not a shard.
+/// Like [`run_as`], with `--tempo`.
 #[doc(hidden)]
-pub fn run_prepared_by<S>(
-    preparer: Preparer,
+pub fn run_at_tempo<S>(
     mode: Mode,
-    mut options: RunOptions,
+    options: RunOptions,
+    tempo: TempoOption,
     frontend: Frontend<S>,
 ) -> Result<Exit, Usage>
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
-    let mut scenario = load_scenario(&options.scenario)?;
-    scenario.declarations = options.external.declarations()?;
+    run_prepared_by(
+        Box::new(fleet::run::prepare_run),
+        mode,
+        options,
+        tempo,
+        frontend,
+    )
+}
+
+/// Like [`run_at_tempo`], with the caller's preparation of a run that is not a shard.
+#[doc(hidden)]
+pub fn run_prepared_by<S>(
+    preparer: Preparer,
+    mode: Mode,
+    mut options: RunOptions,
+    tempo: TempoOption,
+    frontend: Frontend<S>,
+) -> Result<Exit, Usage>
+where
+    S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
+{
+    let (scenario, _) = load_live_scenario(&options, tempo)?;
     let token_command = TokenCommand::default();
     let (json, out) = (options.json, options.out.take());
     let base = fleet_options(frontend.version, frontend.commit, frontend.program);

@@ -3,6 +3,7 @@
 use std::cell::OnceCell;
 use std::fs;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
 use protocol::endpoint::Endpoint;
 use record::capacity::{Capacity, LimitedBy, Purpose};
@@ -100,6 +101,33 @@ fn finds_known_limit_with_one_enrollment_per_agent() {
 }
 
 #[test]
+fn spoilt_search_gives_the_measured_bounds() {
+    let dir = TestDir::with_scenario(&scenario_expecting(SYNCS_SUCCEED));
+    let portal = Portal::plain();
+    dir.write("tokens", portal.tokens(12));
+    let enrolled = AtomicU32::new(0);
+    // Once the largest fleet has enrolled, no size passes any more.
+    let proxy = Proxy::start(portal.address(), move |_, request| {
+        let count = enrolled.fetch_add(u32::from(request.endpoint() == "enroll"), SeqCst);
+        match request.endpoint() {
+            "sync" if count > 11 => ProxyAction::Respond(Message::response(503, "text/plain", "")),
+            _ => ProxyAction::Forward,
+        }
+    });
+    let options = [
+        "--tokens=tokens",
+        "--agents=12",
+        "--start=7",
+        "--precision=60",
+    ];
+    let (output, capacity) = search(&dir, &[&["--portal", &proxy.url], &options[..]].concat());
+    let line = output.assert_verdict(1, "FAIL");
+    let bounds = "no stable capacity: a fleet of 7 passed and one of 12 did not, but later ";
+    assert!(line.contains(bounds), "{line}");
+    assert_eq!((capacity.agents, capacity.upper_bound), (None, Some(12)));
+}
+
+#[test]
 fn outage_precedes_each_measurement() {
     let (dir, portal) = (
         TestDir::with_scenario(&scenario_expecting(SYNCS_SUCCEED)),
@@ -164,12 +192,12 @@ fn fails_if_single_agent_does_not_pass() {
 #[test]
 fn interrupted_search_confirms_no_capacity() {
     let dir = TestDir::with_scenario(&scenario_expecting(SYNCS_SUCCEED));
-    let mut process = start(&dir, &["--start=2"]);
-    process.wait_for_line("measuring 4 agents");
+    let mut process = start(&dir, &["--start=4"]);
+    process.wait_for_line("measuring 5 agents");
     process.signal("-INT");
     assert_eq!(
         process.wait().assert_verdict(130, "ABORTED"),
-        "ABORTED the search did not finish; 2 agents passed, unconfirmed"
+        "ABORTED the search did not finish; 4 agents passed, unconfirmed"
     );
     assert_eq!(dir.result().capacity.unwrap().agents, None);
 }

@@ -298,7 +298,8 @@ fn result_matches_schema_and_view_prints_summary() {
     corrupted["series"]["latencies"]["lateness"][0] = "none".into();
     assert!(!schema.is_valid(&corrupted));
 
-    let last = view.assert_verdict(0, "PASS");
+    view.assert_verdict(0, "PASS");
+    let last = view.stdout.lines().last().unwrap();
     assert_eq!(last, format!("PASS {}", dir.result().reason));
     assert_eq!(view.stderr, "");
     for line in [

@@ -59,6 +59,7 @@ mod screen;
 mod shards;
 mod sim;
 mod statistics;
+mod tempo;
 mod trace;
 mod verdicts;
 mod wrong_verdicts;

@@ -19,7 +19,8 @@ use super::program::{ENROLLED, RunningProcess, TestDir, scenario_expecting};
 fn last_line_matches_result_file() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
     let output = dir.run(&["--seed", "7", "--agents", "3"]);
-    let last = output.assert_verdict(0, "PASS");
+    output.assert_verdict(0, "PASS");
+    let last = output.stdout.lines().last().unwrap();
     let result = dir.result();
     assert_eq!(last, format!("PASS {}", result.reason));
     assert_eq!(

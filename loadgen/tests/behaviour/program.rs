@@ -295,7 +295,8 @@ impl ProcessOutput {
         assert_eq!(self.status.code(), Some(code), "{self:#?}");
         let reason = last.strip_prefix(verdict).unwrap_or_default();
         assert!(reason.starts_with(' '), "{verdict} expected: {self:#?}");
-        last
+        // Nearly every test has a tempo. `tempo.rs` checks this last clause.
+        last.split("; at the real pace, ").next().unwrap_or(last)
     }
 
     /// Asserts a usage error: exit code 2, no stdout, and exactly one stderr line containing each

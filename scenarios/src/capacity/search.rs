@@ -1,12 +1,12 @@
-//! Chooses the fleet sizes of a capacity search: double, bisect, recheck the upper bound, confirm the lower one.
+//! Chooses the fleet sizes of a capacity search: ascend, bisect, recheck the upper bound, confirm the lower one.
 //!
-//! The search has no state but its measurements. Only the latest one of each size counts, so a recheck that passes lifts the upper
-//! bound and a confirmation that fails lowers it.
-
-use std::collections::BTreeMap;
+//! The search has no state but its measurements, so all shards of a distributed search choose the same sizes.
 
 use record::Verdict;
 use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
+
+use super::ascent::{self, LatencyLimit};
+use super::history::{Bracket, Condition, History};
 
 /// The range and precision of a search.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -22,60 +22,109 @@ pub struct Search {
 impl Search {
     /// The next size to measure, or `None` when the search has finished.
     pub fn next(&self, steps: &[Measurement]) -> Option<(u64, Purpose)> {
+        self.next_within(steps, &[])
+    }
+
+    /// Like [`Self::next`], and avoids sizes that are likely to be far beyond one of the `limits`.
+    pub(super) fn next_within(
+        &self,
+        steps: &[Measurement],
+        limits: &[LatencyLimit],
+    ) -> Option<(u64, Purpose)> {
         let Some(last) = steps.last() else {
             return Some((self.start.clamp(1, self.maximum), Purpose::Probe));
         };
-        if last.purpose == Purpose::Confirm && last.passed() {
+        let history = History::new(steps);
+        let bracket = history.bracket();
+        let is_bounded = bracket.upper.is_some() || last.agents >= self.maximum;
+        if last.purpose == Purpose::Confirm && last.passed() && is_bounded {
             return None;
         }
-        let (lower, upper) = bracket(steps);
+        if let Some(size) = history.due_control() {
+            return Some((size, Purpose::Recheck));
+        }
+        if history.has_collapsed() {
+            return None;
+        }
         let is_narrow = |lower: u64, upper: u64| {
             upper - lower == 1 || upper as f64 <= lower as f64 * (1.0 + self.precision)
         };
-        // A size that failed its confirmation or was rechecked before needs no further measurement.
-        let is_certain = |size| {
-            steps
-                .iter()
-                .any(|it| it.agents == size && it.purpose != Purpose::Probe)
-        };
-        match (lower, upper) {
+        let size = match (bracket.lower, bracket.upper) {
             (Some(lower), None) if lower < self.maximum => {
-                Some((self.maximum.min(2 * lower), Purpose::Probe))
+                let passed = history.trial(lower)?;
+                if passed.purpose != Purpose::Confirm && ascent::began_to_queue(&history, passed) {
+                    return Some((lower, Purpose::Confirm));
+                }
+                ascent::next_size(&history, passed, self.precision, limits).min(self.maximum)
             }
-            (Some(lower), Some(upper)) if !is_narrow(lower, upper) => {
-                Some((lower.midpoint(upper), Purpose::Probe))
-            }
-            (None, Some(upper @ 2..)) => Some((upper.div_ceil(4), Purpose::Probe)),
-            (_, Some(upper)) if !is_certain(upper) => Some((upper, Purpose::Recheck)),
-            (lower, _) => lower.map(|lower| (lower, Purpose::Confirm)),
-        }
+            (Some(lower), Some(upper)) if !is_narrow(lower, upper) => lower.midpoint(upper),
+            (None, Some(upper @ 2..)) => upper.div_ceil(4),
+            _ => return verification(&history, bracket, steps),
+        };
+        Some((size, Purpose::Probe))
     }
 
     /// Derives the search result from the measurements.
     pub fn conclude(&self, steps: Vec<Measurement>) -> Capacity {
-        let (lower, upper) = bracket(&steps);
+        let history = History::new(&steps);
+        let Bracket { lower, upper } = history.bracket();
         let is_finished = self.next(&steps).is_none();
-        let limited_by = match steps.iter().rfind(|it| Some(it.agents) == upper) {
+        let agents = lower.filter(|_| is_finished && !history.has_collapsed());
+        // Only the largest size has not been preceded by a larger one.
+        let upper_bound = upper.map(|upper| {
+            if history.is_spoilt() {
+                history.enrolled
+            } else {
+                upper
+            }
+        });
+        let failure = match agents {
+            Some(_) => upper_bound.and_then(|size| history.trial(size)),
+            None => history.failure(),
+        };
+        let limited_by = match failure {
             None => LimitedBy::Maximum,
             Some(step) if step.verdict == Verdict::Overloaded => LimitedBy::Generator,
             Some(_) => LimitedBy::Portal,
         };
         Capacity {
-            agents: lower.filter(|_| is_finished),
+            agents,
             limited_by: is_finished.then_some(limited_by),
-            upper_bound: upper,
+            upper_bound,
             outage: None,
             steps,
         }
     }
 }
 
-/// The largest passing size below the smallest size that did not pass, and that size.
-pub(super) fn bracket(steps: &[Measurement]) -> (Option<u64>, Option<u64>) {
-    let latest: BTreeMap<u64, bool> = steps.iter().map(|it| (it.agents, it.passed())).collect();
-    let lower = latest.iter().take_while(|(_, passed)| **passed).last();
-    let upper = latest.iter().find(|(_, passed)| !**passed);
-    (lower.map(|(size, _)| *size), upper.map(|(size, _)| *size))
+/// The next step once the bracket is narrow.
+fn verification(
+    history: &History<'_>,
+    bracket: Bracket,
+    steps: &[Measurement],
+) -> Option<(u64, Purpose)> {
+    let is_repeated = |size: u64| {
+        let mut steps = steps.iter();
+        steps.any(|step| step.agents == size && step.purpose != Purpose::Probe)
+    };
+    let has_fleet_growth = history.condition() == Condition::FleetGrowth;
+    let upper = bracket.upper.map(|upper| {
+        if has_fleet_growth {
+            history.enrolled
+        } else {
+            upper
+        }
+    });
+    if let Some(upper) = upper.filter(|upper| !is_repeated(*upper)) {
+        return Some((upper, Purpose::Recheck));
+    }
+    let lower = bracket.lower?;
+    if let Some(size) = history.closing_control() {
+        return Some((size, Purpose::Recheck));
+    }
+    // A size that the bracket keeps despite a failed confirmation has passed among fewer enrolled agents.
+    let can_confirm = history.trial(lower)?.passed();
+    can_confirm.then_some((lower, Purpose::Confirm))
 }
 
 #[cfg(test)]
@@ -132,7 +181,7 @@ mod tests {
             );
             assert_eq!(capacity.limited_by, Some(LimitedBy::Portal));
             assert!(
-                capacity.steps.len() <= 18,
+                capacity.steps.len() <= 19,
                 "{} steps for {limit}",
                 capacity.steps.len()
             );

@@ -127,6 +127,8 @@ impl Scenario {
             declarations: Default::default(),
             processes: Default::default(),
             resolved_times: Default::default(),
+            tempo_override: None,
+            overruns: Vec::new(),
             optional: released.optional,
             generator: released.generator,
             text: released.text,

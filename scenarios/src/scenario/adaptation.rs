@@ -18,6 +18,7 @@ use crate::share::Share;
 use crate::timeline::entry::Action;
 
 /// The keys among a result's overrides.
+const TEMPO: &str = "--tempo";
 const REAL_TIME: &str = "real-time";
 const AGENT_VERSION: &str = "agent-version";
 
@@ -150,6 +151,10 @@ impl Scenario {
     /// The overrides and adaptations, as stored in a result.
     pub fn stored_overrides(&self) -> BTreeMap<String, String> {
         let mut map = self.overrides.to_map();
+        map.extend(
+            self.tempo_override
+                .map(|it| (TEMPO.to_owned(), it.to_string())),
+        );
         let processes = &self.processes;
         map.extend(
             processes
@@ -167,6 +172,9 @@ impl Scenario {
         &mut self,
         overrides: &BTreeMap<String, String>,
     ) -> Result<(), String> {
+        if let Some(tempo) = overrides.get(TEMPO) {
+            self.set_tempo(tempo.parse().map_err(|error| format!("{TEMPO}: {error}"))?);
+        }
         if let Some(version) = overrides.get(AGENT_VERSION) {
             self.use_agent_version(&AgentVersion::new(version).map_err(|it| it.to_string())?)?;
         }

@@ -13,6 +13,7 @@ use record::offenders::ViolationRule;
 use record::result::{Protocol, RunInfo};
 use record::timeline::Capability;
 
+use super::tempo::Tempo;
 use crate::expect::expectation::{Expectation, Expected};
 use crate::fault::rule::Injection;
 use crate::form::leaf::{Count, DURATION_MAX, Positive, Span, duration_text, read_duration};
@@ -27,6 +28,7 @@ use crate::portal::PortalSpec;
 use crate::raw;
 use crate::response_checks::{ResponseCheck, parse_checks};
 use crate::share::Share;
+use crate::skip::overruns::{Overrun, Part};
 use crate::timeline::entry::{Action, TimelineEntry};
 use crate::timeline::schedule::Schedule;
 use crate::validation::{Origin, PendingError, Suggestion, ValidationErrors, describe_invisible};
@@ -72,6 +74,10 @@ pub struct Scenario {
     pub text: String,
     /// The command-line overrides that were applied.
     pub overrides: Overrides,
+    /// `--tempo`, for which the released [`Overrides`] has no field.
+    pub(crate) tempo_override: Option<Tempo>,
+    /// The parts that do not fit into `--duration`; see [`Self::parse_for_target`].
+    pub(crate) overruns: Vec<Overrun>,
 }
 
 /// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.
@@ -169,7 +175,17 @@ impl Scenario {
         text: &str,
         overrides: Overrides,
     ) -> Result<Self, ValidationErrors> {
-        Self::parse_within(syntax::BYTES_MAX, file, text, overrides)
+        Self::parse_within(syntax::BYTES_MAX, file, text, overrides, Reader::default())
+    }
+
+    /// Like [`Self::parse_with`], for an external target. Steps and expectations that do not fit into `--duration` are accepted,
+    /// because the run may skip them. Call [`Skips::check_duration`](crate::internal::Skips::check_duration) before it starts.
+    pub fn parse_for_target(
+        file: &str,
+        text: &str,
+        overrides: Overrides,
+    ) -> Result<Self, ValidationErrors> {
+        Self::parse_within(syntax::BYTES_MAX, file, text, overrides, deferring_reader())
     }
 
     /// Parses the [`text`](Self::text) of a scenario, as stored in a result or sent to a worker.
@@ -178,7 +194,13 @@ impl Scenario {
         text: &str,
         overrides: Overrides,
     ) -> Result<Self, ValidationErrors> {
-        Self::parse_within(REDACTED_BYTES_MAX, name, text, overrides)
+        Self::parse_within(
+            REDACTED_BYTES_MAX,
+            name,
+            text,
+            overrides,
+            deferring_reader(),
+        )
     }
 
     fn parse_within(
@@ -186,8 +208,8 @@ impl Scenario {
         file: &str,
         text: &str,
         overrides: Overrides,
+        mut reader: Reader,
     ) -> Result<Self, ValidationErrors> {
-        let mut reader = Reader::default();
         let scenario = syntax::with_tree(text, bytes_max, &mut reader, |node, reader| {
             let mut raw = raw::Scenario::read(node, reader)?;
             let counts = counts_of(&raw);
@@ -416,8 +438,36 @@ impl Scenario {
             generator: generator?,
             text: String::new(),
             overrides: Overrides::default(),
+            tempo_override: None,
+            overruns: std::mem::take(&mut reader.overruns),
         })
     }
+}
+
+fn deferring_reader() -> Reader {
+    Reader {
+        defers_overruns: true,
+        ..Reader::default()
+    }
+}
+
+/// Runs `check` on expectation `index`, and defers the errors that are due to `--duration`, if the reader does that.
+fn deferring_overruns<T>(
+    index: usize,
+    reader: &mut Reader,
+    check: impl FnOnce(&mut Reader) -> T,
+) -> T {
+    let known = reader.errors.len();
+    let checked = check(reader);
+    if reader.defers_overruns {
+        let is_overrun = |error: &mut PendingError| error.origin == Origin::Option(DURATION);
+        let errors = reader.errors.extract_if(known.., is_overrun);
+        reader.overruns.extend(errors.map(|error| Overrun {
+            part: Part::Expectation(index),
+            error,
+        }));
+    }
+    checked
 }
 
 /// The name and size of each population in the file, before `--agents` scales it.
@@ -607,6 +657,11 @@ fn parse_timeline(
             &mut entries,
         ) {
             (Some(steps), Some(entries)) => {
+                let overrun = steps.first().zip(schedule.overrun(index));
+                reader.overruns.extend(overrun.map(|(step, error)| Overrun {
+                    part: Part::Step(Box::new(step.action.clone())),
+                    error: error.clone(),
+                }));
                 entries.extend(steps);
             }
             (None, _) => entries = None,
@@ -676,7 +731,8 @@ fn check_convergence(
         return;
     };
     let remaining = duration.value.saturating_sub(last.at);
-    for at in raw.valid().map_or(&[][..], |at| &at.value) {
+    let expectations = raw.valid().map_or(&[][..], |at| &at.value);
+    for (index, at) in expectations.iter().enumerate() {
         if let raw::Expect::Convergence(convergence) = &at.value
             && let Some(within) = convergence.within.valid()
             && within.value.0 > remaining
@@ -686,11 +742,10 @@ fn check_convergence(
                 duration_text(remaining)
             );
             let suggestion = format!("\"{}\", or run longer", duration_text(remaining));
-            reader.report_at(
-                &within.location_with(duration),
-                message,
-                Some(Suggestion::Write(suggestion)),
-            );
+            let location = within.location_with(duration);
+            deferring_overruns(index, reader, |reader| {
+                reader.report_at(&location, message, Some(Suggestion::Write(suggestion)));
+            });
         }
     }
 }
@@ -749,12 +804,12 @@ fn parse_expectations(
         return None;
     }
     let mut expectations = Some(Vec::new());
-    for at in raw.value {
+    for (index, at) in raw.value.into_iter().enumerate() {
         let location = at.location();
-        match (
-            Expectation::from_raw(at.value, &location, schedule, counts, reader),
-            &mut expectations,
-        ) {
+        let expectation = deferring_overruns(index, reader, |reader| {
+            Expectation::from_raw(at.value, &location, schedule, counts, reader)
+        });
+        match (expectation, &mut expectations) {
             (Some(expectation), Some(expectations)) => expectations.push(expectation),
             (None, _) => expectations = None,
             (Some(_), None) => {}

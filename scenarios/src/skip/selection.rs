@@ -30,7 +30,7 @@ impl_keyword!(
 /// A scenario together with the capabilities that its target lacks.
 #[derive(Debug, Clone, Copy)]
 pub struct Skips<'s, 'a> {
-    scenario: &'s Scenario,
+    pub(super) scenario: &'s Scenario,
     unavailable: &'a Unavailable,
 }
 

@@ -13,7 +13,7 @@ use crate::form::leaf::{Positive, Span, duration_text};
 use crate::form::time::{Edge, EndTime, Relative, StartTime, TimePoint};
 use crate::form::{Located, Reader, Slot};
 use crate::raw;
-use crate::validation::Suggestion;
+use crate::validation::{Origin, PendingError, Suggestion};
 
 /// The maximum number of steps that all `repeat`s together expand to.
 const REPEATED_STEPS_MAX: u64 = 10_000;
@@ -44,6 +44,8 @@ struct Step {
     end: Option<Duration>,
     /// The step that this one waits for.
     blocked_by: Option<usize>,
+    /// The deferred error of a step that does not fit into `--duration`.
+    overrun: Option<PendingError>,
 }
 
 /// The times of a timeline's steps.
@@ -114,6 +116,11 @@ impl<'a> Schedule<'a> {
     /// The times of step `index` of the file. Empty if an error was reported.
     pub(crate) fn times(&self, index: usize) -> &[Duration] {
         &self.steps[index].times
+    }
+
+    /// The deferred error of step `index` of the file, if it does not fit into `--duration`.
+    pub(crate) fn overrun(&self, index: usize) -> Option<&PendingError> {
+        self.steps[index].overrun.as_ref()
     }
 
     /// Resolves a time outside the timeline.
@@ -401,7 +408,7 @@ impl<'a> Schedule<'a> {
             (None, Slot::Absent) => Duration::ZERO,
             (None, Slot::Valid(at)) => {
                 let start = self.resolve_or_wait(index, at, reader)?;
-                self.check_in_run(start, "", at, reader)?;
+                self.check_in_run(index, start, "", at, reader)?;
                 start
             }
         };
@@ -473,7 +480,8 @@ impl<'a> Schedule<'a> {
 
     /// Reports a step that is not before the end of the run. `subject` precedes its time in the message.
     fn check_in_run<T>(
-        &self,
+        &mut self,
+        index: usize,
         time: Duration,
         subject: &str,
         at: &Located<T>,
@@ -484,6 +492,15 @@ impl<'a> Schedule<'a> {
         };
         let (time, end) = (duration_text(time), duration_text(duration.value));
         let message = format!("{subject}{time} is not before the end of the run, {end}");
+        if reader.defers_overruns && matches!(duration.origin, Origin::Option(_)) {
+            self.steps[index].overrun.get_or_insert(PendingError {
+                origin: duration.origin.clone(),
+                key: at.path.clone(),
+                message,
+                suggestion: None,
+            });
+            return Some(());
+        }
         reader.report_at(&at.location_with(duration), message, None);
         None
     }
@@ -525,8 +542,9 @@ impl<'a> Schedule<'a> {
                 }
                 (count_before(end), repeat.location())
             }
+            // A step that starts after the end keeps its first time.
             _ => (
-                count_before(self.duration?.value),
+                count_before(self.duration?.value).max(1),
                 repeat.location_with(self.duration?),
             ),
         };
@@ -547,7 +565,13 @@ impl<'a> Schedule<'a> {
         (self.repeated_steps, self.repeated_bytes) = (steps, bytes);
         let count = u32::try_from(count).ok()?;
         let times: Vec<Duration> = (0..count).map(|number| start + every * number).collect();
-        self.check_in_run(*times.last()?, "the last repetition at ", repeat, reader)?;
+        self.check_in_run(
+            index,
+            *times.last()?,
+            "the last repetition at ",
+            repeat,
+            reader,
+        )?;
         Some(times)
     }
 

@@ -1,5 +1,6 @@
 //! Tests of scenario files, from parsing to the verdict.
 
+mod capacity;
 mod evaluation;
 mod invariants_page;
 mod parsing;

@@ -7,16 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
-use record::capacity::{Measurement, Purpose};
-use record::micros::Window;
 use record::result::RunInfo;
 use record::series::Gauge;
-use record::statistics::Distribution;
-use record::{
-    Decision, Endpoint, Exit, Fleet, Micros, Outcome, Recorder, RunResult, Sample, Verdict,
-};
+use record::{Endpoint, Fleet, Micros, Outcome, Recorder, RunResult, Sample, Verdict};
 use scenario::Scenario;
-use scenario::capacity::Search;
 
 const TEXT: &str = r#"
 name = "trend"
@@ -173,78 +167,4 @@ fn scattered_response_times_are_not_reported() {
         });
         assert_eq!(result.reason, PLAIN);
     }
-}
-
-/// Searches a portal whose median in milliseconds depends on the step's number, size and purpose. More than 100 ms fails.
-fn search(median_ms: impl Fn(u64, u64, Purpose) -> u64) -> Decision {
-    let search = Search {
-        start: 100,
-        maximum: 1_000,
-        precision: 0.05,
-    };
-    let mut steps = Vec::new();
-    while let Some((agents, purpose)) = search.next(&steps) {
-        let number = steps.len() as u64;
-        let time = Micros::from_ms(median_ms(number, agents, purpose));
-        let passes = time <= Micros::from_ms(100);
-        steps.push(Measurement {
-            agents,
-            purpose,
-            window: Window {
-                from: Micros::from_seconds(300 * number + 60),
-                until: Micros::from_seconds(300 * number + 150),
-            },
-            verdict: if passes { Verdict::Pass } else { Verdict::Fail },
-            reason: if passes { "" } else { "too slow" }.to_owned(),
-            requests_per_second: 1.0,
-            error_share: None,
-            response: Some(Distribution {
-                count: 3 * agents,
-                p50: time,
-                p95: time,
-                p99: time,
-                max: time,
-            }),
-            lateness_p99: None,
-        });
-    }
-    let (scenario, mut result) = empty();
-    scenario.evaluate_capacity(&mut result, search.conclude(steps), Vec::new())
-}
-
-#[test]
-fn search_reports_failure_of_size_that_passed_earlier() {
-    let decision = search(|step, _, _| if step == 0 { 10 } else { 500 });
-    assert_eq!(decision.exit, Exit::NotHeld);
-    assert_eq!(
-        decision.reason,
-        "no stable capacity: a fleet of 100 passed, but later a single agent did not (too slow); the portal slowed down during \
-         the search: 100 agents passed at 60 s with a median of 10 ms, but 1 agent did not pass at 66 min with a median of 500 ms"
-    );
-    for decision in [
-        search(|step, agents, _| agents / if step < 6 { 4 } else { 1 }),
-        search(|_, _, purpose| if purpose == Purpose::Confirm { 60 } else { 10 }),
-    ] {
-        assert_eq!(decision.exit, Exit::Held);
-        assert!(
-            decision
-                .reason
-                .contains("; the portal slowed down during the search"),
-            "{decision:?}"
-        );
-    }
-}
-
-#[test]
-fn search_ignores_variation_near_limit() {
-    let decision =
-        search(|_, agents, purpose| agents / 5 + if purpose == Purpose::Confirm { 8 } else { 0 });
-    assert_eq!(
-        decision.reason,
-        "capacity is 462 agents; 475 do not pass (too slow)"
-    );
-    assert_eq!(
-        search(|_, _, _| 500).reason,
-        "not even a single agent passes (too slow)"
-    );
 }

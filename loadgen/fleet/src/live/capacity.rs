@@ -148,7 +148,7 @@ impl Plan {
         }));
         if scenario.populations.iter().any(|it| it.tempo != 1.0) {
             lines.push(
-                "warning: with `tempo`, an agent does not make a real agent's load; remove it, or compare request rates".to_owned(),
+                "warning: with a tempo, the request rate is that of another number of agents than are enrolled and connected".to_owned(),
             );
         }
         Ok((plan, scenario, lines))

@@ -18,7 +18,7 @@ use protocol::time::Timestamp;
 use record::result::{IndexRange, Protocol};
 use record::shard::ShardId;
 use record::{Decision, Findings, Micros, RunResult, decide};
-use scenario::internal::{Action, Scenario};
+use scenario::internal::{Action, Scenario, Tempo};
 use scenario::{Overrides, Population};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -52,6 +52,8 @@ pub struct Assignment {
     /// The scenario's text, including its secrets.
     source: String,
     overrides: Overrides,
+    #[serde(default)]
+    tempo: Option<Tempo>,
     target: Option<PortableTarget>,
     #[serde(default)]
     goal: Goal,
@@ -119,6 +121,7 @@ pub fn assign_shards(
             name: scenario.name.clone(),
             source: source.to_owned(),
             overrides: scenario.overrides.clone(),
+            tempo: scenario.tempo_override(),
             target: target.as_ref().map(|it| it.pack(tokens)),
             goal: Goal::Run,
             declarations: scenario.declarations.clone(),
@@ -146,9 +149,10 @@ impl Assignment {
     /// Parses the assignment's scenario. Fails if this version does not support it.
     #[doc(hidden)]
     pub fn parse_scenario(&self) -> Result<Scenario, scenario::ValidationErrors> {
-        let mut scenario = Scenario::parse_with(&self.name, &self.source, self.overrides.clone())?;
+        let mut scenario =
+            Scenario::parse_for_target(&self.name, &self.source, self.overrides.clone())?;
         scenario.declarations = self.declarations.clone();
-        Ok(scenario)
+        Ok(scenario.with_tempo(self.tempo))
     }
 
     /// Prepares the shard on this machine. The assignment's target replaces that of `options`.

@@ -89,9 +89,13 @@ impl ValidatedTarget {
         scenario: &Scenario,
     ) -> Result<Option<Self>, NotStarted> {
         let portal = options.portal.as_ref();
-        portal
-            .map(|it| Self::validate(it, options, external, scenario))
-            .transpose()
+        let target = portal.map(|it| Self::validate(it, options, external, scenario));
+        let target = target.transpose()?;
+        if let Some(target) = &target {
+            // An adapter may lack any capability, so `probe` checks again.
+            check_duration(scenario, &unavailable(&target.address, None, scenario))?;
+        }
+        Ok(target)
     }
 
     /// A copy for a shard that enrolls with `tokens`.
@@ -268,6 +272,7 @@ impl ValidatedTarget {
         .await?;
         let control = self.open_control().await?;
         let unavailable = unavailable(&self.address, control.as_ref(), scenario);
+        check_duration(scenario, &unavailable)?;
         Ok((control, unavailable))
     }
 
@@ -326,6 +331,12 @@ impl ValidatedTarget {
             .map(Some)
             .map_err(preflight_failed)
     }
+}
+
+/// Rejects a `--duration` that is too short for a step or an expectation that is not skipped.
+fn check_duration(scenario: &Scenario, unavailable: &Unavailable) -> Result<(), NotStarted> {
+    let checked = scenario.skips(unavailable).check_duration();
+    checked.map_err(|errors| NotStarted::Usage(vec![errors.to_string()]))
 }
 
 /// The capabilities that the target lacks.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use record::capacity::{Measurement, Purpose};
+use record::capacity::{Capacity, Measurement, Purpose};
 use record::internal::RunResult;
 use record::label::ByLabel;
 use record::micros::Window;
@@ -97,8 +97,9 @@ impl Coordinator {
             running: 0,
             enrolled: 0,
         };
-        let (mut steps, mut evaluations) = (Vec::<Measurement>::new(), Vec::new());
-        while let Some((agents, purpose)) = plan.search.next(&steps) {
+        let mut steps = Vec::<Measurement>::new();
+        let mut evaluations = Vec::new();
+        while let Some((agents, purpose)) = searcher.run.scenario.next_size(&plan.search, &steps) {
             notify(Event::Started(agents, purpose));
             let after_overload = steps.last().is_some_and(|it| !it.passed());
             let Some((step, evaluated)) = searcher.step(agents, purpose, after_overload).await
@@ -116,10 +117,12 @@ impl Coordinator {
             };
             notify(Event::Measured(&step));
             steps.push(step);
-            evaluations = evaluated;
+            evaluations.push(evaluated);
         }
         let mut capacity = plan.search.conclude(steps);
         capacity.outage = plan.outage.map(|it| it.lasts.into());
+        let deciding = deciding_step(&capacity).and_then(|it| evaluations.into_iter().nth(it));
+        let evaluations = deciding.unwrap_or_default();
         self.end().await;
         let scenario = Arc::clone(&self.scenario);
         let mut result = self.result(started_at).await;
@@ -137,6 +140,17 @@ impl Coordinator {
         };
         (result, decision)
     }
+}
+
+/// The index of the step whose expectations the result lists: the last pass of its size, or without a size, the last failure.
+fn deciding_step(capacity: &Capacity) -> Option<usize> {
+    capacity
+        .steps
+        .iter()
+        .rposition(|step| match capacity.agents {
+            Some(agents) => step.agents == agents && step.passed(),
+            None => !step.passed(),
+        })
 }
 
 impl Searcher<'_> {

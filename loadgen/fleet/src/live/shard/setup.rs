@@ -54,6 +54,8 @@ pub(crate) mod as_text {
         text: String,
         overrides: Overrides,
         #[serde(default)]
+        tempo: Option<scenario::internal::Tempo>,
+        #[serde(default)]
         declarations: record::internal::Declarations,
     }
 
@@ -65,6 +67,7 @@ pub(crate) mod as_text {
             name: scenario.name.clone(),
             text: scenario.text.clone(),
             overrides: scenario.overrides.clone(),
+            tempo: scenario.tempo_override(),
             declarations: scenario.declarations.clone(),
         };
         serialized.serialize(serializer)
@@ -78,6 +81,6 @@ pub(crate) mod as_text {
             Scenario::parse_redacted(&serialized.name, &serialized.text, serialized.overrides)
                 .map_err(D::Error::custom)?;
         scenario.declarations = serialized.declarations;
-        Ok(Arc::new(scenario))
+        Ok(Arc::new(scenario.with_tempo(serialized.tempo)))
     }
 }
