@@ -1,4 +1,4 @@
-"""A proxy that gives a portal on this machine a known capacity: each sync waits for one of a few slots, and holds it for a fixed time.
+"""A proxy that gives a local portal a known capacity: each sync waits for one of a few slots, and holds it for a fixed time.
 
 It prints its URL when it is ready. docs/capacity.md compares the limits that follow from its options with those of a search.
 """
@@ -21,7 +21,7 @@ class Proxy:
     upstream_port: int
     sync_ms: float
     per_agent_ms: float
-    # The times at which the slots become free. Keeping these, and not a semaphore, keeps late timers from lowering the capacity.
+    # The times at which the slots become free. With a semaphore, late timers would lower the capacity.
     free_at: list[float]
     enrolled: int = 0
 
