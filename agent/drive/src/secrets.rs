@@ -1,16 +1,19 @@
 //! The registry of this process's secrets, and their removal from text.
 //!
-//! A secret is registered where it is read. Text from another program passes through [`redact`] before it is shortened or stored, and
-//! finished output passes through [`scrub`]. The state is global, because every thread prints and a header file can change at any time.
+//! A secret is registered where it is read. Text from another program passes through [`redact`] before it is shortened or stored, or
+//! through [`redact_start`] if it can be long. Finished output passes through [`scrub`]. The state is global, because every thread prints and a header file can change at any time.
 
 mod decode;
+mod patterns;
 mod recognize;
 mod set;
+mod shapes;
 
 use std::sync::{LazyLock, PoisonError, RwLock, RwLockReadGuard};
 
 use protocol::text::printable;
 
+pub use self::patterns::Patterns;
 pub use self::recognize::is_sensitive_name;
 pub use self::set::SecretSet;
 
@@ -21,6 +24,8 @@ const VALUE_BYTES_MIN: usize = 6;
 const CREDENTIAL_BYTES_MIN: usize = 4;
 /// Bounds the memory for the secrets that a portal chooses. The user's credentials are always added.
 const HASHES_MAX: usize = 1 << 22;
+/// How far [`redact_start`] reads beyond its cut: enough to recognize the start of a secret in nested escapes, or a key by its shape.
+const LOOKAHEAD_BYTES: usize = 256;
 
 #[derive(Default)]
 struct Registry {
@@ -117,8 +122,29 @@ pub fn mask_command(command: &str) -> String {
 /// For text from another program: removes the registered secrets and whatever looks like one, and escapes control characters.
 pub fn redact(text: &str) -> String {
     let mut ranges = registry().all.find(text);
-    ranges.extend(recognize::in_text(text));
+    ranges.extend(shapes::find(text));
     printable(&set::replace_ranges(text, ranges, REDACTED))
+}
+
+/// Like [`redact`] for the first `bytes_max` bytes, so that the work is bounded. It also removes the secrets in `own`.
+///
+/// A cut is marked by `…`, and leaves no part of a secret. If `text` was cut before, `bytes_max` must be at least 32 bytes shorter.
+pub fn redact_start(text: &str, bytes_max: usize, own: &SecretSet) -> String {
+    let shown = &text[..text.floor_char_boundary(bytes_max)];
+    let searched = &text[..text.floor_char_boundary(bytes_max + LOOKAHEAD_BYTES)];
+    let is_cut = shown.len() < text.len();
+    let mut ranges = registry().all.find_before_cut(searched, shown.len());
+    ranges.extend(own.find_before_cut(searched, shown.len()));
+    ranges.extend(shapes::find(searched));
+    if is_cut {
+        ranges.extend(shapes::unfinished_url(shown));
+    }
+    let ranges = ranges
+        .into_iter()
+        .map(|it| it.start..it.end.min(shown.len()))
+        .filter(|it| !it.is_empty());
+    let redacted = printable(&set::replace_ranges(shown, ranges.collect(), REDACTED));
+    if is_cut { redacted + "…" } else { redacted }
 }
 
 /// Removes only the registered secrets, for an identifier or a log whose hashes must stay readable.

@@ -1,6 +1,5 @@
 //! Recognizes credentials by their name, their position or their shape.
 
-use std::ops::Range;
 use std::path::Path;
 
 use base64::Engine as _;
@@ -203,14 +202,14 @@ fn is_name_char(char: char) -> bool {
 }
 
 /// The name before each `separator`, and the position after it.
-fn settings(text: &str, separator: char) -> impl Iterator<Item = (&str, usize)> {
+pub(super) fn settings(text: &str, separator: char) -> impl Iterator<Item = (&str, usize)> {
     text.match_indices(separator).filter_map(|(at, _)| {
         let before = text[..at].trim_end_matches(['"', '\'']);
         Some((before.rsplit(|it| !is_name_char(it)).next()?, at + 1))
     })
 }
 
-fn is_key_char(char: char) -> bool {
+pub(super) fn is_key_char(char: char) -> bool {
     char.is_ascii_alphanumeric() || "+/_-".contains(char)
 }
 
@@ -225,42 +224,10 @@ fn is_path(word: &str) -> bool {
     word.split('/').filter(is_name).count() >= 2
 }
 
-fn is_opaque(word: &str) -> bool {
+pub(super) fn is_opaque(word: &str) -> bool {
     word.len() >= OPAQUE_BYTES_MIN
         && word.trim_end_matches('=').chars().all(is_key_char)
         && word.contains(|it: char| it.is_ascii_digit())
         && word.contains(|it: char| it.is_ascii_alphabetic())
         && !is_path(word)
-}
-
-/// The places in a message that look like a key, or like `password=VALUE` or `"password": "VALUE"`.
-pub(super) fn in_text(text: &str) -> Vec<Range<usize>> {
-    let words = text
-        .split(|it| !is_key_char(it))
-        .filter(|it| it.len() >= OPAQUE_BYTES_MIN);
-    let keys = words
-        .flat_map(|it| it.split('/').chain([it]))
-        .filter(|it| is_opaque(it));
-    let fields = settings(text, ':').filter(|it| text[..it.1 - 1].ends_with(['"', '\'']));
-    let named = settings(text, '=')
-        .chain(fields)
-        .filter(|it| is_sensitive_name(it.0));
-    let values = named.filter_map(|(_, at)| {
-        let value = text[at..].trim_start();
-        match value.chars().next()? {
-            quote @ ('"' | '\'') => value[1..].split(quote).next(),
-            _ if text[..at].ends_with(':') => None,
-            _ => text[at..]
-                .split(|it: char| it.is_whitespace() || "&;,<\"'".contains(it))
-                .next(),
-        }
-    });
-    let place = |part: &str| {
-        let start = part.as_ptr().addr() - text.as_ptr().addr();
-        start..start + part.len()
-    };
-    keys.chain(values)
-        .filter(|it| !it.is_empty())
-        .map(place)
-        .collect()
 }

@@ -1,22 +1,27 @@
 //! Finds known secrets in text, in any of the encodings that `decode` reverses.
 
-use std::collections::{BTreeSet, HashSet};
-use std::hash::BuildHasher as _;
 use std::ops::Range;
 
-use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 
 use super::decode::Decoded;
-use super::{REDACTED, VALUE_BYTES_MIN};
+use super::{Patterns, REDACTED, VALUE_BYTES_MIN};
 
 /// A set of secrets, of which it stores only hashes.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct SecretSet {
-    secrets: HashSet<u64, FixedState>,
-    /// The first [`VALUE_BYTES_MIN`] bytes of each secret, so that most positions cost one lookup.
-    prefixes: HashSet<u64, FixedState>,
-    lengths: BTreeSet<usize>,
+    long: Patterns,
+    /// Those below [`VALUE_BYTES_MIN`], which count only as whole words.
+    short: Patterns,
+}
+
+impl Default for SecretSet {
+    fn default() -> Self {
+        Self {
+            long: Patterns::new(VALUE_BYTES_MIN),
+            short: Patterns::new(1),
+        }
+    }
 }
 
 /// Leaves out values that are short enough to match ordinary text.
@@ -38,21 +43,21 @@ impl SecretSet {
         }
         // Decoding a text also decodes whatever looks like an escape inside the secret.
         for Decoded { bytes, .. } in Decoded::layers(secret) {
-            let bytes = fold(&bytes);
-            self.secrets.insert(hash(&bytes));
-            self.prefixes.extend(bytes.get(..VALUE_BYTES_MIN).map(hash));
-            self.lengths.insert(bytes.len());
+            if bytes.len() >= VALUE_BYTES_MIN {
+                self.long.insert(&fold(&bytes));
+            } else {
+                self.short.insert(&fold(&bytes));
+            }
         }
     }
 
     pub(super) fn merge(&mut self, other: Self) {
-        self.secrets.extend(other.secrets);
-        self.prefixes.extend(other.prefixes);
-        self.lengths.extend(other.lengths);
+        self.long.merge(other.long);
+        self.short.merge(other.short);
     }
 
     pub(super) fn hashes(&self) -> usize {
-        self.secrets.len()
+        self.long.count() + self.short.count()
     }
 
     /// Replaces each secret by `[redacted]`.
@@ -66,41 +71,47 @@ impl SecretSet {
 
     /// The places of all secrets. They may overlap.
     pub(super) fn find(&self, text: &str) -> Vec<Range<usize>> {
+        self.find_before_cut(text, text.len())
+    }
+
+    /// Like [`Self::find`], for a text that will be cut at `cut`. The end of a secret that crosses the cut may be missing, so
+    /// its start is enough.
+    pub(super) fn find_before_cut(&self, text: &str, cut: usize) -> Vec<Range<usize>> {
         let mut found = Vec::new();
-        let Some(&shortest) = self.lengths.first() else {
+        if self.hashes() == 0 {
             return found;
-        };
+        }
         let mut layers = Decoded::layers(text).peekable();
         while let Some(layer) = layers.next() {
-            self.search(&layer, shortest < VALUE_BYTES_MIN, &mut found);
+            let bytes = fold(&layer.bytes);
+            found.extend(self.find_long(&layer, &bytes, cut));
+            found.extend(self.find_short(&layer, &bytes));
             if layers.peek().is_none() {
-                for word in layer.binary_words(shortest.max(VALUE_BYTES_MIN)) {
-                    self.search(&word, false, &mut found);
+                for word in layer.binary_words(VALUE_BYTES_MIN) {
+                    found.extend(self.find_long(&word, &fold(&word.bytes), cut));
                 }
             }
         }
         found
     }
 
-    /// A short secret counts only as a whole word.
-    fn search(&self, text: &Decoded, with_short: bool, found: &mut Vec<Range<usize>>) {
-        let bytes = fold(&text.bytes);
+    /// `bytes` are the folded ones of `text`.
+    fn find_long(&self, text: &Decoded, bytes: &[u8], cut: usize) -> Vec<Range<usize>> {
+        let places = self.long.candidates(bytes).filter_map(|range| {
+            let origin = text.origin(range.start..range.end.min(bytes.len()));
+            (origin.end > cut || self.long.is_at(bytes, &range)).then_some(origin)
+        });
+        places.collect()
+    }
+
+    fn find_short(&self, text: &Decoded, bytes: &[u8]) -> Vec<Range<usize>> {
         let is_in_word = |at: usize| bytes.get(at).is_some_and(u8::is_ascii_alphanumeric);
-        for start in 0..bytes.len() {
-            let is_in = |set: &HashSet<u64, FixedState>, length: usize| {
-                (bytes.get(start..start + length)).is_some_and(|it| set.contains(&hash(it)))
-            };
-            let length_max = match is_in(&self.prefixes, VALUE_BYTES_MIN) {
-                true => bytes.len() - start,
-                false if with_short => VALUE_BYTES_MIN - 1,
-                false => continue,
-            };
-            let longest = self.lengths.range(..=length_max).rfind(|&&length| {
-                let is_word = !is_in_word(start.wrapping_sub(1)) && !is_in_word(start + length);
-                (length >= VALUE_BYTES_MIN || is_word) && is_in(&self.secrets, length)
-            });
-            found.extend(longest.map(|length| text.origin(start..start + length)));
-        }
+        self.short
+            .find(bytes)
+            .into_iter()
+            .filter(|it| !is_in_word(it.start.wrapping_sub(1)) && !is_in_word(it.end))
+            .map(|it| text.origin(it))
+            .collect()
     }
 }
 
@@ -108,10 +119,6 @@ impl SecretSet {
 fn fold(bytes: &[u8]) -> Vec<u8> {
     let fold = |&byte| if byte == b'+' { b' ' } else { byte };
     bytes.iter().map(fold).collect()
-}
-
-fn hash(bytes: &[u8]) -> u64 {
-    FixedState::default().hash_one(bytes)
 }
 
 /// Ranges that overlap get one replacement.

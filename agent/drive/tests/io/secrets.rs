@@ -2,7 +2,8 @@
 
 use agent_drive::client::{ClientOptions, ControlHeaders, read_headers};
 use agent_drive::secrets::{
-    add, add_command, add_credential, mask_command, redact, redact_known, scrub,
+    SecretSet, add, add_command, add_credential, mask_command, redact, redact_known, redact_start,
+    scrub,
 };
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -49,6 +50,61 @@ fn unknown_secret_is_recognized_by_its_shape() {
         redact("Y+cc12Dg66zk6yZf/E87WVRhAqDI1DB7lnAPPHjDt1X8 user=a password=b {'apiKey': 'c d'}"),
         "[redacted] user=a password=[redacted] {'apiKey': '[redacted]'}"
     );
+}
+
+#[test]
+fn settings_inside_a_value_are_removed_with_it() {
+    for (text, shown) in [
+        ("token=token=token=x y", "token=[redacted] y"),
+        ("token=key='a b' c", "token=[redacted]'[redacted]' c"),
+        ("a=b=key=c&pw=d", "a=b=key=[redacted]&pw=[redacted]"),
+        (
+            "token= a \"key\": 1 pw=\"b c",
+            "token= a \"key\": 1 pw=\"[redacted]",
+        ),
+    ] {
+        assert_eq!(redact(text), shown);
+    }
+}
+
+#[test]
+fn no_cut_leaves_a_part_of_a_secret() {
+    // Longer than the search reads beyond a cut.
+    let long = "QX JZ/".repeat(80);
+    let own_secret = "KV WY/KV WY";
+    let mut own = SecretSet::default();
+    own.extend([own_secret]);
+    add(&long);
+    let escaped: String = long.bytes().map(|it| format!("%25{it:02X}")).collect();
+    for (before, form) in [
+        ("", long.as_str()),
+        ("", own_secret),
+        ("", &escaped),
+        ("", &STANDARD.encode(&long)),
+        ("", "Y+cc12Dg66zk6yZf/E87WVRhAqDI1DB7lnAPPHjDt1X8"),
+        ("pw='", "UNKNOWN PASSWORD"),
+        ("http://", "ME:UNKNOWN@host"),
+    ] {
+        let start = format!("é {before}");
+        let text = format!("{start}{form}");
+        for length in (1..form.len()).filter(|it| *it < 40 || it % 101 == 0) {
+            let shown = redact_start(&text, start.len() + length, &own);
+            assert_eq!(shown, format!("{start}[redacted]…"), "{length} of {form}");
+        }
+    }
+}
+
+#[test]
+fn cut_keeps_harmless_text() {
+    add("unfinished-secret");
+    let none = SecretSet::default();
+    let text = "unfinished work at http://h/a is ünfinished";
+    assert_eq!(redact_start(text, text.len(), &none), text);
+    assert_eq!(
+        redact_start(text, 34, &none),
+        "unfinished work at http://h/a is …"
+    );
+    assert_eq!(redact_start("at http://h/a", 99, &none), "at http://h/a");
 }
 
 #[test]
