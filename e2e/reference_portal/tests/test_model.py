@@ -6,6 +6,7 @@ import shlex
 import signal
 import sqlite3
 import subprocess
+import sys
 import time
 
 import pytest
@@ -64,6 +65,25 @@ def test_a_shared_secret_is_declared_as_for_a_run(lab):
 
 def test_a_503_is_retried(lab):
     check(lab, *variant(lab, "Occasional503"), "--case=enroll,token-cluster,model", FEW_SEQUENCES, *QUICK, exits=0)
+
+
+def test_a_portal_that_sheds_load_is_tested(lab):
+    """nginx rejects requests above its limit with 503, unless it is told otherwise."""
+    limit = "limit_req_zone $server_port zone=all:1m rate=20r/s; limit_req zone=all burst=2 nodelay;"
+    target = edited_portal(lab, "access_log access.log", f"{limit} access_log limited.log").controlled
+    check(lab, *target, "--case=token-race,rotate-race,replay,model-documents", "--sequences=4", *QUICK, exits=0)
+    assert " 503 " in lab.read("limited.log")
+
+
+def test_a_second_check_finds_a_cached_404_again(lab):
+    ready = lab.start(
+        sys.executable, SOURCES / "held_out_defects.py", ".", "--port=0", "--control-port=0", "--defect=CachesMissingRelease"
+    )
+    target = ["--portal", ready["portal"], "--ca-file=cert.pem", "--release-key=release.pub", "--control", ready["control"]]
+    for _ in range(2):
+        [row] = failures(check(lab, *target, "--case=model-releases", "--sequences=2", *QUICK, "--json", exits=1))
+        assert "HTTP 404" in row["finding"]["received"] and "--steps" in row["repeat"]
+    assert lab.call(*shlex.split(row["repeat"])).returncode == 1
 
 
 def failures(done):

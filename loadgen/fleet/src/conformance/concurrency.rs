@@ -93,7 +93,11 @@ pub(super) const CASES: &[Case] = &[
                     .collect();
                 requests.insert(position, portal.sign(&agent, rotation(&agent, &new), 0));
                 let mut responses = portal.send_together(&requests)?;
-                precondition("the rotation", responses.remove(position).accepted())?;
+                let mut rotated = responses.remove(position);
+                if is_transient(rotated.raw.status) {
+                    rotated = portal.call(&agent, rotation(&agent, &new))?;
+                }
+                precondition("the rotation", rotated.accepted())?;
                 // A portal may resolve a conflict with a 5xx, which agents retry.
                 for sync in responses.iter().filter(|it| !is_transient(it.raw.status)) {
                     sync.accepted()?;

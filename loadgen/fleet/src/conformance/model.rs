@@ -9,6 +9,7 @@ mod compare;
 mod findings;
 mod oracle;
 mod plan;
+mod progress;
 mod shrink;
 mod state;
 mod step;
@@ -31,6 +32,7 @@ use tokio::sync::RwLock;
 use tokio::time::Instant;
 
 use self::findings::{Found, Repeats};
+use self::progress::Progress;
 pub use self::step::Steps;
 use self::step::{ACTIONS, Action};
 use self::topic::Topic;
@@ -223,10 +225,10 @@ fn search(portal: &mut Session) {
             topic.case_id()
         ));
     }
-    let progress = || "model: shrinking and confirming the differences".to_owned();
+    let progress = Progress::default();
     let found = portal.block_on(with_progress(
-        findings::collect(&context, &selected, limits),
-        progress,
+        findings::collect(&context, &selected, limits, &progress),
+        || progress.to_string(),
         print,
     ));
     let outcome = |topic: Topic| {
@@ -382,7 +384,10 @@ fn publish_releases(portal: &Session) -> (Vec<Manifest>, Check) {
     let (mut releases, mut outcome) = (Vec::new(), Ok(()));
     if portal.needs(Capability::Release).is_ok() {
         // The sample release comes last, because a portal may take the last one for its latest.
-        for release in [values::old_release(1), portal_core::first_release()] {
+        for release in [
+            values::old_release(&portal.run_id, 1),
+            portal_core::first_release(),
+        ] {
             outcome = portal
                 .control(async |it| it.publish(&release).await)
                 .map(drop);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use agent_core::port::Clock as _;
-use agent_drive::secrets::redact;
+use agent_drive::secrets::{SecretSet, redact_start};
 use agent_drive::{SystemClock, Transport};
 use portal_core::control::TokenLine;
 use protocol::dialect::Dialect;
@@ -351,8 +351,7 @@ impl Session {
 
     /// Shortens text that came from the portal, and removes secrets from it.
     pub(super) fn redact(&self, text: &str) -> String {
-        let text = &text[..text.floor_char_boundary(4_096)];
-        let redacted = redact(text);
+        let redacted = redact_start(text, 4_096, &SecretSet::default());
         redacted.chars().take(300).collect()
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::progress::Progress;
 use super::shrink::{confirm, shrink};
 use super::step::{Step, Steps};
 use super::topic::Topic;
@@ -83,6 +84,7 @@ pub(super) async fn collect(
     context: &Context<'_>,
     topics: &BTreeSet<Topic>,
     limits: Limits<'_>,
+    progress: &Progress,
 ) -> Vec<Found> {
     let options = &context.session.model.options;
     let mut all: Vec<_> = context.found.borrow().values().cloned().collect();
@@ -118,11 +120,12 @@ pub(super) async fn collect(
     let shrunk = join_all(
         chosen
             .iter()
-            .map(|it| shrink(context, &it[0], budget, renewed())),
+            .map(|it| shrink(context, &it[0], budget, renewed(), progress)),
     )
     .await;
     let limits = renewed();
     'differences: for (examples, shrunk) in chosen.iter().zip(&shrunk) {
+        progress.start_confirmation();
         for example in
             std::iter::once(shrunk).chain(examples.iter().filter(|it| it.steps != shrunk.steps))
         {

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use futures_util::future::join_all;
 
+use super::progress::Progress;
 use super::step::{Action, NODES_PER_CLUSTER, Step};
 use super::trial::{self, Context, Counterexample, Limits};
 use super::values::plain;
@@ -110,7 +111,9 @@ pub(super) async fn shrink(
     original: &Counterexample,
     budget: usize,
     limits: Limits<'_>,
+    progress: &Progress,
 ) -> Counterexample {
+    progress.start_shrinking(original.steps.len());
     // Waiting in full for every attempt would take minutes, so only the confirmation does.
     let limits = Limits {
         focus: Some(&original.difference),
@@ -145,17 +148,19 @@ pub(super) async fn shrink(
                 if steps != best.steps && !tried.contains(&steps) {
                     tried.push(steps.clone());
                     round.push(async move {
-                        Some((trial::run(context, &steps, limits).await.found?, edit))
+                        let results = trial::run(context, &steps, limits).await;
+                        progress.end_attempt();
+                        Some((results.found?, edit))
                     });
                 }
             }
             restarts += usize::from(has_restart && !round.is_empty());
             let (found, successful): (Vec<_>, Vec<Edit>) =
                 join_all(round).await.into_iter().flatten().unzip();
-            best = found
-                .into_iter()
-                .min_by_key(|it| it.steps.len())
-                .unwrap_or(best);
+            if let Some(shortest) = found.into_iter().min_by_key(|it| it.steps.len()) {
+                progress.remove_steps(best.steps.len().saturating_sub(shortest.steps.len()));
+                best = shortest;
+            }
             if successful.len() > 1 {
                 edits.push_front(successful.concat());
                 edits.extend(successful);

@@ -10,6 +10,7 @@ use protocol::pbx::operation::OperationKind;
 use protocol::pbx::release::Manifest;
 use protocol::time::Timestamp;
 use serde_json::{Map, Value, json};
+use twox_hash::XxHash3_64;
 
 use crate::conformance::message::Keys;
 
@@ -52,7 +53,7 @@ pub(super) const KINDS: u32 = 13;
 pub(super) const WITH_CONSENT: u32 = 11;
 /// The variant with the most add-ons or events, or the oldest request.
 pub(super) const LARGE: u32 = VARIANTS - 1;
-/// The number of releases that steps publish. No call deletes one, so every check uses the same.
+/// The number of releases that steps publish.
 pub(super) const RELEASES: u32 = 11;
 
 /// A seed near `value` with this variant, and with plain text.
@@ -77,9 +78,12 @@ pub(super) fn tags(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// A release that is older than the sample release, with awkward text in a template.
-pub(super) fn old_release(number: u32) -> Manifest {
+///
+/// No call deletes a release, so each `scope` has its own versions. Their last part fits into 31 bits.
+pub(super) fn old_release(scope: &str, number: u32) -> Manifest {
+    let series = 1_000_000 + XxHash3_64::oneshot(scope.as_bytes()) % 9_000_000;
     let mut release = portal_core::first_release();
-    release.version = format!("2020.1.{number}")
+    release.version = format!("2020.1.{series}{number}")
         .parse()
         .expect("the version is valid");
     let text: String = AWKWARD.iter().copied().filter(|it| *it != NUL).collect();

@@ -13,13 +13,18 @@ use serde_json::Value;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Session, wire};
+use super::{IN_FLIGHT_MAX, Session, wire};
 use crate::conformance::exchanges::ExchangeLog;
 use crate::conformance::message::{Keys, Request, Response, canonical_route};
 use crate::conformance::{Check, Finding, failed, untested};
 use crate::evidence::Capture;
 
-const RETRY_DELAYS_MS: [u64; 7] = [50, 100, 250, 500, 1_000, 2_000, 4_000];
+/// Enough attempts for a portal that sheds every second request, and enough time for a deploy.
+const RETRY_DELAYS_MS: [u64; 13] = [
+    50, 100, 250, 250, 250, 250, 250, 500, 500, 1_000, 1_000, 2_000, 2_000,
+];
+/// After this many 503s, the check's own load may be the cause, so the request is retried while no other is in flight.
+const SHED_ATTEMPTS: usize = 3;
 /// The number of retries once a request has used them all, so that a broken portal does not take minutes.
 const QUICK_RETRIES: usize = 3;
 const RETRY_AFTER_SECONDS_MAX: u64 = 10;
@@ -104,6 +109,25 @@ impl Session {
         self.unless_interrupted(turn).await.ok()?
     }
 
+    /// Like [`Self::turn`], for a request that may already have the portal to itself.
+    async fn next_turn(&self, is_alone: bool) -> Option<SemaphorePermit<'_>> {
+        if is_alone {
+            self.pacer.wait().await;
+            return None;
+        }
+        self.turn().await
+    }
+
+    /// Waits for the requests in flight, and holds back all others until the result is dropped. That does not help in an outage.
+    async fn exclusive_turn(&self) -> Option<SemaphorePermit<'_>> {
+        let is_worthwhile = || self.availability.get() != Availability::Unavailable;
+        if !is_worthwhile() {
+            return None;
+        }
+        let permits = self.in_flight.acquire_many(IN_FLIGHT_MAX as u32).await;
+        permits.ok().filter(|_| is_worthwhile())
+    }
+
     /// Waits for `duration`, or until the check is interrupted.
     pub(in crate::conformance) async fn pause(&self, duration: Duration) {
         _ = self.unless_interrupted(pause(duration)).await;
@@ -117,7 +141,7 @@ impl Session {
             self.restarted_at.set(Some(Instant::now()));
             while self.may_be_restarting() {
                 pause(PATIENT_DELAY).await;
-                if self.serves_other_requests(false).await
+                if self.serves_other_requests(false, false).await
                     && adapter
                         .request("GET", "/capabilities", Value::Null)
                         .await
@@ -190,7 +214,7 @@ impl Session {
             for _ in requests {
                 self.pacer.wait().await;
             }
-            if self.pacer.has_slowed() {
+            if self.pacer.has_met_limit() {
                 self.pause(Duration::from_secs(1)).await;
             }
             let pairs = channels.iter_mut().zip(requests);
@@ -243,17 +267,17 @@ impl Session {
         build: impl Fn() -> Request,
     ) -> Check<Delivered> {
         let availability = self.availability.get();
-        let mut delays = RETRY_DELAYS_MS.into_iter().take(match availability {
-            Availability::Available => RETRY_DELAYS_MS.len(),
-            _ => QUICK_RETRIES,
-        });
         let is_patient = availability != Availability::Unavailable;
         // Whether every attempt got a server error, and how often another request was served in between.
         let (mut is_defect, mut witnesses) = (is_patient, 0);
         let (started, mut attempts, mut was_retried) = (Instant::now(), 0, false);
+        let mut times_shed = 0;
+        let mut exclusive = None;
         loop {
-            let turn = self.turn().await;
+            let is_alone = exclusive.is_some();
+            let turn = self.next_turn(is_alone).await;
             let request = build();
+            let sent_at = Instant::now();
             let result = self.exchange(channel, &request).await;
             drop(turn);
             let status = result.as_ref().map_or(0, |it| it.status);
@@ -281,15 +305,19 @@ impl Session {
                 Err(NoResponse::Final(finding)) => return Err(finding),
             };
             was_retried = true;
+            let is_soon = retry_after.as_secs() <= RETRY_AFTER_SECONDS_MAX;
+            let is_in_time = started.elapsed().saturating_add(retry_after) < PATIENCE;
             let is_expected = match status {
-                429 => started.elapsed().saturating_add(retry_after) < PATIENCE,
+                429 => is_in_time,
+                503 if !is_soon => is_in_time,
                 _ => {
                     retry_after < PATIENCE
                         && self.may_be_restarting()
-                        && !self.serves_other_requests(false).await
+                        && !self.serves_other_requests(false, is_alone).await
                 }
             };
             if is_patient && is_expected {
+                exclusive = None;
                 pause(retry_after.max(PATIENT_DELAY)).await;
                 continue;
             }
@@ -297,13 +325,21 @@ impl Session {
             is_defect &= status >= 500;
             if is_defect && attempts > 1 {
                 witnesses += u32::from(
-                    self.serves_other_requests(matches!(status, 503 | 504))
+                    self.serves_other_requests(matches!(status, 503 | 504), is_alone)
                         .await,
                 );
             }
-            let is_soon = retry_after.as_secs() <= RETRY_AFTER_SECONDS_MAX;
-            if let Some(delay) = delays.next().filter(|_| is_soon) {
-                pause(retry_after.max(Duration::from_millis(delay))).await;
+            times_shed += usize::from(status == 503);
+            if status == 503 && times_shed == SHED_ATTEMPTS {
+                self.pacer.record_shedding(sent_at);
+                exclusive = self.exclusive_turn().await;
+            }
+            // Another request may have used all its retries in the meantime.
+            let is_first_failure =
+                [availability, self.availability.get()] == [Availability::Available; 2];
+            let may_retry = is_soon && (is_first_failure || attempts <= QUICK_RETRIES);
+            if let Some(delay) = RETRY_DELAYS_MS.get(attempts - 1).filter(|_| may_retry) {
+                pause(retry_after.max(Duration::from_millis(*delay))).await;
                 continue;
             }
             let target = self.describe(&request);
@@ -327,7 +363,7 @@ impl Session {
 
     /// Sends requests that change nothing, but for which the portal must read its database. With `must_be_valid`, it is not
     /// enough that it rejects an unknown agent.
-    async fn serves_other_requests(&self, must_be_valid: bool) -> bool {
+    async fn serves_other_requests(&self, must_be_valid: bool, is_alone: bool) -> bool {
         let request = Request::get("/releases/1999.1.1/manifest");
         let stranger = wire::sign(
             &self.dialect,
@@ -343,7 +379,7 @@ impl Session {
             .iter()
             .flatten()
         {
-            let _turn = self.turn().await;
+            let _turn = self.next_turn(is_alone).await;
             let response = self.exchange(&mut channel, request).await;
             if response.is_ok_and(|it| !is_transient(it.status)) {
                 return true;

@@ -11,9 +11,20 @@ use crate::conformance::model::topic::Topic;
 use crate::conformance::model::values::{RELEASES, Values, old_release, with_variant};
 
 impl Trial<'_> {
+    /// The sequences of a check share their releases, because those stay on the portal. But a release can appear only once, so an
+    /// attempt to repeat a missing manifest needs its own.
+    fn release_to_publish(&self, number: u32) -> Manifest {
+        let focus = self.limits.focus;
+        if focus.is_some_and(|it| it.topic == Topic::Releases && it.effect != Effect::None) {
+            old_release(&self.name, number)
+        } else {
+            old_release(&self.session.run_id, number)
+        }
+    }
+
     /// A version always has the same content, so it does not matter which sequence publishes it first.
     pub(super) async fn publish(&mut self, node: usize, values: &mut Values) -> Flow {
-        let release = old_release(values.variant % RELEASES + 2);
+        let release = self.release_to_publish(values.variant % RELEASES + 2);
         if self.offer_release(node, &release).await? {
             self.adopt_release(node, release).await?;
         }
@@ -22,7 +33,7 @@ impl Trial<'_> {
 
     /// A portal that responds with 409 must keep the first content. With any other, no sequence uses this version.
     pub(super) async fn republish(&mut self, node: usize) -> Flow {
-        let release = old_release(RELEASES + 2);
+        let release = self.release_to_publish(RELEASES + 2);
         let has_appeared = self.offer_release(node, &release).await?;
         let mut other = release.clone();
         other.addons.pop();
