@@ -104,6 +104,31 @@ class Occasional503(Portal):
         return super().enroll(request)
 
 
+class SometimesOtherDocument(Portal):
+    """Every second sync of an agent gets another cluster's document, under its own generation."""
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        response = super().sync(agent, report)
+        other = self.one("SELECT document FROM documents WHERE cluster != ?", agent["cluster"])
+        if other and response["desired"] and report["sequence"] % 2 == 0:
+            response["desired"].update(seal(json.loads(other[0]), agent["sealing_key"]))
+        return response
+
+
+class SlowFirstSyncs(Portal):
+    """Every sync takes 0.1 s, and the first one of each agent 0.3 s."""
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        time.sleep(0.1 if self.one("SELECT 1 FROM reports WHERE agent = ?", agent["id"]) else 0.3)
+        return super().sync(agent, report)
+
+
+class SecretInDebugPage(Portal):
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        token = self.bootstrap(agent)["k3s"]["token"]
+        raise Problem(500, "internal", f"{'<td>frame</td> ' * 13_000}JOIN = {token}")
+
+
 class LaggingReports(Portal):
     """Legal: the adapter reads reports from a replica that is five seconds behind."""
 

@@ -83,6 +83,7 @@ fn to_lines(result: &RunResult, style: Theme) -> Vec<String> {
     lines.extend(record::summary::errors(result));
     lines.extend(record::summary::histories(result));
     lines.extend(evaluation_lines(result));
+    lines.extend(result.details.content_violations.lines(&result.referees));
     lines.extend(console::findings::lines(&result.details.findings));
     lines
 }

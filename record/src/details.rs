@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agents::AgentName;
+use crate::content_violations::ContentViolations;
 use crate::cpu_pressure::CpuPressure;
 use crate::declarations::Declarations;
 use crate::diagnosis::Finding;
@@ -37,6 +38,9 @@ pub struct Details {
     /// The declared shared secrets that agents received.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub shared_secrets: BTreeSet<String>,
+    /// The violations of the content invariants by kind, the worst first.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub content_violations: ContentViolations,
     /// Only in the result of a shard, which has not been evaluated.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub exchanges: ExchangePool,
@@ -75,6 +79,7 @@ impl Details {
             stalled.add_to(&mut self.stalled_operations);
         }
         self.shared_secrets.extend(other.shared_secrets);
+        self.content_violations.add(other.content_violations);
         self.cpu_pressure.extend(other.cpu_pressure);
         self.cpu_pressure.sort_by_key(|it| it.shard);
         self.exchanges.add(other.exchanges);

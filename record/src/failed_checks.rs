@@ -13,6 +13,7 @@ use crate::Micros;
 use crate::agents::AgentName;
 use crate::evaluation::grouped;
 use crate::har::RecordedExchange;
+use crate::offenders::Period;
 
 /// The number of groups of one topic.
 pub const GROUPS_PER_TOPIC: usize = 3;
@@ -59,6 +60,8 @@ pub enum Topic {
     Failed(Endpoint, Option<u16>),
     /// One of the slowest successes.
     Slow(Endpoint),
+    /// One of the slowest successes in the period of a latency expectation.
+    SlowDuring(Endpoint, Period),
     /// The last exchanges of an agent that an expectation may name.
     Agent(AgentName),
 }
@@ -85,7 +88,7 @@ impl ExchangePool {
             *count += 1;
             let of_kind = match group.topic {
                 _ if *count > GROUPS_PER_TOPIC => return false,
-                Topic::Check(_) | Topic::Slow(_) => return true,
+                Topic::Check(_) | Topic::Slow(_) | Topic::SlowDuring(..) => return true,
                 Topic::Failed(..) => &mut failed,
                 Topic::Agent(_) => &mut agents,
             };

@@ -9,7 +9,8 @@ use crate::Micros;
 
 /// The number of exchanges in a file.
 pub const HAR_ENTRIES_MAX: usize = 100;
-const BODY_BYTES_MAX: usize = 8 << 10;
+/// The length at which a body is cut.
+pub const RECORDED_BODY_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 40;
 const HEADER_BYTES_MAX: usize = 200;
 
@@ -59,7 +60,7 @@ impl RecordedMessage {
         });
         Self {
             headers: headers.collect(),
-            body: truncate(body, BODY_BYTES_MAX),
+            body: truncate(body, RECORDED_BODY_BYTES_MAX),
             bytes: bytes as u64,
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
+pub use crate::content_violations::{ContentKind, ContentViolations, KindCount};
 pub use crate::cpu_pressure::{CpuPressure, CpuUsage, LatenessCause};
 pub use crate::declarations::{Declaration, Declarations, ExpectedFailures, shared_secrets_clause};
 pub use crate::details::{Dashboard, Details, Traffic};
@@ -10,7 +11,9 @@ pub use crate::failed_checks::{
     CheckCounts, ExchangeGroup, ExchangePool, FailedCheck, GROUPS_PER_KIND, GROUPS_PER_TOPIC,
     StalledOperations, Topic,
 };
-pub use crate::har::{HAR_ENTRIES_MAX, RecordedExchange, RecordedMessage, har};
+pub use crate::har::{
+    HAR_ENTRIES_MAX, RECORDED_BODY_BYTES_MAX, RecordedExchange, RecordedMessage, har,
+};
 pub use crate::history_store::{Event, Histories};
 pub use crate::invariant::table::{Definition, Invariant, Precondition, Scope};
 pub use crate::plural::pluralize;

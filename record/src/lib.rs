@@ -20,6 +20,7 @@ mod bucket;
 pub mod capacity;
 pub mod catalogue;
 pub mod consistency;
+mod content_violations;
 pub mod counters;
 mod cpu_pressure;
 mod declarations;

@@ -53,7 +53,9 @@ pub enum ViolationKind {
 }
 
 /// The period of a run to which a limit applies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "During")]
 pub enum Period {
@@ -80,15 +82,29 @@ impl ViolationRule {
     #[inline]
     pub fn check_request(&self, sample: &Sample, window: Window) -> Option<Micros> {
         let duration = self.what.check_request(sample)?;
+        self.covers(sample.endpoint, sample.intended, sample.ended, window)
+            .then_some(duration)
+    }
+
+    /// Whether the rule applies to a request. `window` is the run's measurement window.
+    #[doc(hidden)]
+    #[inline]
+    pub fn covers(&self, endpoint: Endpoint, due: Micros, ended: Micros, window: Window) -> bool {
         let is_in_period = match self.during {
             Period::Run => true,
-            Period::Window => window.contains(sample.intended),
-            Period::Part(part) => part.contains(sample.ended),
+            Period::Window => window.contains(due),
+            Period::Part(part) => part.contains(ended),
         };
-        let matches_endpoint = self
-            .endpoint
-            .is_none_or(|endpoint| endpoint == sample.endpoint);
-        (is_in_period && matches_endpoint).then_some(duration)
+        is_in_period && self.endpoint.is_none_or(|it| it == endpoint)
+    }
+
+    /// Whether the rule limits the duration of requests.
+    #[doc(hidden)]
+    pub fn is_about_latency(&self) -> bool {
+        matches!(
+            self.what,
+            ViolationKind::Service(..) | ViolationKind::Response(..) | ViolationKind::Connect(_)
+        )
     }
 
     /// The state to check at the end of a second, and whether being in it is the violation. Returns

@@ -115,7 +115,7 @@ impl Scenario {
                 }
                 continue;
             }
-            if !outcomes.record_expectation(expectation, evaluation) {
+            if !outcomes.record_expectation(expectation, evaluation, result.run.window) {
                 count(evaluation, expectation.allow_empty, &mut findings);
             }
         }

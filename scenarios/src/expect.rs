@@ -10,6 +10,7 @@
 //! - `dependency`: which timeline steps an expectation relies on.
 //! - `measure`: the measured value, and the time and agents of a violation.
 //! - `significance`: whether a failure is significant in a small fleet.
+//! - `slow_agents`: whether a latency failure is about particular agents.
 //!
 //! Evaluation is a pure function of the recorded metrics, and works on finished and running tests.
 //! An expectation without data is `no_data`, which prevents a pass unless it sets `allow_empty`.
@@ -28,6 +29,7 @@ mod parse;
 mod parse_limit;
 mod repeated;
 mod significance;
+mod slow_agents;
 #[cfg(test)]
 mod tests;
 mod time_range;

@@ -59,6 +59,10 @@ impl Scenario {
                 histories.take(HISTORIES_MAX).collect()
             };
             let histories = match evaluation.broke.as_ref().map(ViolationDetails::agents) {
+                // Any agent would be an arbitrary example of a slow portal.
+                None | Some([]) if matches!(expectation.expected, Expected::Latency { .. }) => {
+                    continue;
+                }
                 None | Some([]) => histories_of(&examples(fleet)),
                 Some(named) => histories_of(named),
             };

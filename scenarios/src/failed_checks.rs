@@ -3,9 +3,11 @@
 use protocol::endpoint::Endpoint;
 use record::evaluation::ViolationDetails;
 use record::internal::{
-    Declarations, Details, ExchangePool, ExpectedFailures, FailedCheck, RecordedExchange, Topic,
-    shared_secrets_clause,
+    ContentViolations, Declarations, Details, ExchangePool, ExpectedFailures, FailedCheck,
+    RecordedExchange, Topic, shared_secrets_clause,
 };
+use record::micros::Window;
+use record::offenders::ViolationRule;
 use record::responses::Violation;
 use record::{Evaluation, Label as _, Outcome, RunResult, Verdict, invariant, summary};
 
@@ -18,6 +20,7 @@ pub(crate) struct Outcomes<'a> {
     declarations: &'a Declarations,
     expected: ExpectedFailures<'a>,
     pool: ExchangePool,
+    by_kind: ContentViolations,
     failed: Vec<FailedCheck>,
 }
 
@@ -27,12 +30,13 @@ impl<'a> Outcomes<'a> {
             declarations,
             expected: ExpectedFailures::new(&declarations.checks),
             pool: std::mem::take(&mut details.exchanges),
+            by_kind: details.content_violations.clone(),
             failed: Vec::new(),
         }
     }
 
-    /// Records the invariants and the protocol rules, and removes the expected failures among them from `result`. Returns the
-    /// numbers of the removed invariants.
+    /// Records the invariants and the protocol rules, and removes the expected failures among them from `result`. Its worst
+    /// violations then come first. Returns the numbers of the removed invariants.
     pub(crate) fn record_invariants(&mut self, result: &mut RunResult) -> Vec<u8> {
         if result.fleet.duplicate_identities > 0 {
             let agents = result.fleet.doubled.names();
@@ -63,6 +67,7 @@ impl<'a> Outcomes<'a> {
                 self.expected.record(violation.label(), Verdict::Pass);
             }
         }
+        self.by_kind.put_worst_first(&mut result.referees);
         let mut removed = Vec::new();
         for report in &result.referees {
             let name = invariant::name(report.number);
@@ -77,24 +82,32 @@ impl<'a> Outcomes<'a> {
         removed
     }
 
-    /// Returns whether the expectation failed as expected.
+    /// Returns whether the expectation failed as expected. `window` is the run's measurement window.
     pub(crate) fn record_expectation(
         &mut self,
         expectation: &Expectation,
         evaluation: &mut Evaluation,
+        window: Window,
     ) -> bool {
         let agents = evaluation
             .broke
             .as_ref()
             .map_or(&[][..], ViolationDetails::agents);
         let applies = |only: Option<Endpoint>, to: &Endpoint| only.is_none_or(|it| it == *to);
+        let rule = expectation.expected.violation_criterion(window);
+        // A run can end before a period does.
+        let is_evaluated = |during| {
+            rule.is_some_and(|rule| {
+                ViolationRule { during, ..rule }.truncated_at(window.until) == rule
+            })
+        };
         let is_wanted = |topic: &Topic| match (&expectation.expected, topic) {
             (
                 Expected::Latency {
                     endpoint, outcome, ..
                 },
-                Topic::Slow(of),
-            ) => outcome.is_success() && applies(*endpoint, of),
+                Topic::SlowDuring(of, period),
+            ) => outcome.is_success() && applies(*endpoint, of) && is_evaluated(*period),
             (
                 Expected::Count { endpoint, .. } | Expected::Retries { endpoint, .. },
                 Topic::Failed(of, _),

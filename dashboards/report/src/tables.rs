@@ -134,8 +134,9 @@ pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
                 "{}, {}{}",
                 pluralize(it.judged, "check"),
                 pluralize(it.breaches, "violation"),
-                it.broken
-                    .first()
+                details
+                    .content_violations
+                    .describe(it)
                     .map(|example| format!(": {example}"))
                     .unwrap_or_default()
             ),

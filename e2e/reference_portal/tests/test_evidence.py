@@ -47,6 +47,30 @@ def test_violation_cites_the_offending_response(lab, shards):
     assert {"name": "authorization", "value": "[redacted]"} in entry["request"]["headers"]
 
 
+@pytest.mark.parametrize("shards", [1, 2])
+def test_another_tenants_secret_comes_before_other_violations(lab, shards):
+    done = run(lab, [*variant(lab, "SometimesOtherDocument"), f"--shards={shards}"], seconds=8)
+    worst, other = "secrets.hcloud_token belongs to cluster", "secrets.s3.folder has another value"
+    assert worst in done.verdict
+    viewed = lab.call("loadgen", "view", "out").stdout
+    for text in [done.stdout, viewed, lab.read("out/report.html"), lab.read("out/junit.xml")]:
+        assert text.index(worst) < text.index(other)
+    assert all(any(text in it["comment"] for it in done.offending) for text in (worst, other))
+
+
+def test_slow_portal_names_no_agents_and_shows_no_warm_up(lab):
+    latency = 'latency = { of = "response", endpoint = "sync", percentile = 99, at_most = "50ms" }'
+    done = run(lab, variant(lab, "SlowFirstSyncs"), [latency], top='warm_up = "6s"', seconds=10, exits=1)
+    assert "agents had slow requests, and none stands out" in done.verdict and "nodes-" not in done.stdout
+    sequences = [json.loads(it["request"]["postData"]["text"])["sequence"] for it in done.offending]
+    assert len(sequences) == 3 and min(sequences) > 1
+
+
+def test_secret_at_the_end_of_a_large_error_is_found(lab):
+    done = run(lab, variant(lab, "SecretInDebugPage"))
+    assert "the HTTP 500 response to sync has a secret of cluster" in done.verdict
+
+
 def test_wrong_queue_order_fails(lab):
     steps = [SAVE.replace("2s", "0s").replace("nightly", f"n{number}") for number in range(5)]
     done = run(lab, variant(lab, "RandomQueueOrder"), steps=steps, seconds=8)

@@ -532,6 +532,7 @@ pub fn print_summary(
         requests,
         summary::brief_histories(result),
         evaluation_lines(result),
+        result.details.content_violations.lines(&result.referees),
     ]
     .concat()
     {

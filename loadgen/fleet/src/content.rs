@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, ClusterId, Generation, NodeName, ReleaseVersion};
 use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::release::Manifest;
@@ -36,6 +37,7 @@ use serde_json::{Value, json};
 
 pub(crate) use self::compare::{difference, differences};
 use self::documents::DocumentHistory;
+use self::findings::{ContentKind, Violation};
 pub(crate) use self::findings::{Findings, Invariant, RESPONSE_INVARIANTS, Unchecked};
 use self::operations::OperationHistory;
 pub(crate) use self::operations::{Receipt, TEXT_FIELDS, added_parameter};
@@ -156,6 +158,7 @@ impl Checker {
     /// Prepares for an external portal. All checkers of a process share the `owners` of the first.
     pub(crate) fn use_external(&mut self, owners: &mut Option<Owners>) {
         self.owners = owners.get_or_insert_with(|| self.owners.clone()).clone();
+        self.owners.search_opened();
         self.is_external = true;
         self.reports = vec![RecentReports::default(); reports::SAMPLE];
         if self.queues_operations {
@@ -178,14 +181,32 @@ impl Checker {
     /// Searches the agent's latest response now. Until then, its capture stays in memory.
     pub(crate) fn search(&mut self, agent: usize) {
         if let Some((parts, source)) = self.unsearched.remove(&agent) {
-            let violation = self
-                .owners
-                .find_in_clear(&parts)
-                .map(|text| format!("{}: {text}", self.agents[agent].name));
-            self.findings.has_clear_secret |= violation.is_some();
-            self.findings
-                .check_at(Invariant::SecretOwners, violation, source.as_ref());
+            let found = self.owners.find_in_clear(&parts);
+            self.record_search(agent, found, source.as_ref());
         }
+    }
+
+    /// Searches the body of an external portal's error, which has no sealed values to wait for.
+    pub(crate) fn search_error(
+        &mut self,
+        agent: usize,
+        endpoint: Endpoint,
+        status: u16,
+        body: &[u8],
+    ) {
+        self.search(agent);
+        let name = format!("the HTTP {status} response to {endpoint}");
+        let found = self.owners.find_in_body(&name, body);
+        let source = self.findings.source.clone();
+        self.record_search(agent, found, source.as_ref());
+    }
+
+    fn record_search(&mut self, agent: usize, found: Option<String>, source: Option<&Source>) {
+        let name = &self.agents[agent].name;
+        let violation = found.map(|text| (ContentKind::ClearSecret, format!("{name}: {text}")));
+        self.findings.has_clear_secret |= violation.is_some();
+        self.findings
+            .check_at(Invariant::SecretOwners, violation, source);
     }
 
     pub(crate) fn release_served(&mut self, version: ReleaseVersion, summary: Value) {
@@ -269,8 +290,10 @@ impl Checker {
             }
             ResponseBody::Events(response) => {
                 let lost = history.operations.lost_events(response.accepted_sequence);
-                if self.is_external && lost.is_some() {
-                    self.findings.check(Invariant::AcknowledgedStored, lost);
+                if let Some(text) = lost.filter(|_| self.is_external) {
+                    let violation = (ContentKind::LostEvent, text);
+                    self.findings
+                        .check(Invariant::AcknowledgedStored, Some(violation));
                 }
                 history.operations.record_acknowledgement(
                     response.accepted_sequence,
@@ -295,25 +318,28 @@ impl Checker {
         if let Some(secrets) = decrypted.enrollment {
             if let Some((field, owner)) = foreign_canary(&secrets, &name.cluster) {
                 let text = format!("{name}: {field} in its enrollment belongs to cluster {owner}");
-                findings.check(Invariant::DocumentContent, Some(text));
+                let violation = (ContentKind::ForeignSecret, text);
+                findings.check(Invariant::DocumentContent, Some(violation));
             }
             history.join_tokens = join_tokens(&secrets);
             let violation = self
                 .owners
                 .claim(&name.cluster, &secrets, is_join_token, findings)
+                .map(|text| (ContentKind::ForeignSecret, text))
                 .or_else(|| {
                     let own = history.join_tokens?;
                     let peer = peers
                         .clone()
                         .find(|it| it.join_tokens.is_some_and(|it| it != own))?;
-                    Some(format!(
+                    let text = format!(
                         "the k3s join tokens differ from those for {}",
                         peer.name.node
-                    ))
+                    );
+                    Some((ContentKind::DifferentJoinTokens, text))
                 });
             findings.check(
                 Invariant::SecretOwners,
-                violation.map(|text| format!("{name}: enrollment: {text}")),
+                violation.map(|(kind, text)| (kind, format!("{name}: enrollment: {text}"))),
             );
         }
         if let Some(document) = decrypted.document {
@@ -324,7 +350,10 @@ impl Checker {
                 .claim(&name.cluster, &secrets, |_| is_set, findings);
             findings.check(
                 Invariant::SecretOwners,
-                violation.map(|text| format!("{name}: generation {}: {text}", document.generation)),
+                violation.map(|text| {
+                    let text = format!("{name}: generation {}: {text}", document.generation);
+                    (ContentKind::ForeignSecret, text)
+                }),
             );
             let peers = peers.map(|peer| (&peer.name, &peer.documents));
             let context = documents::Context {
@@ -342,7 +371,10 @@ impl Checker {
                 .claim(&name.cluster, &offer.secrets, |_| false, findings);
             findings.check(
                 Invariant::SecretOwners,
-                violation.map(|text| format!("{name}: operation {}: {text}", offer.id)),
+                violation.map(|text| {
+                    let text = format!("{name}: operation {}: {text}", offer.id);
+                    (ContentKind::ForeignSecret, text)
+                }),
             );
             history
                 .operations

@@ -5,6 +5,7 @@
 
 mod capture;
 mod error_page;
+mod excerpts;
 mod offences;
 mod pool;
 mod public_values;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use record::agents::AgentName;
 use record::counters::EndpointCounters;
-use record::evaluation::{Bound, Quantity, ViolationDetails};
+use record::evaluation::{Bound, Quantity, ViolationDetails, grouped};
 use record::fleet::{Kind, OperationEnd, Recovery, Syncs};
 use record::histogram::Histogram;
 use record::label::ByLabel;
@@ -24,6 +24,7 @@ use record::worst::WorstAgents;
 
 use super::expectation::Expected;
 use super::significance::BusiestSecond;
+use super::slow_agents::SlowRequests;
 use super::{Evidence, Limit, PeakLimit, Time};
 
 impl Expected {
@@ -264,7 +265,44 @@ impl Expected {
         let at = step.map(|step| step.from);
         // If the time series cannot locate the violation, use the offenders' timestamp.
         let at = at.or(offenders.and_then(WorstAgents::since));
+        if let Some(slow) = offenders.and_then(|it| self.slow_requests(it, evidence))
+            && slow.slow_agents > 0
+            && !slow.are_concentrated()
+        {
+            let spread = format!(
+                "{} of {} agents had slow requests, and none stands out",
+                grouped(slow.slow_agents),
+                grouped(slow.agents)
+            );
+            return ViolationDetails::new(at, Default::default())
+                .map(|it| it.with_cause(Some(spread)));
+        }
         ViolationDetails::new(at, offenders.map_or_else(Default::default, names_and_count))
+    }
+
+    /// The requests above the limit of a latency expectation, which `offenders` sent.
+    fn slow_requests(
+        &self,
+        offenders: &WorstAgents,
+        evidence: &Evidence<'_>,
+    ) -> Option<SlowRequests> {
+        let Expected::Latency {
+            of,
+            endpoint,
+            outcome,
+            at_most,
+            ..
+        } = *self
+        else {
+            return None;
+        };
+        let durations = durations(self.samples(evidence)?, of, endpoint, outcome);
+        Some(SlowRequests {
+            slow: durations.count() - durations.count_within(at_most.into()),
+            requests: durations.count(),
+            slow_agents: offenders.agents(),
+            agents: evidence.fleet.agents,
+        })
     }
 
     /// The agents that violated the expectation.

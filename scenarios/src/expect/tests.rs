@@ -375,6 +375,9 @@ fn failure_names_time_and_agents() {
     };
     run.recorder = (run.recorder).with_windows(none_in_range.excerpt(WINDOW));
     run.request(Endpoint::Sync, REPLAYED, 60, 5);
+    for second in 20..30 {
+        run.request(Endpoint::Sync, Outcome::Ok, second, 20);
+    }
     let fast = latency_of(Time::Response, 100.0, 4);
     let healthy = |limit| Expected::Agents {
         state: Gauge::Healthy,
@@ -385,21 +388,25 @@ fn failure_names_time_and_agents() {
         (none, ", violated first at 60 s, by n-7 in c"),
         (all, ", violated first at 60 s, by n-8 in c"),
         (none_in_range, ", violated first at 60 s, by n-9 in c"),
-        (fast, ", by n-10 in c"),
+        (
+            fast,
+            "; 1 of 10 agents had slow requests, and none stands out",
+        ),
+        (latency_of(Time::Response, 100.0, 10), ", by n-11 in c"),
         (
             healthy(Limit::AtLeast(share(0.81))),
-            ", violated first at 70 s, by n-11 in c",
+            ", violated first at 70 s, by n-12 in c",
         ),
         (
             healthy(Limit::AtMost(share(0.89))),
-            ", violated first at 10 s, by n-12 in c",
+            ", violated first at 10 s, by n-13 in c",
         ),
         (
             Expected::Convergence {
                 share: Share::ALL,
                 within: Duration::from_secs(17),
             },
-            ", violated first at 33 s, by n-13 in c",
+            ", violated first at 33 s, by n-14 in c",
         ),
         (
             Expected::Staleness {
@@ -407,7 +414,7 @@ fn failure_names_time_and_agents() {
                 at_most: Duration::from_secs(30),
                 during,
             },
-            ", violated first at 33 s, by n-14 in c",
+            ", violated first at 33 s, by n-15 in c",
         ),
     ] {
         let criterion = expected.violation_criterion(WINDOW).unwrap();

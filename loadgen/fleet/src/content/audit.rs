@@ -13,7 +13,9 @@ use super::operations::{
     SentEvent, TEXT_FIELDS, added_consent, added_parameter, condense, text_fingerprint,
 };
 use super::queue::{Queued, Queues};
-use super::{CheckResults, Findings, Invariant, Receipt, Recipient, Unchecked};
+use super::{
+    CheckResults, ContentKind, Findings, Invariant, Receipt, Recipient, Unchecked, Violation,
+};
 use crate::evidence::Source;
 
 /// An operation's events and result, as the portal reports them.
@@ -143,8 +145,12 @@ impl Audit {
                 let first = first_in_cluster
                     .entry(&agent.cluster)
                     .or_insert(&agent.node);
-                let violation = misdelivery(receipt, &offer, first)
-                    .map(|text| format!("{agent}: operation {} {text}", receipt.operation));
+                let violation = misdelivery(receipt, &offer, first).map(|(kind, text)| {
+                    (
+                        kind,
+                        format!("{agent}: operation {} {text}", receipt.operation),
+                    )
+                });
                 self.findings.check_at(
                     Invariant::OperationContent,
                     violation,
@@ -163,20 +169,24 @@ impl OperationAudit<'_> {
         for (receipt, offer) in offers(&self.receipts) {
             let agent = &receipt.agent;
             let violation = if agent.cluster != *self.cluster {
-                Some(format!("belongs to cluster {}", self.cluster))
+                let text = format!("belongs to cluster {}", self.cluster);
+                Some((ContentKind::ForeignOperation, text))
             } else if let Some(target) = request["target"].as_str()
                 && target != agent.node.as_str()
             {
-                Some(format!("was queued for the target {target}"))
+                let text = format!("was queued for the target {target}");
+                Some((ContentKind::MisdeliveredOperation, text))
             } else {
                 misdelivery(receipt, &offer, first.get_or_insert(&agent.node)).or_else(|| {
                     let change = difference(request, &offer)
                         .or_else(|| added_parameter(request, &offer))
                         .or_else(|| added_consent(request, &offer))?;
-                    Some(format!("differs from the queued operation: {change}"))
+                    let text = format!("differs from the queued operation: {change}");
+                    Some((ContentKind::ChangedOperation, text))
                 })
             };
-            let violation = violation.map(|text| format!("{agent}: operation {} {text}", self.id));
+            let violation = violation
+                .map(|(kind, text)| (kind, format!("{agent}: operation {} {text}", self.id)));
             self.findings.check_at(
                 Invariant::OperationContent,
                 violation,
@@ -200,7 +210,7 @@ impl OperationAudit<'_> {
         };
         self.findings.check_at(
             Invariant::AcknowledgedStored,
-            Some(text),
+            Some((ContentKind::LostOperation, text)),
             Some(&Source::of_agent(agent.name())),
         );
     }
@@ -218,13 +228,17 @@ impl OperationAudit<'_> {
             return StoredResult::Intact;
         };
         let (result, result_violation) = check_result(receipt, end, stored);
-        let violation = result_violation.or_else(|| {
+        let lost_result = result_violation.map(|text| (ContentKind::LostResult, text));
+        let violation = lost_result.or_else(|| {
             let events = stored.events.as_deref()?;
             let mut acknowledged = receipt.acknowledged();
-            acknowledged.find_map(|sent| check_event(sent, events))
+            let text = acknowledged.find_map(|sent| check_event(sent, events))?;
+            Some((ContentKind::LostEvent, text))
         });
-        let violation =
-            violation.map(|text| format!("{}: operation {}: {text}", receipt.agent, self.id));
+        let violation = violation.map(|(kind, text)| {
+            let text = format!("{}: operation {}: {text}", receipt.agent, self.id);
+            (kind, text)
+        });
         let source = receipt.acknowledgement_source.clone();
         self.findings
             .check_at(Invariant::AcknowledgedStored, violation, source.as_deref());
@@ -253,12 +267,13 @@ fn offers(receipts: &[Receipt]) -> impl Iterator<Item = (&Receipt, Value)> {
 }
 
 /// `first` is the first node of the cluster that received the operation.
-fn misdelivery(receipt: &Receipt, offer: &Value, first: &NodeName) -> Option<String> {
+fn misdelivery(receipt: &Receipt, offer: &Value, first: &NodeName) -> Option<Violation> {
     let node = &receipt.agent.node;
-    match offer["target"].as_str() {
+    let text = match offer["target"].as_str() {
         Some(target) if target != node.as_str() => Some(format!("has the target {target}")),
         _ => (first != node).then(|| format!("was also offered to {first}")),
-    }
+    }?;
+    Some((ContentKind::MisdeliveredOperation, text))
 }
 
 fn check_result(

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::compare::{addition, difference, fingerprint};
 use super::removals::{leftover, secret_options};
 use super::secrets::{DecryptedDocument, Secrets, foreign_canary, unseal};
-use super::{Findings, Invariant, Recipient, Template, Unchecked};
+use super::{ContentKind, Findings, Invariant, Recipient, Template, Unchecked};
 use crate::evidence::Source;
 
 /// How many of a cluster's latest generations are remembered.
@@ -82,7 +82,8 @@ impl DocumentHistory {
                     "{name}: the portal assigned generation {generation} to a changed document, after generation {previous}"
                 )
             };
-            findings.check(Invariant::GenerationOrder, is_wrong.then(text));
+            let violation = is_wrong.then(|| (ContentKind::ReusedGeneration, text()));
+            findings.check(Invariant::GenerationOrder, violation);
         }
         if self.set.len() == GENERATIONS_MAX {
             self.set.remove(0);
@@ -108,7 +109,7 @@ impl DocumentHistory {
         };
         findings.check(
             Invariant::GenerationOrder,
-            (generation < self.highest).then(backwards),
+            (generation < self.highest).then(|| (ContentKind::DecreasingGeneration, backwards())),
         );
         self.highest = self.highest.max(generation);
         let new = LastDocument {
@@ -119,25 +120,24 @@ impl DocumentHistory {
         let is_repeated = self.last.as_ref().map(|it| it.generation) == Some(generation);
         let changed = |history: &Self| history.last.as_ref()?.change_within_generation(&new);
         let mut peers = peers.filter(|_| !is_repeated);
-        let violation = foreign_canary(&document.secrets, &name.cluster)
-            .or_else(|| foreign_canary(&document.extra_secrets, &name.cluster))
-            .map(|(field, owner)| format!("{field} belongs to cluster {owner}"))
-            .or_else(|| {
-                Some(format!(
-                    "changed without a new generation: {}",
-                    changed(self)?
-                ))
-            })
-            .or_else(|| {
+        let mut inconsistency = || {
+            let own = changed(self).map(|it| format!("changed without a new generation: {it}"));
+            own.or_else(|| {
                 peers.find_map(|(peer, history)| {
                     let change = changed(history)?;
                     Some(format!("differs from the one for {}: {change}", peer.node))
                 })
-            });
+            })
+        };
+        let violation = foreign_canary(&document.secrets, &name.cluster)
+            .or_else(|| foreign_canary(&document.extra_secrets, &name.cluster))
+            .map(|(field, owner)| format!("{field} belongs to cluster {owner}"))
+            .map(|text| (ContentKind::ForeignSecret, text))
+            .or_else(|| Some((ContentKind::InconsistentDocument, inconsistency()?)));
         self.last = Some(new);
-        if let Some(violation) = violation {
+        if let Some((kind, violation)) = violation {
             let text = format!("{name}: generation {generation}: {violation}");
-            return findings.check(Invariant::DocumentContent, Some(text));
+            return findings.check(Invariant::DocumentContent, Some((kind, text)));
         }
         if is_repeated {
             // The portal only re-sealed or reformatted the document.
@@ -223,7 +223,8 @@ impl DocumentHistory {
         if let Some(field) = self.foreign_secret(content, templates, set == generation) {
             let text =
                 format!("{name}: generation {generation}: {field} was set only for other clusters");
-            findings.check(Invariant::SecretOwners, Some(text));
+            let violation = (ContentKind::ForeignSecret, text);
+            findings.check(Invariant::SecretOwners, Some(violation));
         }
         let expected = |index: usize| templates[index].for_cluster(&name.cluster);
         let mismatch = |index: usize| {
@@ -241,15 +242,19 @@ impl DocumentHistory {
             return findings.check(Invariant::DocumentContent, None);
         }
         let mut earlier = self.set[..at].iter().rev();
-        let violation = match earlier.find(|(_, index)| mismatch(*index).is_none()) {
-            Some((old, _)) => format!("has the content of generation {old}: {change}"),
-            None if set == generation => {
-                format!("differs from the document that was set: {change}")
-            }
+        let (kind, violation) = match earlier.find(|(_, index)| mismatch(*index).is_none()) {
+            Some((old, _)) => (
+                ContentKind::OldDocument,
+                format!("has the content of generation {old}: {change}"),
+            ),
+            None if set == generation => (
+                ContentKind::WrongDocument,
+                format!("differs from the document that was set: {change}"),
+            ),
             None => return findings.unchecked(Unchecked::GenerationNotSet),
         };
         let text = format!("{name}: generation {generation} {violation}");
-        findings.check(Invariant::DocumentContent, Some(text));
+        findings.check(Invariant::DocumentContent, Some((kind, text)));
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) use record::internal::Invariant;
+pub(crate) use record::internal::{ContentKind, Invariant};
+use record::internal::{ContentViolations, KindCount};
 use record::invariant::UNCHECKED;
 use record::result::{InvariantReport, VIOLATION_EXAMPLES_MAX};
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,9 @@ pub(crate) const RESPONSE_INVARIANTS: [Invariant; 5] = [
     Invariant::AcknowledgedStored,
     Invariant::SecretOwners,
 ];
+
+/// The kind of a violation, and a description that contains no secret.
+pub(crate) type Violation = (ContentKind, String);
 
 /// Content that a run could not check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -86,6 +90,7 @@ struct Counts {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Findings {
     counts: BTreeMap<Invariant, Counts>,
+    pub(crate) by_kind: ContentViolations,
     unchecked: BTreeSet<Unchecked>,
     /// The exchange that [`Self::check`] cites.
     #[serde(skip)]
@@ -99,7 +104,7 @@ pub(crate) struct Findings {
 
 impl Findings {
     /// Counts one check, which failed if there is a `violation`.
-    pub(crate) fn check(&mut self, invariant: Invariant, violation: Option<String>) {
+    pub(crate) fn check(&mut self, invariant: Invariant, violation: Option<Violation>) {
         let source = self.source.take();
         self.check_at(invariant, violation, source.as_ref());
         self.source = source;
@@ -109,23 +114,29 @@ impl Findings {
     pub(crate) fn check_at(
         &mut self,
         invariant: Invariant,
-        mut violation: Option<String>,
+        violation: Option<Violation>,
         source: Option<&Source>,
     ) {
-        if let Some(source) = source
-            && let Some(text) = violation.take()
-        {
-            let text = violation.insert(source.cite(text));
-            self.offences.record(invariant.name(), text, source);
+        let mut counts = Counts {
+            checks: 1,
+            ..Counts::default()
+        };
+        if let Some((kind, mut text)) = violation {
+            if let Some(source) = source {
+                text = source.cite(text);
+                self.offences
+                    .record(invariant.name(), Some(kind), &text, source);
+            }
+            self.by_kind.record(KindCount {
+                kind,
+                invariant: invariant.number(),
+                count: 1,
+                example: text.clone(),
+            });
+            counts.violations = 1;
+            counts.examples.insert(text);
         }
-        self.count(
-            invariant,
-            Counts {
-                checks: 1,
-                violations: u64::from(violation.is_some()),
-                examples: violation.into_iter().collect(),
-            },
-        );
+        self.count(invariant, counts);
     }
 
     pub(crate) fn unchecked(&mut self, reason: Unchecked) {
@@ -136,6 +147,7 @@ impl Findings {
         for (invariant, counts) in other.counts {
             self.count(invariant, counts);
         }
+        self.by_kind.add(other.by_kind);
         self.unchecked.extend(other.unchecked);
         self.offences.add(&other.offences);
         self.shared_secrets.extend(other.shared_secrets);
@@ -155,6 +167,7 @@ impl Findings {
     /// Drops the checks of invariants that the embedded portal's fault rules may violate.
     pub(crate) fn discard(&mut self, invariants: &[Invariant]) {
         for invariant in invariants {
+            self.by_kind.remove(invariant.number());
             if self.counts.remove(invariant).is_some() {
                 self.unchecked(Unchecked::FaultsInPortal);
             }

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::compare::{difference, fingerprint};
 use super::secrets::{DecryptedOffer, foreign_canary};
-use super::{Findings, Invariant, Recipient};
+use super::{ContentKind, Findings, Invariant, Recipient};
 use crate::evidence::Source;
 
 /// Longer strings in a result, such as a diagnostics bundle, are kept as a hash.
@@ -127,19 +127,22 @@ impl OperationHistory {
             let text = format!(
                 "{agent}: operation {id} was offered again after the portal acknowledged its final event"
             );
-            findings.check(Invariant::AcknowledgedStored, Some(text));
+            let violation = (ContentKind::RepeatedOperation, text);
+            findings.check(Invariant::AcknowledgedStored, Some(violation));
         }
         let foreign = foreign_canary(&offer.secrets, &agent.cluster)
-            .map(|(field, owner)| format!("{field} belongs to cluster {owner}"));
+            .map(|(field, owner)| format!("{field} belongs to cluster {owner}"))
+            .map(|text| (ContentKind::ForeignSecret, text));
         let changed = || {
             let first: Value = serde_json::from_str(receipt.offer.as_ref()?).ok()?;
             let change = difference(&first, &offer.content)
                 .or_else(|| added_consent(&first, &offer.content))?;
-            Some(format!("changed between two syncs: {change}"))
+            let text = format!("changed between two syncs: {change}");
+            Some((ContentKind::ChangedOperation, text))
         };
-        if let Some(violation) = foreign.or_else(changed) {
+        if let Some((kind, violation)) = foreign.or_else(changed) {
             let text = format!("{agent}: operation {id}: {violation}");
-            findings.check(Invariant::OperationContent, Some(text));
+            findings.check(Invariant::OperationContent, Some((kind, text)));
         }
         if receipt.offer.is_none() {
             receipt.offer = Some(offer.content.to_string());

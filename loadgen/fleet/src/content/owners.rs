@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use agent_drive::secrets::Patterns;
 use fleet_sim::host::TOKEN_MARK;
 use protocol::id::ClusterId;
 use record::internal::Declarations;
@@ -11,11 +12,10 @@ use serde_json::Value;
 
 use super::compare::{field_path, fingerprint};
 use super::secrets::Secrets;
-use super::template::canary_in;
+use super::template::{CANARY_PREFIXES, canary_at, canary_in};
 use super::{Findings, Unchecked};
 
 const SECRETS_MAX: usize = 1 << 20;
-const LENGTHS_MAX: usize = 64;
 /// A shorter secret could occur in ordinary text by chance.
 const SEARCHED_BYTES_MIN: usize = 12;
 /// A secret of the scenario is also found at this length, if it is a whole value.
@@ -25,13 +25,32 @@ const WHOLE_VALUE_BYTES_MIN: usize = 8;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Owners(Arc<Mutex<Registry>>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Registry {
     owners: BTreeMap<u64, Owner>,
-    lengths: BTreeSet<usize>,
-    /// The secrets that the scenario's documents spell out.
-    literals: Vec<String>,
+    /// The secrets to find in clear text, and the starts of the default ones.
+    patterns: Patterns,
+    /// Whether opened secrets are added to `patterns`. Only the responses of an external portal are searched.
+    searches_opened: bool,
+    /// The fingerprints of the secrets that the scenario's documents spell out.
+    literals: BTreeSet<u64>,
     declarations: Declarations,
+}
+
+impl Default for Registry {
+    fn default() -> Self {
+        let mut patterns = Patterns::new(SEARCHED_BYTES_MIN);
+        for prefix in CANARY_PREFIXES {
+            patterns.insert(prefix.as_bytes());
+        }
+        Self {
+            owners: BTreeMap::new(),
+            patterns,
+            searches_opened: true,
+            literals: BTreeSet::new(),
+            declarations: Declarations::default(),
+        }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -58,17 +77,19 @@ impl Owners {
                     .for_each(&mut add);
             }
         }
-        canaries
-            .iter()
-            .filter(|it| *it != TOKEN_MARK)
-            .for_each(|it| add(it));
-        registry.literals = canaries
-            .iter()
-            .filter(|it| *it != TOKEN_MARK)
-            .cloned()
-            .collect();
+        for literal in canaries.iter().filter(|it| *it != TOKEN_MARK) {
+            registry.insert(join_password(literal), Owner::Scenario);
+            registry.patterns.insert(literal.as_bytes());
+            registry.literals.insert(fingerprint(literal.as_bytes()));
+        }
+        registry.searches_opened = false;
         registry.declarations = scenario.declarations.clone();
         Self(Arc::new(Mutex::new(registry)))
+    }
+
+    /// Lets [`Self::find_in_clear`] also find the secrets that are claimed from now on.
+    pub(super) fn search_opened(&self) {
+        self.lock().searches_opened = true;
     }
 
     fn lock(&self) -> MutexGuard<'_, Registry> {
@@ -102,7 +123,7 @@ impl Owners {
                 .shared_secrets
                 .extend(declared.map(|it| it.name.clone()));
             let is_declared = declared.is_some();
-            match registry.owners.get(&fingerprint(secret)) {
+            match registry.owners.get(&fingerprint(secret.as_bytes())) {
                 None => {
                     let owner = match is_exclusive(field) && !is_declared {
                         true => Owner::Cluster(cluster.clone()),
@@ -131,73 +152,71 @@ impl Owners {
     pub(crate) fn find_in_clear(&self, message: &Value) -> Option<String> {
         self.lock().search("", message)
     }
+
+    /// Like [`Self::find_in_clear`], for a body in any format.
+    pub(super) fn find_in_body(&self, name: &str, body: &[u8]) -> Option<String> {
+        self.lock().describe_secret(name, body)
+    }
 }
 
 impl Registry {
-    /// Returns false if a limit keeps the secret from being tracked in full.
+    /// Returns false if there are too many secrets.
     fn insert(&mut self, secret: &str, owner: Owner) -> bool {
         if self.owners.len() == SECRETS_MAX {
             return false;
         }
-        self.owners.insert(fingerprint(secret), owner);
-        if secret.len() < SEARCHED_BYTES_MIN {
-            return true;
+        self.owners.insert(fingerprint(secret.as_bytes()), owner);
+        if secret.len() >= SEARCHED_BYTES_MIN {
+            agent_drive::secrets::add(secret);
         }
-        agent_drive::secrets::add(secret);
-        if self.lengths.len() < LENGTHS_MAX {
-            self.lengths.insert(secret.len());
+        if self.searches_opened {
+            self.patterns.insert(secret.as_bytes());
         }
-        self.lengths.contains(&secret.len())
+        true
     }
 
     fn search(&self, path: &str, value: &Value) -> Option<String> {
-        let in_text = |text: &str| {
-            Some(match self.owner_in(text)? {
-                Owner::Scenario => format!("{path} has a secret of the scenario in clear text"),
-                Owner::Cluster(owner) | Owner::User(owner) => {
-                    format!("{path} has a secret of cluster {owner} in clear text")
-                }
-            })
-        };
         match value {
-            Value::String(text) => in_text(text),
+            Value::String(text) => self.describe_secret(path, text.as_bytes()),
             Value::Array(items) => (items.iter().enumerate())
                 .find_map(|(index, item)| self.search(&format!("{path}[{index}]"), item)),
             Value::Object(fields) => fields.iter().find_map(|(name, value)| {
-                in_text(name).or_else(|| self.search(&field_path(path, name), value))
+                self.describe_secret(path, name.as_bytes())
+                    .or_else(|| self.search(&field_path(path, name), value))
             }),
             _ => None,
         }
     }
 
-    /// Tries each known length at the start of each word.
-    fn owner_in(&self, text: &str) -> Option<Owner> {
-        let separators = text.match_indices(|c: char| !c.is_ascii_alphanumeric());
-        let mut starts =
-            std::iter::once(0).chain(separators.map(|(at, separator)| at + separator.len()));
-        let is_literal = |it: &String| match it.len() {
-            SEARCHED_BYTES_MIN.. => text.contains(it),
-            length => length >= WHOLE_VALUE_BYTES_MIN && it == text,
-        };
-        let literal = || {
-            self.literals
-                .iter()
-                .any(is_literal)
-                .then_some(Owner::Scenario)
-        };
-        canary_in(text)
-            .map(Owner::Cluster)
-            .or_else(literal)
-            .or_else(|| {
-                starts.find_map(|start| {
-                    let mut lengths = self.lengths.range(..=text.len() - start);
-                    lengths.find_map(|length| {
-                        self.owners
-                            .get(&fingerprint(text.get(start..start + length)?))
-                            .cloned()
-                    })
-                })
-            })
+    fn describe_secret(&self, place: &str, text: &[u8]) -> Option<String> {
+        Some(match self.owner_in(text)? {
+            Owner::Scenario => format!("{place} has a secret of the scenario in clear text"),
+            Owner::Cluster(owner) | Owner::User(owner) => {
+                format!("{place} has a secret of cluster {owner} in clear text")
+            }
+        })
+    }
+
+    /// The owner of the first secret in `text`. One that the portal chose must start a word.
+    fn owner_in(&self, text: &[u8]) -> Option<Owner> {
+        if text.len() < SEARCHED_BYTES_MIN {
+            let is_literal =
+                text.len() >= WHOLE_VALUE_BYTES_MIN && self.literals.contains(&fingerprint(text));
+            return is_literal.then_some(Owner::Scenario);
+        }
+        self.patterns.find(text).into_iter().find_map(|range| {
+            if let Some(cluster) = canary_at(&text[range.start..]) {
+                return Some(Owner::Cluster(cluster));
+            }
+            let starts_word = !text[..range.start]
+                .last()
+                .is_some_and(u8::is_ascii_alphanumeric);
+            let secret = fingerprint(&text[range]);
+            if self.literals.contains(&secret) {
+                return Some(Owner::Scenario);
+            }
+            self.owners.get(&secret).filter(|_| starts_word).cloned()
+        })
     }
 }
 

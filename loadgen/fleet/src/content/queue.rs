@@ -10,7 +10,7 @@ use record::Micros;
 use record::fleet::OperationEnd;
 use serde::{Deserialize, Serialize};
 
-use super::{Findings, Invariant, Receipt, Recipient};
+use super::{ContentKind, Findings, Invariant, Receipt, Recipient};
 use crate::evidence::Source;
 
 /// How long a replica may lag behind a write.
@@ -114,7 +114,7 @@ impl Queues {
             });
             findings.check_at(
                 Invariant::OperationQueue,
-                violation,
+                violation.map(|text| (ContentKind::OperationOrder, text)),
                 receipt.offer_source.as_deref(),
             );
         } else if is_open
@@ -134,7 +134,7 @@ impl Queues {
             );
             findings.check_at(
                 Invariant::OperationQueue,
-                Some(violation),
+                Some((ContentKind::WithheldOperation, violation)),
                 Some(&Source::of_agent(agent.name())),
             );
             cluster.is_blocked = true;

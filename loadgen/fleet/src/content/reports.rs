@@ -7,9 +7,9 @@ use protocol::pbx::sync::SyncReport;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::Recipient;
 use super::compare::difference;
 use super::operations::condense;
+use super::{ContentKind, Recipient, Violation};
 
 /// How many agents of a collector are compared. Each takes one control call.
 pub(super) const SAMPLE: usize = 25;
@@ -55,17 +55,18 @@ impl RecentReports {
 }
 
 impl SentReports {
-    pub(crate) fn violation(&self, stored: &Value) -> Option<String> {
+    pub(crate) fn violation(&self, stored: &Value) -> Option<Violation> {
         let changes: Option<Vec<_>> = self
             .reports
             .iter()
             .map(|sent| report_difference(&json!(sent), stored))
             .collect();
-        Some(format!(
+        let text = format!(
             "{}: the portal acknowledged a sync report, but its stored {}",
             self.agent,
             changes?.pop()?
-        ))
+        );
+        Some((ContentKind::LostReport, text))
     }
 }
 

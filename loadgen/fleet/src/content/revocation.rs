@@ -3,7 +3,7 @@
 use record::outcome::Class;
 use record::{Micros, Sample};
 
-use super::{Checker, Invariant};
+use super::{Checker, ContentKind, Invariant};
 
 /// How long a revocation may take to reach all of a portal's instances.
 pub(crate) const REVOCATION_SECONDS: u64 = 2;
@@ -30,6 +30,7 @@ impl Checker {
             false if call.outcome.class() == Class::Answered => None,
             _ => return,
         };
+        let violation = violation.map(|text| (ContentKind::IgnoredRevocation, text));
         self.findings.check(Invariant::Revocation, violation);
     }
 }

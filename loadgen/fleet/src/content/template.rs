@@ -14,8 +14,14 @@ const CANARIES: [&str; 3] = [
     "/secrets/s3/secret_key",
 ];
 
-/// The start of every default secret.
-const CANARY_PREFIX: &str = "canary-";
+/// The starts of the default secrets.
+pub(super) const CANARY_PREFIXES: [&str; 3] = [
+    "canary-hcloud-token.",
+    "canary-s3-access-key.",
+    "canary-s3-secret-key.",
+];
+/// More than the longest number and cluster ID need.
+const CANARY_BYTES_MAX: usize = 256;
 
 /// A document with its secrets as plain text.
 #[derive(Clone, Serialize, Deserialize)]
@@ -68,18 +74,24 @@ impl std::fmt::Debug for Template {
 
 /// The cluster that a secret was generated for; none for any other secret.
 pub(super) fn canary_owner(secret: &str) -> Option<ClusterId> {
-    let (name, suffix) = secret.strip_prefix(CANARY_PREFIX)?.split_once('.')?;
+    let suffix = CANARY_PREFIXES
+        .iter()
+        .find_map(|prefix| secret.strip_prefix(prefix))?;
     let (number, cluster) = suffix.split_once('.')?;
-    let is_default = ["hcloud-token", "s3-access-key", "s3-secret-key"].contains(&name);
-    (is_default && number.parse::<u64>().is_ok()).then(|| cluster.parse().ok())?
+    number.parse::<u64>().ok()?;
+    cluster.parse().ok()
+}
+
+/// The owner of the default secret with which `text` starts.
+pub(super) fn canary_at(text: &[u8]) -> Option<ClusterId> {
+    let word = text[..text.len().min(CANARY_BYTES_MAX)]
+        .split(|it| !it.is_ascii_alphanumeric() && !b"._-".contains(it))
+        .next()?;
+    canary_owner(str::from_utf8(word).ok()?.trim_end_matches('.'))
 }
 
 /// The owner of the first default secret anywhere in `text`.
 pub(super) fn canary_in(text: &str) -> Option<ClusterId> {
-    text.match_indices(CANARY_PREFIX).find_map(|(start, _)| {
-        let word = text[start..]
-            .split(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c))
-            .next()?;
-        canary_owner(word.trim_end_matches('.'))
-    })
+    text.match_indices("canary-")
+        .find_map(|(start, _)| canary_at(&text.as_bytes()[start..]))
 }

@@ -258,6 +258,50 @@ fn misdelivered_document_violation_names_both_clusters() {
 }
 
 #[test]
+fn foreign_secret_is_listed_before_the_changes_that_come_with_it() {
+    let mut fleet = Fleet::new();
+    let foreign = fleet.set(1, "");
+    let own = fleet.0.templates[0].for_cluster(&"b".parse().unwrap());
+    for document in [&own, &foreign, &own, &foreign] {
+        fleet.receive(2, 1, document.clone());
+    }
+    let findings = fleet.audit().finish();
+    assert_eq!(
+        findings.by_kind.lines(&Vec::from_iter(findings.reports()))[1..],
+        [
+            "       2  document-content: b1 of cluster b: generation 1: secrets.hcloud_token belongs to cluster a",
+            "       1  document-content: b1 of cluster b: generation 1: changed without a new generation: secrets.s3.folder has another value",
+        ]
+    );
+}
+
+#[test]
+fn secret_is_found_anywhere_in_a_large_error_page() {
+    for (text, expected) in [
+        ("=opened-join-token", Some("cluster b")),
+        ("xcanary-s3-secret-key.1.b", Some("cluster b")),
+        ("xcanary-hcloud-token", Some("the scenario")),
+        ("xopened-join-token", None),
+        ("=opened-join-toke", None),
+    ] {
+        let mut fleet = Fleet::new();
+        fleet.0.use_external(&mut None);
+        let secrets = vec![("k3s.token".to_owned(), Some("opened-join-token".to_owned()))];
+        let enrollment = DecryptedContent {
+            enrollment: Some(secrets),
+            ..DecryptedContent::default()
+        };
+        fleet.0.check(2, enrollment);
+        let page = [&b"<p>\xff canary-".repeat(15_000)[..], text.as_bytes()].concat();
+        fleet.0.search_error(0, Endpoint::Sync, 500, &page);
+        let expected = expected.map(|owner| {
+            format!("19 a1 of cluster a: the HTTP 500 response to sync has a secret of {owner} in clear text")
+        });
+        assert_eq!(fleet.violations(), Vec::from_iter(expected), "{text}");
+    }
+}
+
+#[test]
 fn document_may_arrive_before_control_call_returns() {
     for is_old in [false, true] {
         let mut fleet = Fleet::new();

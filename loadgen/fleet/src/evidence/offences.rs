@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use record::agents::AgentName;
-use record::internal::GROUPS_PER_TOPIC;
+use record::internal::{ContentKind, GROUPS_PER_TOPIC};
 use serde::{Deserialize, Serialize};
 
 use super::store::StoredCapture;
@@ -50,13 +50,36 @@ impl Source {
     }
 }
 
-/// For each check, the violations whose messages sort first. The same order chooses the example in a verdict.
+/// For each check and kind, the violations whose messages sort first. The same order chooses the example in a verdict.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Offences(pub(super) BTreeMap<String, BTreeMap<String, Source>>);
+pub(crate) struct Offences(pub(super) Vec<OffenceGroup>);
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct OffenceGroup {
+    pub(super) check: String,
+    /// Only the content invariants have several kinds.
+    pub(super) kind: Option<ContentKind>,
+    pub(super) by_message: BTreeMap<String, Source>,
+}
 
 impl Offences {
-    pub(crate) fn record(&mut self, check: &str, message: &str, source: &Source) {
-        let offences = self.0.entry(check.to_owned()).or_default();
+    pub(crate) fn record(
+        &mut self,
+        check: &str,
+        kind: Option<ContentKind>,
+        message: &str,
+        source: &Source,
+    ) {
+        let is_own = |it: &OffenceGroup| it.check == check && it.kind == kind;
+        let index = self.0.iter().position(is_own).unwrap_or_else(|| {
+            self.0.push(OffenceGroup {
+                check: check.to_owned(),
+                kind,
+                by_message: BTreeMap::new(),
+            });
+            self.0.len() - 1
+        });
+        let offences = &mut self.0[index].by_message;
         offences
             .entry(message.to_owned())
             .or_insert_with(|| source.clone());
@@ -66,16 +89,16 @@ impl Offences {
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
-        for (check, offences) in &other.0 {
-            for (message, source) in offences {
-                self.record(check, message, source);
+        for group in &other.0 {
+            for (message, source) in &group.by_message {
+                self.record(&group.check, group.kind, message, source);
             }
         }
     }
 
     /// The captures that the offences keep in memory.
     pub(crate) fn captures(&self) -> impl Iterator<Item = Arc<StoredCapture>> {
-        let sources = self.0.values().flat_map(BTreeMap::values);
+        let sources = self.0.iter().flat_map(|it| it.by_message.values());
         sources.filter_map(|it| it.capture.clone())
     }
 }

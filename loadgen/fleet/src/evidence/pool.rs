@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use record::agents::AgentName;
 use record::internal::{ExchangeGroup, ExchangePool, GROUPS_PER_TOPIC, RecordedExchange, Topic};
+use record::offenders::Period;
 
 use super::{Capture, Offences, StoredCapture};
 
@@ -13,8 +14,10 @@ use super::{Capture, Offences, StoredCapture};
 const GROUP_LENGTH: usize = 6;
 
 /// Groups `captures` by the `offences`, by the `agents` that an expectation may name, and as samples of failed and slow requests.
+/// `slowest` has the candidates for the period of each latency expectation.
 pub(crate) fn build_pool(
     mut captures: Vec<Arc<StoredCapture>>,
+    slowest: &[(Period, Arc<StoredCapture>)],
     offences: &Offences,
     agents: &[AgentName],
     redact: impl Fn(&Capture, &str) -> RecordedExchange,
@@ -42,15 +45,20 @@ pub(crate) fn build_pool(
         Vec::from_iter(records)
     };
     let mut groups = Vec::new();
-    for (check, offences) in &offences.0 {
-        groups.extend(offences.iter().map(|(message, source)| ExchangeGroup {
-            topic: Topic::Check(check.clone()),
-            rank: (0, message.clone()),
-            exchanges: of_agent(
-                &source.agent,
-                source.number.map(|it| (it, message.as_str())),
-            ),
-        }));
+    for offences in &offences.0 {
+        let severity = offences.kind.map_or(0, |kind| kind as u64);
+        for (position, (message, source)) in offences.by_message.iter().enumerate() {
+            // The first violation of each kind ranks before any second one.
+            let is_repeat = offences.kind.is_some() && position > 0;
+            groups.push(ExchangeGroup {
+                topic: Topic::Check(offences.check.clone()),
+                rank: ((u64::from(is_repeat) << 8) | severity, message.clone()),
+                exchanges: of_agent(
+                    &source.agent,
+                    source.number.map(|it| (it, message.as_str())),
+                ),
+            });
+        }
     }
     groups.extend((0..).zip(agents).map(|(position, agent)| ExchangeGroup {
         topic: Topic::Agent(agent.clone()),
@@ -65,9 +73,15 @@ pub(crate) fn build_pool(
         };
         samples.entry(topic).or_default().push(stored);
     }
+    for (period, stored) in slowest {
+        let topic = Topic::SlowDuring(stored.endpoint, *period);
+        samples.entry(topic).or_default().push(stored);
+    }
     for (topic, mut samples) in samples {
         match topic {
-            Topic::Slow(_) => samples.sort_by_key(|it| Reverse(it.capture.duration)),
+            Topic::Slow(_) | Topic::SlowDuring(..) => {
+                samples.sort_by_key(|it| Reverse(it.capture.duration))
+            }
             _ => samples.sort_by_key(|it| it.capture.at),
         }
         groups.extend(
@@ -78,7 +92,7 @@ pub(crate) fn build_pool(
                     let (endpoint, duration) = (stored.endpoint, stored.capture.duration);
                     // The first failure of each kind ranks before any second one.
                     let (rank, problem) = match (&topic, stored.status()) {
-                        (Topic::Slow(_), _) => (
+                        (Topic::Slow(_) | Topic::SlowDuring(..), _) => (
                             u64::from(u32::MAX).saturating_sub(duration.0),
                             format!("took {duration}"),
                         ),

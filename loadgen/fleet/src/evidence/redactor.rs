@@ -3,17 +3,20 @@
 use std::collections::BTreeSet;
 
 use agent_drive::Transport;
-use agent_drive::secrets::{REDACTED, SecretSet, is_sensitive_name, redact, redact_known};
+use agent_drive::secrets::{
+    REDACTED, SecretSet, is_sensitive_name, redact, redact_known, redact_start,
+};
 use http::{HeaderMap, HeaderName};
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Endpoint, route};
 use protocol::internal::HeaderField;
 use protocol::text::{mask_url, printable};
-use record::internal::{RecordedExchange, RecordedMessage};
+use record::internal::{RECORDED_BODY_BYTES_MAX, RecordedExchange, RecordedMessage};
 use serde_json::Value;
 
 use super::capture::{Capture, ID_HEADERS};
 use super::error_text;
+use super::excerpts::Excerpts;
 use super::public_values::{Body, Values, normalize};
 
 /// The headers whose values are shown, besides request IDs.
@@ -25,8 +28,8 @@ const PUBLIC_HEADERS: &str = "accept age allow cache-control connection content-
 /// The base URL under which calls to the control adapter are shown. Its real URL may be a credential, and a command has none.
 const CONTROL_URL: &str = "http://control-adapter.invalid";
 
-/// More than a record keeps. It bounds the work for a large body.
-const OUTPUT_BYTES_MAX: usize = 16 << 10;
+/// A longer string is cut, which bounds the work for it.
+const TEXT_BYTES_MAX: usize = 2 << 10;
 
 /// Redacts the exchanges with one target.
 #[derive(Debug, Clone)]
@@ -109,7 +112,7 @@ impl Redactor {
             url: base + &mask_url(&capture.path),
             request: RecordedMessage::new(
                 request_headers,
-                &mask.body(&capture.body, &sent),
+                &mask.body(&capture.body, &sent, &self.checked),
                 capture.body.len(),
             ),
             status: response.map(|it| it.status),
@@ -121,7 +124,7 @@ impl Redactor {
                         it.body.len()
                     ),
                     Some(text) => mask.text(text),
-                    None => mask.body(&it.body, &received),
+                    None => mask.body(&it.body, &received, &self.checked),
                 };
                 RecordedMessage::new(response_headers(&it.headers), &body, it.body.len())
             }),
@@ -187,55 +190,85 @@ impl Redactor {
             }
             _ => (PUBLIC_HEADERS.split(' ').any(|it| it == name)).then(|| mask.text(value)),
         });
-        (redact(name), shown.unwrap_or(REDACTED.to_owned()))
+        (
+            redact_start(name, TEXT_BYTES_MAX, &SecretSet::default()),
+            shown.unwrap_or(REDACTED.to_owned()),
+        )
     }
 }
 
 impl Mask {
     fn identifier(&self, text: &str) -> String {
+        if text.len() > TEXT_BYTES_MAX {
+            return self.text(text);
+        }
         printable(&self.0.redact(&redact_known(text)))
     }
 
     fn text(&self, text: &str) -> String {
+        if text.len() > TEXT_BYTES_MAX {
+            return redact_start(text, TEXT_BYTES_MAX, &self.0);
+        }
         redact(&self.identifier(text))
     }
 
-    /// Replaces values in the JSON text itself, which keeps the order of its fields and any duplicates.
-    fn body(&self, body: &[u8], values: &Values) -> String {
+    /// A body that is too long for a record is shown in parts, which include the `checked` fields.
+    fn body(&self, body: &[u8], values: &Values, checked: &BTreeSet<String>) -> String {
         let is_json = serde_json::from_slice::<Value>(body).is_ok();
-        let mut rest = match std::str::from_utf8(body) {
+        let json = match std::str::from_utf8(body) {
             Ok(text) if is_json || text.is_empty() => text,
             _ => return format!("{REDACTED} ({} bytes that are not JSON)", body.len()),
         };
-        let mut output = String::new();
+        let start = self.json(json, values, Excerpts::start_only());
+        if start.len() <= RECORDED_BODY_BYTES_MAX || checked.is_empty() {
+            return start;
+        }
+        self.json(json, values, Excerpts::around(checked))
+    }
+
+    /// Replaces values in the JSON text itself, which keeps the order of its fields and any duplicates.
+    fn json(&self, mut rest: &str, values: &Values, mut output: Excerpts<'_>) -> String {
         while let Some(start) = rest.find(|c: char| c == '"' || c == '-' || c.is_ascii_digit()) {
-            output.push_str(&rest[..start]);
-            if output.len() > OUTPUT_BYTES_MAX {
-                return output;
+            output.push_structure(&rest[..start]);
+            if output.is_complete() {
+                return output.finish();
             }
             let literal;
             (literal, rest) = rest[start..].split_at(literal_length(&rest[start..]));
+            let is_name = rest.trim_start().starts_with(':');
+            if is_name {
+                output.enter_field(literal);
+            }
+            if output.is_skipping() {
+                continue;
+            }
             let value: Value = serde_json::from_str(literal).unwrap_or_default();
             let text = (value.as_str()).map_or_else(|| value.to_string(), str::to_owned);
-            let shown = match rest.trim_start().starts_with(':') {
-                true => self.field_name(&text),
-                false if values.identifiers.contains(&text) => self.identifier(&text),
-                false if values.public.contains(&text) => self.text(&text),
-                false => REDACTED.to_owned(),
+            let shown = if is_name {
+                self.field_name(&text)
+            } else if values.identifiers.contains(&text) {
+                self.identifier(&text)
+            } else if values.public.contains(&text) {
+                self.text(&text)
+            } else {
+                REDACTED.to_owned()
             };
-            match shown == text {
-                true => output.push_str(literal),
-                false => output.push_str(&Value::from(shown).to_string()),
+            if shown == text {
+                output.push(literal);
+            } else {
+                output.push(&Value::from(shown).to_string());
             }
         }
-        output + rest
+        output.push_structure(rest);
+        output.finish()
     }
 
     /// A private value may be an ordinary word, so it hides only a name that equals it.
     fn field_name(&self, name: &str) -> String {
-        let is_word = name
-            .bytes()
-            .all(|it| it.is_ascii_alphabetic() || it == b'_');
+        let is_word = name.len() <= TEXT_BYTES_MAX
+            && name
+                .bytes()
+                .all(|it| it.is_ascii_alphabetic() || it == b'_');
         match is_word && self.0.redact(name) != REDACTED {
             true => redact_known(name),
             false => self.text(name),
@@ -348,6 +381,48 @@ mod tests {
             page.response.body,
             "[redacted] (10 bytes that are not JSON)"
         );
+    }
+
+    #[test]
+    fn long_error_is_cut_without_a_part_of_a_secret() {
+        for padding in TEXT_BYTES_MAX - 14..TEXT_BYTES_MAX {
+            let detail = " ".repeat(padding) + &"hunter2-known ".repeat(1_000);
+            let error = json!({"detail": detail}).to_string();
+            let record = record(&Dialect::default(), "/agent/v1/sync", "", (500, &error));
+            let body = record.response.body.replace(' ', "");
+            assert_eq!(body, r#"{"detail":"[redacted]…"}"#);
+        }
+    }
+
+    #[test]
+    fn checked_field_is_shown_after_a_long_document() {
+        let addons = vec![json!({"name": "x", "options": {"operation": "hunter2"}}); 1_000];
+        let body = json!({"desired": {"addons": addons}, "operation": null});
+        let exchange = Exchange {
+            method: http::Method::POST,
+            path: "/agent/v1/sync",
+            headers: HeaderMap::new(),
+            body: Default::default(),
+            patience: TimeoutMode::Whole,
+        };
+        let response = RawResponse {
+            status: 200,
+            headers: HeaderMap::new(),
+            body: body.to_string().into(),
+        };
+        let capture = Capture::of_request(&exchange, AT).finish(Micros(1), Ok(response));
+        let shown = |names: &[&str]| {
+            let redactor = redactor(&Dialect::default()).showing(names.iter().copied());
+            redactor.record(&capture, "n1").response.body
+        };
+        let with_check = shown(&["operation"]);
+        assert!(with_check.starts_with(r#"{"desired":{"addons":[{"name":"x""#));
+        assert!(
+            with_check.ends_with(r#"…"operation":null}"#),
+            "{with_check}"
+        );
+        assert!(!with_check.contains("hunter2"));
+        assert_eq!(shown(&[]).len(), RECORDED_BODY_BYTES_MAX + '…'.len_utf8());
     }
 
     #[test]

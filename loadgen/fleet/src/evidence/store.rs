@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
+use http::HeaderValue;
 use protocol::endpoint::Endpoint;
 use record::Micros;
 use record::agents::AgentName;
 use record::internal::{CheckCounts, GROUPS_PER_KIND, GROUPS_PER_TOPIC};
+use record::offenders::Period;
 use scenario::internal::CompiledChecks;
 
 use super::{Capture, Offences, Redactor, Source};
@@ -18,7 +20,7 @@ use crate::plan::population::AgentSpec;
 const RECENT_BYTES_MAX: usize = 512 << 10;
 /// About a thousand enrollments, new documents, operations, events and errors.
 const NOTABLE_BYTES_MAX: usize = 4 << 20;
-/// The approximate size of a capture without its bodies.
+/// The approximate size of a capture without its bodies and the values of its response headers.
 const OVERHEAD_BYTES: usize = 2 << 10;
 
 /// The settings that the agents of a shard share.
@@ -60,7 +62,10 @@ impl StoredCapture {
 
     fn bytes(&self) -> usize {
         let response = self.capture.response.as_ref();
-        OVERHEAD_BYTES + self.capture.body.len() + response.map_or(0, |it| it.body.len())
+        let received = response.map_or(0, |it| {
+            it.body.len() + it.headers.values().map(HeaderValue::len).sum::<usize>()
+        });
+        OVERHEAD_BYTES + self.capture.body.len() + received
     }
 
     fn compacted(&self) -> Arc<Self> {
@@ -101,7 +106,8 @@ pub(crate) struct Store {
     recent: Ring,
     notable: Ring,
     failed: BTreeMap<(Endpoint, Option<u16>), Vec<Arc<StoredCapture>>>,
-    slowest: BTreeMap<Endpoint, Vec<Arc<StoredCapture>>>,
+    /// In the whole run, and in the period of each latency expectation.
+    slowest: BTreeMap<(Endpoint, Period), Vec<Arc<StoredCapture>>>,
     /// Protocol violations and failures of user-defined checks.
     pub(crate) offences: Offences,
     pub(crate) checks: BTreeMap<String, CheckCounts>,
@@ -112,12 +118,14 @@ impl UnwindSafe for Store {}
 impl RefUnwindSafe for Store {}
 
 impl Store {
+    /// `periods` are those of the latency expectations that evaluate the request.
     pub(crate) fn push(
         &mut self,
         agent: usize,
         spec: &Arc<AgentSpec>,
         endpoint: Endpoint,
         capture: Capture,
+        periods: impl Iterator<Item = Period>,
     ) {
         self.count += 1;
         self.latest.resize(self.latest.len().max(agent + 1), 0);
@@ -142,12 +150,17 @@ impl Store {
             }
             return;
         }
-        let slowest = self.slowest.entry(endpoint).or_default();
-        let last = slowest.get(GROUPS_PER_TOPIC - 1);
-        if last.is_none_or(|it| it.capture.duration < stored.capture.duration) {
-            slowest.push(stored);
-            slowest.sort_by_key(|it| Reverse(it.capture.duration));
-            slowest.truncate(GROUPS_PER_TOPIC);
+        for period in periods.chain([Period::Run]) {
+            let slowest = self.slowest.entry((endpoint, period)).or_default();
+            let last = slowest.get(GROUPS_PER_TOPIC - 1);
+            // Several expectations may have the same period.
+            if last.is_none_or(|it| it.capture.duration < stored.capture.duration)
+                && slowest.iter().all(|it| it.number != stored.number)
+            {
+                slowest.push(Arc::clone(&stored));
+                slowest.sort_by_key(|it| Reverse(it.capture.duration));
+                slowest.truncate(GROUPS_PER_TOPIC);
+            }
         }
     }
 
@@ -203,13 +216,21 @@ impl Store {
             let cause = source.cite(cause);
             // The padded time makes the first failure sort first.
             let message = format!("{:>9.3} s: {}: {cause}", at.as_seconds(), source.agent);
-            self.offences.record(name, &message, &source);
+            self.offences.record(name, None, &message, &source);
             counts.first_failure = Some((at, source.agent, cause));
         }
         match self.checks.get_mut(name) {
             Some(known) => known.add(counts),
             None => drop(self.checks.insert(name.to_owned(), counts)),
         }
+    }
+
+    /// The slowest successes in the periods of the latency expectations.
+    pub(crate) fn slowest_by_period(&self) -> impl Iterator<Item = (Period, Arc<StoredCapture>)> {
+        self.slowest
+            .iter()
+            .filter(|((_, period), _)| *period != Period::Run)
+            .flat_map(|((_, period), slowest)| slowest.iter().map(|it| (*period, Arc::clone(it))))
     }
 
     /// Every capture that is still in memory, some more than once.

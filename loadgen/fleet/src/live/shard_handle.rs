@@ -228,6 +228,7 @@ impl ShardHandle {
             }
         }
         report.shard.referees.extend(content.reports());
+        report.details.content_violations = content.by_kind.clone();
         report.notes.extend(content.notes());
         report.unchecked_content = content.has_unchecked();
         late_errors.extend(errors.into_iter().map(|it| (Capability::Operation, it)));

@@ -98,9 +98,7 @@ impl Tap {
         });
         self.recorder.record(|collector, index, at| {
             collector.traces.extend(trace.map(|it| (index, it)));
-            collector
-                .evidence
-                .push(index, &self.spec, endpoint, capture);
+            collector.keep_exchange(index, &self.spec, endpoint, capture, at);
             for (name, outcome) in outcomes {
                 collector.evidence.count_check(index, at, name, outcome);
             }

@@ -425,6 +425,7 @@ impl<'a> Partition<'a> {
                 details: Details {
                     counts_at_repeats: self.interpreter.counts_at_repeats,
                     stalled_operations: stalled,
+                    content_violations: content.by_kind,
                     ..Details::default()
                 },
             },

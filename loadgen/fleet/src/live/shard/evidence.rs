@@ -57,17 +57,23 @@ impl Command<Shard> for CollectExchanges {
 
     async fn run(mut self, shard: &mut Shard) -> Self::Response {
         let mut captures = std::mem::take(&mut shard.offending_captures);
+        let mut slowest = Vec::new();
         let mut shared = None;
         for collector in &shard.collectors {
             let collector = lock(collector);
             captures.extend(collector.evidence.captures());
+            slowest.extend(collector.evidence.slowest_by_period());
             self.offences.add(&collector.evidence.offences);
             shared.clone_from(&collector.evidence.recording);
         }
         let pool = shared.map(|recording| {
-            build_pool(captures, &self.offences, &self.agents, |capture, sender| {
-                recording.redactor.record(capture, sender)
-            })
+            build_pool(
+                captures,
+                &slowest,
+                &self.offences,
+                &self.agents,
+                |capture, sender| recording.redactor.record(capture, sender),
+            )
         });
         (
             pool.unwrap_or_default(),

@@ -1,15 +1,36 @@
-//! Passes responses to the content checks.
+//! Passes responses to the content checks and to the store of evidence.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
 use protocol::pbx::call::ResponseBody;
 use record::Micros;
 
 use super::{MetricsCollector, Origin};
 use crate::content::{Checker, DecryptedContent, NewContent, SentReports};
+use crate::evidence::Capture;
+use crate::plan::population::AgentSpec;
 
 impl MetricsCollector {
+    /// Stores the agent's exchange that ended at `at`.
+    pub(crate) fn keep_exchange(
+        &mut self,
+        index: usize,
+        spec: &Arc<AgentSpec>,
+        endpoint: Endpoint,
+        capture: Capture,
+        at: Micros,
+    ) {
+        let started = self.agents[index].request_started;
+        let rules = self.fleet.unwanted.iter().map(|it| it.of);
+        let periods = rules
+            .filter(|it| it.is_about_latency() && it.covers(endpoint, started, at, self.window))
+            .map(|it| it.during);
+        self.evidence.push(index, spec, endpoint, capture, periods);
+    }
+
     /// Returns the parts of a successful response that must be decrypted and passed to [`Self::check_content`].
     pub(crate) fn new_content(&mut self, index: usize, body: &ResponseBody) -> Option<NewContent> {
         if self.agents[index].interference.origin != Origin::Target {

@@ -1,7 +1,7 @@
 //! Requests, their errors, and protocol violations in their responses.
 
 use agent_core::machine::Unreachable;
-use agent_drive::secrets::{SecretSet, redact};
+use agent_drive::secrets::{SecretSet, redact_start};
 use protocol::endpoint::Endpoint;
 use protocol::id::EnrollmentToken;
 use protocol::pbx::call::Reply;
@@ -123,7 +123,7 @@ impl MetricsCollector {
             example = source.cite(example);
             self.evidence
                 .offences
-                .record(violation.label(), &example, &source);
+                .record(violation.label(), None, &example, &source);
         }
         self.fleet
             .responses
@@ -187,8 +187,9 @@ impl MetricsCollector {
             return;
         };
         let injected = agent.interference.caused(outcome);
-        self.remember_error(index, status, code, example);
-        let [code, example] = [code, example].map(|text| Some(self.redact_secrets(index, text?)));
+        let code = code.map(|text| self.redact_start(index, text, CODE_BYTES_MAX));
+        let example = example.map(|text| self.redact_secrets(index, text));
+        self.remember_error(index, status, code.as_deref(), example.as_deref());
         self.fleet.responses.error(
             ErrorKind {
                 injected,
@@ -201,7 +202,12 @@ impl MetricsCollector {
         );
     }
 
+    /// The start of a message, without secrets.
     pub(super) fn redact_secrets(&self, index: usize, text: &str) -> String {
+        self.redact_start(index, text, MESSAGE_BYTES_MAX)
+    }
+
+    fn redact_start(&self, index: usize, text: &str, bytes_max: usize) -> String {
         let token = self.agents[index]
             .token
             .as_ref()
@@ -209,9 +215,13 @@ impl MetricsCollector {
         // The embedded portal's tokens are not registered, because simulations make too many.
         let mut own = SecretSet::default();
         own.extend(token);
-        redact(&own.redact(text))
+        redact_start(text, bytes_max, &own)
     }
 }
+
+/// Agents cut an error's code after 80 characters and its detail after 1,000, possibly inside a secret. These limits stay well below.
+const CODE_BYTES_MAX: usize = 48;
+const MESSAGE_BYTES_MAX: usize = 512;
 
 /// Leaves room for a request ID in the example of a violation.
 const VIOLATION_BYTES_MAX: usize = 170;

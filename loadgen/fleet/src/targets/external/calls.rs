@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
-use agent_drive::secrets::redact;
+use agent_drive::secrets::{SecretSet, redact_start};
 use futures_util::{StreamExt as _, stream};
 use portal_core::control::TokenLine;
 use protocol::checkin::EntityTag;
@@ -328,7 +328,7 @@ impl ControlClient {
     }
 
     fn error(&self, call: &Call, reason: &str) -> ControlError {
-        let reason = redact(&reason[..reason.floor_char_boundary(4_096)]);
+        let reason = redact_start(reason, 4_096, &SecretSet::default());
         let reason: String = reason
             .chars()
             .filter(|c| !c.is_control())

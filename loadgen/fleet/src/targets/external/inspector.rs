@@ -30,6 +30,8 @@ pub(super) enum Finding {
     UnknownField(String),
     /// The new parts of a response, to be searched for secrets.
     Text(Value),
+    /// An error response, whose whole body is to be searched for secrets.
+    Error(Endpoint),
     Release(ReleaseVersion, Value),
     Violation(Violation, String),
 }
@@ -82,15 +84,7 @@ impl Inspector {
     ) -> Vec<Finding> {
         let known: &[&str] = match route.endpoint {
             Endpoint::CheckIn if response.status != 200 => return Vec::new(),
-            _ if response.status != 200 => {
-                let name = format!(
-                    "the HTTP {} response to {}",
-                    response.status, route.endpoint
-                );
-                return vec![Finding::Text(
-                    json!({name: String::from_utf8_lossy(&response.body)}),
-                )];
-            }
+            _ if response.status != 200 => return vec![Finding::Error(route.endpoint)],
             Endpoint::CheckIn => {
                 return vec![Finding::Snapshot(
                     response

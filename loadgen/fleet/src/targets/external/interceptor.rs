@@ -67,13 +67,16 @@ pub(crate) fn relay_time(clock: SystemClock) -> PortalNow {
     }
 }
 
-/// The response in canonical form; none if it does not fit the dialect.
+/// A success in canonical form, or an error as it is; none if it does not fit the dialect.
 fn canonical_response<'a>(
     dialect: &Dialect,
     endpoint: Endpoint,
     response: &'a RawResponse,
 ) -> Option<(Cow<'a, RawResponse>, InvalidParts)> {
     let is_success = (dialect.success_statuses(endpoint)).contains(&response.status);
+    if !is_success && response.status != 200 {
+        return Some((Cow::Borrowed(response), InvalidParts::default()));
+    }
     // As for an agent, an invalid document or operation does not make a sync response unreadable.
     let ((status, body), invalid) = match endpoint {
         Endpoint::Sync if is_success => {
@@ -341,14 +344,11 @@ impl<S: Signer> AgentInterceptor<S> {
                 Finding::Document(generation) => collector.document_received(index, generation, at),
                 Finding::Snapshot(tag) => collector.snapshot_received(index, tag, at),
                 Finding::Text(parts) => {
-                    collector.check_latest(index, |it| {
-                        it.search_later(index, parts);
-                        // An error has no sealed values to wait for.
-                        if response.status >= 300 {
-                            it.search(index);
-                        }
-                    });
+                    collector.check_latest(index, |it| it.search_later(index, parts));
                 }
+                Finding::Error(endpoint) => collector.check_latest(index, |it| {
+                    it.search_error(index, endpoint, response.status, &response.body);
+                }),
                 Finding::Release(version, summary) => {
                     collector.content.release_served(version, summary);
                 }

@@ -1,0 +1,207 @@
+//! The violations of the content invariants by kind, so that a frequent or early one cannot hide a worse one.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::evaluation::grouped;
+use crate::invariant;
+use crate::result::InvariantReport;
+
+/// A way in which a portal's content can be wrong, from the worst to the least severe.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum ContentKind {
+    /// An agent received a secret of another cluster.
+    ForeignSecret,
+    /// A response had a secret in clear text.
+    ClearSecret,
+    /// A request of a revoked agent succeeded.
+    IgnoredRevocation,
+    /// An agent received an operation of another cluster.
+    ForeignOperation,
+    /// An operation reached the wrong node, or several.
+    MisdeliveredOperation,
+    /// An operation differed from the queued one, or from its first offer.
+    ChangedOperation,
+    /// An operation was offered again after its end.
+    RepeatedOperation,
+    /// An operation was offered before an earlier one had ended.
+    OperationOrder,
+    /// The servers of a cluster received different join tokens.
+    DifferentJoinTokens,
+    /// A document differed from the one that was set.
+    WrongDocument,
+    /// A document had the content of an earlier generation.
+    OldDocument,
+    /// A generation had different content over time, or for the servers of a cluster.
+    InconsistentDocument,
+    /// An agent received a lower generation than before.
+    DecreasingGeneration,
+    /// A changed document did not get a higher generation.
+    ReusedGeneration,
+    /// The portal no longer knew an operation.
+    LostOperation,
+    /// A queued operation was never offered.
+    WithheldOperation,
+    /// An acknowledged result or final state was missing or changed.
+    LostResult,
+    /// An acknowledged event was missing, changed or stored twice.
+    LostEvent,
+    /// An acknowledged report was missing or changed.
+    LostReport,
+}
+
+/// The violations of one invariant that are of one kind.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KindCount {
+    pub kind: ContentKind,
+    /// The invariant's number.
+    pub invariant: u8,
+    pub count: u64,
+    /// The message that sorts first.
+    pub example: String,
+}
+
+/// One entry for each kind and invariant, the worst kind first.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ContentViolations(Vec<KindCount>);
+
+impl ContentViolations {
+    pub fn record(&mut self, new: KindCount) {
+        let key = |it: &KindCount| (it.kind, it.invariant);
+        match self.0.binary_search_by_key(&key(&new), key) {
+            Ok(index) => {
+                let known = &mut self.0[index];
+                known.count = known.count.saturating_add(new.count);
+                if new.example < known.example {
+                    known.example = new.example;
+                }
+            }
+            Err(index) => self.0.insert(index, new),
+        }
+    }
+
+    pub fn add(&mut self, other: Self) {
+        for entry in other.0 {
+            self.record(entry);
+        }
+    }
+
+    pub fn remove(&mut self, invariant: u8) {
+        self.0.retain(|it| it.invariant != invariant);
+    }
+
+    fn of(&self, invariant: u8) -> impl Iterator<Item = &KindCount> {
+        self.0.iter().filter(move |it| it.invariant == invariant)
+    }
+
+    /// Orders the violated content invariants by their worst kind, and makes its example the first of each report.
+    pub fn put_worst_first(&self, reports: &mut [InvariantReport]) {
+        for report in reports.iter_mut() {
+            if let Some(worst) = self.of(report.number).next() {
+                report.broken.retain(|it| *it > worst.example);
+                report.broken.insert(worst.example.clone());
+            }
+        }
+        reports.sort_by_key(|report| self.of(report.number).next().map(|it| it.kind));
+    }
+
+    /// An example of each kind of violation of an invariant, or else its first example.
+    pub fn describe(&self, report: &InvariantReport) -> Option<String> {
+        let kinds = Vec::from_iter(self.of(report.number));
+        if kinds.len() < 2 {
+            return report.broken.first().cloned();
+        }
+        let describe = |it: &&KindCount| format!("{} like {}", grouped(it.count), it.example);
+        Some(Vec::from_iter(kinds.iter().map(describe)).join("; "))
+    }
+
+    /// A list for the terminal, of the violations of these invariants. It is empty if the verdict has the only kind.
+    pub fn lines(&self, reports: &[InvariantReport]) -> Vec<String> {
+        let is_reported = |it: &&KindCount| reports.iter().any(|own| own.number == it.invariant);
+        let kinds = Vec::from_iter(self.0.iter().filter(is_reported));
+        if kinds.len() < 2 {
+            return Vec::new();
+        }
+        let line = |it: &KindCount| {
+            let name = invariant::name(it.invariant);
+            format!("{:>8}  {name}: {}", grouped(it.count), it.example)
+        };
+        let mut lines = vec!["violations by kind, the worst first:".to_owned()];
+        lines.extend(kinds.into_iter().map(line));
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::internal::Invariant;
+
+    const DOCUMENTS: Invariant = Invariant::DocumentContent;
+    const OWNERS: Invariant = Invariant::SecretOwners;
+
+    fn violations(entries: &[(Invariant, ContentKind, &str)]) -> ContentViolations {
+        let mut violations = ContentViolations::default();
+        for (invariant, kind, example) in entries {
+            violations.record(KindCount {
+                kind: *kind,
+                invariant: invariant.number(),
+                count: 1,
+                example: (*example).to_owned(),
+            });
+        }
+        violations
+    }
+
+    fn report(invariant: Invariant, examples: &[&str]) -> InvariantReport {
+        InvariantReport {
+            broken: examples.iter().map(|it| (*it).to_owned()).collect(),
+            ..invariant.empty_report()
+        }
+    }
+
+    #[test]
+    fn worst_kind_comes_first_in_any_merge_order() {
+        let one = violations(&[
+            (DOCUMENTS, ContentKind::InconsistentDocument, "b"),
+            (OWNERS, ContentKind::ForeignSecret, "z"),
+        ]);
+        let other = violations(&[
+            (DOCUMENTS, ContentKind::InconsistentDocument, "a"),
+            (DOCUMENTS, ContentKind::OldDocument, "c"),
+        ]);
+        let mut sum = one.clone();
+        sum.add(other.clone());
+        let mut reversed = other;
+        reversed.add(one);
+        assert_eq!(sum, reversed);
+
+        let mut reports = [report(DOCUMENTS, &["a", "b", "c"]), report(OWNERS, &["z"])];
+        sum.put_worst_first(&mut reports);
+        assert_eq!(reports, [report(OWNERS, &["z"]), report(DOCUMENTS, &["c"])]);
+        assert_eq!(sum.describe(&reports[0]).unwrap(), "z");
+        assert_eq!(sum.describe(&reports[1]).unwrap(), "1 like c; 2 like a");
+        assert_eq!(
+            sum.lines(&reports)[1..],
+            [
+                "       1  secret-owners: z",
+                "       1  document-content: c",
+                "       2  document-content: a"
+            ]
+        );
+        assert_eq!(sum.lines(&reports[..1]), [""; 0]);
+    }
+
+    #[test]
+    fn result_without_kinds_keeps_its_examples() {
+        let original = [report(DOCUMENTS, &["a", "b"]), report(OWNERS, &["z"])];
+        let mut reports = original.clone();
+        let none = ContentViolations::default();
+        none.put_worst_first(&mut reports);
+        assert_eq!(reports, original);
+        assert_eq!(none.describe(&reports[0]).unwrap(), "a");
+    }
+}
