@@ -46,7 +46,13 @@ pub(crate) fn run(
         keeps_results: true,
         show: |run: &fleet::run::Run, out: &_| {
             if let Some((runtime, listener)) = runtime.as_ref().zip(listener) {
-                runtime.spawn(crate::metrics::serve(listener, run.metrics()));
+                let server = crate::metrics::serve(listener, run.metrics());
+                let panics = run.panic_log();
+                runtime.spawn(async move {
+                    // This runtime has only one thread.
+                    panics.attach();
+                    server.await;
+                });
             }
             screen::spawn_live(screen_config, run, out, panic_at)
         },

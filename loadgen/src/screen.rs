@@ -102,7 +102,9 @@ pub(crate) fn spawn_live(
     };
     output::start_buffering();
     let builder = std::thread::Builder::new().name(THREAD_NAME.to_owned());
+    let panics = run.panic_log();
     let spawned = builder.spawn(move || {
+        panics.attach();
         // Must be dropped after the terminal, or the buffered lines would disappear with the
         // alternate screen.
         let _output_guard = OutputGuard;

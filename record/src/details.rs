@@ -14,8 +14,10 @@ use crate::diagnosis::Finding;
 use crate::failed_checks::{CheckCounts, ExchangePool, FailedCheck, StalledOperations};
 use crate::histogram::Histogram;
 use crate::label::ByLabel;
+use crate::panic::Panic;
 use crate::request_log::RequestLog;
 use crate::samples::Samples;
+use crate::step_span::{self, StepSpan};
 
 /// Further measurements. Each is omitted if it is empty.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -50,6 +52,15 @@ pub struct Details {
     /// One entry for each machine of a live run.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub cpu_pressure: Vec<CpuPressure>,
+    /// When each timeline step of a live run began and ended, sorted by step.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub step_spans: Vec<StepSpan>,
+    /// The indexes of the timeline steps that were due, but had not finished when the run ended.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub cancelled_steps: BTreeSet<usize>,
+    /// The first panic at each source location of the load generator.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub panics: Vec<Panic>,
     /// The deliberate defect that `--mutant` enabled.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub mutant: Option<String>,
@@ -83,6 +94,13 @@ impl Details {
         self.cpu_pressure.extend(other.cpu_pressure);
         self.cpu_pressure.sort_by_key(|it| it.shard);
         self.exchanges.add(other.exchanges);
+        step_span::add(&mut self.step_spans, other.step_spans);
+        self.cancelled_steps.extend(other.cancelled_steps);
+        for panic in other.panics {
+            if self.panics.iter().all(|it| it.location != panic.location) {
+                self.panics.push(panic);
+            }
+        }
         for (name, theirs) in other
             .counts_at_repeats
             .into_iter()

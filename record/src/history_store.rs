@@ -31,7 +31,8 @@ const KINDS: [HistoryEventKind; 3] = [
     HistoryEventKind::Problem,
 ];
 
-/// The histories of a collector's agents, by index.
+/// The histories of a collector's agents, by index. An agent that is not registered has no history, and its events are ignored:
+/// the copy of a collector for an interim evaluation has the agents without their histories.
 #[derive(Debug, Clone, Default)]
 pub struct Histories {
     agents: Vec<History>,
@@ -113,7 +114,7 @@ impl Histories {
             false => HistoryEventKind::Problem,
         };
         let text = Text::Request(outcome.index() * Endpoint::all().len() + endpoint.index());
-        self.agents[index].push(Entry::new(at, kind, text, duration), &mut self.scratch);
+        self.push(index, Entry::new(at, kind, text, duration));
     }
 
     /// Whether a text is in the table, and so has been redacted before.
@@ -138,8 +139,16 @@ impl Histories {
             }
             None => Text::Inline(text.as_bytes()),
         };
-        let entry = Entry::new(event.at, event.kind, text, event.duration);
-        self.agents[index].push(entry, &mut self.scratch);
+        self.push(
+            index,
+            Entry::new(event.at, event.kind, text, event.duration),
+        );
+    }
+
+    fn push(&mut self, index: usize, entry: Entry<'_>) {
+        if let Some(history) = self.agents.get_mut(index) {
+            history.push(entry, &mut self.scratch);
+        }
     }
 
     /// The version that the agent last reported.
@@ -154,7 +163,9 @@ impl Histories {
             self.versions.push(version.clone());
             self.versions.len() - 1
         });
-        self.agents[index].version = u16::try_from(number + 1).unwrap_or(0);
+        if let Some(history) = self.agents.get_mut(index) {
+            history.version = u16::try_from(number + 1).unwrap_or(0);
+        }
     }
 
     pub fn is_empty(&self) -> bool {

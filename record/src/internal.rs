@@ -16,6 +16,9 @@ pub use crate::har::{
 };
 pub use crate::history_store::{Event, Histories};
 pub use crate::invariant::table::{Definition, Invariant, Precondition, Scope};
+pub use crate::panic::Panic;
 pub use crate::plural::pluralize;
+pub use crate::progress_period::ProgressPeriod;
 pub use crate::request_log::{LoggedRequest, RequestLog, RequestTrace};
 pub use crate::result::complete::RunResult;
+pub use crate::step_span::StepSpan;

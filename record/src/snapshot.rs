@@ -259,6 +259,18 @@ const COLUMNS_MAX: usize = 120;
 /// 1,000/1,000 enrolled | ok 1,930 | 3 passed, 6 pending | 33/s done | sync p50 1.2 ms p99 4.1 ms | late
 /// p99 1.1 ms`.
 pub fn progress_line(snapshot: &Snapshot) -> String {
+    let rates = &snapshot.last_second;
+    let per_second = successes(rates.values()).map(|count| count as f64);
+    format_line(snapshot, per_second, rates, snapshot.lateness)
+}
+
+/// Formats a snapshot's totals, followed by the throughput and the times of some period that ends with it.
+pub(crate) fn format_line(
+    snapshot: &Snapshot,
+    successes_per_second: Option<f64>,
+    rates: &ByLabel<Endpoint, Rate>,
+    lateness: Option<Percentiles>,
+) -> String {
     let mut line = format!(
         "{:.0}s/{:.0}s {}/{} enrolled",
         snapshot.at.as_seconds().floor(),
@@ -276,16 +288,45 @@ pub fn progress_line(snapshot: &Snapshot) -> String {
             let _ = write!(line, ", {} {label}", grouped(snapshot.gauges[gauge]));
         }
     }
-    let mut parts = vec![line, format_outcomes(snapshot)];
+    let mut parts = vec![
+        (Part::Fleet, line),
+        (Part::Outcomes, format_outcomes(snapshot)),
+    ];
     if !snapshot.judgements.is_empty() {
-        parts.push(format_verdict_counts(&snapshot.judgements));
+        let has_failed = snapshot
+            .judgements
+            .iter()
+            .any(|it| it.verdict == Verdict::Fail);
+        let part = if has_failed {
+            Part::Failures
+        } else {
+            Part::Verdicts
+        };
+        parts.push((part, format_verdict_counts(&snapshot.judgements)));
     }
-    parts.push(format_throughput(snapshot));
-    parts.extend(format_sync_times(snapshot));
-    if let Some(late) = snapshot.lateness {
-        parts.push(format!("late p99 {}", late.p99));
+    parts.push((Part::Throughput, format_throughput(successes_per_second)));
+    if let Some(sync) = rates[Endpoint::Sync].response {
+        parts.push((
+            Part::Times,
+            format!("sync p50 {} p99 {}", sync.p50, sync.p99),
+        ));
+    }
+    if let Some(late) = lateness {
+        parts.push((Part::Lateness, format!("late p99 {}", late.p99)));
     }
     join_to_fit(parts)
+}
+
+/// The parts of a progress line, the most important first. Errors make a line long just when its response times matter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Part {
+    Fleet,
+    Outcomes,
+    Failures,
+    Times,
+    Verdicts,
+    Throughput,
+    Lateness,
 }
 
 /// Sums the successful requests. Returns `None` if no rate has a known count.
@@ -295,18 +336,12 @@ pub fn successes<'a>(rates: impl Iterator<Item = &'a Rate>) -> Option<u64> {
         .reduce(u64::saturating_add)
 }
 
-/// Formats the successes of the last second, over all endpoints.
-fn format_throughput(snapshot: &Snapshot) -> String {
-    match successes(snapshot.last_second.values()) {
-        Some(successes) => format!("{}/s done", grouped(successes)),
+fn format_throughput(per_second: Option<f64>) -> String {
+    match per_second {
+        Some(rate @ ..10.0) => format!("{}/s done", (rate * 10.0).round() / 10.0),
+        Some(rate) => format!("{}/s done", grouped(rate.round() as u64)),
         None => "-/s done".to_owned(),
     }
-}
-
-/// Formats the sync response times of the last second.
-fn format_sync_times(snapshot: &Snapshot) -> Option<String> {
-    let sync = snapshot.last_second[Endpoint::Sync].response?;
-    Some(format!("sync p50 {} p99 {}", sync.p50, sync.p99))
 }
 
 /// Formats the successes so far, followed by the other outcomes, the most frequent first.
@@ -349,18 +384,16 @@ pub fn format_verdict_counts(evaluations: &[Evaluation]) -> String {
     parts.join(", ")
 }
 
-/// Joins the parts with bars, and omits trailing parts that do not fit.
-fn join_to_fit(parts: Vec<String>) -> String {
-    let mut line = String::new();
-    for part in parts {
-        let separator = if line.is_empty() { "" } else { " | " };
-        if line.chars().count() + separator.len() + part.chars().count() > COLUMNS_MAX {
-            break;
+/// Joins the parts with bars, and omits the least important ones until the line fits.
+fn join_to_fit(mut parts: Vec<(Part, String)>) -> String {
+    loop {
+        let line = Vec::from_iter(parts.iter().map(|(_, text)| text.as_str())).join(" | ");
+        if line.chars().count() <= COLUMNS_MAX {
+            return line;
         }
-        line.push_str(separator);
-        line.push_str(&part);
+        let least_important = parts.iter().map(|(part, _)| *part).max();
+        parts.retain(|(part, _)| Some(*part) != least_important);
     }
-    line
 }
 
 #[cfg(test)]
@@ -430,7 +463,7 @@ mod tests {
     fn formats_progress_line() {
         assert_eq!(
             progress_line(&snapshot()),
-            "30s/120s 998/1,000 enrolled, 2 backing off | ok 1,930, replayed 3, reset 2, other 1 | 1 passed, 1 no data | 33/s done"
+            "30s/120s 998/1,000 enrolled, 2 backing off | ok 1,930, replayed 3, reset 2, other 1 | sync p50 3.97 ms p99 3.97 ms"
         );
         assert_eq!(
             progress_line(&Snapshot::default()),

@@ -177,13 +177,7 @@ impl fmt::Display for StepOutcome {
             }
             (0 | 1, _) => f.write_str("rejected")?,
             (_, 0) => return write!(f, "applied to all {}", grouped(applied)),
-            (targets, rejected) => write!(
-                f,
-                "applied to {} of {}, {} rejected",
-                grouped(applied),
-                grouped(targets),
-                grouped(rejected)
-            )?,
+            (targets, _) => write!(f, "applied to {} of {}", grouped(applied), grouped(targets))?,
         }
         let mut reasons = self.why.iter();
         if let Some(first) = reasons.next() {
@@ -224,7 +218,7 @@ mod tests {
             (with_injections(1_200), "done, triggered 1,200 times"),
             (
                 outcome_of(1, 50, &["why", "why", "z"]),
-                "applied to 47 of 50, 3 rejected: why (and 1 more)",
+                "applied to 47 of 50: why (and 1 more)",
             ),
         ];
         for (outcome, expected) in rows {

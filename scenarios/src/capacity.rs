@@ -244,6 +244,7 @@ impl Scenario {
             interrupted: interrupted(result),
             preflight: never_responded(&result.account.total()),
             broken: self.invariant_violations(result),
+            overloaded: crate::evaluation::panics(details),
             ..Findings::default()
         };
         evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));

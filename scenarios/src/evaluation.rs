@@ -84,7 +84,7 @@ impl Scenario {
             .filter(|(_, skip)| !skip.is_optional);
         let mut step_problems: Vec<String> = required_steps.map(|(text, _)| text).collect();
         step_problems.extend(self.untested_clock_changes());
-        step_problems.extend(self.ineffective_steps(result, &audit));
+        step_problems.extend(self.ineffective_steps(result, details, &audit));
         audit
             .warnings
             .extend(self.split_repetitions(result, &details.counts_at_repeats));
@@ -99,7 +99,7 @@ impl Scenario {
             interrupted: interrupted(result),
             preflight: never_responded(&result.account.total()),
             broken: self.invariant_violations(result),
-            overloaded: self.overloaded(result, details),
+            overloaded: [panics(details), self.overloaded(result, details)].concat(),
             no_data: step_problems.clone(),
             ..Findings::default()
         };
@@ -148,6 +148,10 @@ impl Scenario {
                 more => format!(" (and {more} more)"),
             };
             clauses.push(format!("also, {first}{more}"));
+        }
+        // A panic may have caused a violation.
+        if decision.exit == Exit::Broken {
+            clauses.extend(details.panics.first().map(|panic| format!("also, {panic}")));
         }
         clauses.extend(outcomes.finish(result, details));
         decision
@@ -264,18 +268,30 @@ impl Scenario {
     }
 
     /// Describes the timeline steps that had no effect: their condition was never met, they were
-    /// rejected, or their fault never triggered.
-    fn ineffective_steps(&self, result: &RunResult, audit: &Audit) -> Vec<String> {
-        let steps = self.timeline.iter().zip(&result.timeline);
-        let ineffective = steps.filter(|(entry, step)| {
+    /// rejected or cancelled, or their fault never triggered.
+    fn ineffective_steps(
+        &self,
+        result: &RunResult,
+        details: &Details,
+        audit: &Audit,
+    ) -> Vec<String> {
+        let steps = self.timeline.iter().zip(&result.timeline).enumerate();
+        let steps = steps.map(|(number, (entry, step))| {
+            (entry, step, details.cancelled_steps.contains(&number))
+        });
+        let ineffective = steps.filter(|(entry, step, is_cancelled)| {
             // Rejected control calls and agents that are not there yet leave part of the fleet untested.
             let is_partial = (result.run.portal.is_some()
                 || matches!(entry.action, Action::Crash { .. } | Action::Revoke { .. }))
                 && matches!(&step.became, StepStatus::Done(execution) if execution.refused > 0);
             let ended_early = result.interrupted || result.stopped.is_some();
-            (step.became.had_no_effect() || is_partial) && !ended_early
+            (step.became.had_no_effect() || is_partial || *is_cancelled) && !ended_early
         });
-        let messages = ineffective.map(|(entry, step)| match &step.became {
+        let messages = ineffective.map(|(entry, step, is_cancelled)| match &step.became {
+            _ if is_cancelled => format!(
+                "the run ended before a timeline step had finished: {}",
+                step.what
+            ),
             StepStatus::Done(execution) if execution.refused > 0 => {
                 format!("timeline: {}: {execution}", step.what)
             }
@@ -437,6 +453,11 @@ fn portal_kind_of(result: &RunResult) -> PortalKind {
         None => PortalKind::Embedded,
         Some(_) => PortalKind::Foreign,
     }
+}
+
+/// Describes the generator's panics. Like an overload, they make the measurements unreliable.
+pub(crate) fn panics(details: &Details) -> Vec<String> {
+    details.panics.iter().map(ToString::to_string).collect()
 }
 
 pub(crate) fn interrupted(result: &RunResult) -> Vec<String> {

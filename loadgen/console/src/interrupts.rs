@@ -101,11 +101,12 @@ pub fn raise_interrupt(interrupt: &watch::Sender<Interrupt>, level: Interrupt) {
     if level <= *interrupt.borrow() {
         return;
     }
+    // First, so that a blocked stderr cannot delay it.
+    interrupt.send_replace(level);
     print_diagnostic(match level {
         Interrupt::AtOnce => "interrupted: reporting immediately",
         _ => "interrupted: waiting for requests in flight; interrupt again to report immediately",
     });
-    interrupt.send_replace(level);
 }
 
 #[cfg(test)]

@@ -5,9 +5,10 @@ use fleet::distributed::{PreparedShard, Start, prepare_independent_shard};
 use fleet::run::{ExternalOptions, NotStarted, Options, PreparedRun, Run};
 use protocol::time::Timestamp;
 use record::evaluation::grouped;
+use record::internal::ProgressPeriod;
 use record::series::Gauge;
 use record::shard::ShardId;
-use record::{Micros, Snapshot, progress_line};
+use record::{Micros, Snapshot};
 use scenario::internal::Scenario;
 
 use crate::output::{one_line, print_diagnostic};
@@ -91,9 +92,9 @@ impl Mode {
         })
     }
 
-    pub(crate) fn progress_line(self, snapshot: &Snapshot) -> String {
+    pub(crate) fn progress_line(self, snapshot: &Snapshot, period: &ProgressPeriod) -> String {
         if !matches!(self, Self::Capacity(_)) {
-            return progress_line(snapshot);
+            return period.line(snapshot);
         }
         let count = |states: &[Gauge]| grouped(states.iter().map(|it| snapshot.gauges[*it]).sum());
         format!(

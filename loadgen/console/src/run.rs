@@ -160,7 +160,7 @@ where
     // Save before joining the dashboard thread, which a stalled terminal may block forever.
     let saved = out.as_deref().map(|out| SavedResult::save(&result, out));
     if let Some(screen) = screen {
-        // A panic in the dashboard has already been printed, and does not affect the run.
+        // A panic in the dashboard has already been printed.
         let _ = screen.join();
     }
     Ok(conclude_run(&result, saved, decision, json))
@@ -378,6 +378,16 @@ pub fn interrupted_before_start(json: bool) -> Exit {
     interrupted("interrupted before the run started", json)
 }
 
+/// Prints the verdict of a check whose outcomes a panic has made unreliable.
+#[doc(hidden)]
+pub fn panicked(panics: &[record::internal::Panic], json: bool) -> Exit {
+    let findings = Findings {
+        overloaded: panics.iter().map(ToString::to_string).collect(),
+        ..Findings::default()
+    };
+    finish_without_result(findings, json)
+}
+
 /// Prints the verdict of a run that has no result.
 fn finish_without_result(findings: Findings, json: bool) -> Exit {
     let decision = decide(&findings);
@@ -412,10 +422,13 @@ async fn observe(mode: Mode, run: &Run, interrupts: &mut Interrupts) {
                 if changed.is_err() {
                     return;
                 }
-                let snapshot = snapshots.borrow_and_update();
+                // A blocked stderr must not keep the run from publishing its next snapshot.
+                let snapshot = snapshots.borrow_and_update().clone();
                 print_steps(&snapshot.timeline, &mut printed_steps);
                 if snapshot.at >= next_line {
-                    output::progress(&mode.progress_line(&snapshot));
+                    output::progress(&mode.progress_line(&snapshot, &run.take_progress_period()));
+                }
+                while next_line <= snapshot.at {
                     next_line = next_line + mode.line_interval();
                 }
             }
@@ -424,7 +437,7 @@ async fn observe(mode: Mode, run: &Run, interrupts: &mut Interrupts) {
 }
 
 /// Prints the timeline steps that completed since the last call, in order of completion.
-/// Of a repeated step, it prints the first three, the last, and those that the portal rejected.
+/// Of a repeated step, it prints the first three, the last, and those that missed some targets.
 pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
     let mut new = Vec::new();
     let mut repetitions = BTreeMap::<_, Vec<_>>::new();

@@ -8,6 +8,7 @@ pub use crate::conformance::session::MAX_LAG;
 pub use crate::explore::SearchError;
 pub use crate::live::capacity::PlanError;
 pub use crate::live::distributed::merge::MergeError;
+pub use crate::panics::PanicLog;
 pub use crate::virtual_time::outcome::SimulationOutcome;
 pub use crate::virtual_time::trace::UnknownAgent;
 #[cfg(feature = "portal")]

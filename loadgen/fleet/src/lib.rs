@@ -29,7 +29,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | [`usage`], [`worker`] | resource usage of this process; workers in this or another process |
+//! | `panics`, [`usage`], [`worker`] | the panics and the resource usage of this process; workers in this or another process |
 //! | `plan` | inputs that are known before the run: agents, credentials, resource needs |
 //! | `evidence` | capturing and redacting the exchanges that explain a failure |
 //! | `content` | comparing the data that agents receive and the portal stores with the data that the run set |
@@ -60,6 +60,7 @@ pub mod internal;
 pub mod live;
 mod metrics;
 pub mod outlook;
+mod panics;
 mod plan;
 #[cfg(feature = "portal")]
 mod process;

@@ -16,6 +16,7 @@ pub(crate) mod processes;
 pub mod run;
 pub mod shard;
 mod shard_handle;
+mod shared_worker;
 mod user_requests;
 
 pub use self::agent::{

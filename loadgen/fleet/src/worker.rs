@@ -3,7 +3,7 @@
 //!
 //! A subprocess is another instance of this binary. It reads its setup and then one command per
 //! line from standard input, and writes one response line for each. It exits when its input closes,
-//! so it never outlives the run.
+//! so it never outlives the run. It writes a panic as a line of its own, at once, because it may not survive it.
 
 use std::fmt::Display;
 use std::io::{self, BufRead as _, Write as _};
@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use record::internal::Panic;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
@@ -19,6 +20,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
+use crate::panics::{self, PanicLog};
 use crate::usage::{self, ProcessUsage};
 
 pub use crate::deprecated::in_worker::*;
@@ -31,6 +33,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const EXIT_NO_THREADS: i32 = 1;
 /// How long a process may take to exit after its output has closed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Starts an output line that is a [`Panic`] instead of a response. No JSON value starts with it.
+const PANIC_TAG: char = '!';
 
 /// A worker: a component that executes commands, in this process or in a subprocess.
 pub(crate) trait Service: Sized + Send {
@@ -145,6 +149,8 @@ pub struct WorkerProcess {
     process: Child,
     commands: ChildStdin,
     responses: Lines<BufReader<ChildStdout>>,
+    /// The log of the run that started it.
+    panics: Option<PanicLog>,
 }
 
 impl<W> WorkerHandle<W> {
@@ -274,6 +280,7 @@ impl WorkerProcess {
             process,
             commands: commands.ok_or_else(no_streams)?,
             responses: BufReader::new(responses.ok_or_else(no_streams)?).lines(),
+            panics: PanicLog::current(),
         })
     }
 
@@ -303,8 +310,19 @@ impl WorkerProcess {
         let mut text = serde_json::to_string(line)?;
         text.push('\n');
         self.commands.write_all(text.as_bytes()).await?;
-        let response = self.responses.next_line().await?;
-        response.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        loop {
+            let line = self.responses.next_line().await?;
+            let line = line.ok_or(io::ErrorKind::UnexpectedEof)?;
+            let Some(panic) = line.strip_prefix(PANIC_TAG) else {
+                return Ok(line);
+            };
+            if let Some(log) = &self.panics {
+                log.record(Panic {
+                    worker: Some(self.label.clone()),
+                    ..serde_json::from_str(panic)?
+                });
+            }
+        }
     }
 
     fn lost_error(&self, reason: impl Display) -> WorkerLost {
@@ -355,6 +373,7 @@ pub(crate) fn serve_process<W: Service>() -> io::Result<()> {
         .enable_all()
         .build()?;
     std::panic::set_hook(default_hook);
+    panics::report_all(write_panic);
     let named = std::thread::Builder::new().name(W::NAME.to_owned());
     let serving = named.spawn(move || {
         let result = serve_lines::<W>(&runtime);
@@ -390,8 +409,48 @@ fn serve_lines<W: Service>(runtime: &Runtime) -> io::Result<()> {
     Ok(())
 }
 
+fn write_panic(panic: &Panic) {
+    if let Ok(json) = serde_json::to_string(panic) {
+        // If the output is closed, the run has ended.
+        let _ = write_line(&format!("{PANIC_TAG}{json}"));
+    }
+}
+
 fn write_line(response: &str) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     writeln!(stdout, "{response}")?;
     stdout.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn panic_lines_are_recorded_whether_or_not_the_process_survives() {
+        let script = r#"
+            read command; echo '!{"message": "in a task", "location": "a.rs:1:1"}'; echo 7
+            read command; echo '!{"message": "fatal", "location": "b.rs:2:2"}'; exit 101
+        "#;
+        let program = Program {
+            path: "sh".into(),
+            name: "sh".to_owned(),
+            arguments: vec!["-c".to_owned(), script.to_owned()],
+            tell: |_| {},
+        };
+        let log = PanicLog::default();
+        let _attachment = log.attach_temporarily();
+        let mut process =
+            WorkerProcess::spawn(&program, "portal", "portal of shard 1", Vec::new()).unwrap();
+        assert_eq!(process.send::<u64>(()).await, Ok(7));
+        let lost = process.send::<u64>(()).await.unwrap_err();
+        assert!(lost.to_string().contains("101"), "{lost}");
+        assert_eq!(
+            Vec::from_iter(log.redacted().iter().map(ToString::to_string)),
+            [
+                "the load generator has a bug: the portal of shard 1 panicked at a.rs:1:1: in a task",
+                "the load generator has a bug: the portal of shard 1 panicked at b.rs:2:2: fatal",
+            ]
+        );
+    }
 }

@@ -182,7 +182,11 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
             }
         }
     });
+    let panics = suite.panics();
     drop(suite);
+    if is_complete && !panics.is_empty() {
+        return Ok(console::run::panicked(&panics, json));
+    }
     Ok(match is_complete {
         true => table.conclude(&not_covered),
         false => interrupted("interrupted before the last case ended", json),

@@ -5,8 +5,9 @@ use record::{Exit, Outcome, RunResult};
 use scenario::shipped;
 
 use super::live_vs_sim::{assert_same_verdicts, assert_similar_counts, run_live_and_simulated};
+use super::pauses::repeat_after_pauses;
 use super::portal::Portal;
-use super::program::{DOCUMENT, TestDir, assert_counters_consistent, repeat_after_pauses};
+use super::program::{DOCUMENT, TestDir, assert_counters_consistent};
 
 /// Each shipped check-in scenario, a text in it, and a replacement with which it must fail.
 const SHIPPED: [(&str, &str, &str); 6] = [

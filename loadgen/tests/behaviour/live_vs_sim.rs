@@ -10,9 +10,8 @@ use std::collections::BTreeSet;
 use protocol::endpoint::Endpoint;
 use record::{Exit, RunResult, Verdict};
 
-use super::program::{
-    DOCUMENT, TestDir, assert_counters_consistent, repeat_after_pauses, small_scenario,
-};
+use super::pauses::repeat_after_pauses;
+use super::program::{DOCUMENT, TestDir, assert_counters_consistent, small_scenario};
 
 /// Each scenario's name, its timeline and expectations, and the expected exit status.
 const SCENARIOS: [(&str, &str, Exit); 6] = [

@@ -6,10 +6,11 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use record::{Histogram, Micros, Outcome};
 
+use super::pauses::repeat_after_pauses;
 use super::portal::{Portal, Proxy, ProxyAction};
 use super::program::{
-    DOCUMENT, ENROLLED, RunningProcess, TestDir, assert_counters_consistent, repeat_after_pauses,
-    scenario_expecting, small_scenario,
+    DOCUMENT, ENROLLED, RunningProcess, TestDir, assert_counters_consistent, scenario_expecting,
+    small_scenario,
 };
 
 /// The agents boot together, so they also enroll and fetch their first manifest together. Requests

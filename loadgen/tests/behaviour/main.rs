@@ -13,6 +13,7 @@
 //! | [`faulty_portals`] | portals that corrupt or drop responses, lose data or hang |
 //! | [`load`] | large fleets, request rates and lateness |
 //! | [`interrupts`] | Ctrl-C, once and twice, before and during a run |
+//! | [`slow_steps`] | progress and cancellation while a step waits for the control adapter |
 //! | [`output`] | stdout, stderr, colours and `result.json` |
 //! | [`commands`] | the commands other than `run` and `check` |
 //! | [`conformance`] | conformance checks, and agents as processes |
@@ -29,7 +30,7 @@
 //! | [`statistics`] | percentiles and verdict lines that must not mislead |
 //! | [`histories`] | the agent histories that explain a failure |
 //! | [`verdicts`] | verdicts on fleets that lose agents |
-//! | [`program`], [`portal`] | helpers: the binary in a temporary directory; a portal and a proxy |
+//! | [`program`], [`portal`], [`pauses`] | helpers: the binary in a temporary directory; a portal and a proxy; repeating a check |
 
 #![expect(
     clippy::unwrap_used,
@@ -53,11 +54,13 @@ mod live_vs_sim;
 mod load;
 mod merge;
 mod output;
+mod pauses;
 mod portal;
 mod program;
 mod screen;
 mod shards;
 mod sim;
+mod slow_steps;
 mod statistics;
 mod tempo;
 mod trace;

@@ -246,7 +246,9 @@ fn terminal_output(dir: &TestDir, arguments: &[&str], no_color: Option<&str>) ->
     // Once the child's end is closed, reading returns an error instead of EOF.
     let _ = File::from(terminal).read_to_end(&mut text);
     child.wait().unwrap();
-    String::from_utf8(text).unwrap()
+    let text = String::from_utf8(text).unwrap();
+    super::program::assert_no_panic(&text);
+    text
 }
 
 // case L43: any non-empty value of `NO_COLOR` disables colour, and an empty one is ignored.

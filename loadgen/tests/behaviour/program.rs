@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use record::RunResult;
 use tempfile::TempDir;
 
+use super::pauses::ProgramPanicked;
 use super::portal::Portal;
 
 /// Longer than any test run takes, even on a busy machine. A run that exceeds this is considered
@@ -159,7 +160,7 @@ impl TestDir {
     }
 }
 
-/// A running process, which is killed on drop.
+/// A running process, which is killed on drop. The test fails if the process or one of its children has panicked.
 pub(crate) struct RunningProcess {
     child: Child,
     started: Instant,
@@ -272,6 +273,7 @@ impl RunningProcess {
             stderr: std::mem::take(&mut self.stderr_text),
             elapsed,
         };
+        assert_no_panic(&output.stderr);
         // case L42: without a terminal, the output never contains escape sequences.
         assert!(
             !output.stdout.contains('\u{1b}') && !output.stderr.contains('\u{1b}'),
@@ -285,6 +287,11 @@ impl Drop for RunningProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if !std::thread::panicking() {
+            self.stderr_text
+                .extend(self.stderr.try_iter().map(|line| line + "\n"));
+            assert_no_panic(&self.stderr_text);
+        }
     }
 }
 
@@ -323,13 +330,14 @@ pub(crate) fn assert_counters_consistent(result: &RunResult) {
     clippy::disallowed_methods,
     reason = "measures the real duration of a process"
 )]
-fn now() -> Instant {
+pub(super) fn now() -> Instant {
     Instant::now()
 }
 
-/// Runs a check up to three times, because one pause of a busy machine can move a live request across its boundary.
-pub(super) fn repeat_after_pauses(check: impl Fn()) {
-    if (0..2).all(|_| std::panic::catch_unwind(std::panic::AssertUnwindSafe(&check)).is_err()) {
-        check();
+/// Fails if a program's output has the message of a panic. A task's panic need not change the exit code.
+pub(super) fn assert_no_panic(output: &str) {
+    if output.contains("panicked at") {
+        eprintln!("the program panicked:\n{output}");
+        std::panic::panic_any(ProgramPanicked);
     }
 }

@@ -21,7 +21,8 @@ use rustix::termios::{Winsize, tcgetattr, tcsetwinsize};
 
 use super::portal::{Message, Portal, Proxy, ProxyAction};
 use super::program::{
-    ENROLLED, RunningProcess, TestDir, assert_counters_consistent, scenario_expecting,
+    ENROLLED, RunningProcess, TestDir, assert_counters_consistent, assert_no_panic,
+    scenario_expecting,
 };
 
 /// The escape sequences that enter and leave the alternate screen.
@@ -37,6 +38,7 @@ struct Pty {
     output: Receiver<Vec<u8>>,
     text: String,
     modes: String,
+    expects_panic: bool,
 }
 
 impl Pty {
@@ -77,6 +79,7 @@ impl Pty {
             output,
             text: String::new(),
             modes,
+            expects_panic: false,
         };
         pty.resize(columns, rows);
         pty
@@ -147,6 +150,9 @@ impl Pty {
                 panic!("{part:?} is not in {:?}", self.text)
             }
         }
+        if !self.expects_panic {
+            assert_no_panic(&self.text);
+        }
     }
 
     /// Asserts that the terminal was restored, and returns the output written after leaving the
@@ -160,6 +166,9 @@ impl Pty {
         drop((self.secondary, self.primary));
         for bytes in self.output {
             self.text.push_str(&String::from_utf8_lossy(&bytes));
+        }
+        if !self.expects_panic {
+            assert_no_panic(&self.text);
         }
         let entered = self.text.find(ENTER_SCREEN).unwrap();
         let left = self.text.find(LEAVE_SCREEN).unwrap();
@@ -358,18 +367,25 @@ fn pasted_text_is_discarded() {
     pty.finish();
 }
 
-// case L44: a panic in the screen does not affect the run. Only debug builds have the option that
-// triggers one.
+// case L44: a panic in the screen does not end the run, but prevents a PASS. Only debug builds have the
+// option that triggers one.
 #[cfg(debug_assertions)]
 #[test]
-fn screen_panic_restores_terminal_and_run_continues_0() {
+fn screen_panic_restores_terminal_and_run_continues_3() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"4s\""));
-    let pty = Pty::new(80, 24);
+    let mut pty = Pty::new(80, 24);
+    pty.expects_panic = true;
     let mut arguments = RUN.to_vec();
     arguments.extend(["--screen-breaks-at", "2"]);
     let running = pty.start(&mut dir.loadgen(&arguments));
     let (code, last) = running.wait();
-    assert_eq!((code, &last[..5]), (Some(0), "PASS "), "{last}");
+    assert_eq!(code, Some(3), "{last}");
+    assert!(
+        last.starts_with("OVERLOADED the load generator has a bug: ")
+            && last.contains("injected panic"),
+        "{last}"
+    );
+    assert_eq!(dir.result().run.window.until.as_seconds(), 4.0);
     let after = pty.finish();
     assert!(
         after.contains("injected panic in the dashboard"),
@@ -378,7 +394,7 @@ fn screen_panic_restores_terminal_and_run_continues_0() {
     assert!(after.contains("result: out/result.json"), "{after:?}");
 }
 
-// case L44: a closed terminal, which cannot be restored, does not affect the run either.
+// case L44: a closed terminal, which cannot be restored, does not affect the run.
 #[test]
 fn closed_terminal_does_not_end_run_0() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"4s\""));

@@ -76,7 +76,7 @@ fn step_that_misses_agents_during_the_ramp_does_not_pass() {
             &text.replace("count = 10", r#"count = 10, arrival.ramp.over = "10m""#),
             &["sim"],
             5,
-            &format!("1 of 10, 9 rejected: the agent {cause}"),
+            &format!("1 of 10: the agent {cause}"),
         );
     }
 }

@@ -36,6 +36,7 @@ pub(crate) use self::probe::Probe;
 use self::runner::Runner;
 use super::outcome::CaseOutcome;
 use super::{Basis, Check};
+use crate::panics::{self, PanicLog};
 use crate::plan::{NotStarted, preflight_failed};
 use crate::process::command::BuildOptions;
 
@@ -142,6 +143,7 @@ pub enum SuiteEvent {
 /// Cases in progress. Dropping it ends their processes.
 pub struct AgentSuite {
     pub events: UnboundedReceiver<SuiteEvent>,
+    panics: PanicLog,
     _runtime: Runtime,
 }
 
@@ -153,7 +155,13 @@ impl AgentSuite {
     ) -> Result<Self, NotStarted> {
         let build = Arc::new(build.load(options.protocol)?);
         let files = crate::usage::raise_files_limit();
-        let runtime = Runtime::new().map_err(preflight_failed)?;
+        let panics = PanicLog::default();
+        let _attachment = panics.attach_temporarily();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .on_thread_start(panics::inherit())
+            .enable_all()
+            .build()
+            .map_err(preflight_failed)?;
         let (sender, events) = unbounded_channel();
         let mut cases: Vec<_> = cases.iter().copied().enumerate().collect();
         cases.sort_by_key(|(_, case)| case.id == responses::LAST);
@@ -181,7 +189,13 @@ impl AgentSuite {
         runtime.spawn(runner.stalls.clone().measure());
         Ok(Self {
             events,
+            panics,
             _runtime: runtime,
         })
+    }
+
+    /// The panics of the suite's own tasks so far. After one, no outcome can be trusted.
+    pub fn panics(&self) -> Vec<record::internal::Panic> {
+        self.panics.redacted()
     }
 }

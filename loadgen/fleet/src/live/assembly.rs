@@ -8,11 +8,13 @@ use portal_core::control::TokenLine;
 use record::result::{IndexRange, Protocol};
 use record::shard::ShardId;
 use scenario::internal::Scenario;
+use tokio::sync::Mutex;
 
 use super::backend::External;
 use super::shard::setup::Setup;
 use super::shard::{Roster, Shard, ShareSecrets, TargetAddress, UseExternal};
 use super::shard_handle::{ShardHandle, Target};
+use super::shared_worker::SharedWorker;
 use crate::plan::population::split;
 use crate::plan::preflight::{ResourcePlan, SHARDS_MAX};
 use crate::plan::{NotStarted, preflight_failed};
@@ -67,7 +69,7 @@ impl Assembly<'_> {
                 processes.configure(&mut settings);
             }
             let start = async |setup| EmbeddedPortal::start(setup, settings).await;
-            let (mut portal, ready) = self.start_worker(number, setup, start).await?;
+            let (portal, ready) = self.start_worker(number, setup, start).await?;
             messages.push(format!("portal: embedded, {}", ready.base_url));
             messages.push(format!(
                 "to clear its faults: mock-portal fault clear --lab-url {}",
@@ -105,13 +107,13 @@ impl Assembly<'_> {
                 release_keys: ready.release_keys,
                 api_key: Some(ready.api_key),
             };
-            let target = Target::Embedded(Box::new(portal));
+            let target = Target::Embedded(portal);
             let mut shard = self
                 .build_shard(number, address, rosters, None, target)
                 .await?;
-            if let (Some(processes), WorkerHandle::Here(agents), Target::Embedded(portal)) =
-                (processes, &mut shard.agents, &mut shard.target)
-                && let WorkerHandle::Here(portal) = &mut **portal
+            if let (Some(processes), Some(agents), Target::Embedded(portal)) =
+                (processes, shard.agents.in_process(), &mut shard.target)
+                && let Some(portal) = portal.in_process()
             {
                 processes.attach(self.scenario, agents, portal)?;
             }
@@ -142,7 +144,7 @@ impl Assembly<'_> {
                 connected.control.clone(),
                 self.global_shard_number(number),
             ));
-            let mut shard = self
+            let shard = self
                 .build_shard(
                     number,
                     validated.address.clone(),
@@ -227,12 +229,13 @@ impl Assembly<'_> {
             Protocol::CheckIn => Vec::new(),
         });
         Ok(ShardHandle {
+            number,
             agents,
             target,
-            interpreter: Interpreter::new(
+            interpreter: Arc::new(Mutex::new(Interpreter::new(
                 Selection::new(ranges, by_population.collect()),
                 self.global_shard_number(number),
-            ),
+            ))),
         })
     }
 
@@ -242,17 +245,20 @@ impl Assembly<'_> {
         number: usize,
         setup: W::Setup,
         start_here: impl AsyncFnOnce(W::Setup) -> Result<(W, W::Ready), W::Error>,
-    ) -> Result<(WorkerHandle<W>, W::Ready), NotStarted> {
+    ) -> Result<(SharedWorker<W>, W::Ready), NotStarted> {
         match (self.resources.shards, self.program) {
             (1.., Some(program)) => {
                 let shard = (number, self.resources.parts());
                 let launched = WorkerProcess::launch::<W>(program, shard, &setup).await;
                 let (process, ready) = launched.map_err(preflight_failed)?;
-                Ok((WorkerHandle::There(process), ready))
+                Ok((
+                    SharedWorker::new(WorkerHandle::There(process), number),
+                    ready,
+                ))
             }
             (0, _) | (_, None) => {
                 let (worker, ready) = start_here(setup).await.map_err(preflight_failed)?;
-                Ok((WorkerHandle::Here(worker), ready))
+                Ok((SharedWorker::new(WorkerHandle::Here(worker), number), ready))
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The two live backends of the timeline interpreter: embedded and external.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use agent_core::port::Clock as _;
@@ -16,6 +16,7 @@ use super::shard::{
     ClearAtNodes, ConfirmRevocation, CountInjections, CutPower, DocumentsSet, ExpectContent,
     ExpectRevocation, Identify, InjectAtNodes, Shard, SitesDescribed, SkipDocument, UpdateRelay,
 };
+use super::shared_worker::SharedWorker;
 use crate::content::{CheckResults, Invariant, Template, Unchecked, difference, release_summary};
 use crate::evidence::Source;
 use crate::targets::control::{
@@ -26,21 +27,28 @@ use crate::targets::embedded::{
     Clear, Count, EmbeddedPortal, Inject, InspectOperations, PostOperations, Reset, Restart, Revoke,
 };
 use crate::targets::external::calls::ControlClient;
+use crate::targets::external::cancellation::Cancellation;
 use crate::timeline::interpreter::FleetControl;
-use crate::worker::{WorkerHandle, WorkerLost};
+use crate::worker::WorkerLost;
 
 /// A shard's agents and their portal.
 pub(super) struct Backend<'a, P> {
-    pub(super) agents: &'a mut WorkerHandle<Shard>,
-    pub(super) portal: &'a mut P,
+    pub(super) agents: &'a SharedWorker<Shard>,
+    pub(super) portal: &'a P,
     pub(super) clock: SystemClock,
 }
 
 /// One shard's access to an external target.
+#[derive(Clone)]
 pub(super) struct External {
     control: Option<Arc<ControlClient>>,
     /// All shards share the target, so only the first one publishes releases and restarts it.
     is_first: bool,
+    releases: Arc<Mutex<Releases>>,
+}
+
+/// The releases that one shard has published to an external target.
+struct Releases {
     /// The highest release floor that this run has published.
     floor: u64,
     /// The releases of which the portal kept its own version.
@@ -52,9 +60,24 @@ impl External {
         Self {
             control,
             is_first: shard == 0,
-            not_replaced: Vec::new(),
-            floor: portal_core::first_release().floor,
+            releases: Arc::new(Mutex::new(Releases {
+                floor: portal_core::first_release().floor,
+                not_replaced: Vec::new(),
+            })),
         }
+    }
+
+    /// The same access, with control calls that obey `cancellation`.
+    pub(super) fn cancellable(&self, cancellation: &Cancellation) -> Self {
+        let control = self.control.as_ref();
+        Self {
+            control: control.map(|it| Arc::new(it.cancellable(cancellation))),
+            ..self.clone()
+        }
+    }
+
+    fn releases(&self) -> MutexGuard<'_, Releases> {
+        self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Describes each release that agents received in place of the scenario's.
@@ -69,7 +92,8 @@ impl External {
                 wanted.version
             ))
         };
-        self.not_replaced.iter().filter_map(conflict).collect()
+        let releases = self.releases();
+        releases.not_replaced.iter().filter_map(conflict).collect()
     }
 
     /// Compares the stored reports with the sent ones. A wrong one is read again for as long as `wait_for_replicas` returns true.
@@ -194,7 +218,7 @@ impl<P> FleetControl for Backend<'_, P> {
     }
 }
 
-impl PortalControl for Backend<'_, WorkerHandle<EmbeddedPortal>> {
+impl PortalControl for Backend<'_, SharedWorker<EmbeddedPortal>> {
     async fn injection_count(&mut self, name: &str) -> Result<u64, WorkerLost> {
         let at_portal = self
             .portal
@@ -299,10 +323,11 @@ impl PortalControl for Backend<'_, External> {
 
     async fn publish(&mut self, release: Publish) -> Result<ControlResult, WorkerLost> {
         let mut manifest = release.manifest.clone();
+        let floor = self.portal.releases().floor;
         if release.keeps_floor {
-            manifest.floor = self.portal.floor;
+            manifest.floor = floor;
         }
-        self.portal.floor = self.portal.floor.max(manifest.floor);
+        self.portal.releases().floor = floor.max(manifest.floor);
         let at_relay = self
             .agents
             .send(UpdateRelay::Publish(Box::new(release)))
@@ -312,6 +337,7 @@ impl PortalControl for Backend<'_, External> {
                 let is_new = self.portal.control().publish(&manifest).await;
                 is_new.map(|is_new| {
                     self.portal
+                        .releases()
                         .not_replaced
                         .extend((!is_new).then_some(manifest));
                 })

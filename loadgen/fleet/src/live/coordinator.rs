@@ -7,45 +7,48 @@ mod capacity;
 mod end;
 mod progress;
 mod result;
+mod steps;
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use agent_core::port::Clock as _;
 use agent_core::time::Monotonic;
 use agent_drive::SystemClock;
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use protocol::time::Timestamp;
 use record::exposition::Exposition;
-use record::internal::{Dashboard, RunResult};
-use record::timeline::{Step, StepOutcome, StepStatus, Unavailable};
+use record::internal::{Dashboard, ProgressPeriod, RunResult, StepSpan};
+use record::timeline::{Step, StepOutcome, Unavailable};
 use record::{Decision, Micros, Snapshot};
 use scenario::internal::{Action, Scenario};
 use tokio::sync::watch;
 
 use self::abort::Interim;
+use self::steps::StepQueue;
 use super::distributed::{Membership, ReportSum, unevaluated};
 use super::shard::{Begin, SharedInstant};
 use super::shard_handle::ShardHandle;
 use super::user_requests::{DashboardRequest, Interrupt};
+use crate::metrics::GRACE;
 use crate::metrics::headroom::Headroom;
 use crate::metrics::pressure::PressureMeter;
 use crate::metrics::report::timeline;
+use crate::panics::PanicLog;
 use crate::plan::forecast::arrival_duration;
 use crate::setup::options::Options;
-use crate::timeline::agenda::{Agenda, DueStep};
+use crate::timeline::agenda::Agenda;
 use crate::timeline::interpreter::{StepResult, initial_actions};
 use crate::usage;
-use crate::worker::{WorkerHandle, WorkerLost};
+use crate::worker::WorkerLost;
 
 /// How long a shard may take to respond after an immediate interrupt.
 const INTERRUPT_TIMEOUT_MS: u64 = 5_000;
 /// How far ahead the start is scheduled, so that worker processes learn of it in time.
 const START_AHEAD: Duration = Duration::from_millis(200);
-
-/// A step that takes longer, usually because of a slow control adapter, is mentioned in the notes.
-const SLOW_STEP: Micros = Micros::from_seconds(3);
 
 /// Drives a live run.
 pub(super) struct Coordinator {
@@ -55,7 +58,7 @@ pub(super) struct Coordinator {
     window: record::micros::Window,
     shards: Vec<ShardHandle>,
     is_split: bool,
-    /// The number of shards that have been lost.
+    /// How often a shard was lost or missing from a sum. The first time ends the run.
     lost_shards: usize,
     notes: Vec<String>,
     /// The highest number of open files among the processes, at the last count.
@@ -69,7 +72,12 @@ pub(super) struct Coordinator {
     /// The time at which the last agent arrives, unless arrivals are paused again.
     last_arrival_at: Micros,
     timeline: Arc<[Step]>,
+    step_spans: Vec<StepSpan>,
+    cancelled_steps: BTreeSet<usize>,
     unavailable: Unavailable,
+    pub(super) panics: PanicLog,
+    /// The requests that no progress line has covered yet.
+    pub(super) progress_period: watch::Sender<ProgressPeriod>,
     /// The time of the previous CPU sample, and the CPU time in microseconds at that point.
     last_cpu_sample: (Micros, u64),
     /// Updated every second while it has a subscriber.
@@ -94,13 +102,12 @@ impl Coordinator {
         unavailable: Unavailable,
         shards: Vec<ShardHandle>,
         interrupted: watch::Receiver<Interrupt>,
+        panics: PanicLog,
     ) -> Self {
         Self {
             window: scenario.window(),
             clock: SystemClock::start(),
-            is_split: shards
-                .iter()
-                .any(|shard| matches!(shard.agents, WorkerHandle::There(_))),
+            is_split: shards.iter().any(|shard| shard.agents.is_process()),
             shards,
             lost_shards: 0,
             metrics: watch::Sender::default(),
@@ -119,7 +126,11 @@ impl Coordinator {
             paused_since: None,
             last_arrival_at: arrival_duration(&scenario).into(),
             timeline: timeline(&scenario, &unavailable).into(),
+            step_spans: Vec::new(),
+            cancelled_steps: BTreeSet::new(),
             unavailable,
+            panics,
+            progress_period: watch::Sender::default(),
             last_cpu_sample: (Micros::ZERO, 0),
             scenario,
             options,
@@ -143,58 +154,21 @@ impl Coordinator {
     pub(super) async fn run(
         mut self,
         snapshot: &watch::Sender<Snapshot>,
-        mut dashboard_requests: watch::Receiver<DashboardRequest>,
+        dashboard_requests: watch::Receiver<DashboardRequest>,
     ) -> (RunResult, Decision) {
         let started_at = self.begin().await;
         snapshot.send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
 
-        let duration = self.scenario.duration;
-        let mut interrupted = self.interrupted.clone();
         let scenario = Arc::clone(&self.scenario);
-        let mut agenda = Agenda::new(&scenario);
-        let mut second = 1;
-        let mut due = VecDeque::new();
-        while self.lost_shards == 0 && self.stop_reason.is_none() {
-            let next_step = agenda.next_at().unwrap_or(duration);
-            let next = Duration::from_secs(second).min(next_step).min(duration);
-            tokio::select! {
-                biased;
-                _ = interrupted.wait_for(|interrupt| *interrupt != Interrupt::No) => break,
-                () = self.sleep_until(next) => {}
-                Ok(()) = dashboard_requests.changed() => {
-                    let dashboard_request = dashboard_requests.borrow_and_update().clone();
-                    self.apply_dashboard_request(dashboard_request, snapshot).await;
-                    continue;
-                }
-            }
-            if next >= duration {
-                break;
-            }
-            due.extend(agenda.take_due(next));
-            if !due.is_empty() {
-                self.perform_due_steps(&mut due, snapshot).await;
-                // Seconds that passed during slow control calls cannot be sampled any more.
-                second = second.max(Duration::from(self.now()).as_secs());
-            }
-            if next >= Duration::from_secs(second) {
-                self.publish_snapshot(second, snapshot).await;
-                second += 1;
-                match self.membership.as_ref().and_then(Membership::peers) {
-                    None => {
-                        let latest = snapshot.borrow();
-                        due.extend(agenda.take_satisfied(&latest.gauges, &latest.account));
-                    }
-                    Some(peers) => {
-                        due.extend(agenda.take_selected(&peers.met));
-                        self.stop_reason = self.stop_reason.take().or(peers.stop);
-                    }
-                }
-                self.perform_due_steps(&mut due, snapshot).await;
-            }
-        }
+        let steps = self.follow_timeline(&scenario, snapshot, dashboard_requests);
+        let mut steps = steps.await;
 
-        self.window = self.window_so_far(self.now());
-        self.end().await;
+        steps.cancel();
+        let ended_at = self.now();
+        self.window = self.window_so_far(ended_at);
+        steps.beside(self.end()).await;
+        self.end_steps(steps, ended_at + GRACE.into(), snapshot)
+            .await;
         let mut result = self.result(started_at).await;
         let decision = match &result.shard {
             None => scenario.evaluate(&mut result),
@@ -203,35 +177,64 @@ impl Coordinator {
         (result, decision)
     }
 
-    /// Performs the due steps in order, up to one that must wait for another shard.
-    async fn perform_due_steps(
+    /// Samples the fleet and performs the steps until the run must end. Returns the steps that are due and unfinished.
+    async fn follow_timeline<'a>(
         &mut self,
-        due: &mut VecDeque<DueStep<'_>>,
+        scenario: &'a Scenario,
         snapshot: &watch::Sender<Snapshot>,
-    ) {
-        while let Some((number, action)) = due.pop_front() {
-            if self.timeline[number].became == StepStatus::LeftOut {
+        mut dashboard_requests: watch::Receiver<DashboardRequest>,
+    ) -> StepQueue<'a> {
+        let duration = scenario.duration;
+        let mut interrupted = self.interrupted.clone();
+        let mut agenda = Agenda::new(scenario);
+        let mut steps = StepQueue::default();
+        let mut second = 1;
+        while self.lost_shards == 0 && self.stop_reason.is_none() && !self.is_interrupted() {
+            self.start_next_step(&mut steps);
+            let next_step = agenda.next_at().unwrap_or(duration);
+            let next = Duration::from_secs(second).min(next_step).min(duration);
+            let wake_at = next.max(steps.head_start_until());
+            tokio::select! {
+                biased;
+                _ = interrupted.wait_for(|interrupt| *interrupt != Interrupt::No) => break,
+                () = steps.finished() => {
+                    self.record_step(&mut steps, snapshot);
+                    continue;
+                }
+                () = self.sleep_until(wake_at) => {}
+                Ok(()) = dashboard_requests.changed() => {
+                    let request = dashboard_requests.borrow_and_update().clone();
+                    steps.beside(self.apply_dashboard_request(request, snapshot)).await;
+                    continue;
+                }
+            }
+            if next >= duration {
+                break;
+            }
+            if next == next_step {
+                steps.push(agenda.take_due(next), self.now());
                 continue;
             }
-            if self
-                .membership
-                .as_ref()
-                .is_some_and(|it| it.must_wait(number, action))
-            {
-                return due.push_front((number, action));
-            }
-            let started_at = self.now();
-            let outcome = self.perform(action).await;
-            if outcome.at.since(started_at) > SLOW_STEP {
-                self.notes.push(format!(
-                    "this step took {}, and later steps waited for it: {}",
-                    outcome.at.since(started_at),
-                    action.text()
-                ));
-            }
-            Arc::make_mut(&mut self.timeline)[number].became = StepStatus::Done(outcome);
-            snapshot.send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
+            steps.beside(self.publish_snapshot(second, snapshot)).await;
+            second += 1;
+            let satisfied = match self.membership.as_ref().and_then(Membership::peers) {
+                None => {
+                    let latest = snapshot.borrow();
+                    let unfinished = steps.first_unfinished();
+                    agenda.take_satisfied_before(unfinished, &latest.gauges, &latest.account)
+                }
+                Some(peers) => {
+                    self.stop_reason = self.stop_reason.take().or(peers.stop);
+                    agenda.take_selected(&peers.met)
+                }
+            };
+            steps.push(satisfied, self.now());
         }
+        steps
+    }
+
+    fn is_interrupted(&self) -> bool {
+        *self.interrupted.borrow() != Interrupt::No
     }
 
     /// Starts all shards at the same instant.
@@ -256,7 +259,8 @@ impl Coordinator {
         request: impl AsyncFn(&mut ShardHandle) -> Result<T, WorkerLost>,
     ) -> Vec<T> {
         let mut responses = Vec::new();
-        let results = self.shards.iter_mut().enumerate().map(|(number, shard)| {
+        let results = self.shards.iter_mut().map(|shard| {
+            let number = shard.number;
             let (mut interrupted, clock) = (self.interrupted.clone(), self.clock);
             let deadline = async move {
                 match interrupted.wait_for(|interrupt| *interrupt == Interrupt::AtOnce).await {
@@ -267,11 +271,13 @@ impl Coordinator {
                     Err(_) => std::future::pending().await,
                 }
             };
-            let pending = request(shard);
+            let pending = AssertUnwindSafe(request(shard)).catch_unwind();
             async move {
                 tokio::select! {
                     biased;
-                    response = pending => response,
+                    response = pending => {
+                        response.unwrap_or_else(|_| Err(WorkerLost::in_shard(number, "it panicked")))
+                    }
                     () = deadline => Err(WorkerLost::in_shard(number, "it did not respond immediately")),
                 }
             }
@@ -314,23 +320,31 @@ impl Coordinator {
     }
 
     fn now(&self) -> Micros {
-        Micros::from_ms(self.clock.now().monotonic.as_ms())
+        elapsed(self.clock)
     }
 
-    /// Performs an action in every shard. `number` is its index in the timeline, if it comes from there.
+    /// Performs an action that is not part of the timeline in every shard, and waits for it.
     async fn perform(&mut self, action: &Action) -> StepOutcome {
         let (scenario, clock) = (Arc::clone(&self.scenario), self.clock);
         let results = self
             .broadcast(async |shard| shard.perform(&scenario, action, clock).await)
             .await;
         let outcome = StepResult::combine(self.now(), &results);
-        self.notes.extend(
-            outcome
-                .why
-                .first()
-                .map(|reason| format!("timeline: {reason}")),
-        );
+        self.note_rejection(&outcome);
         outcome
+    }
+
+    fn note_rejection(&mut self, outcome: &StepOutcome) {
+        let reason = outcome.why.first();
+        self.notes
+            .extend(reason.map(|reason| format!("timeline: {reason}")));
+    }
+
+    /// Ends the run, because a sum lacks a shard that is not lost. That shard may still deliver its final report.
+    fn stop_for_incomplete_sum(&mut self, reason: String) {
+        self.lost_shards += 1;
+        self.notes.push(reason.clone());
+        self.stop_reason.get_or_insert(reason);
     }
 }
 
@@ -343,6 +357,10 @@ fn headroom(scenario: &Scenario) -> Headroom {
     headroom.memory_bytes.limit = host.memory_bytes;
     headroom.lateness.limit = Some(scenario.generator.lateness_p99_at_most.into());
     headroom
+}
+
+fn elapsed(clock: SystemClock) -> Micros {
+    Micros::from_ms(clock.now().monotonic.as_ms())
 }
 
 fn wall_time(clock: SystemClock) -> Timestamp {

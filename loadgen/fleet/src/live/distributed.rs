@@ -15,9 +15,10 @@ use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use portal_core::control::TokenLine;
 use protocol::time::Timestamp;
+use record::internal::RunResult;
 use record::result::{IndexRange, Protocol};
 use record::shard::ShardId;
-use record::{Decision, Findings, Micros, RunResult, decide};
+use record::{Decision, Findings, Micros, decide};
 use scenario::internal::{Action, Scenario, Tempo};
 use scenario::{Overrides, Population};
 use serde::{Deserialize, Serialize};
@@ -336,7 +337,15 @@ impl Membership {
 
 /// The verdict of a single shard. It never passes, because only the merged result can.
 pub(super) fn unevaluated(result: &RunResult) -> Decision {
-    let mut findings = Findings::default();
+    let mut findings = Findings {
+        overloaded: result
+            .details
+            .panics
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        ..Findings::default()
+    };
     match result.interrupted {
         true => findings
             .interrupted

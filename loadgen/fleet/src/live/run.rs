@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use record::exposition::Exposition;
-use record::internal::{Dashboard, RunResult};
+use record::internal::{Dashboard, ProgressPeriod, RunResult};
 use record::shard::ShardId;
 use record::timeline::{Capability, Unavailable};
 use record::{Decision, Snapshot};
@@ -24,6 +24,7 @@ use super::capacity::{Event, Plan};
 use super::coordinator::Coordinator;
 use super::distributed::Membership;
 pub use super::user_requests::{DashboardRequest, Interrupt};
+use crate::panics::{self, PanicLog};
 pub use crate::plan::NotStarted;
 use crate::plan::population::split;
 use crate::plan::preflight::{self, Requirements, Split, fit_scenario};
@@ -85,8 +86,11 @@ pub(super) fn prepare_part(
         return Err(NotStarted::Preflight(resources.missing));
     }
     check_thread_capacity(runtime_threads()).map_err(preflight_failed)?;
+    let panics = PanicLog::default();
+    let _attachment = panics.attach_temporarily();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name(ThreadGroup::Agents.thread_name())
+        .on_thread_start(panics::inherit())
         .enable_all()
         .build()
         .map_err(preflight_failed)?;
@@ -136,6 +140,7 @@ pub(super) fn prepare_part(
         unavailable,
         shards,
         interrupted,
+        panics,
     );
     if let Some(error) = runtime
         .block_on(coordinator.set_up())
@@ -161,6 +166,8 @@ pub struct Run {
     snapshots: watch::Receiver<Snapshot>,
     metrics: watch::Sender<Exposition>,
     dashboard: watch::Sender<Dashboard>,
+    progress_period: watch::Sender<ProgressPeriod>,
+    panics: PanicLog,
     dashboard_requests: watch::Sender<DashboardRequest>,
     interrupt: watch::Sender<Interrupt>,
     thread: JoinHandle<(RunResult, Decision)>,
@@ -182,6 +189,20 @@ impl Run {
     #[doc(hidden)]
     pub fn dashboard(&self) -> watch::Receiver<Dashboard> {
         self.dashboard.subscribe()
+    }
+
+    /// The requests since the previous call, for a progress line.
+    #[doc(hidden)]
+    pub fn take_progress_period(&self) -> ProgressPeriod {
+        let mut period = ProgressPeriod::default();
+        self.progress_period.send_modify(|it| period = it.take());
+        period
+    }
+
+    /// The log to which a front end attaches its own threads, so that their panics count too.
+    #[doc(hidden)]
+    pub fn panic_log(&self) -> PanicLog {
+        self.panics.clone()
     }
 
     /// The latest snapshot, updated every second.
@@ -264,9 +285,12 @@ impl PreparedRun {
             ..
         } = self;
         let (metrics, dashboard) = (coordinator.metrics.clone(), coordinator.dashboard.clone());
+        let progress_period = coordinator.progress_period.clone();
+        let panics = coordinator.panics.clone();
         let thread = std::thread::Builder::new()
             .name(ThreadGroup::Agents.thread_name().to_owned())
             .spawn(move || {
+                coordinator.panics.attach();
                 let _directory_lock = directory_lock;
                 match search {
                     None => runtime.block_on(coordinator.run(&snapshot, request_receiver)),
@@ -280,6 +304,8 @@ impl PreparedRun {
             scenario,
             metrics,
             dashboard,
+            progress_period,
+            panics,
             snapshots,
             dashboard_requests,
             interrupt,
@@ -287,3 +313,6 @@ impl PreparedRun {
         })
     }
 }
+
+#[cfg(all(test, feature = "portal"))]
+mod tests;

@@ -1,5 +1,7 @@
 //! A shard together with its target and its timeline interpreter.
 
+use std::sync::Arc;
+
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use record::agents::AgentName;
@@ -8,71 +10,76 @@ use record::internal::{Details, GROUPS_PER_KIND};
 use record::timeline::Capability;
 use record::{Micros, PortalCounters};
 use scenario::internal::{Action, Scenario};
+use tokio::sync::Mutex;
 
 use super::backend::{Backend, External};
 use super::shard::{
     ActiveOperations, AttachHistories, CollectContent, CollectDetails, CollectExchanges,
     CountOperations, Report, Shard, Taken,
 };
+use super::shared_worker::SharedWorker;
 use crate::content::queue::REPLICA_LAG;
 use crate::content::{NO_SECRET_LEAK, RESPONSE_INVARIANTS, violated_by_faults};
 use crate::metrics::report::PartReport;
 use crate::targets::embedded::{Count, CpuTime, EmbeddedPortal};
+use crate::targets::external::cancellation::Cancellation;
 use crate::timeline::interpreter::{AgentView, Interpreter, OperationSummary, StepResult};
 use crate::usage::ProcessUsage;
-use crate::worker::{WorkerHandle, WorkerLost};
+use crate::worker::WorkerLost;
 
 /// A shard and its target.
 pub(super) struct ShardHandle {
-    pub(super) agents: WorkerHandle<Shard>,
+    /// Its number on this machine.
+    pub(super) number: usize,
+    pub(super) agents: SharedWorker<Shard>,
     pub(super) target: Target,
-    pub(super) interpreter: Interpreter,
+    pub(super) interpreter: Arc<Mutex<Interpreter>>,
 }
 
 /// A portal that serves only this shard, or an external target that all shards share.
 pub(super) enum Target {
-    Embedded(Box<WorkerHandle<EmbeddedPortal>>),
+    Embedded(SharedWorker<EmbeddedPortal>),
     External(External),
 }
 
 impl ShardHandle {
+    /// A second handle, for a timeline step. Its calls to a control adapter obey `cancellation`.
+    pub(super) fn cancellable(&self, cancellation: &Cancellation) -> Self {
+        Self {
+            number: self.number,
+            agents: self.agents.clone(),
+            target: match &self.target {
+                Target::Embedded(portal) => Target::Embedded(portal.clone()),
+                Target::External(portal) => Target::External(portal.cancellable(cancellation)),
+            },
+            interpreter: Arc::clone(&self.interpreter),
+        }
+    }
+
     pub(super) async fn perform(
-        &mut self,
+        &self,
         scenario: &Scenario,
         action: &Action,
         clock: SystemClock,
     ) -> Result<StepResult, WorkerLost> {
-        let Self {
-            agents,
-            target,
-            interpreter,
-        } = self;
-        match target {
+        let agents = &self.agents;
+        let mut interpreter = self.interpreter.lock().await;
+        match &self.target {
             Target::Embedded(portal) => {
-                interpreter
-                    .perform(
-                        scenario,
-                        action,
-                        &mut Backend {
-                            agents,
-                            portal: &mut **portal,
-                            clock,
-                        },
-                    )
-                    .await
+                let mut backend = Backend {
+                    agents,
+                    portal,
+                    clock,
+                };
+                interpreter.perform(scenario, action, &mut backend).await
             }
             Target::External(portal) => {
-                interpreter
-                    .perform(
-                        scenario,
-                        action,
-                        &mut Backend {
-                            agents,
-                            portal,
-                            clock,
-                        },
-                    )
-                    .await
+                let mut backend = Backend {
+                    agents,
+                    portal,
+                    clock,
+                };
+                interpreter.perform(scenario, action, &mut backend).await
             }
         }
     }
@@ -90,9 +97,9 @@ impl ShardHandle {
         &mut self,
         count_files: bool,
     ) -> Result<Vec<ProcessUsage>, WorkerLost> {
-        let agents = self.agents.process(count_files).await?;
+        let agents = self.agents.usage(count_files).await?;
         let portal = match &mut self.target {
-            Target::Embedded(portal) => portal.process(count_files).await?,
+            Target::Embedded(portal) => portal.usage(count_files).await?,
             Target::External(_) => None,
         };
         Ok(agents.into_iter().chain(portal).collect())
@@ -100,17 +107,14 @@ impl ShardHandle {
 
     /// Its final metrics, and the control errors that show only at the end. An interrupted run does not wait for replicas.
     pub(super) async fn report(
-        &mut self,
+        &self,
         scenario: &Scenario,
         at: Micros,
         clock: SystemClock,
         is_interrupted: bool,
     ) -> Result<(PartReport, Vec<(Capability, String)>), WorkerLost> {
-        let Self {
-            agents,
-            target,
-            interpreter,
-        } = self;
+        let Self { agents, target, .. } = self;
+        let mut interpreter = self.interpreter.lock().await;
         let mut view = AgentView {
             accepted: agents.send(Taken).await?,
             active: agents.send(ActiveOperations(at)).await?,
@@ -153,7 +157,7 @@ impl ShardHandle {
                         view,
                         &mut Backend {
                             agents,
-                            portal: &mut **portal,
+                            portal,
                             clock,
                         },
                         async |_| false,
@@ -257,7 +261,7 @@ fn named_agents(report: &mut PartReport) -> Vec<AgentName> {
 /// Polls the portal's counters until they stop changing, because aborted requests may still be in
 /// transit.
 async fn stable_counters(
-    portal: &mut WorkerHandle<EmbeddedPortal>,
+    portal: &SharedWorker<EmbeddedPortal>,
     clock: SystemClock,
 ) -> Result<PortalCounters, WorkerLost> {
     let mut previous = portal.send(Count).await?;

@@ -17,7 +17,9 @@ impl CommandLog {
     /// Also returns the stderr for the command.
     pub(crate) fn start() -> io::Result<(Self, PipeWriter)> {
         let ((reader, writer), (running, ended)) = (io::pipe()?, mpsc::channel());
+        let attach_to_run = crate::panics::inherit();
         std::thread::Builder::new().spawn(move || {
+            attach_to_run();
             let (mut reader, mut line) = (BufReader::new(reader), Vec::new());
             while let Ok(1..) = (&mut reader)
                 .take(LINE_BYTES_MAX)

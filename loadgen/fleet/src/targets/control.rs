@@ -68,6 +68,10 @@ impl ControlError {
         ))
     }
 
+    pub(crate) fn lost(error: &WorkerLost) -> Self {
+        Self(error.to_string())
+    }
+
     pub(crate) fn embedded(reason: impl ToString) -> Self {
         Self(format!("the embedded portal: {}", reason.to_string()))
     }

@@ -73,6 +73,7 @@ impl EmbeddedPortal {
         check_thread_capacity(runtime_threads()).map_err(ControlError::embedded)?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .thread_name(ThreadGroup::Portal.thread_name())
+            .on_thread_start(crate::panics::inherit())
             .enable_all()
             .build()
             .map_err(ControlError::embedded)?;

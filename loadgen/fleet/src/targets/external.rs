@@ -5,6 +5,7 @@
 
 pub(crate) mod adapter;
 pub(crate) mod calls;
+pub(crate) mod cancellation;
 mod inspector;
 pub(crate) mod interceptor;
 pub(crate) mod request_ids;

@@ -67,8 +67,21 @@ impl<'a> Agenda<'a> {
         gauges: &ByLabel<Gauge, u64>,
         counters: &RequestCounters,
     ) -> Vec<DueStep<'a>> {
-        let is_met = |(_, entry): &mut (usize, &TimelineEntry)| {
-            (entry.once).is_none_or(|condition| condition.is_met(self.agents, gauges, counters))
+        self.take_satisfied_before(None, gauges, counters)
+    }
+
+    /// Like [`Self::take_satisfied`], but the steps after `unfinished` keep waiting. Their conditions may be about its effect.
+    pub(crate) fn take_satisfied_before(
+        &mut self,
+        unfinished: Option<usize>,
+        gauges: &ByLabel<Gauge, u64>,
+        counters: &RequestCounters,
+    ) -> Vec<DueStep<'a>> {
+        let is_met = |(number, entry): &mut (usize, &TimelineEntry)| {
+            unfinished.is_none_or(|unfinished| *number < unfinished)
+                && entry
+                    .once
+                    .is_none_or(|it| it.is_met(self.agents, gauges, counters))
         };
         let satisfied = self.waiting.extract_if(.., is_met);
         satisfied
@@ -125,13 +138,16 @@ mod tests {
         assert!(agenda.take_satisfied(&gauges, &counters).is_empty());
         assert_eq!(numbers(agenda.take_due(seconds(5))), [1]);
         assert!(agenda.take_due(seconds(10)).is_empty());
+        let during_step_1 = agenda.take_satisfied_before(Some(1), &gauges, &counters);
+        assert!(during_step_1.is_empty());
         assert_eq!(numbers(agenda.take_satisfied(&gauges, &counters)), [2]);
         for _ in 0..3 {
             counters.planned(protocol::endpoint::Endpoint::Sync);
             counters.started(protocol::endpoint::Endpoint::Sync);
             counters.ended(protocol::endpoint::Endpoint::Sync, Outcome::Ok);
         }
-        assert_eq!(numbers(agenda.take_satisfied(&gauges, &counters)), [0]);
+        let during_step_2 = agenda.take_satisfied_before(Some(2), &gauges, &counters);
+        assert_eq!(numbers(during_step_2), [0]);
         assert!(
             agenda.take_satisfied(&gauges, &counters).is_empty(),
             "each step is returned once"

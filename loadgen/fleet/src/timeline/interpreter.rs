@@ -87,6 +87,14 @@ impl StepResult {
             .extend((count..self.targets).map(|_| ControlError::too_early(state)));
     }
 
+    /// The result in a part whose worker was lost during the step.
+    pub(crate) fn lost(error: WorkerLost) -> Self {
+        Self {
+            targets: 1,
+            failures: vec![ControlError::lost(&error)],
+        }
+    }
+
     /// Combines the results of several parts.
     pub(crate) fn combine(at: Micros, parts: &[Self]) -> StepOutcome {
         let failures = parts.iter().flat_map(|part| &part.failures);

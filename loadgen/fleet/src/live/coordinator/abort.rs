@@ -60,6 +60,9 @@ impl Coordinator {
             return;
         }
         let totals = self.totals(at).await;
+        if self.lost_shards > 0 {
+            return;
+        }
         let own = Interim { at, totals };
         if is_complete {
             let fleet = self.interim.finish(own);
@@ -71,7 +74,7 @@ impl Coordinator {
         }
     }
 
-    /// A violation in any part of the fleet decides the verdict.
+    /// A violation or a panic in any part of the fleet decides the verdict.
     async fn has_violations(&mut self, totals: &ShardTotals) -> bool {
         let violated = self
             .broadcast(async |shard| shard.agents.send(Violations).await)
@@ -92,7 +95,9 @@ impl Coordinator {
                     .keys()
                     .map(|it| it.label()),
             );
-        names.any(|it| !self.is_expected_to_fail(it)) || totals.fleet.duplicate_identities > 0
+        names.any(|it| !self.is_expected_to_fail(it))
+            || totals.fleet.duplicate_identities > 0
+            || !self.panics.is_empty()
     }
 
     fn is_expected_to_fail(&self, check: &str) -> bool {

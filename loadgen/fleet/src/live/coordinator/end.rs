@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use record::Micros;
+use record::internal::Panic;
 
 use super::Coordinator;
 use crate::live::shard::{Drain, End, Living, Stop};
@@ -51,14 +52,21 @@ impl Coordinator {
         counts.await.into_iter().sum()
     }
 
-    /// Counts the agents that have not stopped, and notes those that panicked.
+    /// Counts the agents that have not stopped.
     async fn running_agents(&mut self) -> u64 {
         let statuses = self
             .broadcast(async |shard| shard.agents.send(Living).await)
             .await;
         let running = statuses.iter().map(|(running, _)| running).sum();
-        self.notes
-            .extend(statuses.into_iter().flat_map(|(_, panics)| panics));
+        // The log misses panics if the calling program has replaced the panic hook.
+        if let Some(message) = statuses.into_iter().flat_map(|(_, panics)| panics).next()
+            && self.panics.is_empty()
+        {
+            self.panics.record(Panic {
+                message,
+                ..Panic::default()
+            });
+        }
         running
     }
 

@@ -1,7 +1,9 @@
 //! Samples a running fleet for the progress line and the dashboard, and applies the dashboard's requests.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use record::agents::AgentPage;
 use record::exposition::Exposition;
 use record::internal::{Dashboard, Traffic};
@@ -42,6 +44,13 @@ impl Coordinator {
         second: u64,
         snapshot: &watch::Sender<Snapshot>,
     ) {
+        let sampling = AssertUnwindSafe(self.sample(second, snapshot));
+        if sampling.catch_unwind().await.is_err() {
+            self.stop_for_incomplete_sum("the fleet could not be sampled".to_owned());
+        }
+    }
+
+    async fn sample(&mut self, second: u64, snapshot: &watch::Sender<Snapshot>) {
         let at = self.now();
         let mut sample = ShardSample::default();
         for part in self
@@ -69,9 +78,14 @@ impl Coordinator {
         self.sample_pressure(was_late);
         // Expectations are about the whole fleet, which neither one shard nor a capacity search runs.
         let runs_whole_fleet = self.membership.is_none() && !self.is_searching;
-        let (evaluated_at, (evaluations, last_sync)) = match should_evaluate && runs_whole_fleet {
-            true => (Some(at), self.evaluate_so_far(at).await),
-            false => {
+        let evaluated = if should_evaluate && runs_whole_fleet {
+            self.evaluate_so_far(at).await
+        } else {
+            None
+        };
+        let (evaluated_at, (evaluations, last_sync)) = match evaluated {
+            Some(evaluated) => (Some(at), evaluated),
+            None => {
                 let before = snapshot.borrow();
                 let previous = (before.judgements.clone(), before.last_sync);
                 (before.judged_at, previous)
@@ -81,6 +95,11 @@ impl Coordinator {
             self.abort_if_fleet_failed(second, should_evaluate).await;
         }
         let agents_shown = self.agent_rows(at).await;
+        if self.lost_shards > 0 {
+            return;
+        }
+        self.progress_period
+            .send_modify(|it| it.extend_to(at, &sample.recent));
         snapshot.send_replace(Snapshot {
             at,
             duration: Micros::from(self.scenario.duration),
@@ -146,13 +165,14 @@ impl Coordinator {
             ..AgentPage::default()
         };
         let mut versions = Vec::new();
-        for shard in &mut self.shards {
+        for shard in &self.shards {
             let show = Show {
                 asked: query.clone(),
                 at,
             };
-            // The next sample reports a lost shard.
-            if let Ok((next, more)) = shard.agents.send(ShowWithVersions(show)).await {
+            // After an error or a panic, the next sample reports the shard as lost.
+            let response = AssertUnwindSafe(shard.agents.send(ShowWithVersions(show)));
+            if let Ok(Ok((next, more))) = response.catch_unwind().await {
                 versions.extend(more);
                 query = query.remaining_after(&next);
                 page.add(next);
@@ -221,6 +241,7 @@ impl Coordinator {
     }
 
     /// The sum of all shards' metrics up to `at`, with service and connection times only if an expectation limits them.
+    /// It must not be evaluated unless `lost_shards` is still zero.
     pub(super) async fn totals(&mut self, at: Micros) -> ShardTotals {
         let mut total = ShardTotals {
             recorded: RequestMetrics::default(),
@@ -233,11 +254,16 @@ impl Coordinator {
         let parts = self
             .broadcast(async |shard| {
                 let _turn = turns.acquire().await;
-                shard.agents.send(command).await
+                Ok((shard.number, shard.agents.send(command).await?))
             })
             .await;
-        for part in parts.iter().flatten() {
-            total.add(part);
+        for (number, part) in parts {
+            match part {
+                Some(part) => total.add(&part),
+                None => self.stop_for_incomplete_sum(format!(
+                    "shard {number} could not add up its metrics"
+                )),
+            }
         }
         total
     }
@@ -265,9 +291,15 @@ impl Coordinator {
     }
 
     /// Evaluates the expectations so far. With `--abort-on-failure`, stops the run once it can no
-    /// longer pass.
-    async fn evaluate_so_far(&mut self, at: Micros) -> (Vec<record::Evaluation>, Option<LastSync>) {
+    /// longer pass. Returns `None` if a shard is missing.
+    async fn evaluate_so_far(
+        &mut self,
+        at: Micros,
+    ) -> Option<(Vec<record::Evaluation>, Option<LastSync>)> {
         let totals = self.totals(at).await;
+        if self.lost_shards > 0 {
+            return None;
+        }
         if self.dashboard.receiver_count() > 0 {
             let mut traffic = Traffic::default();
             for part in self
@@ -293,6 +325,6 @@ impl Coordinator {
         if self.aborts_on_failure {
             self.abort_if_failed(&totals, at).await;
         }
-        (evaluations, totals.last_syncs.summary())
+        Some((evaluations, totals.last_syncs.summary()))
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use protocol::time::Timestamp;
-use record::internal::RunResult;
+use record::internal::{Details, RunResult};
 use record::result::{Generator, PopulationPart, RunInfo};
 use record::shard::ShardInfo;
 use record::timeline::{Capability, StepStatus};
@@ -66,7 +66,7 @@ impl Coordinator {
         // No sync is expected during the final wait for responses.
         let until = elapsed.min(self.window.until);
         let scenario = Arc::clone(&self.scenario);
-        let is_interrupted = *self.interrupted.borrow() != Interrupt::No;
+        let is_interrupted = self.is_interrupted();
         let reports = self
             .broadcast(async |shard| shard.report(&scenario, until, clock, is_interrupted).await)
             .await;
@@ -78,7 +78,7 @@ impl Coordinator {
             self.run_info(started_at, ended_at),
             self.empty_populations(),
         );
-        result.interrupted = *self.interrupted.borrow() != Interrupt::No;
+        result.interrupted = self.is_interrupted();
         result.stopped = self.stop_reason.take();
         result.timeline = self.timeline.to_vec();
         result.unavailable.clone_from(&self.unavailable);
@@ -125,6 +125,14 @@ impl Coordinator {
         }
         self.notes.push(self.headroom.to_string());
         result.notes.extend(self.notes);
+        let panics = self.panics.redacted();
+        result.notes.extend(panics.iter().map(ToString::to_string));
+        result.details.add(Details {
+            step_spans: self.step_spans,
+            cancelled_steps: self.cancelled_steps,
+            panics,
+            ..Details::default()
+        });
         if let Some(pressure) = self.pressure.finish(shard.as_ref().map(|it| it.id.index)) {
             result.notes.extend(pressure.usage.throttling());
             result.details.cpu_pressure.push(pressure);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use record::capacity::Capacity;
 use record::internal::RunResult;
 use record::shard::ShardId;
+use record::timeline::{Step, StepStatus};
 use record::{Decision, Evaluation, Micros};
 use scenario::ValidationErrors;
 use scenario::internal::Scenario;
@@ -85,6 +86,10 @@ pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision),
     }
 
     merged.fleet.duplicate_identities += shared;
+    mark_partial_steps(
+        &mut merged.released.timeline,
+        &merged.details.cancelled_steps,
+    );
     merged
         .notes
         .extend(notes.into_iter().map(|(note, shards)| match shards.len() {
@@ -109,6 +114,22 @@ pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision),
         ),
     };
     Ok((merged, decision))
+}
+
+/// Counts a missed target for each step that some shards completed and another had to cancel before its start.
+fn mark_partial_steps(timeline: &mut [Step], cancelled: &BTreeSet<usize>) {
+    for (number, step) in timeline.iter_mut().enumerate() {
+        if let StepStatus::Done(outcome) = &mut step.became
+            && outcome.refused == 0
+            && cancelled.contains(&number)
+        {
+            outcome.meant += 1;
+            outcome.refused = 1;
+            outcome
+                .why
+                .insert("a shard's run ended before this step".to_owned());
+        }
+    }
 }
 
 /// The capacity search that the shards ran, if any, as far as all of them got. Each has the measurements of the whole fleet.
@@ -141,4 +162,24 @@ fn take_search(
 
 fn list(indexes: impl IntoIterator<Item = u64>) -> String {
     Vec::from_iter(indexes.into_iter().map(|it| it.to_string())).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use record::timeline::StepOutcome;
+
+    use super::*;
+
+    #[test]
+    fn step_that_one_shard_cancelled_is_not_complete() {
+        let done = Step {
+            due: Micros::ZERO,
+            what: "a step".to_owned(),
+            became: StepStatus::Done(StepOutcome::new(Micros::ZERO, 4, [])),
+        };
+        let mut timeline = [done.clone(), done.clone()];
+        mark_partial_steps(&mut timeline, &[1].into());
+        assert_eq!(timeline[0], done);
+        assert_eq!(timeline[1].outcome_at(Micros::ZERO).unwrap().refused, 1);
+    }
 }

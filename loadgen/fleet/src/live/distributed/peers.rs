@@ -45,6 +45,8 @@ impl Progress {
         self.requests = total.ended.total() - total.ended[Outcome::Aborted];
         self.errors = self.requests - total.successes();
         self.waiting.clear();
+        // A condition may be about the effect of an earlier step.
+        let mut follows_unfinished_step = false;
         for (number, (entry, step)) in scenario
             .timeline
             .iter()
@@ -53,7 +55,11 @@ impl Progress {
         {
             match (&step.became, entry.once) {
                 (StepStatus::Done(_), _) => drop(self.performed.insert(number)),
-                (StepStatus::ToCome, Some(condition)) if step.due <= snapshot.at => {
+                (StepStatus::ToCome, None) => follows_unfinished_step = true,
+                (StepStatus::ToCome, Some(condition))
+                    if step.due <= snapshot.at && !follows_unfinished_step =>
+                {
+                    follows_unfinished_step = self.met.contains(&number);
                     self.waiting.insert(
                         number,
                         condition.progress(&snapshot.gauges, &snapshot.account),

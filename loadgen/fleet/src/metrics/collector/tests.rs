@@ -429,3 +429,29 @@ fn followed_history_starts_before_selection_and_has_no_secrets() {
         ]
     );
 }
+
+// An interim evaluation can copy a collector between the end of a failed request and the agent's handling of it.
+#[test]
+fn copy_without_histories_lists_an_error_that_has_no_details_yet() {
+    let mut collector = new_collector(1);
+    collector.started(0, Endpoint::Sync, seconds(1));
+    let failed = Sample {
+        endpoint: Endpoint::Sync,
+        outcome: Outcome::Reset,
+        intended: seconds(1),
+        started: seconds(1),
+        first_byte_out: None,
+        ended: seconds(2),
+        connect: None,
+    };
+    collector.ended(0, &failed);
+    let mut copy = collector.copy_in(CopyBuffer::default());
+    copy.close(seconds(2));
+    copy.attach_histories();
+    assert!(copy.history(0).is_none());
+
+    collector.close(seconds(2));
+    assert_eq!(copy.fleet.responses, collector.fleet.responses);
+    assert_ne!(copy.fleet.responses, Fleet::default().responses);
+    assert_eq!(collector.history(0).unwrap().events[0].text, "sync: reset");
+}

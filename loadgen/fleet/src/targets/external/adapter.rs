@@ -17,6 +17,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
+use super::cancellation::Cancellation;
 use crate::evidence::error_text;
 use crate::plan::command_log::CommandLog;
 use crate::plan::credentials::kill_group;
@@ -68,7 +69,16 @@ pub(super) struct Response {
     pub(super) body: Value,
 }
 
+/// Why a call has no response.
+#[derive(Debug)]
+pub(super) enum CallError {
+    /// It was cancelled, and has had no effect.
+    NotSent,
+    Failed(String),
+}
+
 enum AttemptError {
+    NotSent,
     Transient(String),
     Final(String),
 }
@@ -116,10 +126,29 @@ impl Adapter {
     }
 
     /// Retries a transient failure if the call is repeatable or had no effect.
-    pub(super) async fn send(&self, call: &Call) -> Result<Response, String> {
+    pub(super) async fn send(
+        &self,
+        call: &Call,
+        cancellation: &Cancellation,
+    ) -> Result<Response, CallError> {
+        tokio::select! {
+            biased;
+            result = self.send_with_retries(call, cancellation) => result,
+            () = cancellation.abandoned() => Err(CallError::Failed(
+                "no response before the run ended; the call may have taken effect".to_owned(),
+            )),
+        }
+    }
+
+    async fn send_with_retries(
+        &self,
+        call: &Call,
+        cancellation: &Cancellation,
+    ) -> Result<Response, CallError> {
         let mut delays = RETRY_DELAYS_MS.into_iter();
+        let mut previous_failure = None;
         loop {
-            let reason = match self.attempt(call).await {
+            let reason = match self.attempt(call, cancellation).await {
                 Ok(Response { status, .. })
                     if status == 429 || (call.is_repeatable && matches!(status, 502..=504)) =>
                 {
@@ -127,20 +156,41 @@ impl Adapter {
                 }
                 Ok(response) => return Ok(response),
                 Err(AttemptError::Transient(reason)) => reason,
-                Err(AttemptError::Final(reason)) => return Err(reason),
+                Err(AttemptError::Final(reason)) => return Err(CallError::Failed(reason)),
+                Err(AttemptError::NotSent) => {
+                    return Err(previous_failure.map_or(CallError::NotSent, CallError::Failed));
+                }
             };
-            let delay = delays
-                .next()
-                .ok_or_else(|| format!("{reason} (after {} retries)", RETRY_DELAYS_MS.len()))?;
-            sleep_until(Instant::now() + Duration::from_millis(delay)).await;
+            let delay = delays.next().ok_or_else(|| {
+                CallError::Failed(format!(
+                    "{reason} (after {} retries)",
+                    RETRY_DELAYS_MS.len()
+                ))
+            })?;
+            previous_failure = Some(reason);
+            tokio::select! {
+                () = cancellation.cancelled() => {}
+                () = sleep_until(Instant::now() + Duration::from_millis(delay)) => {}
+            }
         }
     }
 
-    async fn attempt(&self, call: &Call) -> Result<Response, AttemptError> {
+    async fn attempt(
+        &self,
+        call: &Call,
+        cancellation: &Cancellation,
+    ) -> Result<Response, AttemptError> {
+        if cancellation.is_cancelled() {
+            return Err(AttemptError::NotSent);
+        }
         match self {
             Self::Http(adapter) => adapter.send(call).await,
             Self::Command(slot) => {
-                let mut slot = slot.lock().await;
+                let mut slot = tokio::select! {
+                    biased;
+                    () = cancellation.cancelled() => return Err(AttemptError::NotSent),
+                    slot = slot.lock() => slot,
+                };
                 let mut process = slot
                     .take()
                     .ok_or("the command was stopped after an earlier failure".to_owned())?;
@@ -318,10 +368,52 @@ mod tests {
             path: "/capabilities".to_owned(),
             body: Value::Null,
         };
-        assert_eq!(adapter.send(&call).await.unwrap().body, 1);
+        let active = Cancellation::default();
+        assert_eq!(adapter.send(&call, &active).await.unwrap().body, 1);
         tokio::time::pause();
         tokio::time::advance(IDLE_MAX).await;
         tokio::time::resume();
-        assert_eq!(adapter.send(&call).await.unwrap().body, 2);
+        assert_eq!(adapter.send(&call, &active).await.unwrap().body, 2);
+    }
+
+    /// An adapter that runs `script`, and a call for it.
+    fn command_adapter(script: &str) -> (Adapter, Call) {
+        let source = ControlSource::Command(script.to_owned());
+        let adapter = Adapter::open(&source, &ControlHeaders::default(), &Client::default());
+        let call = Call {
+            is_repeatable: false,
+            method: "POST",
+            path: "/restart".to_owned(),
+            body: Value::Null,
+        };
+        (adapter.unwrap(), call)
+    }
+
+    #[tokio::test]
+    async fn cancellation_keeps_the_call_in_flight_and_the_command() {
+        let script = r#"n=0; while read call; do sleep 0.1; n=$((n + 1)); echo "{\"status\": 200, \"body\": $n}"; done"#;
+        let (adapter, call) = command_adapter(script);
+        let cancellation = Cancellation::default();
+        let (in_flight, waiting, ()) = tokio::join!(
+            adapter.send(&call, &cancellation),
+            adapter.send(&call, &cancellation),
+            async { cancellation.cancel() },
+        );
+        assert_eq!(in_flight.unwrap().body, 1);
+        assert!(matches!(waiting, Err(CallError::NotSent)));
+        let later = adapter.send(&call, &Cancellation::default()).await;
+        assert_eq!(later.unwrap().body, 2);
+    }
+
+    #[tokio::test]
+    async fn cancelled_call_is_not_retried() {
+        let script =
+            r#"read call; sleep 0.1; echo '{"status": 429}'; read call; echo '{"status": 200}'"#;
+        let (adapter, call) = command_adapter(script);
+        let cancellation = Cancellation::default();
+        let (result, ()) = tokio::join!(adapter.send(&call, &cancellation), async {
+            cancellation.cancel();
+        });
+        assert!(matches!(result, Err(CallError::Failed(it)) if it.starts_with("status 429")));
     }
 }

@@ -1,7 +1,7 @@
 //! The subset of the mock portal's control API that an adapter implements. `docs/own-portal.md` specifies it.
 
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use agent_drive::secrets::{SecretSet, redact_start};
 use futures_util::{StreamExt as _, stream};
@@ -17,7 +17,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-use super::adapter::{Adapter, Call, Response};
+use super::adapter::{Adapter, Call, CallError, Response};
+use super::cancellation::Cancellation;
 use crate::content::audit::StoredOperation;
 use crate::plan::names::scenario_names;
 use crate::plan::population::{artifact_hash, first_release};
@@ -31,12 +32,14 @@ use crate::targets::control::{
 const CONCURRENCY: usize = 8;
 
 /// Typed control calls.
+#[derive(Clone)]
 pub(crate) struct ControlClient {
-    adapter: Adapter,
+    adapter: Arc<Adapter>,
+    cancellation: Cancellation,
     /// None if the adapter has no `GET /capabilities`.
     declared: Option<Vec<Feature>>,
     /// The clusters of the tokens that this client created.
-    clusters: Mutex<BTreeSet<ClusterId>>,
+    clusters: Arc<Mutex<BTreeSet<ClusterId>>>,
 }
 
 /// An item of `GET /capabilities`.
@@ -63,9 +66,10 @@ impl ControlClient {
     /// Reads the adapter's capabilities, which also proves that it is reachable.
     pub(crate) async fn connect(adapter: Adapter) -> ControlResult<Self> {
         let mut client = Self {
-            adapter,
+            adapter: Arc::new(adapter),
+            cancellation: Cancellation::default(),
             declared: None,
-            clusters: Mutex::default(),
+            clusters: Arc::default(),
         };
         let read = |response: Response| match response.status {
             404 | 405 | 501 => Ok(None),
@@ -75,6 +79,14 @@ impl ControlClient {
             .send_one(call("GET", "/capabilities", Value::Null), read)
             .await?;
         Ok(client)
+    }
+
+    /// A client for the same adapter whose calls obey `cancellation`.
+    pub(crate) fn cancellable(&self, cancellation: &Cancellation) -> Self {
+        Self {
+            cancellation: cancellation.clone(),
+            ..self.clone()
+        }
     }
 
     pub(crate) fn declares(&self, feature: Feature) -> Option<bool> {
@@ -295,11 +307,11 @@ impl ControlClient {
         call: Call,
         read: impl Fn(Response) -> Result<T, String>,
     ) -> ControlResult<T> {
-        self.adapter
-            .send(&call)
-            .await
-            .and_then(read)
-            .map_err(|reason| self.error(&call, &reason))
+        match self.adapter.send(&call, &self.cancellation).await {
+            Ok(response) => read(response).map_err(|reason| self.error(&call, &reason)),
+            Err(CallError::NotSent) => Err(not_sent()),
+            Err(CallError::Failed(reason)) => Err(self.error(&call, &reason)),
+        }
     }
 
     /// Once the adapter fails to respond, the remaining calls fail at once instead of each waiting for its timeout.
@@ -310,12 +322,16 @@ impl ControlClient {
     ) -> Vec<ControlResult<T>> {
         let unreachable = OnceLock::<ControlError>::new();
         let send = async |call: Call| {
+            if self.cancellation.is_cancelled() {
+                return Err(not_sent());
+            }
             if let Some(error) = unreachable.get() {
                 return Err(error.clone());
             }
-            match self.adapter.send(&call).await {
+            match self.adapter.send(&call, &self.cancellation).await {
                 Ok(response) => read(response).map_err(|reason| self.error(&call, &reason)),
-                Err(reason) => Err(unreachable
+                Err(CallError::NotSent) => Err(not_sent()),
+                Err(CallError::Failed(reason)) => Err(unreachable
                     .get_or_init(|| self.error(&call, &reason))
                     .clone()),
             }
@@ -336,6 +352,10 @@ impl ControlClient {
             .collect();
         ControlError::external(format!("{} {}: {reason}", call.method, call.path))
     }
+}
+
+fn not_sent() -> ControlError {
+    ControlError::external("not sent, because the run had ended")
 }
 
 impl Response {
