@@ -1,6 +1,7 @@
 """Starts the real components on loopback."""
 
 import os
+import re
 import socket
 import subprocess
 import time
@@ -29,8 +30,15 @@ def write(path: Path, content: str | bytes) -> Path:
     return path
 
 
+def assert_no_panic(output: str) -> None:
+    """A panic in a task does not change a Rust program's exit code."""
+    if "panicked at" in output and (panic := re.search(r"thread '.*panicked at .*\n?.*", output)):
+        raise AssertionError(panic[0])
+
+
 def run(*command: object, stdin: str = "") -> str:
     done = subprocess.run([str(word) for word in command], input=stdin, capture_output=True, text=True, timeout=120)
+    assert_no_panic(done.stderr)
     if done.returncode:
         raise ChildProcessError(f"{command}: {done.stderr}")
     return done.stdout
@@ -38,8 +46,9 @@ def run(*command: object, stdin: str = "") -> str:
 
 @contextmanager
 def daemon(log: Path, *command: object, env: dict[str, str] | None = None) -> Iterator[subprocess.Popen[bytes]]:
-    """Runs a process for the duration of the block. It inherits no proxy and no credentials."""
+    """Runs a process for the duration of the block. It inherits no proxy and no credentials, and must not panic."""
     with log.open("ab") as output:
+        start = output.tell()
         environment = {"PATH": os.environ["PATH"], **(env or {})}
         process = subprocess.Popen([str(word) for word in command], stdout=output, stderr=output, env=environment)
     try:
@@ -47,6 +56,8 @@ def daemon(log: Path, *command: object, env: dict[str, str] | None = None) -> It
     finally:
         process.kill()
         process.wait()
+        with suppress(FileNotFoundError):
+            assert_no_panic(log.read_bytes()[start:].decode(errors="replace"))
 
 
 def until(condition: Callable[[], T], seconds: float = 150, pause: float = 0.2) -> T:

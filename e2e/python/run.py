@@ -11,6 +11,7 @@ import pathlib
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 
 import client
@@ -22,8 +23,9 @@ STOP_SECONDS = 30
 
 def one_run(check, binary, options):
     print(f"--- mock-portal serve {' '.join(options)}", flush=True)
+    log = tempfile.TemporaryFile("w+", errors="replace")
     portal = subprocess.Popen([binary, "serve", "--listen", "127.0.0.1:0", "--lab", "127.0.0.1:0", *options],
-                              stdout=subprocess.PIPE, text=True)
+                              stdout=subprocess.PIPE, stderr=log, text=True)
     overdue = threading.Timer(READY_SECONDS, portal.kill)  # readline has no deadline of its own
     overdue.start()
     try:
@@ -43,6 +45,11 @@ def one_run(check, binary, options):
         if portal.poll() is None:
             portal.kill()
             portal.wait()
+        with log:
+            log.seek(0)
+            stderr = log.read()
+        sys.stderr.write(stderr)
+    check.equal("the portal has not panicked", "panicked at" in stderr, False)
 
 
 def main():

@@ -23,7 +23,7 @@ spec: {chart: nginx}
 def sh(script: str, code: int = 0) -> str:
     """Checks the exit code, and returns stdout, with stderr after a failure."""
     result = subprocess.run(["bash", "-euo", "pipefail", "-c", script], capture_output=True, text=True, timeout=600)
-    assert result.returncode == code, result.stdout + result.stderr
+    assert result.returncode == code and "panicked at" not in result.stderr, result.stdout + result.stderr
     return result.stdout + (result.stderr if code else "")
 
 

@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import requests
 
 from jobs import CORE, IMAGE
-from processes import daemon, run, until
+from processes import assert_no_panic, daemon, run, until
 
 KINDS = "jobs,pods,secrets,configmaps,leases,serviceaccounts,roles,rolebindings"
 
@@ -109,6 +109,7 @@ class User(ExitStack):
 def wait_for(process, text):
     for line in process.stderr:
         print(line, end="")
+        assert_no_panic(line)
         if text in line:
             return
     raise AssertionError(f"no line has {text!r}: {process.stdout.read()}")
@@ -117,6 +118,7 @@ def wait_for(process, text):
 def end(process, code):
     stdout, stderr = process.communicate(timeout=400)
     print(stderr, stdout)
+    assert_no_panic(stderr)
     assert process.returncode == code
     return stdout, stderr
 

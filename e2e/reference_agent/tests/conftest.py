@@ -45,6 +45,7 @@ class Lab:
         finally:
             process.kill()
         print(log, output)
+        assert "panicked at" not in log + output
         assert process.returncode == exits, output
         return output, log
 

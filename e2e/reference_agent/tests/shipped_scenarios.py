@@ -44,10 +44,15 @@ def runs(request, tmp_path_factory):
             print(f"waiting for {name}; {sum(it.poll() is None for it in processes.values())} still run", flush=True)
         raise TimeoutError(name)
 
+    def read_log(name):
+        log = (directory / f"{name}.log").read_text()
+        assert "panicked at" not in log, log
+        return log
+
     def finish(name):
-        if wait(name) == OVERLOADED:
+        if wait(name) == OVERLOADED and "the generator could not keep up" in read_log(name):
             start(name)
-        return wait(name), (directory / f"{name}.log").read_text()
+        return wait(name), read_log(name)
 
     for name in [item.callspec.params["name"] for item in request.session.items if item.module is request.module]:
         start(name)

@@ -22,8 +22,16 @@ fn command(arguments: &[&str]) -> Command {
     command
 }
 
+/// A panic in a task does not change a program's exit code.
+fn assert_no_panic(stderr: &[u8]) {
+    let stderr = String::from_utf8_lossy(stderr);
+    assert!(!stderr.contains("panicked at"), "{stderr}");
+}
+
 fn run(arguments: &[&str]) -> Output {
-    command(arguments).output().unwrap()
+    let output = command(arguments).output().unwrap();
+    assert_no_panic(&output.stderr);
+    output
 }
 
 /// Runs a command that is expected to fail, and returns its exit code and stderr.
@@ -90,6 +98,7 @@ impl PortalProcess {
             .unwrap()
             .read_to_string(&mut stderr)
             .unwrap();
+        assert_no_panic(stderr.as_bytes());
         (status, stderr)
     }
 }
@@ -98,6 +107,13 @@ impl Drop for PortalProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if let Some(mut pipe) = self.child.stderr.take()
+            && !std::thread::panicking()
+        {
+            let mut stderr = Vec::new();
+            pipe.read_to_end(&mut stderr).unwrap();
+            assert_no_panic(&stderr);
+        }
     }
 }
 

@@ -48,7 +48,7 @@ fn repeat_if_overloaded(mut run: impl FnMut() -> Result<Value>) -> Result<Outcom
                     description: format!("expectations; PASS {reason}"),
                 }));
             }
-            Some("overloaded") => {
+            Some("overloaded") if result["details"]["panics"].is_null() => {
                 let cause = result["details"]["cpu_pressure"][0]["cause"].as_str();
                 was_always_busy &= matches!(cause, Some("other_programs" | "hypervisor"));
             }
@@ -65,6 +65,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn panic_is_not_repeated() {
+        let panicked = json!({"verdict": "overloaded", "details": {"panics": [{}]}});
+        let mut results = [panicked, json!({"verdict": "pass"})].into_iter();
+        assert!(repeat_if_overloaded(|| Ok(results.next().unwrap())).is_err());
+    }
 
     #[test]
     fn repeats_only_an_overload_and_excuses_only_a_busy_host() {

@@ -190,6 +190,7 @@ impl Lab {
 
     fn run_to_completion(command: &mut Command) -> RunOutput {
         let output = command.output().unwrap();
+        assert_no_panic(&output.stderr);
         assert!(
             output.stdout.is_empty(),
             "a run must not write to standard output: {output:?}"
@@ -204,6 +205,7 @@ impl Lab {
     /// Runs a subcommand and returns its standard output.
     pub(crate) fn stdout_of(&self, args: &[&str]) -> String {
         let output = self.command().args(args).output().unwrap();
+        assert_no_panic(&output.stderr);
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
@@ -219,6 +221,12 @@ impl Lab {
             self.runtime.block_on(poll_delay());
         }
     }
+}
+
+/// A panic in a task does not change a program's exit code.
+fn assert_no_panic(stderr: &[u8]) {
+    let stderr = String::from_utf8_lossy(stderr);
+    assert!(!stderr.contains("panicked at"), "{stderr}");
 }
 
 /// Sleeps for one polling interval.

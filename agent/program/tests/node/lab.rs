@@ -162,7 +162,9 @@ impl Lab {
 
     /// Runs a `pbx-agent` command and returns its output.
     pub(crate) fn run_command(&self, args: &[&str]) -> Output {
-        self.agent(args).output().unwrap()
+        let output = self.agent(args).output().unwrap();
+        assert_no_panic(&output.stderr);
+        output
     }
 
     pub(crate) fn status(&self) -> Value {
@@ -176,8 +178,13 @@ impl Lab {
         self.start_as(Path::new(env!("CARGO_BIN_EXE_pbx-agent")))
     }
 
+    fn assert_no_logged_panic(&self) {
+        assert_no_panic(&fs::read(self.path("agent.log")).unwrap_or_default());
+    }
+
     /// Like [`Lab::start`], with another binary.
     pub(crate) fn start_as(&self, binary: &Path) -> Agent {
+        self.assert_no_logged_panic();
         let log = fs::File::create(self.path("agent.log")).unwrap();
         let dialect = self.path("dialect.toml");
         let mut command = Command::new(binary);
@@ -339,6 +346,20 @@ impl Lab {
         matches.sort();
         matches
     }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.assert_no_logged_panic();
+        }
+    }
+}
+
+/// A panic in a task does not change a program's exit code.
+fn assert_no_panic(stderr: &[u8]) {
+    let stderr = String::from_utf8_lossy(stderr);
+    assert!(!stderr.contains("panicked at"), "{stderr}");
 }
 
 fn file_contains(file: &Path, needle: &str) -> bool {
