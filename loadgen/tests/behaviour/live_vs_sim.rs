@@ -168,8 +168,13 @@ pub(super) fn assert_similar_counts(name: &str, live: &RunResult, simulated: &Ru
 
 #[test]
 fn live_and_simulated_runs_agree() {
+    // Two at a time, because live runs that compete for the CPU send fewer requests.
+    SCENARIOS.chunks(2).for_each(compare_side_by_side);
+}
+
+fn compare_side_by_side(scenarios: &[(&str, &str, Exit)]) {
     std::thread::scope(|scope| {
-        for (name, extra, exit) in SCENARIOS {
+        for &(name, extra, exit) in scenarios {
             scope.spawn(move || {
                 repeat_after_pauses(|| {
                     let scenario = small_scenario(&format!("{DOCUMENT}{extra}"));
