@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agents::AgentName;
+use crate::breakdown::Breakdown;
 use crate::content_violations::ContentViolations;
 use crate::cpu_pressure::CpuPressure;
 use crate::declarations::Declarations;
@@ -64,6 +65,9 @@ pub struct Details {
     /// The deliberate defect that `--mutant` enabled.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub mutant: Option<String>,
+    /// Response times of an external target by address, population, phase and `Server-Timing` name.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub breakdown: Breakdown,
     /// Patterns in the portal's response times, the most important first.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub findings: Vec<Finding>,
@@ -82,6 +86,7 @@ impl Details {
     pub fn add(&mut self, other: Self) {
         self.traffic.add(&other.traffic);
         self.requests.add(other.requests);
+        self.breakdown.add(&other.breakdown);
         self.mutant = self.mutant.take().or(other.mutant);
         for (name, counts) in other.checks {
             self.checks.entry(name).or_default().add(counts);

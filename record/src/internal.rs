@@ -2,11 +2,12 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
+pub use crate::breakdown::{AgentPace, Breakdown, ResponseSource};
 pub use crate::content_violations::{ContentKind, ContentViolations, KindCount};
 pub use crate::cpu_pressure::{CpuPressure, CpuUsage, LatenessCause};
 pub use crate::declarations::{Declaration, Declarations, ExpectedFailures, shared_secrets_clause};
 pub use crate::details::{Dashboard, Details, Traffic};
-pub use crate::diagnosis::{Finding, FindingKind};
+pub use crate::diagnosis::{Disturbance, Effect, Finding, FindingKind, Observed, diagnose};
 pub use crate::failed_checks::{
     CheckCounts, ExchangeGroup, ExchangePool, FailedCheck, GROUPS_PER_KIND, GROUPS_PER_TOPIC,
     StalledOperations, Topic,

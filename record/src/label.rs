@@ -234,7 +234,7 @@ macro_rules! labels {
 
         impl $name {
             /// All labels, in order.
-            pub const ALL: &'static [$name] = &[ $( $name::$variant ),+ ];
+            $vis const ALL: &'static [$name] = &[ $( $name::$variant ),+ ];
         }
 
         impl $crate::label::Label for $name {

@@ -56,7 +56,7 @@ pub enum LatencyKind {
 /// One kind of duration, by time bucket. Omitted trailing buckets are empty.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
-struct Row(Vec<CompactBins>);
+pub(crate) struct Row(Vec<CompactBins>);
 
 /// A compact histogram that stores only the range from the first to the last non-empty bin.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -125,6 +125,11 @@ impl Latencies {
     /// The duration at `quantile` (0 to 1) over the buckets that are entirely inside `window`.
     /// Returns `None` without samples.
     pub fn quantile(&self, kind: LatencyKind, window: Window, quantile: f64) -> Option<Micros> {
+        self.during(kind, window).quantile(quantile)
+    }
+
+    /// The durations in the buckets that are entirely inside `window`.
+    pub(crate) fn during(&self, kind: LatencyKind, window: Window) -> CompactBins {
         let (rows, endpoint) = match kind {
             LatencyKind::Lateness => (None, None),
             LatencyKind::Response(endpoint) => (Some(&self.response), endpoint),
@@ -141,7 +146,7 @@ impl Latencies {
             let in_window = row.0.iter().take(buckets.end).skip(buckets.start);
             in_window.for_each(|bins| all.add_all(bins));
         }
-        all.quantile(quantile)
+        all
     }
 
     /// The time buckets that are entirely inside `window`.
@@ -190,21 +195,25 @@ impl Row {
         }
     }
 
-    fn at_mut(&mut self, bucket: usize) -> &mut CompactBins {
+    pub(crate) fn buckets(&self) -> &[CompactBins] {
+        &self.0
+    }
+
+    pub(crate) fn at_mut(&mut self, bucket: usize) -> &mut CompactBins {
         if self.0.len() <= bucket {
             self.0.resize_with(bucket + 1, CompactBins::default);
         }
         &mut self.0[bucket]
     }
 
-    fn add(&mut self, other: &Row) {
+    pub(crate) fn add(&mut self, other: &Row) {
         for (bucket, theirs) in other.0.iter().enumerate() {
             self.at_mut(bucket).add_all(theirs);
         }
     }
 
     /// Merges each pair of adjacent buckets.
-    fn halve(&mut self) {
+    pub(crate) fn halve(&mut self) {
         let pairs = self.0.chunks_mut(2).map(|pair| match pair {
             [one, other] => {
                 one.add_all(other);
@@ -258,7 +267,39 @@ impl Default for DenseBins {
 
 impl CompactBins {
     pub(crate) fn record(&mut self, duration: Micros) {
-        self.add(bin_of(duration), 1);
+        self.record_many(duration, 1);
+    }
+
+    pub(crate) fn record_many(&mut self, duration: Micros, count: u32) {
+        if count > 0 {
+            self.add(bin_of(duration), count);
+        }
+    }
+
+    /// The midpoint and the count of each non-empty bin, in ascending order.
+    pub(crate) fn bins(&self) -> impl DoubleEndedIterator<Item = (Micros, u64)> {
+        let counts = self.counts.iter().enumerate();
+        counts
+            .filter(|(_, count)| **count > 0)
+            .map(|(offset, count)| (midpoint(self.first + offset), u64::from(*count)))
+    }
+
+    /// Like [`Self::quantile`], but assumes that the durations are spread evenly within their bin. Zero without samples.
+    pub(crate) fn interpolated(&self, quantile: f64) -> Micros {
+        let mut rank = quantile * self.count() as f64;
+        for (midpoint, count) in self.bins() {
+            if rank <= count as f64 {
+                let width = (1_u64 << midpoint.0.max(1).ilog2().saturating_sub(BITS)) - 1;
+                let offset = (rank / count as f64 - 0.5) * width as f64;
+                return Micros((midpoint.0 as f64 + offset) as u64);
+            }
+            rank -= count as f64;
+        }
+        Micros::ZERO
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.counts.iter().map(|count| u64::from(*count)).sum()
     }
 
     fn add(&mut self, bin: usize, count: u32) {
@@ -316,9 +357,8 @@ impl CompactBins {
     }
 
     /// The duration at `quantile` (0 to 1). Returns `None` without samples.
-    fn quantile(&self, quantile: f64) -> Option<Micros> {
-        let total: u64 = self.counts.iter().map(|count| u64::from(*count)).sum();
-        let rank = ((quantile * total as f64).ceil() as u64).max(1);
+    pub(crate) fn quantile(&self, quantile: f64) -> Option<Micros> {
+        let rank = ((quantile * self.count() as f64).ceil() as u64).max(1);
         let mut cumulative = 0;
         let offset = self.counts.iter().position(|count| {
             cumulative += u64::from(*count);

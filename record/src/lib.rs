@@ -16,6 +16,7 @@
 //! ```
 
 pub mod agents;
+mod breakdown;
 mod bucket;
 pub mod capacity;
 pub mod catalogue;

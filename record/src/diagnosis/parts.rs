@@ -1,0 +1,166 @@
+//! Finds an endpoint, or a phase of connecting, that is much slower than the periodic requests at the same time.
+
+use protocol::endpoint::Endpoint;
+
+use super::comparison::{Period, ratio};
+use super::history::{History, Interval, noun, overlaps};
+use super::{Finding, FindingKind, server_timing};
+use crate::breakdown::Phase;
+use crate::latencies::{CompactBins, LatencyKind};
+use crate::micros::Micros;
+
+/// Endpoints differ in their work, so only a large difference is worth a finding.
+const FACTOR_MIN: f64 = 5.0;
+const INCREASE_MIN: Micros = Micros::from_ms(100);
+const SAMPLES_MIN: u64 = 10;
+
+pub(super) fn diagnose(history: &History<'_>, has_trend: bool) -> Vec<Finding> {
+    let phases = Phase::ALL
+        .iter()
+        .filter_map(|phase| slow_phase(history, *phase));
+    let mut findings = Vec::from_iter(phases);
+    if history.endpoint != Endpoint::Sync {
+        return findings;
+    }
+    let others = [
+        Endpoint::Enroll,
+        Endpoint::Events,
+        Endpoint::RotateKey,
+        Endpoint::Manifest,
+    ];
+    let comparisons = Vec::from_iter(others.map(|other| Comparison::new(history, other)));
+    for it in &comparisons {
+        if is_much_slower(&it.other, &it.syncs, &it.period.lateness) {
+            findings.push(slow_endpoint(
+                history,
+                it.endpoint,
+                &it.other,
+                Endpoint::Sync,
+                &it.syncs,
+                &it.period,
+            ));
+        }
+    }
+    // A trend already says that syncs are slow, and why.
+    if let Some(it) = comparisons.first().filter(|_| !has_trend)
+        && is_much_slower(&it.syncs, &it.other, &it.period.lateness)
+    {
+        findings.push(slow_endpoint(
+            history,
+            Endpoint::Sync,
+            &it.syncs,
+            it.endpoint,
+            &it.other,
+            &it.period,
+        ));
+    }
+    findings
+}
+
+/// The service times of another endpoint, and those of the syncs at the same time. Service times leave out connecting.
+struct Comparison {
+    endpoint: Endpoint,
+    other: CompactBins,
+    syncs: CompactBins,
+    period: Period,
+}
+
+impl Comparison {
+    fn new(history: &History<'_>, endpoint: Endpoint) -> Self {
+        let latencies = history.observed.series.latencies();
+        let service = |endpoint, interval: &Interval| {
+            latencies.during(LatencyKind::Service(Some(endpoint)), interval.window)
+        };
+        let intervals =
+            Vec::from_iter(history.intervals.iter().filter(|interval| {
+                !interval.is_delayed && service(endpoint, interval).count() > 0
+            }));
+        let mut other = CompactBins::default();
+        let mut syncs = CompactBins::default();
+        for interval in &intervals {
+            other.add_all(&service(endpoint, interval));
+            syncs.add_all(&service(Endpoint::Sync, interval));
+        }
+        Self {
+            endpoint,
+            other,
+            syncs,
+            period: Period::of(intervals),
+        }
+    }
+}
+
+/// Even the fastest requests must be slow, because most of a burst waits for the burst itself.
+fn is_much_slower(times: &CompactBins, others: &CompactBins, lateness: &CompactBins) -> bool {
+    let fast = times.at(0.1);
+    times.count().min(others.count()) >= SAMPLES_MIN
+        && ratio(fast, others.median()) >= FACTOR_MIN
+        && fast.since(others.median()) >= INCREASE_MIN
+        && times.is_slower_than(others, FACTOR_MIN, lateness)
+}
+
+fn slow_endpoint(
+    history: &History<'_>,
+    endpoint: Endpoint,
+    times: &CompactBins,
+    other: Endpoint,
+    other_times: &CompactBins,
+    period: &Period,
+) -> Finding {
+    let text = format!(
+        "The median {} took {}, and the median {} at the same time {}{}. The usual causes are a slow query, an expensive hash, and a \
+         call to another service in that handler.",
+        noun(endpoint),
+        times.median(),
+        noun(other),
+        other_times.median(),
+        server_timing::largest(history.observed.breakdown, endpoint, &period.windows),
+    );
+    Finding::new(FindingKind::SlowPart, endpoint, Vec::new(), text)
+}
+
+fn slow_phase(history: &History<'_>, phase: Phase) -> Option<Finding> {
+    let breakdown = history.observed.breakdown;
+    let row = &breakdown.phases[phase];
+    let delayed = Period::of(history.intervals.iter().filter(|it| it.is_delayed));
+    let mut used = breakdown.used_intervals(row);
+    used.retain(|interval| !overlaps(*interval, &delayed.windows));
+    let times = breakdown.pool(row, |interval| used.contains(&interval));
+    let concurrent = Period::of(
+        history
+            .intervals
+            .iter()
+            .filter(|it| overlaps(it.window, &used)),
+    );
+    let latencies = history.observed.series.latencies();
+    let mut service = CompactBins::default();
+    for window in &concurrent.windows {
+        service.add_all(&latencies.during(LatencyKind::Service(None), *window));
+    }
+    if !is_much_slower(&times, &service, &concurrent.lateness) {
+        return None;
+    }
+    let (name, causes) = match phase {
+        Phase::Dns => (
+            "name lookup",
+            "a slow or distant resolver, and a first name server that does not respond",
+        ),
+        Phase::Tcp => (
+            "TCP handshake",
+            "a listen backlog that overflows, a first address that does not respond, and packet loss",
+        ),
+        Phase::Tls => (
+            "TLS handshake",
+            "a proxy that is short of CPU time or workers, and a large RSA key",
+        ),
+    };
+    let text = format!(
+        "The median {name} took {}, while a request on an open connection took {}. The usual causes are {causes}.",
+        times.median(),
+        service.median(),
+    );
+    Some(Finding {
+        endpoint: None,
+        ..Finding::new(FindingKind::SlowPart, history.endpoint, Vec::new(), text)
+    })
+}

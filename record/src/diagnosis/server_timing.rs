@@ -1,0 +1,98 @@
+//! Names the `Server-Timing` metric that accounts for a finding. Each function returns a clause, which is empty without the header.
+
+use protocol::endpoint::Endpoint;
+
+use super::comparison::from_seconds;
+use super::history::{History, overlaps};
+use crate::breakdown::Breakdown;
+use crate::micros::Window;
+
+/// The share of an increase, or of a response, from which a metric is named.
+const SHARE_MIN: f64 = 0.3;
+
+/// Means in seconds, which unlike medians add up.
+struct Means<'a> {
+    response: f64,
+    metrics: Vec<(&'a str, f64)>,
+}
+
+impl<'a> Means<'a> {
+    fn new(
+        breakdown: &'a Breakdown,
+        endpoint: Endpoint,
+        selects: impl Fn(Window) -> bool,
+    ) -> Option<Self> {
+        let parts = &breakdown.endpoints[endpoint];
+        let responses = breakdown.pool(&parts.timed, &selects);
+        let count = responses.count() as f64;
+        let metrics = parts.server_timing.0.iter().map(|(name, row)| {
+            (
+                name.as_str(),
+                breakdown.pool(row, &selects).sum_seconds() / count,
+            )
+        });
+        (count > 0.0).then(|| Self {
+            response: responses.sum_seconds() / count,
+            metrics: metrics.collect(),
+        })
+    }
+}
+
+/// Says which metrics grew from the `before` periods to the `after` periods.
+pub(super) fn growth(history: &History<'_>, before: &[Window], after: &[Window]) -> String {
+    let means = |selects: &dyn Fn(Window) -> bool| {
+        Means::new(history.observed.breakdown, history.endpoint, selects)
+    };
+    let before = means(&|interval| overlaps(interval, before) && !overlaps(interval, after));
+    let after = means(&|interval| overlaps(interval, after));
+    let (Some(before), Some(after)) = (before, after) else {
+        return String::new();
+    };
+    let increase = after.response - before.response;
+    if increase <= 0.0 {
+        return String::new();
+    }
+    let metrics = before.metrics.iter().zip(&after.metrics);
+    let increases = metrics.map(|((name, old), (_, new))| {
+        let text = format!(
+            "`{name}` grew from {} to {}",
+            from_seconds(*old),
+            from_seconds(*new)
+        );
+        (*name, (new - old) / increase, text)
+    });
+    match main_metrics(increases.collect()) {
+        Some(text) => format!("; in `Server-Timing`, {text} on average"),
+        None => "; no part of `Server-Timing` explains it, so the time passed outside them, such as in a queue before the application".to_owned(),
+    }
+}
+
+/// Says which metrics take most of an endpoint's time.
+pub(super) fn largest(breakdown: &Breakdown, endpoint: Endpoint, periods: &[Window]) -> String {
+    let means = Means::new(breakdown, endpoint, |interval| overlaps(interval, periods));
+    let text = means.and_then(|means| {
+        let shares = means.metrics.iter().map(|(name, mean)| {
+            (
+                *name,
+                mean / means.response,
+                format!("`{name}` took {}", from_seconds(*mean)),
+            )
+        });
+        main_metrics(shares.collect())
+    });
+    text.map_or_else(String::new, |text| {
+        format!("; in `Server-Timing`, {text} on average")
+    })
+}
+
+/// Joins the texts of the two metrics with the largest shares. A total is named only if none of its parts is.
+fn main_metrics(mut metrics: Vec<(&str, f64, String)>) -> Option<String> {
+    metrics.retain(|(_, share, _)| *share >= SHARE_MIN);
+    let is_total = |name: &str| name.eq_ignore_ascii_case("total");
+    if metrics.iter().any(|(name, ..)| !is_total(name)) {
+        metrics.retain(|(name, ..)| !is_total(name));
+    }
+    metrics.sort_by(|one, other| other.1.total_cmp(&one.1));
+    let texts = Vec::from_iter(metrics.into_iter().take(2).map(|(.., text)| text));
+    (!texts.is_empty()).then(|| texts.join(" and "))
+}

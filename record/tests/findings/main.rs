@@ -1,0 +1,5 @@
+//! Tests the findings on series from a queueing model.
+
+mod cases;
+mod model;
+mod rates;
