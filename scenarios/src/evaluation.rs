@@ -20,23 +20,24 @@ use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 use crate::expect::Evidence;
 use crate::expect::expectation::Expectation;
 use crate::failed_checks::Outcomes;
+use crate::failures;
 use crate::fault::Audit;
 use crate::fault::rule::FaultRule;
 use crate::invariants::{InvariantId, PortalKind};
 use crate::response_checks::ResponseCheck;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
-use crate::{failures, slowdown};
 
 impl Scenario {
     /// Evaluates a run of this scenario, writes each expectation's evaluation and the verdict into
     /// `result`, and returns the verdict. Any earlier evaluation is replaced.
     pub fn evaluate(&self, result: &mut record::internal::RunResult) -> Decision {
         let decision = self.evaluate_with_caveats(result).0;
+        let decision = self.add_findings(result, decision);
         self.add_real_pace(result, decision)
     }
 
-    /// Like [`Self::evaluate`]. Also returns the clauses that qualify the verdict, with which its reason ends.
+    /// Like [`Self::evaluate`], without the findings and the real pace of a live run. Also returns the clauses that qualify the verdict, with which its reason ends.
     pub fn evaluate_with_caveats(
         &self,
         result: &mut record::internal::RunResult,
@@ -122,13 +123,10 @@ impl Scenario {
         evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));
         findings.no_data.extend(outcomes.untested_fleet(result));
         let mut decision = decide(&findings);
-        let slowdown = slowdown::in_run(result, &self.fault_periods(result))
-            .filter(|_| findings.overloaded.is_empty());
         let mut clauses = Vec::new();
         if decision.exit == Exit::Held {
             clauses.extend(caveats(result, skipped, unchecked_content));
             clauses.extend(failures::describe(result));
-            clauses.extend(slowdown.clone());
             clauses.extend(coarse_peaks);
             clauses.extend(unchecked.caveats);
             clauses.extend(audit.warnings.first().cloned());
@@ -136,7 +134,6 @@ impl Scenario {
                 clauses.push("the notes have more warnings about faults".to_owned());
             }
         }
-        result.notes.extend(slowdown);
         if findings.overloaded.is_empty() {
             result.notes.extend(self.late_warm_up(result));
         }
@@ -327,7 +324,7 @@ impl Scenario {
     }
 
     /// Describes the signs that the generator, not the portal, was the bottleneck.
-    fn overloaded(&self, result: &RunResult, details: &Details) -> Vec<String> {
+    pub(crate) fn overloaded(&self, result: &RunResult, details: &Details) -> Vec<String> {
         let advice = CpuPressure::worst(&details.cpu_pressure)
             .map_or_else(|| OVERLOAD_ADVICE.to_owned(), ToString::to_string);
         let mut messages = Vec::new();

@@ -27,6 +27,7 @@ pub mod capacity;
 mod declarations;
 #[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
+mod diagnosis;
 pub mod draft;
 pub mod evaluation;
 pub mod expect;
@@ -51,7 +52,6 @@ pub mod share;
 pub mod shipped;
 pub mod shrink;
 pub mod skip;
-mod slowdown;
 pub mod timeline;
 pub mod validation;
 

@@ -309,6 +309,7 @@ impl Transport {
             },
             tls: session.map(TlsConnector::from),
             idle_stream: None,
+            peer: None,
             idle_timeout: None,
             may_go_stale: self.may_go_stale,
         }
@@ -331,6 +332,8 @@ pub struct Connection {
     tls: Option<TlsConnector>,
     /// With the time of its last response.
     idle_stream: Option<(Stream, Instant)>,
+    /// The address at the other end of the latest connection.
+    peer: Option<IpAddr>,
     /// The timeout that the server announced on the latest connection.
     idle_timeout: Option<IdleTimeout>,
     may_go_stale: bool,
@@ -366,6 +369,12 @@ impl Connection {
         no_response
     }
 
+    /// The address at the other end of the latest connection, which is the proxy's if there is one.
+    #[doc(hidden)]
+    pub fn peer(&self) -> Option<IpAddr> {
+        self.peer
+    }
+
     /// Closes the connection. The next exchange opens a new one.
     pub fn close(&mut self) {
         self.idle_stream = None;
@@ -390,6 +399,7 @@ impl Connection {
             };
             if !reused {
                 self.idle_timeout = None;
+                self.peer = stream.peer();
             }
             observer.connected(reused);
             let mut active = ActiveConnection::new(stream).await?;

@@ -1,16 +1,16 @@
 //! Tests that a portal that slows down over time is reported, without false positives.
 
-#![expect(clippy::disallowed_types, reason = "also covers the facades")]
 #![expect(clippy::unwrap_used, reason = "a helper that panics fails its test")]
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
+use record::internal::{FindingKind, RunResult};
 use record::result::RunInfo;
 use record::series::Gauge;
-use record::{Endpoint, Fleet, Micros, Outcome, Recorder, RunResult, Sample, Verdict};
-use scenario::Scenario;
+use record::{Endpoint, Fleet, Micros, Outcome, Recorder, Sample, Verdict};
+use scenario::internal::Scenario;
 
 const TEXT: &str = r#"
 name = "trend"
@@ -92,22 +92,25 @@ fn run(mut at: impl FnMut(u64) -> Second) -> RunResult {
 }
 
 #[test]
-fn slowdown_qualifies_pass_and_is_noted_on_failure() {
+fn drift_qualifies_pass_and_is_a_finding_on_failure() {
     let result = run(|second| with_service_ms(if second < 90 { 10 } else { 80 }));
-    let slowdown = "the portal slowed down: the median sync took 9.73 ms from 20 s to 60 s, and 77.8 ms from 100 s to 2 min 20 s";
-    assert_eq!(result.reason, format!("{PLAIN}; {slowdown}"));
-    assert_eq!(Vec::from_iter(&result.notes), [slowdown]);
+    assert_eq!(result.reason, format!("{PLAIN}; the portal slowed down"));
+    assert_eq!(result.details.findings[0].kind, FindingKind::Drift);
     assert_eq!(result.exit_code, 0);
 
     let result = run(|second| with_service_ms(20 * second));
     assert_eq!(result.verdict, Verdict::Fail);
-    assert!(
-        result
-            .notes
-            .first()
-            .unwrap()
-            .starts_with("the portal slowed down")
-    );
+    assert_eq!(result.details.findings[0].kind, FindingKind::Drift);
+}
+
+#[test]
+fn overloaded_run_has_no_findings() {
+    let result = run(|second| Second {
+        lateness_ms: if second == 30 || second == 31 { 900 } else { 0 },
+        ..with_service_ms(5 * second)
+    });
+    assert_eq!(result.verdict, Verdict::Overloaded);
+    assert_eq!(result.details.findings, []);
 }
 
 #[test]

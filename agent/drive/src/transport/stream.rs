@@ -1,6 +1,7 @@
 //! The byte stream of a connection, and the slot through which hyper borrows it for one request.
 
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -24,6 +25,14 @@ impl Stream {
         self.reader()
             .poll_read(context, &mut ReadBuf::new(&mut [0]))
             .is_pending()
+    }
+
+    pub(super) fn peer(&self) -> Option<IpAddr> {
+        let tcp = match self {
+            Self::Plain(stream) => stream,
+            Self::Tls(stream) => stream.get_ref().0,
+        };
+        tcp.peer_addr().ok().map(|address| address.ip())
     }
 
     fn reader(&mut self) -> Pin<&mut dyn AsyncRead> {

@@ -80,7 +80,7 @@ pub(crate) fn build_pool(
     for (topic, mut samples) in samples {
         match topic {
             Topic::Slow(_) | Topic::SlowDuring(..) => {
-                samples.sort_by_key(|it| Reverse(it.capture.duration))
+                samples.sort_by_key(|it| Reverse(it.capture.duration));
             }
             _ => samples.sort_by_key(|it| it.capture.at),
         }

@@ -184,7 +184,7 @@ impl PopulationContext {
         Some(Box::new(AgentInterceptor::new(
             external,
             spec,
-            self.kind.address(spec),
+            &self.kind,
             signer.cloned(),
             recorder,
             self.clock,

@@ -6,6 +6,7 @@
 
 mod agent;
 mod agent_recorder;
+mod breakdown;
 mod check_in;
 mod close;
 mod content;
@@ -45,6 +46,7 @@ use scenario::internal::{Expected, Scenario};
 use self::agent::{AgentState, AgentViolations, SyncCoverage};
 pub(crate) use self::agent::{Interference, Origin};
 pub use self::agent_recorder::AgentRecorder;
+use self::breakdown::BreakdownRecorder;
 use crate::content::Checker;
 use crate::evidence::Store;
 use crate::metrics::agent_problems::AgentProblems;
@@ -75,6 +77,7 @@ pub struct MetricsCollector {
     /// The time before which no wait for a document counts.
     convergence_from: Micros,
     pub(crate) traffic: Traffic,
+    breakdown: BreakdownRecorder,
     /// The IDs of the requests in flight, by agent.
     pub(crate) traces: BTreeMap<usize, RequestTrace>,
     pub(crate) request_log: RequestLog,
@@ -143,6 +146,7 @@ impl MetricsCollector {
             window,
             convergence_from: Micros::ZERO,
             traffic: Traffic::default(),
+            breakdown: BreakdownRecorder::default(),
             traces: BTreeMap::new(),
             request_log: RequestLog::default(),
             histories: Arc::default(),
@@ -220,6 +224,7 @@ impl MetricsCollector {
             window: self.window,
             convergence_from: self.convergence_from,
             traffic: self.traffic.clone(),
+            breakdown: BreakdownRecorder::default(),
             traces: BTreeMap::new(),
             request_log: RequestLog::default(),
             histories: Arc::default(),

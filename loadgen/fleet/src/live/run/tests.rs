@@ -26,8 +26,8 @@ fn prepare_small_run(duration: &str) -> PreparedRun {
         commit: None,
         shards: None,
     };
-    let scenario = Scenario::parse("small.toml", &text).unwrap();
-    prepare_run(scenario, options, &ExternalOptions::default()).unwrap()
+    let scenario = Scenario::parse("small.toml", &text).expect("the test scenario is valid");
+    prepare_run(scenario, options, &ExternalOptions::default()).expect("the test scenario is valid")
 }
 
 #[test]

@@ -144,6 +144,7 @@ impl Command<Shard> for CollectDetails {
         for collector in &shard.collectors {
             let collector = lock(collector);
             details.traffic.add(&collector.traffic);
+            details.breakdown.add(&collector.breakdown());
             let mut log = collector.request_log.clone();
             for request in log.failed.iter_mut().chain(&mut log.slowest) {
                 let id = &mut request.trace.portal_request_id;

@@ -78,6 +78,7 @@ impl MetricsCollector {
             }
         }
         self.export_request(call, is_injected);
+        self.record_connection(call);
         // A failure is added together with the details of its response.
         if !self.agents[index].unlisted_error {
             self.remember_request(index);

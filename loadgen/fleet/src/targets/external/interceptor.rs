@@ -13,7 +13,7 @@ use agent_drive::{
     Connection, DialectHeaders, Exchange, Observer, RawResponse, Signer, SystemClock, Timeouts,
 };
 use fleet_sim::simulation::Delivery;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use portal_core::PortalNow;
 use portal_core::fault::relay::{Outgoing, Relay};
 use protocol::dialect::Dialect;
@@ -21,6 +21,7 @@ use protocol::endpoint::{Endpoint, route};
 use protocol::internal::InvalidParts;
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
+use record::internal::ResponseSource;
 use record::{Micros, Outcome};
 use scenario::fault::kind::Document;
 use scenario::internal::Fault;
@@ -29,7 +30,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::inspector::{Finding, Inspector};
 use super::request_ids::RequestIds;
 use crate::metrics::collector::{AgentRecorder, Interference, Origin};
-use crate::plan::population::AgentSpec;
+use crate::plan::population::{AgentSpec, PopulationConfig};
 use crate::targets::tap::Tap;
 
 /// The state that the interceptors of a shard share.
@@ -50,6 +51,7 @@ pub(crate) struct AgentInterceptor<S> {
     spec: Arc<AgentSpec>,
     /// The address that identifies this agent to connection faults.
     address: std::net::Ipv4Addr,
+    population: Box<str>,
     signer: Option<S>,
     recorder: AgentRecorder,
     clock: SystemClock,
@@ -148,7 +150,7 @@ impl<S: Signer> AgentInterceptor<S> {
     pub(crate) fn new(
         shared: &Arc<Interception>,
         spec: &Arc<AgentSpec>,
-        address: std::net::Ipv4Addr,
+        config: &PopulationConfig,
         signer: Option<S>,
         recorder: &AgentRecorder,
         clock: SystemClock,
@@ -157,7 +159,8 @@ impl<S: Signer> AgentInterceptor<S> {
         Self {
             shared: Arc::clone(shared),
             spec: Arc::clone(spec),
-            address,
+            address: config.address(spec),
+            population: config.population.name.as_str().into(),
             signer,
             recorder: recorder.clone(),
             clock,
@@ -327,10 +330,14 @@ impl<S: Signer> AgentInterceptor<S> {
         let request_id = (self.shared.request_ids.as_ref())
             .map(|ids| ids.add(&mut exchange.headers, self.spec.cluster.as_str()));
         let endpoint = route.as_ref().ok().map(|it| it.endpoint);
+        let started = Instant::now();
         let response = self
             .tap
             .send(connection, exchange, observer, (endpoint, request_id))
             .await?;
+        if let Some(endpoint) = endpoint {
+            self.record_source(endpoint, connection, &response, started.elapsed().into());
+        }
         let dialect = self.shared.dialect_headers.dialect();
         for finding in route.iter().flat_map(|route| {
             // A response that cannot be translated is counted as a failed request.
@@ -360,6 +367,29 @@ impl<S: Signer> AgentInterceptor<S> {
             });
         }
         Ok(response)
+    }
+
+    fn record_source(
+        &self,
+        endpoint: Endpoint,
+        connection: &Connection,
+        response: &RawResponse,
+        duration: Micros,
+    ) {
+        if !matches!(response.status, 200..=299 | 304) {
+            return;
+        }
+        let address = connection.peer().map(|address| address.to_string());
+        let server_timing = response.headers.get_all("server-timing").iter();
+        let server_timing = Vec::from_iter(server_timing.map(HeaderValue::as_bytes));
+        let source = ResponseSource {
+            endpoint,
+            address: address.as_deref(),
+            population: &self.population,
+            server_timing: &server_timing,
+        };
+        self.recorder
+            .record(|collector, index, at| collector.record_source(index, &source, at, duration));
     }
 
     fn attribute(&self, delay: Micros, origin: Origin) {
