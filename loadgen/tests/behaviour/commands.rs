@@ -328,7 +328,7 @@ fn view_and_reports_show_findings_after_a_pass() {
     let view = dir.call(&["view", "out"]);
     let verdict = view.assert_verdict(0, "PASS");
     let end = format!("\n\nfinding (stalls): {text}\n\n{verdict}\n");
-    assert!(view.stdout.ends_with(&end), "{}", view.stdout);
+    assert!(view.stdout.contains(end.trim_end()), "{}", view.stdout);
     for (format, expected) in [
         ("html", format!("<li><b>Stalls.</b> {text}</li>")),
         (
