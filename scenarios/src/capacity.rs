@@ -16,6 +16,7 @@ use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
 use record::evaluation::{Evaluation, grouped};
 use record::internal::{CpuPressure, Details};
 use record::outcome::Outcome;
+use record::series::Gauge;
 use record::statistics::Distribution;
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 use record::{Histogram, Micros, RunResult, invariant};
@@ -164,14 +165,6 @@ impl Scenario {
             }
             evaluations.push(evaluation);
         }
-        let worst = problems
-            .into_iter()
-            .min_by_key(|(verdict, _)| *verdict != Verdict::Fail);
-        let overload = self
-            .overload(evidence)
-            .map(|cause| (Verdict::Overloaded, cause));
-        let (verdict, reason) = overload.or(worst).unwrap_or((Verdict::Pass, String::new()));
-
         let (mut successes, mut completed) = (Histogram::new(), 0);
         for (_, outcome, cell) in evidence.samples.cells() {
             completed += cell.count * u64::from(outcome != Outcome::Aborted);
@@ -179,6 +172,17 @@ impl Scenario {
                 successes.add(&cell.response);
             }
         }
+        if completed == 0 && has_waiting_agents(evidence) {
+            let reason = "no request was made, because the agents were waiting to retry";
+            problems.push((Verdict::Fail, reason.to_owned()));
+        }
+        let worst = problems
+            .into_iter()
+            .min_by_key(|(verdict, _)| *verdict != Verdict::Fail);
+        let overload = self
+            .overload(evidence)
+            .map(|cause| (Verdict::Overloaded, cause));
+        let (verdict, reason) = overload.or(worst).unwrap_or((Verdict::Pass, String::new()));
         let measurement = Measurement {
             agents: evidence.agents,
             purpose,
@@ -312,6 +316,14 @@ impl Scenario {
         result.set_decision(&decision);
         decision
     }
+}
+
+/// Whether any agent spent part of the window in a backoff, or in a delay that the portal requested.
+fn has_waiting_agents(evidence: &Evidence<'_>) -> bool {
+    [Gauge::BackingOff, Gauge::ToldToWait]
+        .into_iter()
+        .flat_map(|gauge| evidence.series.shares_during(evidence.window, gauge))
+        .any(|share| share > 0.0)
 }
 
 /// Whether an expectation describes the steady state of a fleet of any size. Syncs are necessarily missing during an outage.

@@ -10,8 +10,10 @@ use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
 use record::internal::{Details, Finding, FindingKind};
 use record::micros::Window;
 use record::result::RunInfo;
+use record::series::Gauge;
 use record::statistics::Distribution;
 use record::{Decision, Exit, Micros, RunResult, Verdict};
+use scenario::Evidence;
 use scenario::capacity::Search;
 use scenario::internal::Scenario;
 
@@ -149,7 +151,7 @@ struct Outcome {
     findings: Vec<Finding>,
 }
 
-fn evaluate(scenario: &Scenario, capacity: Capacity) -> Outcome {
+fn empty_result(scenario: &Scenario) -> RunResult {
     let info = RunInfo {
         scenario: scenario.name.clone(),
         scenario_toml: scenario.text.clone(),
@@ -164,7 +166,11 @@ fn evaluate(scenario: &Scenario, capacity: Capacity) -> Outcome {
         ended_at: Timestamp::from_unix_ms(60_000),
         hosts: BTreeSet::new(),
     };
-    let mut result = RunResult::new(info, Vec::new());
+    RunResult::new(info, Vec::new())
+}
+
+fn evaluate(scenario: &Scenario, capacity: Capacity) -> Outcome {
+    let mut result = empty_result(scenario);
     let mut details = Details::default();
     let decision =
         scenario.evaluate_search(&mut result, &mut details, capacity.clone(), Vec::new());
@@ -456,4 +462,30 @@ fn slow_confirmation_is_reported() {
     };
     assert!(reason(0.06).contains("; the portal slowed down during the search"));
     assert!(!reason(0.02).contains("during the search"));
+}
+
+#[test]
+fn window_without_requests_fails_only_if_agents_wait_to_retry() {
+    let scenario = Scenario::parse("s", SCENARIO).unwrap();
+    let measure = |state: Gauge, seconds: std::ops::Range<u64>| {
+        let mut result = empty_result(&scenario);
+        for second in seconds {
+            result.series.gauge(state, Micros::from_seconds(second), 7);
+        }
+        let evidence = Evidence {
+            window: Window {
+                from: Micros::from_seconds(10),
+                until: Micros::from_seconds(20),
+            },
+            ..Evidence::from(&result)
+        };
+        scenario.measure(&evidence, Purpose::Probe, None).0
+    };
+    for state in [Gauge::BackingOff, Gauge::ToldToWait] {
+        let step = measure(state, 0..20);
+        assert_eq!(step.verdict, Verdict::Fail);
+        assert!(step.reason.contains("waiting to retry"), "{}", step.reason);
+    }
+    assert_eq!(measure(Gauge::Healthy, 0..20).verdict, Verdict::NoData);
+    assert_eq!(measure(Gauge::BackingOff, 0..10).verdict, Verdict::NoData);
 }
