@@ -326,9 +326,10 @@ fn view_and_reports_show_findings_after_a_pass() {
     result["details"]["findings"] = serde_json::json!([{"kind": "stalls", "text": text}]);
     dir.write("out/result.json", result.to_string());
     let view = dir.call(&["view", "out"]);
-    let verdict = view.assert_verdict(0, "PASS");
+    view.assert_verdict(0, "PASS");
+    let verdict = view.stdout.lines().last().unwrap();
     let end = format!("\n\nfinding (stalls): {text}\n\n{verdict}\n");
-    assert!(view.stdout.contains(end.trim_end()), "{}", view.stdout);
+    assert!(view.stdout.ends_with(&end), "{}", view.stdout);
     for (format, expected) in [
         ("html", format!("<li><b>Stalls.</b> {text}</li>")),
         (
