@@ -1,12 +1,11 @@
 """Runs `loadgen run` against real causes of slowness on PostgreSQL and against healthy portals, and rates its findings.
 
-Each fleet size and seed runs every cause and both healthy controls. The defaults take ten minutes on an idle machine.
+Each fleet size and seed runs every cause and both healthy controls. The defaults take 18 minutes on an idle machine.
 The exit code is 1 if a run is overloaded or has no data; a wrong or missing finding does not change it.
 """
 
 import argparse
 import json
-import math
 import signal
 import sys
 import tempfile
@@ -16,22 +15,20 @@ from performance import rates
 from performance.causes import CAUSES, CONTROLS
 from performance.load import Load
 from performance.postgres import StartError, find_programs
-from performance.trials import Run, Trial, run_together
-
-# The demand of all portals that run at the same time. Two cores serve it, together with the enrollments.
-SYNCS_PER_SECOND = 80
+from performance.trials import Run, Trial, in_batches, run_together
 
 
 def measure(agents: int, options: argparse.Namespace) -> list[Run]:
+    load = Load(agents)
     portals = [*dict.fromkeys(options.causes), *CONTROLS]
-    trials = [Trial(portal, agents, seed, options.server_timing) for seed in dict.fromkeys(options.seeds) for portal in portals]
-    together = options.together or max(1, round(SYNCS_PER_SECOND / Load(agents).syncs_per_second))
-    batches = math.ceil(len(trials) / together)
-    print(f"{agents} agents: {len(trials)} runs of {Load.seconds} s, up to {together} at a time", flush=True)
+    together = options.together or load.portals_at_a_time
+    batches = []
+    for seed in dict.fromkeys(options.seeds):
+        batches += in_batches([Trial(portal, agents, seed, options.server_timing) for portal in portals], together)
+    print(f"{agents} agents: {len(batches)} batches of {load.seconds} s, each with up to {together} runs", flush=True)
     runs = []
-    for batch in range(batches):
-        # The stride separates the two causes that scan tables, and so need the most CPU time.
-        for run in run_together(trials[batch::batches], options.loadgen, options.postgres, options.out):
+    for batch in batches:
+        for run in run_together(batch, options.loadgen, options.postgres, options.out):
             if run.result:
                 (options.out / f"{run.trial.name}.json").write_text(json.dumps(run.result))
             print(rates.describe(run), flush=True)

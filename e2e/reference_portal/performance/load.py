@@ -10,7 +10,6 @@ class Load:
     """A fleet that arrives at a constant rate, and then only syncs."""
 
     agents: int
-    seconds = 105
 
     @property
     def is_large(self) -> bool:
@@ -20,6 +19,20 @@ class Load:
     def ramp_seconds(self) -> int:
         """Enrollments cost far more CPU time than syncs, so a large fleet arrives more slowly."""
         return 60 if self.is_large else 40
+
+    @property
+    def seconds(self) -> int:
+        """After the warm-up, the load is constant for twice as long as the ramp."""
+        return self.warm_up_seconds + 2 * self.ramp_seconds
+
+    @property
+    def warm_up_seconds(self) -> int:
+        return self.ramp_seconds + 5
+
+    @property
+    def portals_at_a_time(self) -> int:
+        """More would compete for two cores, and each would show the others' trends."""
+        return 2 if self.is_large else 4
 
     @property
     def tempo(self) -> float:
@@ -40,7 +53,7 @@ class Load:
         return f"""
 name = "syncs"
 duration = "{self.seconds}s"
-warm_up = "{self.ramp_seconds + 5}s"
+warm_up = "{self.warm_up_seconds}s"
 portal.document = {{ release = "2026.11.1", agent_version = "1.4.0" }}
 
 [[population]]

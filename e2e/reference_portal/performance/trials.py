@@ -5,6 +5,7 @@ one, so a few busy backends would starve programs that share a session.
 """
 
 import json
+import math
 import subprocess
 import sys
 import time
@@ -108,9 +109,15 @@ def run_together(trials: list[Trial], loadgen: Path, postgres: Path, out: Path) 
             generators.append(stack.enter_context(terminating(start_loadgen(loadgen, trial, urls[trial], directory))))
             # Runs with the same seed would otherwise send their requests at the same instants, and compete for the cores.
             time.sleep(0.7)
-        for generator in generators:
-            generator.wait(timeout=Load.seconds + 300)
+        for trial, generator in zip(trials, generators, strict=True):
+            generator.wait(timeout=Load(trial.agents).seconds + 300)
     return [read_run(trial, directory) for trial, directory in directories.items()]
+
+
+def in_batches(trials: list[Trial], size: int) -> list[list[Trial]]:
+    """Neighbours in the list go into different batches. That separates the two causes that scan tables and need the most CPU time."""
+    count = math.ceil(len(trials) / size)
+    return [trials[first::count] for first in range(count)]
 
 
 def read_run(trial: Trial, directory: Path) -> Run:

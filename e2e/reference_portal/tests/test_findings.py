@@ -9,8 +9,10 @@ import pytest
 
 from performance import rates
 from performance.causes import CAUSES, CONTROLS, PORTALS
-from performance.trials import Trial, run_together
+from performance.load import Load
+from performance.trials import Trial, in_batches, run_together
 
+AGENTS = 30
 WITH_SERVER_TIMING = {"healthy-pair", "small-pool", "growing-table"}
 
 
@@ -20,9 +22,11 @@ def run_portals(pytestconfig, tmp_path_factory):
     assert postgres, "install PostgreSQL, or name the directory of initdb with --postgres"
 
     def run(names):
-        trials = [Trial(name, agents=30, seed=1, server_timing=name in WITH_SERVER_TIMING) for name in names]
-        runs = run_together(trials, pytestconfig.getoption("binaries") / "loadgen", postgres, tmp_path_factory.mktemp("runs"))
-        return dict(zip(names, runs, strict=True))
+        trials = [Trial(name, AGENTS, seed=1, server_timing=name in WITH_SERVER_TIMING) for name in names]
+        loadgen = pytestconfig.getoption("binaries") / "loadgen"
+        batches = in_batches(trials, Load(AGENTS).portals_at_a_time)
+        runs = [run for batch in batches for run in run_together(batch, loadgen, postgres, tmp_path_factory.mktemp("runs"))]
+        return {run.trial.portal: run for run in runs}
 
     return run
 
