@@ -115,7 +115,7 @@ def run_together(trials: list[Trial], loadgen: Path, postgres: Path, out: Path) 
 
 
 def in_batches(trials: list[Trial], size: int) -> list[list[Trial]]:
-    """Neighbours in the list go into different batches. That separates the two causes that scan tables and need the most CPU time."""
+    """Neighbours in the list go into different batches. That separates the two causes that scan tables."""
     count = math.ceil(len(trials) / size)
     return [trials[first::count] for first in range(count)]
 

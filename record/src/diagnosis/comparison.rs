@@ -130,6 +130,12 @@ impl Period {
         self.responses
             .is_slower_than(&other.responses, factor, &self.lateness)
     }
+
+    /// The same for a part of an increase, which need not matter by itself.
+    pub(super) fn is_measurably_slower_than(&self, other: &Self, factor: f64) -> bool {
+        self.responses
+            .is_measurably_slower_than(&other.responses, factor)
+    }
 }
 
 impl CompactBins {
@@ -164,11 +170,15 @@ impl CompactBins {
         slow.map(|(_, count)| count).sum()
     }
 
-    /// The lower quartile must rise too: the median of a mixture of fast and slow responses jumps between the two by chance.
     pub(super) fn is_slower_than(&self, other: &Self, factor: f64, lateness: &Self) -> bool {
+        is_noticeable(self.median().since(other.median()), lateness)
+            && self.is_measurably_slower_than(other, factor)
+    }
+
+    /// The lower quartile must rise too: the median of a mixture of fast and slow responses jumps between the two by chance.
+    fn is_measurably_slower_than(&self, other: &Self, factor: f64) -> bool {
         ratio(self.median(), other.median()) >= factor
             && self.at(0.25) > other.at(0.25)
-            && is_noticeable(self.median().since(other.median()), lateness)
             && self.rank_score(other) >= SIGNIFICANT
     }
 

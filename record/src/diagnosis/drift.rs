@@ -41,7 +41,7 @@ pub(super) fn detect(history: &History<'_>) -> Option<Drift> {
     };
     // One slow spell at the end is no trend, and neither is a fast one at the start.
     let is_sustained = eighth(5, 1).median() > early.median()
-        && eighth(4, 4).is_slower_than(&eighth(0, 4), factor.cbrt())
+        && eighth(4, 4).is_measurably_slower_than(&eighth(0, 4), factor.cbrt())
         && [eighth(6, 1), eighth(7, 1)]
             .iter()
             .all(|part| ratio(part.median(), early.median()) >= factor.sqrt());
