@@ -15,14 +15,15 @@
 //! namespace. Its defaults are overridden because they uninstall a release after a failed upgrade
 //! and retry 1,000 times.
 
+mod bounded;
 mod cache;
+mod instrument;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
-use std::io;
 
+use minijinja::Value as TemplateValue;
 use minijinja::value::Serde;
-use minijinja::{AutoEscape, Environment, UndefinedBehavior, Value as TemplateValue};
 use protocol::id::{AddonName, ClusterId, ReleaseVersion};
 use protocol::seal::Sealed;
 use serde_json::{Map, Value};
@@ -34,8 +35,6 @@ use super::object::{
 
 pub use crate::deprecated::in_pbx_addon_render::*;
 
-/// A template's budget. One unit pays for about one instruction, or 64 bytes of memory.
-const FUEL: u64 = 50_000;
 /// The maximum size of a template's output.
 const TEXT_BYTES_MAX: usize = 128 * 1024;
 /// The maximum number of objects per add-on.
@@ -116,10 +115,6 @@ pub fn render(inputs: Inputs<'_>) -> Result<Vec<Object>, RenderError> {
 
 /// Runs the template and returns its output.
 fn run_template(inputs: Inputs<'_>) -> Result<String, RenderError> {
-    let mut environment = Environment::new();
-    environment.set_undefined_behavior(UndefinedBehavior::Strict);
-    environment.set_auto_escape_callback(|_| AutoEscape::None);
-    environment.set_fuel(Some(FUEL));
     let placeholders = (inputs.secret_options.keys().enumerate())
         .map(|(index, name)| {
             (
@@ -143,11 +138,8 @@ fn run_template(inputs: Inputs<'_>) -> Result<String, RenderError> {
             TemplateValue::from(secret_name(inputs.addon)),
         ),
     ]);
-    let mut text = BoundedWriter(Vec::new());
-    let rendered = environment
-        .template_from_named_str(inputs.addon.as_str(), inputs.template)
-        .and_then(|template| template.render_captured_to(context, &mut text).map(drop));
-    if let Err(error) = rendered {
+    let rendered = bounded::render(inputs.addon.as_str(), inputs.template, context.into());
+    let text = rendered.map_err(|error| {
         let mut message = error.to_string();
         let mut source = error.source();
         while let Some(cause) = source {
@@ -155,27 +147,13 @@ fn run_template(inputs: Inputs<'_>) -> Result<String, RenderError> {
             message.push_str(&cause.to_string());
             source = cause.source();
         }
-        return Err(RenderError::Template(one_line(&message)));
+        RenderError::Template(one_line(&message))
+    })?;
+    if text.len() > TEXT_BYTES_MAX {
+        let message = format!("it writes more than {TEXT_BYTES_MAX} bytes");
+        return Err(RenderError::Template(message));
     }
-    String::from_utf8(text.0).map_err(|_| RenderError::Yaml("its text is not UTF-8".to_owned()))
-}
-
-/// A writer that fails beyond [`TEXT_BYTES_MAX`].
-struct BoundedWriter(Vec<u8>);
-
-impl io::Write for BoundedWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.0.len() + bytes.len() > TEXT_BYTES_MAX {
-            let message = format!("it writes more than {TEXT_BYTES_MAX} bytes");
-            return Err(io::Error::other(message));
-        }
-        self.0.extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+    Ok(text)
 }
 
 fn read_yaml(text: &str) -> Result<Vec<Value>, RenderError> {
@@ -752,8 +730,40 @@ stringData:
     #[test]
     fn add_6_template_is_bounded_and_sandboxed() {
         let rows = [
-            ("{{ options.missing }}", "undefined value"),
-            ("{{ nobody }}", "undefined value"),
+            ("{{ options.missing }}", "`options.missing` is undefined"),
+            ("{{ options.a.b | tojson }}", "`options.a` is undefined"),
+            ("{% if unknown %}{% endif %}", "`unknown` is undefined"),
+            (
+                "{% set t = 'a' * 1000 %}{{ ([[t] * 1000] * 1000) | tojson }}",
+                "a value is larger than",
+            ),
+            (
+                "{% set n = namespace(x=1) %}{% for i in range(40) %}{% set n.x = {'a': n.x, 'b': n.x} %}{% endfor %}{{ n.x == n.x }}",
+                "a value is larger than",
+            ),
+            (
+                "{% set n = namespace(x=1) %}{% for i in range(999) %}{% set n.x = [n.x] %}{% endfor %}",
+                "a value is nested",
+            ),
+            (
+                "{% set n = namespace() %}{% set n.x = n %}{{ n }}",
+                "a value is nested",
+            ),
+            (
+                "{% set big = [[1] * 200] * 200 %}{% for i in range(999) %}{% set copy = big %}{% endfor %}",
+                "too many values",
+            ),
+            ("{{ [[1]] | tojson(indent=2000000000) }}", "indent"),
+            ("{{ [[[1]]] | map('tojson', 2000000000) | list }}", "indent"),
+            (&format!("{{{{ 1{} }}}}", " + 1".repeat(50_000)), "nested"),
+            (&format!("{{{{ {}1 }}}}", "not ".repeat(50_000)), "nested"),
+            (
+                &format!(
+                    "{{% if false %}}{}{{% endif %}}",
+                    "{% elif false %}".repeat(50_000)
+                ),
+                "nested",
+            ),
             ("{% include 'other' %}", "unknown statement include"),
             ("{% import 'other' as o %}", "unknown statement import"),
             ("{% if %}", "syntax error"),
@@ -773,12 +783,12 @@ stringData:
             let error = render_x(template).unwrap_err();
             assert!(
                 matches!(error, RenderError::Template(_)),
-                "{template}: {error}"
+                "{template:.200}: {error}"
             );
             let error = error.to_string();
             assert!(
                 error.contains(expected_error) && error.len() < 400,
-                "{template}: {error}"
+                "{template:.200}: {error}"
             );
         }
     }
