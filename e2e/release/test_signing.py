@@ -94,3 +94,11 @@ def test_adds_a_second_signature() -> None:
     assert len(load("both.json")["signatures"]) == 2
     sh("pbx-release verify both.json --key key.pem; pbx-release verify both.json --key next.pub")
     assert "no signature matches" in sh("pbx-release verify signed.json --key next.pub", 1)
+
+
+def test_the_mock_portal_reads_our_key_and_names_other_formats(key: str) -> None:
+    assert key in sh("mock-portal keys show key.pem")
+    sh("openssl pkey -in key.pem -pubout -out public.pem; mock-portal keys make mock")
+    assert "but a public key" in sh("mock-portal keys show public.pem", 2)
+    assert "but a certificate" in sh("mock-portal keys show mock/ca.pem", 2)
+    assert "from `mock-portal keys make`" in sh("pbx-release public-key mock/release.key", 1)

@@ -25,7 +25,7 @@ pub(crate) struct BuildArgs {
     /// Serve FILE as the binary of this agent version. Repeatable.
     #[arg(long, value_name = "VERSION=FILE", value_parser = parse_update, help_heading = HEADING)]
     update: Vec<(AgentVersion, PathBuf)>,
-    /// Sign releases with this key from `mock-portal keys make`, for a build that has its public half compiled in.
+    /// Sign releases with this key from `pbx-release keygen` or `mock-portal keys make`, for a build that has its public half compiled in.
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     signing_key: Option<PathBuf>,
     /// Create the agents' directories in DIR, and keep them. Each has the agent's output in agent.log.

@@ -6,6 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use portal_core::Settings;
+use protocol::internal::{KeyFormatError, MOCK_KEY_HEADING, PemKey};
 use protocol::sign::SigningKey;
 use rand::TryRng as _;
 use rand::rngs::SysRng;
@@ -54,12 +55,32 @@ pub fn read(text: &str) -> Result<SigningKey, KeyFileError> {
     Ok(SigningKey::from_seed(seed))
 }
 
+/// The text is a private key in neither format.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AnyKeyError {
+    #[error(transparent)]
+    Own(#[from] KeyFileError),
+    #[error(transparent)]
+    Pem(#[from] KeyFormatError),
+}
+
+/// Like [`read`], and also accepts the PEM files of `pbx-release` and OpenSSL.
+#[doc(hidden)]
+pub fn read_any(text: &str) -> Result<SigningKey, AnyKeyError> {
+    if PemKey::recognizes(text) {
+        return Ok(PemKey::parse(text)?.into_private()?);
+    }
+    Ok(read(text)?)
+}
+
 /// Returns the contents of a key file for `key`.
 pub fn write(key: &SigningKey) -> Zeroizing<String> {
     let seed = Zeroizing::new(BASE64.encode(*key.seed()));
     let id = key.public().key_id();
     Zeroizing::new(format!(
-        "# A mock portal's release key {id}. Secret: it signs releases.\n{}\n",
+        "{MOCK_KEY_HEADING} {id}. Secret: it signs releases.\n{}\n",
         *seed
     ))
 }

@@ -6,5 +6,6 @@ pub use crate::checkin::report::{Daemon, INSECURE_TRANSPORT, Report};
 pub use crate::dialect::headers::{HeaderField, HeaderTemplate, HeaderValues, SignatureExtras};
 pub use crate::dialect::invalid_part::InvalidParts;
 pub use crate::facade::Unrepresentable;
+pub use crate::key_file::{KeyFormatError, MOCK_KEY_HEADING, PemKey};
 pub use crate::pbx::operation::kind::{DrainParams, Kind, OperationResult, Params};
 pub use crate::released_enum;

@@ -32,6 +32,7 @@ pub mod id;
 #[doc(hidden)]
 pub mod internal;
 pub mod json;
+mod key_file;
 pub mod limits;
 pub mod mutant;
 pub mod pbx;

@@ -6,20 +6,16 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use pem::{EncodeConfig, LineEnding, Pem};
+use pkcs8::PrivateKeyInfoRef;
+use pkcs8::der::Encode as _;
 use pkcs8::der::asn1::OctetStringRef;
-use pkcs8::der::{Decode as _, Encode as _};
-use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef, SubjectPublicKeyInfoRef};
+use protocol::internal::{KeyFormatError, PemKey};
 use protocol::sign::{SigningKey, SigningPublicKey, VerifyingKey};
 use zeroize::Zeroizing;
 
 use crate::input;
 
-const ED25519: AlgorithmIdentifierRef<'static> = AlgorithmIdentifierRef {
-    oid: ObjectIdentifier::new_unwrap("1.3.101.112"),
-    parameters: None,
-};
 const PRIVATE: &str = "PRIVATE KEY";
-const NOT_ED25519: &str = "not an Ed25519 key; create one with `pbx-release keygen`";
 
 /// Whether text has the PEM label of a private key, or the fixed start of an Ed25519 key's base64.
 pub(crate) fn contains_private_key(text: &str) -> bool {
@@ -34,7 +30,7 @@ pub(crate) fn generate(path: &Path) -> Result<SigningPublicKey> {
         .map_err(|error| anyhow!("the system's random source failed: {error}"))?;
     let inner = Zeroizing::new(OctetStringRef::new(&*seed)?.to_der()?);
     // OpenSSL 3.0 cannot read the second version of the format, which includes the public key.
-    let der = PrivateKeyInfoRef::new(ED25519, OctetStringRef::new(&inner)?).to_der()?;
+    let der = PrivateKeyInfoRef::new(PemKey::ALGORITHM, OctetStringRef::new(&inner)?).to_der()?;
     let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
     let text = Zeroizing::new(pem::encode_config(&Pem::new(PRIVATE, der), config));
     match create_private(path, text.as_bytes()) {
@@ -58,7 +54,7 @@ fn create_private(path: &Path, content: &[u8]) -> std::io::Result<()> {
 }
 
 pub(crate) fn read_private(path: &Path) -> Result<SigningKey> {
-    let key = input::text(path, |text| private_key(&parse_pem(text)?))?;
+    let key = input::text(path, |text| Ok(parse_pem(text)?.into_private()?))?;
     if path
         .metadata()
         .is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o077 != 0)
@@ -77,18 +73,7 @@ pub(crate) fn read_public(key_or_path: &Path) -> Result<VerifyingKey> {
         if let Ok(key) = text.trim().parse() {
             return Ok(key);
         }
-        let pem = parse_pem(text)?;
-        if pem.tag() != "PUBLIC KEY" {
-            return Ok(private_key(&pem)?.public());
-        }
-        let info = SubjectPublicKeyInfoRef::from_der(pem.contents()).context("damaged key")?;
-        ensure!(info.algorithm == ED25519, NOT_ED25519);
-        Ok(SigningPublicKey(
-            info.subject_public_key
-                .raw_bytes()
-                .try_into()
-                .context(NOT_ED25519)?,
-        ))
+        Ok(parse_pem(text)?.public())
     };
     let key = match key_or_path.to_string_lossy().trim().parse() {
         Ok(key) => key,
@@ -98,22 +83,11 @@ pub(crate) fn read_public(key_or_path: &Path) -> Result<VerifyingKey> {
     VerifyingKey::parse(&key).with_context(|| format!("unusable key {}", key_or_path.display()))
 }
 
-fn parse_pem(text: &str) -> Result<Pem> {
-    pem::parse(text).ok().context("not a complete PEM file")
-}
-
-fn private_key(pem: &Pem) -> Result<SigningKey> {
-    match pem.tag() {
-        PRIVATE => {}
-        "ENCRYPTED PRIVATE KEY" => {
+fn parse_pem(text: &str) -> Result<PemKey> {
+    match PemKey::parse(text) {
+        Err(KeyFormatError::Encrypted) => {
             bail!("the key is encrypted; pipe `openssl pkey -in FILE` in, and name the file -")
         }
-        _ => bail!("not a PKCS#8 private key; create one with `pbx-release keygen`"),
+        result => Ok(result?),
     }
-    let info = PrivateKeyInfoRef::from_der(pem.contents()).context("damaged key")?;
-    ensure!(info.algorithm == ED25519, NOT_ED25519);
-    let seed = <&OctetStringRef>::from_der(info.private_key.as_bytes()).context("damaged key")?;
-    Ok(SigningKey::from_seed(
-        seed.as_bytes().try_into().context(NOT_ED25519)?,
-    ))
 }

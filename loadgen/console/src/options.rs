@@ -131,8 +131,8 @@ pub struct RunOptions {
         env = "LOADGEN_IDENTITIES"
     )]
     pub identities: Option<PathBuf>,
-    /// Public keys that sign the portal's releases: one or two base64 lines, or a mock portal's ready line. Without them,
-    /// agents reject every document.
+    /// Public keys that sign the portal's releases: one or two base64 lines, a PEM file, or a mock portal's ready line.
+    /// Without them, agents reject every document.
     #[arg(
         long,
         value_name = "FILE",

@@ -231,7 +231,7 @@ pub(super) struct Serve {
         env = "MOCK_PORTAL_SEED"
     )]
     pub seed: Option<u64>,
-    /// Private release key from `keys make` [default: the data file's, or a new one].
+    /// Private release key from `keys make` or `pbx-release keygen` [default: the data file's, or a new one].
     #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_RELEASE_KEY")]
     pub release_key: Option<PathBuf>,
 }

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use agent_drive::client::Client;
 use agent_drive::secrets::{self, mask_command};
+use protocol::internal::{MOCK_KEY_HEADING, PemKey};
 use protocol::sign::{SigningPublicKey, VerifyingKey};
 use protocol::text::{describe_compression, describe_redirect, mask_url, mask_urls};
 use protocol::verified::ReleaseKeys;
@@ -311,7 +312,7 @@ fn fetch_text(url: &str, bytes_max: usize, client: &Client) -> Result<String, Cr
 /// Reads one or two release keys from a file.
 ///
 /// The file has one base64 public key per line, and `#` starts a comment line. The mock portal's
-/// ready line and the `release.json` of `keys make` are also accepted.
+/// ready line and the `release.json` of `keys make` are also accepted, and so is either half of a key in PEM.
 pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, CredentialError> {
     let to_error = |reason: String| CredentialError {
         origin: path.display().to_string(),
@@ -329,6 +330,9 @@ pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, Credentia
     if let Ok(key_list) = serde_json::from_str::<KeyList>(&text) {
         let keys = key_list.release_keys.into_iter().map(|key| key.public);
         text = keys.collect::<Vec<_>>().join("\n");
+    } else if PemKey::recognizes(&text) || text.starts_with(MOCK_KEY_HEADING) {
+        let key = PemKey::parse(&text).map_err(|error| to_error(error.to_string()))?;
+        text = key.public().to_string();
     }
     let lines = text
         .lines()
@@ -484,7 +488,22 @@ mod tests {
             key(1)
         );
         assert_eq!(check(&ready_line), Ok(1));
+        // The examples of RFC 8410.
+        let pem = |label: &str, body: &str| {
+            format!("-----BEGIN {label}-----\r\n{body}\r\n-----END {label}-----\r\n")
+        };
+        let public = "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE=";
+        let private = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
+        assert_eq!(check(&pem("PUBLIC KEY", public)), Ok(1));
+        assert_eq!(check(&pem("PRIVATE KEY", private)), Ok(1));
+        let mock_key = mock_portal::keys::write(&SigningKey::from_seed([1; 32]));
         for (text, expected) in [
+            (
+                pem("OPENSSH PRIVATE KEY", private),
+                "an OpenSSH private key",
+            ),
+            (pem("PRIVATE KEY", public), "damaged"),
+            (mock_key.to_string(), "its public half is in release.json"),
             ("# none\n".to_owned(), "no key"),
             ("AAAA\n".to_owned(), "line 1"),
             (format!("{}\n{}\n{}\n", key(1), key(2), key(3)), "3"),
