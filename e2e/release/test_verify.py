@@ -69,6 +69,17 @@ def test_agent_must_trust_a_key_that_signed() -> None:
     sh(f"{MANIFEST} | pbx-release sign - --key other.pem | {VERIFY} --key {other}")
 
 
+def test_agent_that_skips_a_rotation_needs_both_signatures() -> None:
+    new = sh("pbx-release keygen new.pem").strip()
+    Path("files/pbx-agent-1.4.0-linux-arm64").write_bytes(agent("arm64", f"before{new}after="))
+    sh(f"{MANIFEST} | pbx-release sign - --key key.pem --key new.pem > both.json")
+    verify = "pbx-release verify - --key key.pem --files files"
+    sh(f"{verify} < both.json")
+    # The running agent relies on the key ID, and the new one on the signature.
+    for damage in ("del(.signatures[1].keyid)", ".signatures[1].sig = .signatures[0].sig"):
+        assert "agent for arm64: it trusts none" in sh(f"jq '{damage}' both.json | {verify}", 1)
+
+
 def test_document_is_checked_against_the_release() -> None:
     sh("""cp -r web copy; echo 'requires = ["web"]' > copy/addon.toml""")
     Path("web/template.yaml").write_text(TEMPLATE.replace("nginx", "'{{ secret_options.chart | default(options.chart) }}'"))

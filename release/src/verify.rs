@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use agent_core::internal::release::{Finding, PROGRAM_BYTES_MAX, Rollout, check_uki, review};
+use agent_core::internal::release::{
+    Finding, PROGRAM_BYTES_MAX, Rollout, accepts_binary, check_uki, review,
+};
 use anyhow::{Context as _, Result, ensure};
 use percent_encoding::percent_decode_str;
 use protocol::dialect::{Dialect, Message};
@@ -113,12 +115,11 @@ fn check(options: &Options) -> Result<Vec<Finding>> {
     let document = document.as_ref();
 
     let release = document.map_or(&manifest.version, |it| &it.release);
-    let agent_keys = ReleaseKeys::new(trusted.clone())?.with_dialect(&dialect);
+    let agent_keys = ReleaseKeys::new(trusted)?.with_dialect(&dialect);
     if let Err(rejected) = agent_keys.verify(&signed, release) {
         return Ok(vec![Finding::Rejected(rejected.to_string())]);
     }
-    let (mut signers, ids) = (trusted, agent_keys.signer_ids(&signed));
-    signers.retain(|key| ids.contains(&key.key_id()));
+    let ids = agent_keys.signer_ids(&signed);
     let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
     let mut findings = vec![Finding::Passed(format!(
         "release {release} with agent {} and floor {}, signed by {}",
@@ -134,9 +135,14 @@ fn check(options: &Options) -> Result<Vec<Finding>> {
             Err(error) => Finding::Rejected(format!("{subject}: {error:#}")),
         });
     };
+    let is_accepted = |key: VerifyingKey| {
+        ReleaseKeys::new([key]).is_ok_and(|keys| {
+            accepts_binary(&agent_keys, &keys.with_dialect(&dialect), release, &signed)
+        })
+    };
     for binary in &manifest.agent.artifacts {
         let result = with_file(options, &binary.url, |path| {
-            check_binary(path, binary, &signers)
+            check_binary(path, binary, is_accepted)
         });
         record(format!("agent for {}", binary.arch), result);
     }
@@ -209,7 +215,11 @@ fn read_matching(path: &Path, size: u64, sha256: Sha256Hex) -> Result<Artifact> 
 
 /// An agent runs the new binary to list its keys. This searches for the text of `PBX_RELEASE_KEYS` instead, which works for
 /// every architecture and runs nothing on a machine that has the private key.
-fn check_binary(path: &Path, binary: &AgentArtifact, signers: &[VerifyingKey]) -> Result<()> {
+fn check_binary(
+    path: &Path,
+    binary: &AgentArtifact,
+    is_accepted: impl Fn(VerifyingKey) -> bool,
+) -> Result<()> {
     ensure!(binary.size <= PROGRAM_BYTES_MAX, "it is too large to check");
     let file = read_matching(path, binary.size, binary.sha256)?;
     ensure!(
@@ -217,14 +227,20 @@ fn check_binary(path: &Path, binary: &AgentArtifact, signers: &[VerifyingKey]) -
         "it is not an executable for that architecture"
     );
     let content = std::fs::read(path)?;
-    let is_built_in = |key: &VerifyingKey| {
-        memchr::memmem::find(&content, key.public().to_string().as_bytes()).is_some()
-    };
     ensure!(
-        signers.iter().any(is_built_in),
-        "it trusts none of the given keys that signed this release; build it with one in PBX_RELEASE_KEYS"
+        keys_in(&content).any(is_accepted),
+        "it trusts none of the keys that signed this release; build it with one in PBX_RELEASE_KEYS"
     );
     Ok(())
+}
+
+/// Every text in a binary that is a public key in base64.
+fn keys_in(content: &[u8]) -> impl Iterator<Item = VerifyingKey> {
+    const KEY_CHARS: usize = 44;
+    memchr::memchr_iter(b'=', content).filter_map(|end| {
+        let text = content.get((end + 1).checked_sub(KEY_CHARS)?..=end)?;
+        VerifyingKey::parse(&str::from_utf8(text).ok()?.parse().ok()?).ok()
+    })
 }
 
 fn check_image(path: &Path, image: &ImageArtifact) -> Result<()> {

@@ -15,7 +15,7 @@ pub mod pbx {
 
 pub mod release {
     pub use crate::pbx::manifest::{PROGRAM_BYTES_MAX, boot_entry};
-    pub use crate::pbx::release_review::{Finding, Rollout, review};
+    pub use crate::pbx::release_review::{Finding, Rollout, accepts_binary, review};
     pub use crate::pbx::uki::{UKI_HEADER_BYTES_MAX, UkiDefect, check_uki};
 }
 

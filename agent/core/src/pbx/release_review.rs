@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::id::{AddonName, AgentVersion, Arch, ClusterId};
+use protocol::id::{AddonName, AgentVersion, Arch, ClusterId, ReleaseVersion};
 use protocol::pbx::release::{AddonTemplate, Manifest};
 use protocol::pbx::sync::AddonSpec;
+use protocol::verified::{ReleaseKeys, SignedManifest};
 use serde_json::Map;
 
 use super::addon::Requirements;
@@ -12,6 +13,7 @@ use super::addon::object::{Object, ObjectId};
 use super::addon::render::{Inputs, render};
 use super::manifest::{PROGRAM_BYTES_MAX, check_agent_version, check_floor, check_template_engine};
 use super::steps::upgrade::{image_of, minor_of};
+use super::update::trust;
 
 /// The result of one check, as a message for users.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +69,17 @@ pub fn review(manifest: &Manifest, rollout: Rollout<'_>) -> Vec<Finding> {
     }
     findings.extend(review_addons(manifest, rollout));
     findings
+}
+
+/// Whether agents that trust `running` install a binary that trusts `new`, and that binary then commits itself (UPD-7).
+pub fn accepts_binary(
+    running: &ReleaseKeys,
+    new: &ReleaseKeys,
+    release: &ReleaseVersion,
+    signed: &SignedManifest,
+) -> bool {
+    trust::check_new(running, &Vec::from_iter(new.ids()), signed).is_ok()
+        && trust::check_own(new, release, Some(signed)).is_ok()
 }
 
 fn artifact_problems(manifest: &Manifest, required: &[Arch]) -> Vec<String> {

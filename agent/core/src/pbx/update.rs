@@ -25,7 +25,7 @@
 //! that received a 426 is banned too; otherwise the document would reinstall it in a loop.
 
 mod too_old;
-mod trust;
+pub(super) mod trust;
 
 use protocol::id::{AgentVersion, ReleaseVersion};
 use protocol::mutant;

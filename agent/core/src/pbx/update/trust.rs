@@ -7,7 +7,7 @@ use protocol::verified::{ManifestRejected, ReleaseKeys, SignedManifest};
 ///
 /// A binary prints only the IDs of its keys. For a key that is not among `own`, the envelope's key hint therefore stands in for the
 /// signature, so that a release with an old and a new signature can replace a key in one step.
-pub(super) fn check_new(
+pub(in crate::pbx) fn check_new(
     own: &ReleaseKeys,
     trusted: &[KeyId],
     signed: &SignedManifest,
@@ -30,7 +30,7 @@ pub(super) fn check_new(
 }
 
 /// Before the commit, by the new binary itself. Its predecessor may have relied on a hint, or been too old to check.
-pub(super) fn check_own(
+pub(in crate::pbx) fn check_own(
     own: &ReleaseKeys,
     release: &ReleaseVersion,
     signed: Option<&SignedManifest>,
