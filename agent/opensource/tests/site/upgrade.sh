@@ -8,7 +8,7 @@ install_package() {
 
 cd /srv
 old=old/opt/opensource-server
-mkdir -p old/DEBIAN new/DEBIAN $old/agent/dist $old/agent/njs $old/error-pages
+mkdir -p old/DEBIAN new/DEBIAN $old/agent/dist $old/agent/njs $old/error-pages old/var/cache/nginx/auth_cache
 touch $old/agent/dist/index.js
 echo 'export default { record: r => r.return(200, "script ") };' > $old/agent/njs/accounting.js
 printf page > $old/error-pages/502.html
@@ -20,6 +20,7 @@ include /etc/nginx/modules-enabled/*.conf;
 events {}
 http {
   js_import accounting from /opt/opensource-server/agent/njs/accounting.js;
+  proxy_cache_path /var/cache/nginx/auth_cache levels=1:2 keys_zone=auth_cache:1m;
   js_var $osaas_api_key "canary";
   server {
     listen 80;
