@@ -26,7 +26,7 @@ pub mod checkin {
     pub use crate::checkin::leases::{LEASES, RESERVATIONS, without_blocking_leases};
     pub use crate::checkin::local_settings::LocalSettings;
     pub use crate::checkin::mail::forwarding::POSTSRSD_UNIT;
-    pub use crate::checkin::mail::{dovecot_escape, milter_socket};
+    pub use crate::checkin::mail::{dovecot_escape, health_probe, milter_socket};
     pub use crate::checkin::managed::{MANAGED, ManagedService};
     pub use crate::checkin::pass::Agent;
     pub use crate::checkin::probe::{ProbeCause, ProbeFailure};

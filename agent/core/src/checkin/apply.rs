@@ -29,7 +29,7 @@ use super::managed::ManagedService;
 use super::nginx::old_workers_warning;
 use super::probe::Probe;
 use super::render::DesiredFiles;
-use super::task::{DirectorySpec, File, FileReplacement};
+use super::task::{DirectorySpec, File, FileReplacement, Load};
 use super::unit::{Activity, Suspension};
 
 /// The maximum length of a failure's detail in a report, in characters.
@@ -51,6 +51,8 @@ pub(super) struct Apply {
     warnings: Vec<String>,
     /// The operator's files that are merged into the service's.
     local_files: Vec<&'static str>,
+    /// The operator's settings change, and only a restart shows whether they work.
+    needs_restart: bool,
     suspension: Option<Suspension>,
     /// The first error.
     error: Option<String>,
@@ -163,6 +165,7 @@ impl Apply {
             skipped: Vec::new(),
             warnings: Vec::new(),
             local_files: Vec::new(),
+            needs_restart: false,
             suspension: None,
             error: None,
             is_on: !managed.is_switched || is_running && is_claimed,
@@ -227,6 +230,9 @@ impl Apply {
                 ..InspectRequest::default()
             }),
             Step::Replace => Task::Replace(self.replacements.clone()),
+            Step::Load | Step::LoadAgain if self.needs_restart => {
+                Task::Load(self.service(), Load::Restart)
+            }
             Step::Load | Step::LoadAgain => {
                 Task::Load(self.service(), (self.managed.load)(&self.replacements))
             }
@@ -359,6 +365,10 @@ impl Apply {
         self.changed = (desired.files.into_iter())
             .filter(|file| !host_state.has_file(file))
             .collect();
+        self.needs_restart = self
+            .changed
+            .iter()
+            .any(|file| LocalSettings::need_restart(file, host_state));
         let to_replacement = |file: &File| FileReplacement {
             path: file.path.clone(),
             was_there: host_state.files.contains_key(&file.path),

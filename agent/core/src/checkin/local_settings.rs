@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::host_task::HostState;
+use super::task::File;
 use super::values::InvalidValue;
 
 /// A file with the operator's settings. The agent only reads it.
@@ -43,15 +44,30 @@ impl LocalSettings {
             .collect()
     }
 
-    /// Appends this file's settings to the agent's.
-    pub(super) fn merge(
-        self,
-        managed: String,
-        host_state: &HostState,
-    ) -> Result<String, InvalidValue> {
+    /// Whether the operator's settings for Dovecot or Postfix differ between the installed `file` and the new one. Both daemons
+    /// accept a reload with a setting that they then ignore or cannot start with.
+    pub(super) fn need_restart(file: &File, host_state: &HostState) -> bool {
+        let installed = host_state.text(&file.path);
+        [Self::Dovecot, Self::PostfixMain, Self::PostfixMaster]
+            .iter()
+            .any(|settings| {
+                let heading = settings.heading();
+                let own_part =
+                    |text: &str| text.split_once(&heading).map(|(_, part)| part.to_owned());
+                own_part(&installed) != own_part(&file.content)
+            })
+    }
+
+    /// Precedes the operator's settings in a managed file.
+    pub(super) fn heading(self) -> String {
+        format!("\n# From {}\n", self.path())
+    }
+
+    /// The file's lines without comments.
+    pub(super) fn read(self, host_state: &HostState) -> Result<String, InvalidValue> {
         let text = host_state.text(self.path()).replace("\r\n", "\n");
         let lines = (1..).zip(text.trim_start_matches('\u{feff}').split(['\n', '\r']));
-        let (mut settings, mut replaced) = (String::new(), BTreeSet::new());
+        let mut settings = String::new();
         for (number, line) in lines.filter(|(_, line)| !is_comment(line)) {
             let invalid = |expected| InvalidValue {
                 field: format!("line {number} of {}", self.path()),
@@ -70,14 +86,26 @@ impl LocalSettings {
             }
             // An indented first line would continue the agent's last entry.
             if Self::POSTFIX.contains(&self) && (settings.is_empty() || !is_continuation(line)) {
-                replaced.insert(self.postfix_key(line).map_err(invalid)?);
+                self.postfix_key(line).map_err(invalid)?;
             }
             settings.extend([line, "\n"]);
         }
+        Ok(settings)
+    }
+
+    /// Appends the settings of a mail daemon's file to the agent's.
+    pub(super) fn merge(
+        self,
+        managed: String,
+        host_state: &HostState,
+    ) -> Result<String, InvalidValue> {
+        let settings = self.read(host_state)?;
         if settings.is_empty() {
             return Ok(managed);
         }
         // Every Postfix process would log a warning for a repeated entry.
+        let entries = settings.lines().filter(|_| Self::POSTFIX.contains(&self));
+        let replaced = BTreeSet::from_iter(entries.filter_map(|line| self.postfix_key(line).ok()));
         let mut is_replaced = false;
         let kept = managed.split_inclusive('\n').filter(|line| {
             if !is_continuation(line) {
@@ -87,8 +115,7 @@ impl LocalSettings {
             }
             !is_replaced
         });
-        let kept: String = kept.collect();
-        Ok(format!("{kept}\n# From {}\n{settings}", self.path()))
+        Ok([kept.collect(), self.heading(), settings.clone()].concat())
     }
 
     /// The name of a parameter, or the name and type of a service. The error is the expected form.

@@ -102,7 +102,8 @@ pub(super) fn inspect_request(
 }
 
 /// The check that a service must pass once it runs (MAIL-8).
-pub(super) fn health_probe(
+#[doc(hidden)]
+pub fn health_probe(
     service: Service,
     facts: &BootFacts,
     has_local_settings: bool,

@@ -7,6 +7,7 @@
 
 mod directives;
 pub(super) mod entries;
+mod own_settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,7 @@ use serde::Serialize;
 
 pub use self::directives::top_level_directives;
 use self::entries::{Access, Entries, StreamEntry};
+use self::own_settings::OwnSettings;
 pub use super::certificate::certificate_files;
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest};
@@ -89,6 +91,10 @@ pub(super) fn desired_files(
     let entries = Entries::read(snapshot)?;
     let build = Build::read(&host_state.nginx_build, &host_state.nginx_modules);
     let (streams, port_problems) = open_ports(&entries, &build, host_state);
+    let own = OwnSettings::new(
+        LocalSettings::Nginx.read(host_state)?,
+        &host_state.nginx_tuning,
+    );
     // Everything in `loaded`, the running configuration, still works even if it could not be loaded
     // again.
     let render = |loaded: &str| -> Result<File, RenderError> {
@@ -117,10 +123,12 @@ pub(super) fn desired_files(
             .keys()
             .filter(|server| !loaded.contains(&format!("proxy_pass {server}/oauth2/auth;")))
             .collect();
-        let context = TemplateContext::new(&entries, &streams, build, host_state, &unusable, &mark);
-        let main = render_template("nginx.conf", &template(&host_state.nginx_tuning), &context)?;
-        let main = LocalSettings::Nginx.merge(main, host_state)?;
-        Ok(File::world_readable(PATH, main))
+        let context = TemplateContext {
+            access_log_is_off: own.sets("http", ACCESS_LOG_OFF),
+            ..TemplateContext::new(&entries, &streams, build, host_state, &unusable, &mark)
+        };
+        let main = render_template("nginx.conf", &own.template(), &context)?;
+        Ok(File::world_readable(PATH, own.merge(main)))
     };
     let current = host_state.text(PATH);
     let is_degraded =
@@ -166,34 +174,6 @@ pub(super) fn old_workers_warning(host_state: &HostState) -> Option<String> {
              and `worker_shutdown_timeout` in {path} limits their time"
         )
     })
-}
-
-/// The template without the settings of the `http` block that the operator has set too.
-fn template(tuning: &BTreeSet<String>) -> String {
-    const TEMPLATE: &str = include_str!("templates/nginx.conf");
-    const REPEATABLE: [&str; 5] = [
-        "include",
-        "log_format",
-        "access_log",
-        "proxy_cache_path",
-        "add_header",
-    ];
-    let is_overridden = |name: &str| match name {
-        // nginx derives a value that fits the operator's buffers.
-        "proxy_busy_buffers_size" => [name, "proxy_buffers", "proxy_buffer_size"]
-            .iter()
-            .any(|it| tuning.contains(*it)),
-        _ => tuning.contains(name) && !REPEATABLE.contains(&name),
-    };
-    let mut in_settings = false;
-    TEMPLATE
-        .split_inclusive('\n')
-        .filter(|line| {
-            let name = line.split_whitespace().next().unwrap_or_default();
-            in_settings = name == "http" || (in_settings && name != "server");
-            !(in_settings && is_overridden(name))
-        })
-        .collect()
 }
 
 /// The fingerprint that a configuration records for a certificate; `None` if it does not use the
@@ -365,7 +345,7 @@ impl<'a> TemplateContext<'a> {
             last_use_log: last_use::LOG,
             has_host_ids: entries.hosts.iter().any(|host| host.id.is_some()),
             has_stream_ids,
-            access_log_is_off: host_state.nginx_tuning.contains(ACCESS_LOG_OFF),
+            access_log_is_off: false,
             is_new: entries.is_new,
             has_ipv6: host_state.has_ipv6(),
             site: match host_state.files.contains_key(DOCUMENTATION) {

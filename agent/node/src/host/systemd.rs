@@ -299,7 +299,7 @@ impl Units {
     }
 
     /// Clears a unit's failed state. systemd lists a failed unit even after its file is removed.
-    async fn reset_failed(&self, unit: &str) -> Result<(), UnitError> {
+    pub(crate) async fn reset_failed(&self, unit: &str) -> Result<(), UnitError> {
         if let Self::Systemd(bus) = self {
             unless_missing(ManagerProxy::new(bus).await?.reset_failed_unit(unit).await)?;
         }

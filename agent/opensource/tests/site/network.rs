@@ -232,7 +232,10 @@ fn old_workers_are_reported_and_can_be_limited() {
         "{status}"
     );
 
-    host.sh("mkdir /etc/opensource-agent; echo 'worker_shutdown_timeout soon;' > /etc/opensource-agent/nginx.conf");
+    let own = "worker_shutdown_timeout soon; worker_rlimit_nofile 9999; stream { proxy_timeout 12h; } http { server_tokens on; }";
+    host.sh(&format!(
+        "mkdir /etc/opensource-agent; echo '{own}' > /etc/opensource-agent/nginx.conf"
+    ));
     host.run();
     let report = host.reported_status("nginx");
     assert!(

@@ -1,27 +1,61 @@
 //! Finds the directives in an operator's nginx file. nginx rejects most duplicates, so the template
 //! omits these.
 
+use std::ops::Range;
+
+/// A directive outside all blocks.
+pub(super) struct Directive {
+    pub(super) words: Vec<String>,
+    /// From the end of the previous directive to its own end.
+    pub(super) range: Range<usize>,
+    /// The text between its braces, if it has a block.
+    pub(super) body: Option<Range<usize>>,
+}
+
 /// The words of each simple directive outside all blocks.
 pub fn top_level_directives(text: &str) -> Vec<Vec<String>> {
-    let (mut directives, mut words, mut word) = (Vec::new(), Vec::new(), String::new());
-    let (mut depth, mut quote, mut chars) = (0_usize, None, text.chars());
-    while let Some(c) = chars.next() {
+    let simple = top_level(text).into_iter().filter(|it| it.body.is_none());
+    simple.map(|it| it.words).collect()
+}
+
+/// An unfinished directive is left out.
+pub(super) fn top_level(text: &str) -> Vec<Directive> {
+    let mut directives = Vec::new();
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut start = 0;
+    let mut body_start = 0;
+    let mut depth = 0_usize;
+    let mut quote = None;
+    let mut chars = text.char_indices();
+    while let Some((at, c)) = chars.next() {
         match c {
-            '\\' => word.extend(chars.next()),
+            '\\' => word.extend(chars.next().map(|(_, escaped)| escaped)),
             _ if quote == Some(c) => quote = None,
             _ if quote.is_some() => word.push(c),
             '"' | '\'' if word.is_empty() => quote = Some(c),
-            '#' if word.is_empty() => _ = chars.find(|c| *c == '\n'),
-            '}' if word.is_empty() => depth = depth.saturating_sub(1),
-            '{' if !word.ends_with('$') => {
-                depth += 1;
-                word.clear();
-                words.clear();
-            }
-            ' ' | '\t' | '\r' | '\n' | ';' => {
-                words.extend((!word.is_empty()).then(|| std::mem::take(&mut word)));
-                if c == ';' {
-                    directives.extend(Some(std::mem::take(&mut words)).filter(|_| depth == 0));
+            '#' if word.is_empty() => _ = chars.find(|(_, c)| *c == '\n'),
+            '}' if !word.is_empty() => word.push(c),
+            '{' if word.ends_with('$') => word.push(c),
+            ' ' | '\t' | '\r' | '\n' | ';' | '{' | '}' => {
+                let finished = std::mem::take(&mut word);
+                words.extend((depth == 0 && !finished.is_empty()).then_some(finished));
+                if (c, depth) == ('{', 0) {
+                    body_start = at + 1;
+                }
+                // nginx rejects a stray brace, so it must stay in the text.
+                if matches!((c, depth), (';' | '}', 0) | ('}', 1)) {
+                    directives.push(Directive {
+                        words: std::mem::take(&mut words),
+                        range: start..at + 1,
+                        body: (depth == 1).then_some(body_start..at),
+                    });
+                    start = at + 1;
+                }
+                match c {
+                    '{' => depth += 1,
+                    '}' => depth = depth.saturating_sub(1),
+                    _ => {}
                 }
             }
             _ => word.push(c),

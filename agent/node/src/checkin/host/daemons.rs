@@ -12,12 +12,17 @@ use agent_core::internal::checkin::{
     Activity, Enablement, MANAGED, ManagedService, POSTSRSD_UNIT, Suspension, TaskOutput,
     UnitStatus,
 };
-use agent_drive::crash_point;
+use agent_core::port::Clock as _;
 use agent_drive::files::{Durability, rename, replace, temp_path};
+use agent_drive::{NodeClock, crash_point};
 use protocol::checkin::{Service, UnitState};
 
-use super::{Host, TaskError, remove_if_exists};
+use super::{Host, POLL_INTERVAL, POLLS_MAX, STDERR_CHARS_MAX, TaskError, remove_if_exists, wait};
+use crate::child;
 use crate::host::systemd::JobKind;
+
+/// Half a minute.
+const HELPER_POLLS_MAX: u32 = 5 * POLLS_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Marker {
@@ -146,6 +151,61 @@ impl Host<'_> {
         }
     }
 
+    /// Restarts a unit. The error has the daemon's own reason, if it logged one.
+    async fn restart(&self, unit: &str) -> Result<(), TaskError> {
+        // A rollback follows failed starts, which may have used up systemd's start limit.
+        self.units(unit)?.reset_failed(unit).await?;
+        let since = NodeClock::start().now().wall.unix_ms() / 1_000;
+        let result = self.bring_up(JobKind::Restart, unit).await;
+        if unit == ManagedService::of(Service::Postfix).unit {
+            self.wait_for_mail_helper().await?;
+        }
+        let Err(TaskError(error)) = result else {
+            return Ok(());
+        };
+        Err(TaskError(match self.fatal_message(unit, since).await {
+            Some(reason) => format!("{reason}; {error}"),
+            None => error,
+        }))
+    }
+
+    /// systemd restarts the helper with Postfix. Until that is done, its health check would find the old process's socket.
+    async fn wait_for_mail_helper(&self) -> Result<(), TaskError> {
+        let unit = ManagedService::of(Service::MailHelper).unit;
+        // A helper that hangs must not cause a rollback of Postfix's files.
+        for _ in 0..HELPER_POLLS_MAX {
+            if !self.units(unit)?.has_job(unit).await? {
+                break;
+            }
+            wait(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// The first fatal error in a unit's journal from this Unix time on.
+    async fn fatal_message(&self, unit: &str, since: i64) -> Option<String> {
+        let mut sync = self.command("journalctl").ok()?;
+        child::output(sync.arg("--sync"), child::LINES_MAX)
+            .await
+            .ok()?;
+        let mut journal = self.command("journalctl").ok()?;
+        journal.args([
+            "--output=cat",
+            &format!("--unit={unit}"),
+            &format!("--since=@{since}"),
+        ]);
+        let output = child::output(&mut journal, child::LINES_MAX).await.ok()?;
+        let log = self
+            .secrets()
+            .redact(&String::from_utf8_lossy(&output.stdout));
+        let mut messages = log
+            .lines()
+            .filter_map(|line| line.split_once("Fatal: ").or(line.split_once("fatal: ")));
+        messages
+            .next()
+            .map(|(_, message)| format!("{message:.STDERR_CHARS_MAX$}"))
+    }
+
     /// Starts a mail unit, and enables it if the agent has not done so for this claim.
     pub(super) async fn switch_on(
         &self,
@@ -205,13 +265,10 @@ impl Host<'_> {
         match method {
             Load::Hangup if is_active => units.hang_up(unit).await?,
             Load::Reload if is_active => self.reload_nginx(units, unit).await?,
-            Load::Restart => self.bring_up(JobKind::Restart, unit).await?,
+            Load::Restart => self.restart(unit).await?,
             Load::Hangup | Load::Reload | Load::Command => {
                 self.bring_up(JobKind::Reload, unit).await?;
             }
-        }
-        if service == Service::Postfix {
-            self.confirm_postfix_reload(unit).await?;
         }
         if let Some(command) = managed.after {
             let command: Vec<String> = command.iter().map(|it| (*it).to_owned()).collect();

@@ -1,17 +1,15 @@
 //! Reads the operator's own settings, and finds the mistakes in Postfix's that `postfix check` accepts (SVC-15).
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
 use std::{fs, io};
 
 use agent_core::checkin::task::FileState;
 use agent_core::internal::checkin::LocalSettings;
-use protocol::checkin::UnitState;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
-use super::{Host, TaskError, entry_exists, read_regular_file, wait};
+use super::{Host, TaskError, entry_exists, read_regular_file};
 use crate::child;
 
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -27,8 +25,6 @@ const DAEMONS: [&str; 9] = [
     "tlsmgr",
     "anvil",
 ];
-/// The time in which Postfix's master process acts on a reload.
-const RELOAD_TIME: Duration = Duration::from_secs(3);
 
 impl Host<'_> {
     /// Follows a link. A file that cannot be read is an error, because the daemon would lose its settings.
@@ -71,19 +67,6 @@ impl Host<'_> {
                 && !error.contains("requires a process limit")
             {
                 return Err(TaskError(self.secrets().redact(error.trim())));
-            }
-        }
-        Ok(())
-    }
-
-    /// `postfix reload` only sends a signal. The master process then exits if it cannot open a port.
-    pub(super) async fn confirm_postfix_reload(&self, unit: &str) -> Result<(), TaskError> {
-        if self.has_postfix_settings() {
-            wait(RELOAD_TIME).await;
-            if self.units(unit)?.state(unit).await? != UnitState::Active {
-                return Err(TaskError(format!(
-                    "{unit} exited with its new configuration; see `journalctl -u {unit}`"
-                )));
             }
         }
         Ok(())

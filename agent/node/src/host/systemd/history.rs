@@ -155,6 +155,16 @@ impl Units {
         Ok((activity, enablement))
     }
 
+    /// Whether a start, stop or reload of the unit is queued or running.
+    pub(crate) async fn has_job(&self, unit: &str) -> Result<bool, UnitError> {
+        let Self::Systemd(bus) = self else {
+            return Ok(false);
+        };
+        let manager = ManagerProxy::new(bus).await?;
+        let listing = manager.list_units_by_names(&[unit]).await?.pop();
+        Ok(listing.is_some_and(|(.., job_id, _, _)| job_id != 0))
+    }
+
     /// The units whose start also starts `unit`, directly or through others.
     pub(crate) async fn dependents(&self, unit: &str) -> Result<BTreeSet<String>, UnitError> {
         let (mut found, mut pending) = (BTreeSet::new(), vec![unit.to_owned()]);

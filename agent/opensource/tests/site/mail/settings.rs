@@ -27,6 +27,7 @@ fn clients_and_own_settings_work() {
 
     let defaults = host.sh(FILES);
     own_settings_take_effect(&host);
+    only_own_settings_cause_a_restart(&host);
     mistakes_are_rolled_back(&host);
     for (setting, cause) in [
         ("smtpd_baner = x", "unknown parameter smtpd_baner"),
@@ -85,10 +86,47 @@ fn own_settings_take_effect(host: &Host) {
     }
 }
 
+fn only_own_settings_cause_a_restart(host: &Host) {
+    let invocations = || {
+        ["postfix", "dovecot"]
+            .map(|unit| host.sh(&format!("systemctl show -p InvocationID {unit}")))
+    };
+    let before = (invocations(), host.sh(FILES));
+    host.sh("printf '\\n# comment\\n' | tee -a /etc/opensource-agent/*");
+    edit_mail(host, |mail| mail["relay"]["host"] = "[10.9.0.9]:587".into());
+    assert_works(host);
+    assert_ne!(host.sh(FILES), before.1);
+    assert_eq!(invocations(), before.0);
+    edit_mail(host, |_| {});
+
+    // A reload would keep the IPv6 sockets.
+    host.sh("echo 'inet_protocols = ipv4' >> /etc/opensource-agent/postfix-main.cf");
+    assert_works(host);
+    assert_eq!(
+        host.sh("grep -c ':0019 0*:0000 0A' /proc/net/tcp6; true"),
+        "0"
+    );
+    let [postfix, dovecot] = invocations();
+    assert!(postfix != before.0[0] && dovecot == before.0[1]);
+
+    host.sh("systemctl stop dovecot; echo 'mail_max_userip_connections = 9' >> /etc/opensource-agent/dovecot.conf");
+    assert_fails(host, "dovecot", "stopped");
+    assert_eq!(host.sh("systemctl is-active dovecot; true"), "inactive");
+    host.sh("systemctl start dovecot");
+    assert_works(host);
+}
+
 fn mistakes_are_rolled_back(host: &Host) {
     let working = host.sh(FILES);
     for (service, file, mistake, cause) in [
         ("dovecot", "dovecot.conf", "no_such = 1", "no_such"),
+        // doveconf accepts this, but dovecot-pop3d is not installed.
+        (
+            "dovecot",
+            "dovecot.conf",
+            "protocols = imap lmtp pop3",
+            "/usr/lib/dovecot/pop3",
+        ),
         (
             "postfix",
             "postfix-main.cf",
@@ -106,7 +144,7 @@ fn mistakes_are_rolled_back(host: &Host) {
             "postfix",
             "postfix-master.cf",
             "993 inet n - y - - smtpd",
-            "exited",
+            "postfix.service: restart ended as `failed`",
         ),
     ] {
         let before = host.sh(&format!("cat /etc/opensource-agent/{file}"));

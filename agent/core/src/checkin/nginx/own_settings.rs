@@ -1,0 +1,193 @@
+//! Merges the operator's nginx settings into the agent's (SVC-15).
+//!
+//! nginx allows each main block once, and rejects most repeated directives. The content of the operator's `events`, `http` and
+//! `stream` therefore goes into the agent's block, and replaces its directives of the same name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::ACCESS_LOG_OFF;
+use super::directives::{top_level, top_level_directives};
+use crate::checkin::local_settings::LocalSettings;
+
+const TEMPLATE: &str = include_str!("../templates/nginx.conf");
+const BLOCKS: [&str; 3] = ["events", "http", "stream"];
+/// The context outside all blocks.
+const MAIN: &str = "";
+/// These add to the agent's.
+const REPEATABLE: [&str; 6] = [
+    "include",
+    "error_log",
+    "log_format",
+    "access_log",
+    "proxy_cache_path",
+    "add_header",
+];
+
+pub(super) struct OwnSettings {
+    text: String,
+    /// The names of the directives in each context.
+    names: BTreeMap<&'static str, BTreeSet<String>>,
+}
+
+impl OwnSettings {
+    /// `tuning` has the names of the directives in `conf.d`, which belongs to `http`.
+    pub(super) fn new(text: String, tuning: &BTreeSet<String>) -> Self {
+        let mut names = BTreeMap::from([("http", tuning.clone())]);
+        let mut add = |context, text: &str| {
+            let names = names.entry(context).or_default();
+            for words in top_level_directives(text) {
+                if words.join(" ") == ACCESS_LOG_OFF {
+                    names.insert(ACCESS_LOG_OFF.to_owned());
+                }
+                names.extend(words.into_iter().next());
+            }
+        };
+        add(MAIN, &text);
+        for directive in top_level(&text) {
+            let block = BLOCKS.into_iter().find(|name| directive.words == [*name]);
+            if let Some((block, body)) = block.zip(directive.body) {
+                add(block, &text[body]);
+            }
+        }
+        Self { text, names }
+    }
+
+    pub(super) fn sets(&self, context: &str, name: &str) -> bool {
+        self.names
+            .get(context)
+            .is_some_and(|names| names.contains(name))
+    }
+
+    fn replaces(&self, context: &str, name: &str) -> bool {
+        match name {
+            // nginx derives a value that fits the operator's buffers.
+            "proxy_busy_buffers_size" => [name, "proxy_buffers", "proxy_buffer_size"]
+                .iter()
+                .any(|other| self.sets(context, other)),
+            _ => self.sets(context, name) && !REPEATABLE.contains(&name),
+        }
+    }
+
+    /// The template without the directives that the operator has set too. Its settings precede the servers and macros.
+    pub(super) fn template(&self) -> String {
+        let mut context = Some(MAIN);
+        let lines = TEMPLATE.split_inclusive('\n').filter(|line| {
+            let name = line.split_whitespace().next().unwrap_or_default();
+            if BLOCKS.contains(&name) {
+                context = Some(name);
+                return true;
+            }
+            if matches!(name, "server" | "}") {
+                context = None;
+            }
+            !context.is_some_and(|context| self.replaces(context, name))
+        });
+        lines.collect()
+    }
+
+    /// Adds the settings to the rendered template.
+    pub(super) fn merge(&self, mut managed: String) -> String {
+        let heading = LocalSettings::Nginx.heading();
+        let mut rest = String::new();
+        let mut copied = 0;
+        let mut insertions = Vec::new();
+        for directive in top_level(&self.text) {
+            let block = BLOCKS.into_iter().find(|name| directive.words == [*name]);
+            let end = block.and_then(|name| end_of_block(&managed, name));
+            if let Some((end, body)) = end.zip(directive.body) {
+                insertions.push((end, body));
+                rest.push_str(&self.text[copied..directive.range.start]);
+                copied = directive.range.end;
+            }
+        }
+        rest.push_str(&self.text[copied..]);
+        insertions.sort_by_key(|(end, _)| *end);
+        for (end, body) in insertions.into_iter().rev() {
+            managed.insert_str(end, &format!("{heading}{}\n", &self.text[body]));
+        }
+        if !rest.trim().is_empty() {
+            managed.extend([heading, rest]);
+        }
+        managed
+    }
+}
+
+/// The position of the brace that closes a main block. All others are indented.
+fn end_of_block(managed: &str, name: &str) -> Option<usize> {
+    let start = managed.find(&format!("\n{name} {{\n"))?;
+    Some(start + managed[start..].find("\n}\n")? + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn own(text: &str) -> OwnSettings {
+        OwnSettings::new(text.to_owned(), &BTreeSet::new())
+    }
+
+    // rule SVC-15
+    #[test]
+    fn directive_replaces_only_that_of_its_own_context() {
+        let removed = |text: &str| {
+            let template = own(text).template();
+            let lines = TEMPLATE
+                .lines()
+                .filter(|line| !template.lines().any(|it| it == *line));
+            Vec::from_iter(lines.filter_map(|line| line.split_whitespace().next()))
+        };
+        for (text, expected) in [
+            (
+                "worker_processes 2; sendfile off;",
+                &["worker_processes"][..],
+            ),
+            (
+                "events{worker_connections 9;} http { sendfile off; }",
+                &["worker_connections", "sendfile"],
+            ),
+            ("stream { ssl_protocols TLSv1.3; access_log /x; }", &[]),
+            (
+                "http { server { server_tokens on; } listen 1; proxy_buffering on; }",
+                &[],
+            ),
+            ("error_log /x; include /y; http { add_header a b; }", &[]),
+        ] {
+            assert_eq!(removed(text), expected, "{text}");
+        }
+    }
+
+    // rule SVC-15
+    #[test]
+    fn blocks_are_merged_and_everything_else_is_appended() {
+        let managed = "a;\nhttp {\n    server {\n    }\n}\nstream {\n}\n";
+        for (text, expected) in [
+            ("", managed),
+            (
+                "b;\n",
+                "a;\nhttp {\n    server {\n    }\n}\nstream {\n}\n|b;\n",
+            ),
+            (
+                "stream { c '}'; } # d\nb;http{e {\n}\n}stream {f; # }\n}\n",
+                "a;\nhttp {\n    server {\n    }\n|e {\n}\n\n}\nstream {\n| c '}'; \n|f; # }\n\n}\n| # d\nb;\n",
+            ),
+            // nginx reports these mistakes.
+            (
+                "stream { c;\n",
+                "a;\nhttp {\n    server {\n    }\n}\nstream {\n}\n|stream { c;\n",
+            ),
+            (
+                "} stream {}",
+                "a;\nhttp {\n    server {\n    }\n}\nstream {\n|\n}\n|}",
+            ),
+        ] {
+            let merged = own(text).merge(managed.to_owned());
+            assert_eq!(
+                merged.replace(&LocalSettings::Nginx.heading(), "|"),
+                expected,
+                "{text}"
+            );
+        }
+        let without_streams = own("stream { c; }\n").merge("a;\n".to_owned());
+        assert!(without_streams.ends_with("\nstream { c; }\n"));
+    }
+}
