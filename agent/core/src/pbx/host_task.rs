@@ -457,6 +457,8 @@ pub enum TaskOutput {
     Committed(Vec<String>),
     /// From [`Task::CheckProgram`]: the release keys that the binary trusts.
     ProgramKeys(Vec<KeyId>),
+    /// From [`Task::FetchProgram`]: the download continues in the background. Repeat the task for its result.
+    Downloading,
 }
 
 impl TaskOutput {
@@ -489,6 +491,7 @@ impl TaskOutput {
             Self::Undone(_) => "undone",
             Self::Committed(_) => "committed",
             Self::ProgramKeys(_) => "program keys",
+            Self::Downloading => "downloading",
         }
     }
 }

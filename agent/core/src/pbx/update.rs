@@ -5,7 +5,7 @@
 //! | Step | Action |
 //! |---|---|
 //! | fetch, check | The host downloads the new binary, verifies its hash, and checks that it runs and that it will [accept releases](trust) |
-//! | keep | The running binary is backed up |
+//! | keep | The host checks that the new binary can start on this node, and backs up the running one |
 //! | arm | The rollback timer starts; from here on no operation begins |
 //! | swap | The new binary replaces the running one, which then exits |
 //! | trial | The new binary runs until its first successful sync |
@@ -58,6 +58,8 @@ pub(super) struct Updater {
     jitter: SeededRng,
     /// This process has requested its own exit.
     has_exited: bool,
+    /// The host downloads the binary in the background.
+    is_downloading: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -93,6 +95,7 @@ impl Updater {
             retry: None,
             jitter: seed.child(Purpose::UpdateRetryJitter),
             has_exited: false,
+            is_downloading: false,
         };
         if let Some(document) = shared.journal.document.clone() {
             updater.set_target(shared, &document.release, &document.manifest);
@@ -215,6 +218,11 @@ impl Updater {
         self.has_exited
     }
 
+    /// Whether the next task only waits for a download, so that other tasks can go first.
+    pub(super) fn is_downloading(&self) -> bool {
+        self.is_downloading
+    }
+
     /// The update's error for the document's report, if the required version cannot be installed
     /// (UPD-3).
     pub(super) fn error_message(&self, shared: &Shared) -> Option<String> {
@@ -274,15 +282,17 @@ impl Updater {
         shared.journal.recorded(record_of(update), task)
     }
 
-    /// Handles a task's result by advancing to the next step or scheduling a retry.
+    /// Handles a task's result by advancing to the next step or scheduling a retry. `is_late` says that its deadline has passed.
     pub(super) fn handle_result(
         &mut self,
         shared: &mut Shared,
         update: &Update,
         result: Result<TaskOutput, TaskFailure>,
+        is_late: bool,
     ) {
+        self.is_downloading = result == Ok(TaskOutput::Downloading);
         // The result of a replaced update says nothing about its successor.
-        if shared.journal.update.as_deref() != Some(update) {
+        if self.is_downloading || shared.journal.update.as_deref() != Some(update) {
             return;
         }
         let (step, work) = (update.step, record_of(update).work);
@@ -306,7 +316,8 @@ impl Updater {
                 }
                 complete_step(shared, step);
             }
-            Err(failure) if step == UpdateStep::Check => {
+            // A check that is only slow may be due to a busy node, and is retried.
+            Err(failure) if step == UpdateStep::Check && !is_late => {
                 let message = failure.message;
                 shared.log(LogEvent::TaskFailed { work, message });
                 self.retry = None;
@@ -324,7 +335,7 @@ impl Updater {
         message: String,
     ) {
         // The process survived this step, so its restarts were not caused by the update.
-        if step < UpdateStep::Keep
+        if step <= UpdateStep::Keep
             && shared
                 .journal
                 .update

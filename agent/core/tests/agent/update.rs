@@ -742,7 +742,11 @@ fn upd_8_newest_instruction_wins() {
         }
     };
     for (first, second) in [(true, true), (true, false), (false, true), (false, false)] {
-        for result in [Ok(TaskOutput::Plain), Err(failure("404 Not Found"))] {
+        for result in [
+            Ok(TaskOutput::Plain),
+            Ok(TaskOutput::Downloading),
+            Err(failure("404 Not Found")),
+        ] {
             let mut world = World::enrolled();
             world.node.block_on = Some("FetchProgram");
             instruct(&mut world, first, 2, "2026.12.1", "1.5.0");
@@ -785,4 +789,59 @@ fn ans_6_blocks_end_without_a_successful_sync() {
     world.advance_ms(3_600_000);
     demand(&mut world, "2026.12.1", "1.5.0");
     assert!(world.has_exited);
+}
+
+// rule UPD-9
+#[test]
+fn upd_9_slow_check_is_retried_and_bans_nothing() {
+    let mut world = World::enrolled();
+    world.node.block_on = Some("CheckProgram");
+    world.offer_1_5_0();
+    world.advance_ms(world.facts.limits.program_check_ms_max);
+    world.unblock(Err(failure("the task timed out and was cancelled")));
+    world.settle();
+    assert_eq!(world.disk.bans, []);
+    assert_eq!(world.update_step(), Some(UpdateStep::Check));
+    world.run_with(&document(2, "2026.12.1", "1.5.0"), 120);
+    assert!(world.has_exited);
+}
+
+// rule UPD-9
+#[test]
+fn upd_9_failed_rehearsal_waits_through_restarts_and_bans_nothing() {
+    let mut world = World::enrolled();
+    let obstacle = || ("KeepProgram", failure("unknown key `http_proxy`"));
+    world.node.failures.extend((0..1_000).map(|_| obstacle()));
+    world.offer_1_5_0();
+    for _ in 0..15 {
+        world.crash();
+        world.run_with(&document(2, "2026.12.1", "1.5.0"), 120);
+    }
+    let reported = world.sync().report().document.clone();
+    assert!(reported.message.unwrap().contains("http_proxy"));
+    assert_eq!(world.disk.bans, []);
+    assert!(!world.tasks().contains(&"ArmRollback"));
+
+    world.respond_to_sync(None, None);
+    world.node.failures.clear();
+    world.run_with(&document(2, "2026.12.1", "1.5.0"), 1_200);
+    assert!(world.has_exited);
+}
+
+// rule UPD-8
+#[test]
+fn upd_8_unfinished_download_yields_to_an_operation() {
+    let mut world = World::enrolled();
+    world.node.block_on = Some("FetchProgram");
+    world.offer_1_5_0();
+    world.offer(&save("op_1"));
+    world.unblock(Ok(TaskOutput::Downloading));
+    world.run_with(&document(2, "2026.12.1", "1.5.0"), 120);
+    let mut tasks = world.tasks();
+    tasks.retain(|task| !is_document_task(task));
+    assert_eq!(
+        tasks[..3],
+        ["FetchProgram", "SaveSnapshot", "ConfirmSnapshot"]
+    );
+    assert_eq!(tasks[3..], SWAP);
 }

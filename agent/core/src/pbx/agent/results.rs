@@ -164,7 +164,10 @@ impl Agent {
                 }
                 self.operate.handle_result(shared, result);
             }
-            TaskOwner::Update(update) => self.update.handle_result(shared, &update, result),
+            TaskOwner::Update(update) => {
+                let is_late = running_task.deadline.0 <= shared.now.monotonic;
+                self.update.handle_result(shared, &update, result, is_late);
+            }
         }
     }
 

@@ -31,7 +31,9 @@ impl Agent {
         if let Some(action) = self.start_lease_call() {
             return Some(action);
         }
-        if let Some(action) = self.start_update_task() {
+        if !self.update.is_downloading()
+            && let Some(action) = self.start_update_task()
+        {
             return Some(action);
         }
         if !update::is_past_arming(&self.shared) {
@@ -44,6 +46,11 @@ impl Agent {
             if let Some(action) = self.start_operation_task() {
                 return Some(action);
             }
+        }
+        if self.update.is_downloading()
+            && let Some(action) = self.start_update_task()
+        {
+            return Some(action);
         }
         self.begin_call()
     }
