@@ -1,3 +1,4 @@
+# Agents without conditions. e2e/dashboards/tests/test_alert_rules.py tests the other rules.
 # Run with: promtool test rules alerts.test.yml
 rule_files: [alerts.yml]
 tests:
@@ -25,6 +26,7 @@ tests:
       - { series: 'pbx_agent_problems{instance="offline"}', values: "1x70" }
       - { series: 'opensource_agent_last_run_success{instance="offline"}', values: "0x70" }
       - { series: 'pbx_agent_last_sync_timestamp_seconds{instance="broken"}', values: "0+60x70" }
+      - { series: 'pbx_agent_ready{instance="broken"}', values: "1x70" }
       - { series: 'pbx_agent_document_applied{instance="broken"}', values: "0x70" }
       - { series: 'pbx_agent_update_failed{instance="broken"}', values: "1x70" }
       - { series: 'pbx_agent_problems{instance="broken"}', values: "1x70" }

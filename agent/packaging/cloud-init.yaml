@@ -18,10 +18,16 @@ runcmd:
         -o pbx-agent.tar.gz "@BASE_URL@/pbx-agent-@VERSION@-linux-$arch.tar.gz"
       echo "$sha256  pbx-agent.tar.gz" | sha256sum --check
       tar -xzf pbx-agent.tar.gz
+      mkdir -p /var/lib/prometheus/node-exporter
       usr/lib/pbx-agent/install
-      /var/lib/pbx-agent/bin/pbx-agent status --wait
+      /var/lib/pbx-agent/bin/pbx-agent status --wait --applied
     )
 write_files:
+  # The directory of the textfile collector in Debian's node_exporter. If yours differs, change it here and above.
+  - path: /etc/systemd/system/pbx-agent.service.d/metrics.conf
+    content: |
+      [Service]
+      Environment=PBX_AGENT_METRICS_DIR=/var/lib/prometheus/node-exporter
   - path: /etc/pbx-agent/config.yaml
     permissions: "0600"
     content: |

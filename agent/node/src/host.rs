@@ -40,5 +40,7 @@ mod updates;
 pub(crate) use self::k3s::RUNNING_CONFIG;
 pub use self::node::{Node, NodeOpenError};
 pub use self::support::random_bytes;
+#[doc(hidden)]
+pub use self::updates::rehearsal::Rehearsal;
 pub use self::updates::{binaries, slots};
 pub use crate::deprecated::in_host::*;

@@ -6,6 +6,7 @@
 
 pub mod checkin;
 mod child;
+mod conditions;
 pub mod config;
 #[expect(
     clippy::disallowed_types,
@@ -16,6 +17,7 @@ mod deprecated;
 pub mod host;
 #[doc(hidden)]
 pub mod portal_errors;
+mod process_file;
 pub mod records;
 mod redact;
 pub mod server_id;

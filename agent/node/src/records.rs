@@ -301,7 +301,8 @@ impl<'a> Records<'a> {
 }
 
 /// Like [`Records::open`], but takes no lock and changes no files.
-pub(crate) fn peek(root: &Root) -> Result<RecoveredState, RecoveryError> {
+#[doc(hidden)]
+pub fn peek(root: &Root) -> Result<RecoveredState, RecoveryError> {
     let identity_record = state::load_read_only(root, IDENTITY, parse_record)?;
     let loaded_state = state::load_read_only(root, STATE, parse_state)?;
     recover(identity_record, loaded_state).map(|(_, recovered)| recovered)

@@ -5,27 +5,29 @@
 //! writes nothing to disk. The stored state takes precedence over the report, because it is current
 //! even while the portal is unreachable.
 
+mod assessment;
 mod heartbeat;
 mod metrics;
 mod phase;
-mod process_file;
 mod progress;
+mod restarts;
 mod watchdog;
 mod writer;
 
 use std::fs;
 use std::sync::Arc;
 
-use agent_core::pbx::durable::{Durable, EnrollStep, IdleReason};
+use agent_core::pbx::durable::{BanReason, Durable, IdleReason, UpdateStep};
 use agent_drive::files::Root;
-use protocol::id::{AgentId, AgentVersion};
+use protocol::id::{AgentId, AgentVersion, KeyId};
 use protocol::pbx::sync::{
-    ApiState, DesiredState, DocumentReport, DocumentResult, OperationReport, SyncReport,
+    DesiredState, DocumentReport, DocumentResult, OperationReport, SyncReport,
 };
 use protocol::text::mask_urls;
 use protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use self::assessment::Evidence;
 pub(crate) use self::heartbeat::HEARTBEAT;
 #[doc(hidden)]
 pub use self::heartbeat::Heartbeat;
@@ -34,10 +36,15 @@ pub(crate) use self::phase::PHASE;
 pub use self::phase::Phase;
 pub(crate) use self::progress::PROGRESS;
 use self::progress::Progress;
+pub(crate) use self::restarts::RESTARTS;
+#[doc(hidden)]
+pub use self::restarts::Restarts;
 pub(crate) use self::watchdog::WATCHDOG_DROP_IN;
 pub use self::writer::StatusWriter;
+use crate::conditions::{Condition, Kind, node as kinds};
 use crate::config::Config;
 use crate::host::binaries;
+use crate::process_file;
 use crate::records::{self, RecoveredState, RecoveryError};
 use crate::server_id::Binding;
 use crate::state::{StateDir, StateError};
@@ -93,13 +100,20 @@ pub struct Health {
     pub status: Status,
     /// The agent's process exists, but its heartbeat is overdue.
     stale: bool,
+    /// The release keys that the running agent trusts.
+    release_keys: Option<Vec<KeyId>>,
+    conditions: Vec<Condition>,
     #[serde(skip)]
     pub phase: Option<Phase>,
-    /// The newest document is applied, and its agent version runs and is committed.
-    #[serde(skip)]
-    pub is_applied: bool,
-    #[serde(skip)]
-    has_update_failed: bool,
+}
+
+/// The reason why the desired state is not in effect.
+#[doc(hidden)]
+#[derive(Debug, PartialEq, Eq)]
+pub enum Unapplied<'a> {
+    /// It can still be applied.
+    Pending(&'a str),
+    Rejected(&'a str),
 }
 
 /// The content of the report file.
@@ -131,6 +145,26 @@ impl Health {
             && self.status.idle_code.is_none()
     }
 
+    /// `None` if the newest document is applied, its agent version runs and is committed, and none of its add-ons has failed.
+    pub fn unapplied(&self) -> Option<Unapplied<'_>> {
+        let pending = || {
+            self.message_of(&kinds::DOCUMENT_NOT_APPLIED)
+                .or(self.message_of(&kinds::ADDON_FAILED))
+        };
+        let rejected = self.message_of(&kinds::DOCUMENT_REJECTED);
+        rejected
+            .map(Unapplied::Rejected)
+            .or_else(|| pending().map(Unapplied::Pending))
+    }
+
+    fn message_of(&self, kind: &Kind) -> Option<&str> {
+        let condition = self
+            .conditions
+            .iter()
+            .find(|condition| condition.is(kind))?;
+        Some(&condition.message)
+    }
+
     /// See [`Status::of`].
     pub fn of(
         root: &Root,
@@ -141,7 +175,7 @@ impl Health {
         let phase = Phase::read(root);
         let RecoveredState {
             durable,
-            mut problems,
+            problems: state_problems,
         } = match records::peek(root) {
             Ok(recovered) => recovered,
             Err(RecoveryError::Unusable(denied @ StateError::NotAllowed { .. })) => {
@@ -153,41 +187,20 @@ impl Health {
                 problems: vec![error.to_string()],
             },
         };
-        let is_state_intact = problems.is_empty();
         let last_sync: Option<LastSync> = fs::read(root.path(REPORT))
             .ok()
             .and_then(|text| serde_json::from_slice(&text).ok());
-        let config = config.map_err(|error| problems.push(error)).ok();
-        let identity = durable.identity.as_ref();
-        let (answered_at, report) = match last_sync {
-            Some(LastSync {
-                answered_at,
-                report,
-            }) => (Some(answered_at), Some(report)),
-            None => (None, None),
-        };
-        if let Some(report) = &report {
-            problems.extend(report.problems.iter().cloned());
-            if report.k3s.api == ApiState::Down {
-                let unit = report.k3s.unit;
-                problems.push(format!(
-                    "the Kubernetes API is not responding; k3s.service is {unit}"
-                ));
+        let report = last_sync.as_ref().map(|last_sync| &*last_sync.report);
+        let config_problem = match &config {
+            Ok(config) => {
+                CaFile::of(root, config).and_then(|file| Some(file.read().err()?.to_string()))
             }
-        }
-        let ca_file = config.as_ref().and_then(|it| CaFile::of(root, it));
-        let unusable = ca_file.and_then(|it| it.read().err().map(|error| error.to_string()));
-        problems.extend(unusable.filter(|it| !problems.contains(it)));
-        let mut undelivered: Vec<_> =
-            (durable.undeliverable.iter().map(|it| &it.operation)).collect();
-        undelivered.dedup();
-        problems.extend(
-            undelivered
-                .iter()
-                .map(|id| format!("events of operation {id} could not be delivered")),
-        );
+            Err(error) => Some(error.clone()),
+        };
+        let config = config.ok();
+        let identity = durable.identity.as_ref();
         let has_token = config.as_ref().is_none_or(|it| it.agent.token.is_some());
-        let has_no_identity = identity.is_none() && is_state_intact;
+        let has_no_identity = identity.is_none() && state_problems.is_empty();
         let idle_reason = match &durable.idle {
             Some(reason) => Some((idle_code(reason), reason.to_string())),
             None => (has_no_identity && !has_token).then(|| ("no_token", NO_TOKEN.to_owned())),
@@ -197,47 +210,43 @@ impl Health {
             .map(|reason| ("cloned_disk", reason))
             .or(idle_reason)
             .unzip();
-        if let Some(enrollment) = durable.enrollment.as_deref() {
-            let text = match idle_code {
-                Some(_) if identity.is_none() => GIVEN_UP,
-                _ => describe_enroll_step(enrollment.step),
-            };
-            problems.push(text.to_owned());
-        }
-        let is_running = StateDir::is_locked(root);
-        // An idle agent does not retry.
-        if is_running != Some(false) && idle_code.is_none() {
-            problems.extend(fs::read_to_string(root.path(FAILURE)).ok());
-        }
-        if is_running == Some(false) {
-            problems.push(NOT_RUNNING.to_owned());
-        }
-        let overdue = heartbeat::overdue(root).filter(|_| is_running != Some(false));
-        problems.extend(overdue.map(|age| {
-            format!(
-                "the agent has not responded for {} s; see `systemctl status pbx-agent`",
-                age.as_secs()
-            )
-        }));
+        let is_stopped = StateDir::is_locked(root) == Some(false);
+        let overdue = heartbeat::overdue(root).filter(|_| !is_stopped);
         let progress: Progress = process_file::read(root, PROGRESS).unwrap_or_default();
         let document = progress
             .document(&durable)
-            .or_else(|| document(&durable, report.as_ref().map(|report| &report.document)));
-        let running = report.as_ref().map_or(&version, |it| &it.agent_version);
+            .or_else(|| document(&durable, report.map(|report| &report.document)));
+        let running = report.map_or(&version, |it| &it.agent_version);
         let wanted = durable
             .document
             .as_ref()
             .and_then(|it| DesiredState::of(&it.raw).ok())
             .map(|it| it.agent_version);
-        let is_applied = wanted.as_ref() == Some(running)
-            && durable.update.is_none()
-            && document
-                .as_ref()
-                .is_some_and(|it| it.result == DocumentResult::Applied);
-        let update_failure = progress
-            .update_failure
-            .or_else(|| describe_ban(&durable, &wanted.filter(|it| it != running)?));
-        problems.extend(update_failure.clone());
+        let missing_version = wanted.as_ref().filter(|wanted| *wanted != running);
+        let update_failure = progress.update_failure.clone();
+        let update_failure = update_failure.or_else(|| describe_ban(&durable, missing_version?));
+        let trial = binaries::describe_trial(root, |version| {
+            is_rollback_current(&durable, version, missing_version)
+        });
+        let conditions = Evidence {
+            durable: &durable,
+            state_problems,
+            config_problem,
+            idle_reason: idle_reason.as_deref(),
+            is_stopped,
+            overdue,
+            is_restarting: Restarts::read(root).are_frequent(heartbeat::uptime()),
+            phase,
+            failure: fs::read_to_string(root.path(FAILURE)).ok(),
+            last_report: report,
+            progress: &progress,
+            host: process_file::read(root, kinds::HOST_CONDITIONS),
+            document: document.as_ref(),
+            is_updated: wanted.as_ref() == Some(running) && durable.update.is_none(),
+            update_failure: update_failure.as_deref(),
+        }
+        .conditions();
+        let problems = conditions.iter().filter(|condition| condition.is_problem);
         let status = Status {
             version,
             agent_id: identity.map(|identity| identity.agent_id.clone()),
@@ -247,32 +256,48 @@ impl Health {
             enrolled: identity.is_some() && durable.enrollment.is_none(),
             idle_reason,
             idle_code,
-            leader: is_running != Some(false)
+            leader: !is_stopped
                 && overdue.is_none()
                 && idle_code.is_none()
-                && report.as_ref().is_some_and(|report| report.leader),
-            last_sync: answered_at,
+                && report.is_some_and(|report| report.leader),
+            last_sync: last_sync.as_ref().map(|last_sync| last_sync.answered_at),
             document,
             operation: durable.operation_report(),
-            update: binaries::describe_trial(root)
-                .or_else(|| update_failure.as_deref().map(mask_urls)),
-            clock_offset_ms: report.as_ref().map(|report| report.clock_offset_ms),
+            update: trial.or_else(|| update_failure.as_deref().map(mask_urls)),
+            clock_offset_ms: report.map(|report| report.clock_offset_ms),
             keys_created_at: identity.map(|identity| identity.active.created_at),
             undelivered_events: durable
                 .outbox
                 .iter()
                 .map(|outbox| outbox.events.len())
                 .sum(),
-            problems: problems.iter().map(|it| mask_urls(it)).collect(),
+            problems: problems
+                .map(|condition| condition.message.clone())
+                .collect(),
         };
         Ok(Self {
             status,
             stale: overdue.is_some(),
+            release_keys: progress.release_keys,
+            conditions,
             phase,
-            is_applied,
-            has_update_failed: update_failure.is_some(),
         })
     }
+}
+
+/// Whether the rollback of `version` is why the node lacks the version that its document requires.
+fn is_rollback_current(
+    durable: &Durable,
+    version: &AgentVersion,
+    missing: Option<&AgentVersion>,
+) -> bool {
+    let mut bans = durable.bans.iter();
+    let is_banned = bans.any(|ban| ban.version == *version && ban.reason == BanReason::RolledBack);
+    // The restored agent has yet to start and to store the ban.
+    let is_unnoticed = durable.update.as_deref().is_some_and(|update| {
+        update.program.version == *version && update.step >= UpdateStep::Swap
+    });
+    is_unnoticed || (is_banned && missing == Some(version))
 }
 
 fn describe_ban(durable: &Durable, wanted: &AgentVersion) -> Option<String> {
@@ -315,27 +340,6 @@ fn document(durable: &Durable, reported: Option<&DocumentReport>) -> Option<Docu
 
 /// The idle reason of an agent that is not enrolled and cannot enroll.
 const NO_TOKEN: &str = "the agent has no identity and no enrollment token";
-
-const GIVEN_UP: &str =
-    "not enrolled: correct the cause in `idle_reason`, then run `systemctl restart pbx-agent`";
-
-const NOT_RUNNING: &str = "the agent is not running; see `systemctl status pbx-agent`";
-
-/// Describes the current step of an unfinished enrollment (ENR-1 to ENR-6).
-fn describe_enroll_step(step: EnrollStep) -> &'static str {
-    match step {
-        EnrollStep::MakeKeys | EnrollStep::ReadServerId | EnrollStep::Ask => {
-            "not enrolled: the portal has not accepted the node yet; see the log"
-        }
-        EnrollStep::StoreAnswer | EnrollStep::DropToken | EnrollStep::WriteK3s => {
-            "not enrolled: saving the enrollment response"
-        }
-        EnrollStep::StartK3s => "not enrolled: accepted by the portal, starting k3s.service",
-        EnrollStep::WaitApi | EnrollStep::WriteSecrets => {
-            "not enrolled: accepted by the portal, waiting for the Kubernetes API; see the log"
-        }
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use agent_drive::crash_point;
 use agent_drive::files::Root;
 
+use crate::conditions::node::HOST_CONDITIONS;
 use crate::host::RUNNING_CONFIG;
 use crate::host::binaries::{self, AGENT_UNIT};
 use crate::host::slots::{ETC_BACKUP_FILES, esp_timer};
@@ -18,7 +19,7 @@ use crate::host::systemd::{UNITS, UnitError, Units};
 use crate::records;
 use crate::server_id::Binding;
 use crate::state::{self, StateDir, StateError};
-use crate::status::{FAILURE, HEARTBEAT, PHASE, PROGRESS, REPORT, WATCHDOG_DROP_IN};
+use crate::status::{FAILURE, HEARTBEAT, PHASE, PROGRESS, REPORT, RESTARTS, WATCHDOG_DROP_IN};
 
 pub use crate::deprecated::in_uninstall::*;
 
@@ -88,6 +89,8 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
         PHASE,
         PROGRESS,
         HEARTBEAT,
+        HOST_CONDITIONS,
+        RESTARTS,
         WATCHDOG_DROP_IN,
         RUNNING_CONFIG,
     ]

@@ -3,6 +3,7 @@
 
 mod cli;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
@@ -13,9 +14,10 @@ use std::time::Duration;
 use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::log_event::{LogEvent, RunOutcome};
+use agent_core::checkin::probe::Probe;
 use agent_core::internal::Port;
-use agent_core::internal::checkin::Agent;
-use agent_core::machine::Action;
+use agent_core::internal::checkin::{Agent, TaskOutput};
+use agent_core::machine::{Action, Input};
 use agent_core::port::{Clock as _, Watch};
 use agent_core::seed::Seed;
 use agent_core::time::Now;
@@ -137,7 +139,11 @@ fn run_and_publish(root: &Root) -> anyhow::Result<()> {
     {
         return result;
     }
-    let Recording { outcome, durable } = std::mem::take(&mut *recorder.lock());
+    let Recording {
+        outcome,
+        durable,
+        failed_probes,
+    } = std::mem::take(&mut *recorder.lock());
     let cause = match outcome {
         None | Some(RunOutcome::Finished) => error.map(|it| format!("{it:#}")),
         Some(outcome) => Some(LogEvent::Leaves(outcome).to_string()),
@@ -146,7 +152,9 @@ fn run_and_publish(root: &Root) -> anyhow::Result<()> {
         let now = NodeClock::start().now().wall.corrected(0);
         let mut status = Status::of_run(root, env!("CARGO_PKG_VERSION"), now, cause.as_deref());
         if let Some((facts, durable)) = facts.zip(durable) {
-            status.add_results(root, &facts, &durable).await;
+            status
+                .add_results_and_probes(root, &facts, &durable, &failed_probes)
+                .await;
         }
         let metrics = variable("METRICS_DIR").unwrap_or_default();
         let metrics = Some(metrics.trim()).filter(|it| !it.is_empty());
@@ -313,6 +321,8 @@ struct Recording {
     outcome: Option<RunOutcome>,
     /// The latest state, even if it could not be written.
     durable: Option<Arc<Durable>>,
+    /// The probes whose latest result is a failure.
+    failed_probes: BTreeSet<Probe>,
 }
 
 impl Recorder {
@@ -322,6 +332,20 @@ impl Recorder {
 }
 
 impl Watch<Agent> for Recorder {
+    fn input(&mut self, _: Now, input: &Input<Agent>) {
+        let Input::Performed(_, Ok(TaskOutput::Seen(host_state))) = input else {
+            return;
+        };
+        let failed_probes = &mut self.lock().failed_probes;
+        for (probe, result) in &host_state.probes {
+            if result.is_ok() {
+                failed_probes.remove(probe);
+            } else {
+                failed_probes.insert(probe.clone());
+            }
+        }
+    }
+
     fn action(&mut self, _: Now, action: &Action<Agent>) {
         match action {
             Action::Note(agent_core::log_event::LogEvent::CheckIn(LogEvent::Leaves(outcome))) => {

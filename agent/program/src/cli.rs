@@ -21,6 +21,10 @@ Examples:
 Exit codes:
   0 done   1 failed   2 wrong usage   3 refused for safety, or another pbx-agent runs";
 
+const CHECK: &str = "\
+Exit codes:
+  0 it can start   1 failed   2 wrong usage   3 it cannot start";
+
 const STATUS: &str = "\
 Exit codes with --wait:
   0 ready   1 failed   2 wrong usage   4 idle until an operator acts   5 timed out
@@ -106,6 +110,13 @@ pub(crate) enum AgentCommand {
         dialect: Option<PathBuf>,
         #[command(flatten)]
         monitoring: Monitoring,
+    },
+    /// Check that this binary can start with the node's configuration and state. Changes nothing.
+    #[command(after_help = CHECK)]
+    Check {
+        /// The dialect file that `run` gets.
+        #[arg(long, value_name = "FILE", env = "PBX_AGENT_DIALECT")]
+        dialect: Option<PathBuf>,
     },
     /// Print the agent's status as JSON, without secrets.
     #[command(after_help = STATUS)]

@@ -2,6 +2,7 @@
 //! `agent-node`.
 
 mod build;
+mod check;
 mod cli;
 mod monitoring;
 mod run;
@@ -112,6 +113,12 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
         } => {
             require_root("run", root)?;
             run::run(root, dialect.as_deref(), &monitoring)
+        }
+        AgentCommand::Check { dialect } => {
+            require_root("check", root)?;
+            let result = runtime()?.block_on(async { check::check(root, dialect.as_deref()) });
+            result.map_err(Failure::Unsafe)?;
+            print_line("pbx-agent can start on this node")
         }
         AgentCommand::Status {
             wait,

@@ -15,32 +15,59 @@ use agent_drive::driver::{Driver, World};
 use agent_drive::files::Root;
 use agent_drive::http_portal::{DialectHeaders, HttpPortal};
 use agent_drive::transport::{Settings, Transport};
-use agent_node::config::NodeConfig;
+use agent_node::config::{Config, NodeConfig};
 use agent_node::host::download::Downloads;
 use agent_node::host::{Node, binaries, random_bytes};
 use agent_node::portal_errors::PortalErrors;
 use agent_node::records::{Records, RecoveredState};
 use agent_node::server_id::Binding;
 use agent_node::state::StateDir;
-use agent_node::status::StatusWriter;
+use agent_node::status::{Restarts, StatusWriter};
 use agent_node::trust::{self, CaFile};
 use anyhow::Context as _;
+use protocol::dialect::Dialect;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::Monitoring;
 use crate::monitoring::monitored;
-use crate::{Failure, build, read_config, runtime};
+use crate::{Failure, build, check, read_config, runtime};
+
+/// The agent's HTTP clients, which have not connected yet.
+pub(crate) struct Clients {
+    portal: Transport,
+    downloads: Downloads,
+}
+
+impl Clients {
+    pub(crate) fn new(root: &Root, config: &Config) -> anyhow::Result<Self> {
+        let tls = trust::client_config(CaFile::of(root, config))?;
+        let proxy = config.proxy.as_deref();
+        let downloads = Downloads::with_tls(&tls, proxy)?;
+        let settings = Settings {
+            proxy: proxy.map(str::parse).transpose().context("proxy")?,
+            ..Settings::default()
+        };
+        let user_agent = format!("pbx-agent/{}", build::version()).parse()?;
+        let headers = [(http::header::USER_AGENT, user_agent)]
+            .into_iter()
+            .collect();
+        let url = config.portal.clone();
+        let portal = Transport::customized(url, &tls, settings, headers, Vec::new())?;
+        Ok(Self { portal, downloads })
+    }
+}
+
+pub(crate) fn dialect_in(file: Option<&Path>) -> anyhow::Result<Dialect> {
+    let dialect = file.map(read_dialect).transpose();
+    Ok(dialect.map_err(anyhow::Error::msg)?.unwrap_or_default())
+}
 
 pub(crate) fn run(
     root: &Root,
-    dialect: Option<&Path>,
+    dialect_file: Option<&Path>,
     monitoring: &Monitoring,
 ) -> Result<(), Failure> {
-    let dialect = dialect
-        .map(read_dialect)
-        .transpose()
-        .map_err(anyhow::Error::msg)?
-        .unwrap_or_default();
+    let dialect = dialect_in(dialect_file)?;
     let config = read_config(root, &dialect)?;
     let state_dir = StateDir::open(root)?;
     let (records, stored_state) = Records::open(&state_dir).map_err(anyhow::Error::from)?;
@@ -53,18 +80,21 @@ pub(crate) fn run(
         release_keys: Arc::new(build::release_keys()?.with_dialect(&dialect)),
     };
 
+    Restarts::record_start(root);
     runtime()?.block_on(monitored(root, monitoring, async |status| {
+        let status = status.with_release_keys(facts.release_keys.ids());
         drive(
             root,
             &state_dir,
             config,
             facts,
-            DialectHeaders::new(dialect),
+            (DialectHeaders::new(dialect), dialect_file),
             (records, stored_state),
             status,
         )
         .await
     }))?;
+    Restarts::record_orderly_exit(root);
     Ok(())
 }
 
@@ -73,11 +103,11 @@ async fn drive<'a>(
     state_dir: &'a StateDir,
     config: NodeConfig,
     facts: BootFacts,
-    dialect_headers: DialectHeaders,
+    (dialect_headers, dialect_file): (DialectHeaders, Option<&Path>),
     (records, stored_state): (Records<'a>, RecoveredState),
     status: StatusWriter,
 ) -> anyhow::Result<()> {
-    let tls = trust::client_config(CaFile::of(root, &config.base))?;
+    let Clients { portal, downloads } = Clients::new(root, &config.base)?;
     let RecoveredState {
         mut durable,
         problems,
@@ -85,31 +115,17 @@ async fn drive<'a>(
     for problem in &problems {
         tracing::warn!("{problem}");
     }
-    let downloads = Downloads::with_tls(&tls, config.base.proxy.as_deref())?;
     let version = facts.agent_version.clone();
     let node = Node::open_configured(
         root, state_dir, records, problems, &config, version, downloads,
     )
     .await?;
+    node.rehearse_updates(check::rehearsal(root, dialect_file));
     let config = config.base;
     node.review_enrollment(&mut durable, &config, dialect_headers.dialect());
-    let settings = Settings {
-        proxy: config
-            .proxy
-            .as_deref()
-            .map(str::parse)
-            .transpose()
-            .context("proxy")?,
-        ..Settings::default()
-    };
-    let user_agent = format!("pbx-agent/{}", facts.agent_version).parse()?;
-    let headers = [(http::header::USER_AGENT, user_agent)]
-        .into_iter()
-        .collect();
     let errors = Box::new(PortalErrors::of(&config));
-    let transport = Transport::customized(config.portal, &tls, settings, headers, Vec::new())?;
     let world = World {
-        portal: HttpPortal::new(&transport, dialect_headers, node.clone(), ())
+        portal: HttpPortal::new(&portal, dialect_headers, node.clone(), ())
             .intercepted_by(Some(errors)),
         host: Port(node.clone()),
         store: Port(node.clone()),

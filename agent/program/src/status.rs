@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use agent_drive::files::Root;
 use agent_node::state::StateError;
-use agent_node::status::{Health, Phase};
+use agent_node::status::{Health, Phase, Unapplied};
 use anyhow::{Context as _, anyhow};
 use protocol::dialect::Dialect;
-use protocol::pbx::sync::DocumentResult;
 use protocol::text::escape_controls_in_lines;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -70,31 +69,13 @@ fn outcome(health: &Health, needs_document: bool, timeout: Duration) -> Result<(
             "the agent is not ready after {seconds} s: {cause}"
         )));
     }
-    if !needs_document || health.is_applied {
-        return Ok(());
-    }
-    let timed_out = |cause: &str| {
-        Failure::TimedOut(anyhow!(
+    match health.unapplied().filter(|_| needs_document) {
+        None => Ok(()),
+        Some(Unapplied::Pending(cause)) => Err(Failure::TimedOut(anyhow!(
             "the desired state is not applied after {seconds} s: {cause}"
-        ))
-    };
-    let document = status
-        .document
-        .as_ref()
-        .filter(|it| it.seen_generation.0 > 0 || it.message.is_some());
-    let document = document.ok_or_else(|| timed_out("the portal has sent none"))?;
-    let cause = match &document.message {
-        Some(message) => format!("{}: {message}", document.result),
-        None => document.result.to_string(),
-    };
-    Err(match document.result {
-        DocumentResult::Applied => timed_out("the agent's update is not finished"),
-        DocumentResult::Pending | DocumentResult::Failed => timed_out(&cause),
-        DocumentResult::ManifestRejected
-        | DocumentResult::UnsealedSecret
-        | DocumentResult::UnopenableSecret
-        | DocumentResult::StaleDocument => {
-            Failure::Rejected(anyhow!("the desired state was rejected: {cause}"))
-        }
-    })
+        ))),
+        Some(Unapplied::Rejected(cause)) => Err(Failure::Rejected(anyhow!(
+            "the desired state was rejected: {cause}"
+        ))),
+    }
 }

@@ -38,7 +38,7 @@ def serve(start: Start, program: str, *flags: str) -> str:
 
 
 def assert_alert(start: Start, agent: str, alert: str) -> None:
-    """The rules find each of the agent's metrics that they use, and raise `alert` but not the one for a stopped agent."""
+    """The rules find each of the agent's metrics that they use, and raise only `alert`."""
     file = Path(f"{agent}.prom")
     until(file.exists, str(file))
     run(["promtool", "check", "metrics"], input=file.read_bytes(), check=True)
@@ -56,8 +56,8 @@ def assert_alert(start: Start, agent: str, alert: str) -> None:
         return json.load(urlopen(f"http://{address}/api/v1/query?{urlencode({'query': text})}"))["data"]["result"]
 
     until(lambda: query(f"ALERTS{{alertname='{alert}'}}"), alert)
+    assert not query(f"ALERTS{{alertname!='{alert}'}}")
     assert query("node_textfile_scrape_error == 0")
-    assert not query("ALERTS{alertname=~'.*Down'}")
     for name in re.findall(agent.replace("-", "_") + r"_\w+", RULES.read_text()):
         assert query(name), name
 

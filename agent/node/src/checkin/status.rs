@@ -3,14 +3,15 @@
 //! Each run writes it to a tmpfs, so that an idle run writes nothing to disk. Reading it needs
 //! neither the settings, nor the Manager, nor the lock of the state directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{fmt, fs, io};
 
 use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::log_event::LogEvent;
-use agent_core::internal::checkin::ManagedService;
+use agent_core::checkin::probe::Probe;
+use agent_core::internal::checkin::{ManagedService, health_probe};
 use agent_drive::files::{Durability, Root, replace};
 use protocol::checkin::{Group, LastApply, MailStatus, Service, UnitState};
 use protocol::text::{escape_controls, mask_urls};
@@ -19,6 +20,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use super::workers::OldWorkers;
+use crate::conditions::{Condition, add_gauges, settle, site as kinds};
 use crate::host::systemd::Units;
 use crate::textfile::Textfile;
 
@@ -29,6 +31,8 @@ const AGENT_UNIT: &str = "opensource-agent.service";
 const STALE_SECONDS: i64 = 120;
 /// The same while a run is in progress, which may take ten minutes.
 const STALE_SECONDS_IN_RUN: i64 = STALE_SECONDS + 600;
+
+const OLD_WORKERS_MAX: usize = 20;
 
 /// The status of the agent on this host.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -45,6 +49,7 @@ pub struct Status {
     nginx_old_workers: OldWorkers,
     problems: Vec<String>,
     warnings: Vec<String>,
+    conditions: Vec<Condition>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -64,8 +69,7 @@ struct Stored<S> {
 impl Status {
     /// The status at the end of a run, without its services.
     pub fn of_run(root: &Root, version: &str, now: Timestamp, error: Option<&str>) -> Self {
-        let describe = |error: &str| format!("the last run failed: {}", mask_urls(error));
-        Self {
+        let mut status = Self {
             version: Some(version.to_owned()),
             last_run: Some(now),
             last_run_success: error.is_none(),
@@ -73,51 +77,85 @@ impl Status {
                 None => Some(now),
                 Some(_) => load(root).ok().and_then(|it| it.status.last_check_in),
             },
-            problems: error
-                .into_iter()
-                .flat_map(str::lines)
-                .map(describe)
-                .collect(),
             ..Self::default()
+        };
+        for line in error.into_iter().flat_map(str::lines) {
+            let message = format!("the last run failed: {}", mask_urls(line));
+            status.add(kinds::CHECK_IN_FAILED.with(message));
         }
+        status
+    }
+
+    /// Adds a condition, and its message to the released lists.
+    fn add(&mut self, condition: Condition) {
+        if condition.is_problem {
+            self.problems.push(condition.message.clone());
+        } else if condition.is(&kinds::NOTICE) {
+            self.warnings.push(condition.message.clone());
+        }
+        self.conditions.push(condition);
+        settle(&mut self.conditions, kinds::KINDS);
     }
 
     /// Adds the results of the services and volumes.
     pub async fn add_results(&mut self, root: &Root, facts: &BootFacts, durable: &Durable) {
+        self.add_results_and_probes(root, facts, durable, &BTreeSet::new())
+            .await;
+    }
+
+    /// Like [`Status::add_results`]. A daemon whose health check is among `failed_probes` counts as down.
+    #[doc(hidden)]
+    pub async fn add_results_and_probes(
+        &mut self,
+        root: &Root,
+        facts: &BootFacts,
+        durable: &Durable,
+        failed_probes: &BTreeSet<Probe>,
+    ) {
         for service in facts.services() {
-            let result = durable.services.get(&service);
-            let last_apply = result.map_or(LastApply::Unknown, |it| it.last);
-            let ok = last_apply == LastApply::Success;
-            let detail = result.and_then(|it| it.detail.as_deref());
-            let detail = detail.or((!ok).then_some("not applied yet"));
-            let list = if ok {
-                &mut self.warnings
-            } else {
-                &mut self.problems
+            let last_apply = durable
+                .services
+                .get(&service)
+                .map_or(LastApply::Unknown, |it| it.last);
+            let status = ServiceStatus {
+                ok: last_apply == LastApply::Success,
+                state: None,
+                last_apply,
             };
-            list.extend(detail.map(|it| format!("{service}: {it}")));
-            self.services.insert(
-                service,
-                ServiceStatus {
-                    ok,
-                    state: None,
-                    last_apply,
-                },
-            );
+            self.services.insert(service, status);
+        }
+        if let Ok(units) = Units::of(root).await {
+            self.observe(root, &units).await;
+        }
+        for service in facts.services() {
+            let status = &self.services[&service];
+            let is_broken = status.state.is_some_and(is_down)
+                || health_probe(service, facts, true)
+                    .is_some_and(|probe| failed_probes.contains(&probe));
+            let kind = match status.last_apply {
+                LastApply::Success => &kinds::NOTICE,
+                LastApply::Failure if is_broken => &kinds::SERVICE_DOWN,
+                LastApply::Failure => &kinds::CHANGE_NOT_APPLIED,
+                LastApply::Unknown => &kinds::NOT_APPLIED_YET,
+            };
+            let detail = durable
+                .services
+                .get(&service)
+                .and_then(|it| it.detail.as_deref());
+            if let Some(detail) = detail.or((!status.ok).then_some("not applied yet")) {
+                self.add(kind.about(service, format!("{service}: {detail}")));
+            }
         }
         for (id, volume) in durable.volumes.iter().filter(|it| !it.1.result.applied) {
             let reason = volume.result.message.as_deref().unwrap_or("not applied");
-            self.problems.push(format!("volume {id}: {reason}"));
+            self.add(kinds::VOLUME_FAILED.about(id, format!("volume {id}: {reason}")));
             self.failed_volumes += 1;
         }
         if facts.groups.contains(&Group::Mail)
             && let Some(Ok(Some(status))) = durable.snapshot.as_ref().map(|it| it.mail_status())
             && status != MailStatus::Holder
         {
-            self.warnings.push(LogEvent::NoMail { status }.to_string());
-        }
-        if let Ok(units) = Units::of(root).await {
-            self.observe(root, &units).await;
+            self.add(kinds::NOTICE.with(LogEvent::NoMail { status }.to_string()));
         }
     }
 
@@ -134,10 +172,12 @@ impl Status {
                 uptime_seconds().saturating_sub(stored.uptime_seconds),
             ),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(Self {
-                    problems: vec![format!("no run has finished since the boot; {REMEDY}")],
-                    ..Self::default()
-                });
+                let mut status = Self::default();
+                status.add(
+                    kinds::NOT_RUNNING
+                        .with(format!("no run has finished since the boot; {REMEDY}")),
+                );
+                return Ok(status);
             }
             Err(error) => {
                 let remedy = match error.kind() {
@@ -158,35 +198,44 @@ impl Status {
                 }
             }
             Err(error) => status
-                .problems
-                .push(format!("cannot query the daemons: {error}")),
+                .add(kinds::DAEMONS_UNKNOWN.with(format!("cannot query the daemons: {error}"))),
         }
         if age > age_max {
             let minutes = age / 60;
-            status.problems.insert(
-                0,
-                format!("no run has finished for {minutes} minutes; {REMEDY}"),
-            );
+            status.add(kinds::NOT_RUNNING.with(format!(
+                "no run has finished for {minutes} minutes; {REMEDY}"
+            )));
+            // It explains the others.
+            status.problems.rotate_right(1);
         }
         Ok(status)
     }
 
     /// A run reports a daemon that it needs and cannot start, so only one that has gone down since is a new problem.
     async fn observe(&mut self, root: &Root, units: &Units) {
-        let is_down = |state| matches!(state, UnitState::Inactive | UnitState::Failed);
+        let mut conditions = Vec::new();
         for (service, status) in &mut self.services {
             let unit = ManagedService::of(*service).unit;
             let was_up = status.state.is_some_and(|it| !is_down(it));
             status.state = units.state(unit).await.ok();
             if was_up && status.state.is_some_and(is_down) {
                 status.ok = false;
-                self.problems.push(format!(
-                    "{service}: not running; see `systemctl status {unit}`"
-                ));
+                let message = format!("{service}: not running; see `systemctl status {unit}`");
+                conditions.push(kinds::SERVICE_DOWN.about(service, message));
             }
         }
         if self.services.contains_key(&Service::Nginx) {
             self.nginx_old_workers = OldWorkers::find(root, units).await;
+        }
+        self.conditions
+            .retain(|it| !it.is(&kinds::OLD_NGINX_WORKERS));
+        let count = self.nginx_old_workers.pids.len();
+        if count > OLD_WORKERS_MAX {
+            conditions
+                .push(kinds::OLD_NGINX_WORKERS.with(format!("nginx has {count} old workers")));
+        }
+        for condition in conditions {
+            self.add(condition);
         }
     }
 
@@ -257,6 +306,12 @@ impl Status {
             &[],
             self.nginx_old_workers.pids.len() as u64,
         );
+        add_gauges(
+            &mut file,
+            "opensource_agent_condition",
+            "opensource_agent_conditions",
+            &self.conditions,
+        );
         file
     }
 }
@@ -300,8 +355,14 @@ impl fmt::Display for Status {
             )?;
         }
         self.problems.iter().try_for_each(|it| row("problem", it))?;
-        self.warnings.iter().try_for_each(|it| row("warning", it))
+        self.warnings.iter().try_for_each(|it| row("warning", it))?;
+        let remedies = BTreeSet::from_iter(self.conditions.iter().filter_map(Condition::remedy));
+        remedies.into_iter().try_for_each(|it| row("remedy", it))
     }
+}
+
+fn is_down(state: UnitState) -> bool {
+    matches!(state, UnitState::Inactive | UnitState::Failed)
 }
 
 fn load(root: &Root) -> io::Result<Stored<Status>> {

@@ -29,6 +29,7 @@ use super::k3s::{DROP_INS, ENCRYPTION, K3sFiles, OUTDATED_TOKEN};
 use super::problems::Problems;
 use super::support::now;
 use super::task::{TaskError, task_error};
+use crate::conditions::node as kinds;
 use crate::records;
 
 /// The checks run in every fourth cycle, which is about every two minutes.
@@ -92,19 +93,25 @@ impl Monitor<'_> {
             return;
         }
         let (root, settings) = (self.root, self.k3s.settings());
-        self.problems
-            .set("the disk is nearly full", full_disk(root));
         self.problems.set(
+            &kinds::DISK_FULL,
+            "the disk is nearly full",
+            full_disk(root),
+        );
+        self.problems.set(
+            &kinds::CERTIFICATE_EXPIRING,
             "a k3s certificate needs renewal",
             expiring_certificate(root),
         );
         self.problems.set(
+            &kinds::TOKEN_OUTDATED,
             "the k3s token is outdated",
             (self.k3s.has_outdated_token()).then(|| OUTDATED_TOKEN.to_owned()),
         );
         // While k3s does not respond, the last finding stands.
         match self.has_unstored_key(&settings).await {
             Ok(is_unstored) => self.problems.set(
+                &kinds::ENCRYPTION_KEY_UNSTORED,
                 "snapshots cannot be restored on another machine",
                 is_unstored.then(|| key_repair(root)),
             ),
@@ -112,14 +119,18 @@ impl Monitor<'_> {
         }
         let snapshots = scheduled_snapshots(root, &settings);
         let overdue = overdue(root, &settings, snapshots.last()).filter(|_| !restart_pending);
-        self.problems
-            .set("k3s takes no scheduled snapshots", overdue);
+        self.problems.set(
+            &kinds::SNAPSHOTS_OVERDUE,
+            "k3s takes no scheduled snapshots",
+            overdue,
+        );
 
         let failure = match last_finished(&snapshots, now().as_second()) {
             Some(snapshot) => self.check_upload(snapshot).await.err(),
             None => None,
         };
         self.problems.set(
+            &kinds::SNAPSHOTS_NOT_UPLOADED,
             "scheduled snapshots may not be reaching the bucket",
             failure.map(|TaskError(cause)| cause),
         );

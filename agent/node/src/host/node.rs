@@ -5,8 +5,8 @@ mod observe;
 mod parts;
 mod tasks;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use agent_core::internal::pbx::{Agent, Task, TaskOutput};
 use agent_core::internal::{TaskRunner, probe_released};
@@ -34,9 +34,12 @@ use super::problems::Problems;
 use super::systemd::{self, UnitError, Units};
 use super::task::TaskError;
 use super::task::log::OperationLog;
+use super::updates::background_fetch::BackgroundFetch;
 use super::updates::binaries::AgentBinaries;
+use super::updates::rehearsal::Rehearsal;
 use super::updates::slots::Slots;
 use super::{backups, monitor};
+use crate::conditions::node as kinds;
 use crate::config::{self, Config};
 use crate::records::Records;
 use crate::server_id::Binding;
@@ -64,6 +67,8 @@ struct NodeInner<'a> {
     units: Units,
     downloads: Downloads,
     binaries: AgentBinaries,
+    background_fetch: BackgroundFetch,
+    rehearsal: OnceLock<Rehearsal>,
     k3s: K3sFiles,
     datastore: Datastore,
     slots: Slots,
@@ -146,6 +151,8 @@ impl<'a> Node<'a> {
             units,
             downloads,
             binaries,
+            background_fetch: BackgroundFetch::default(),
+            rehearsal: OnceLock::new(),
             k3s: K3sFiles::of(root),
             datastore: Datastore::of(root),
             cluster: Cluster::of(root),
@@ -153,6 +160,12 @@ impl<'a> Node<'a> {
             private_ca: backups::PrivateCa::of(root, config),
             monitor_state: monitor::MonitorState::default(),
         })))
+    }
+
+    /// Makes each self-update wait until `rehearsal` passes. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn rehearse_updates(&self, rehearsal: Rehearsal) {
+        self.0.rehearsal.get_or_init(|| rehearsal);
     }
 
     /// Reads the provider's server ID and compares it with the stored one.
@@ -164,9 +177,11 @@ impl<'a> Node<'a> {
             .read_server_id()
             .await
             .map_err(|TaskError(cause)| cause);
-        self.0
-            .problems
-            .set("cannot verify the server ID", id.clone().err());
+        self.0.problems.set(
+            &kinds::SERVER_ID_UNVERIFIED,
+            "cannot verify the server ID",
+            id.clone().err(),
+        );
         let (last_seen, stored) = (id?, Binding::read(&self.0.root));
         let binding = Binding {
             enrolled: stored.map_or(last_seen, |it| it.enrolled),
@@ -263,10 +278,16 @@ impl port::Host<pbx::Agent> for Node<'_> {
     async fn perform(
         &self,
         task: &Recorded<pbx::task::Task>,
-        lines: impl FnMut(Vec<LogLine>) + Send,
+        mut lines: impl FnMut(Vec<LogLine>) + Send,
     ) -> Result<pbx::task::TaskOutput, TaskFailure> {
         let task = crate::deprecated::task::successor(task, &self.0.root)?;
-        Ok(self.perform_task(&task, lines).await?.try_into()?)
+        loop {
+            match self.perform_task(&task, &mut lines).await? {
+                // A released engine expects the task to last as long as the download.
+                TaskOutput::Downloading => {}
+                output => return Ok(output.try_into()?),
+            }
+        }
     }
 
     async fn probe(&self, task: &Recorded<pbx::task::Task>) -> Evidence<pbx::task::TaskOutput> {

@@ -13,8 +13,8 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
-use super::process_file;
 use super::watchdog::{self, Watchdog};
+use crate::process_file;
 
 pub(crate) const HEARTBEAT: &str = "/run/pbx-agent/heartbeat.json";
 
@@ -127,7 +127,7 @@ pub(super) fn overdue(root: &Root) -> Option<Duration> {
 }
 
 /// The same in all processes, and unaffected by changes of the wall clock.
-fn uptime() -> Duration {
+pub(super) fn uptime() -> Duration {
     clock_gettime(ClockId::Monotonic)
         .try_into()
         .unwrap_or_default()

@@ -8,6 +8,7 @@ use agent_drive::NodeClock;
 use protocol::time::Timestamp;
 
 use super::Health;
+use crate::conditions::{add_gauges, node as kinds};
 use crate::textfile::Textfile;
 
 impl Health {
@@ -18,6 +19,8 @@ impl Health {
     pub fn write_metrics(&self, directory: &Path) -> io::Result<()> {
         let status = &self.status;
         let count = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
+        let is_applied = self.message_of(&kinds::DOCUMENT_NOT_APPLIED).is_none()
+            && self.message_of(&kinds::DOCUMENT_REJECTED).is_none();
         let mut file = Textfile::default();
         file.gauge(
             "pbx_agent_info",
@@ -49,12 +52,12 @@ impl Health {
             (
                 "pbx_agent_document_applied",
                 "Whether the newest desired state is applied.",
-                self.is_applied.into(),
+                is_applied.into(),
             ),
             (
                 "pbx_agent_update_failed",
                 "Whether the required self-update has failed.",
-                self.has_update_failed.into(),
+                self.message_of(&kinds::UPDATE_FAILED).is_some().into(),
             ),
             (
                 "pbx_agent_problems",
@@ -64,6 +67,21 @@ impl Health {
         ] {
             file.gauge(name, help, &[], value);
         }
+        for key in self.release_keys.iter().flatten() {
+            let help = "A release key that the running agent trusts.";
+            file.gauge(
+                "pbx_agent_release_key_info",
+                help,
+                &[("key_id", &key.to_string())],
+                1,
+            );
+        }
+        add_gauges(
+            &mut file,
+            "pbx_agent_condition",
+            "pbx_agent_conditions",
+            &self.conditions,
+        );
         file.write(&directory.join("pbx-agent.prom"))
     }
 }

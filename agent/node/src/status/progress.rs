@@ -3,17 +3,46 @@
 use agent_core::journal::Work;
 use agent_core::log_event::LogEvent;
 use agent_core::pbx::durable::Durable;
-use protocol::id::Generation;
-use protocol::pbx::sync::{DocumentReport, DocumentResult};
+use protocol::id::{Generation, KeyId};
+use protocol::pbx::sync::{AddonReport, DocumentReport, DocumentResult, K3sReport, SyncReport};
 use protocol::text::printable;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const PROGRESS: &str = "/run/pbx-agent/progress.json";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Progress {
     document: Option<DocumentProgress>,
     pub(super) update_failure: Option<String>,
+    pub(super) store_failure: Option<String>,
+    pub(super) release_keys: Option<Vec<KeyId>>,
+    pub(super) latest: Option<Latest>,
+}
+
+/// The parts of the latest sync report, whether or not the portal accepted it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Latest {
+    pub(super) k3s: K3sReport,
+    pub(super) leader: bool,
+    pub(super) addons: Vec<AddonReport>,
+    /// The problems that the engine added to those of the host.
+    pub(super) own_problems: Vec<String>,
+}
+
+impl Latest {
+    pub(super) fn of(report: &SyncReport, host_problems: &[String]) -> Self {
+        let own_problems = report
+            .problems
+            .iter()
+            .filter(|it| !host_problems.contains(it));
+        Self {
+            k3s: report.k3s.clone(),
+            leader: report.leader,
+            addons: report.addons.to_vec(),
+            own_problems: own_problems.cloned().collect(),
+        }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,6 +81,18 @@ impl Progress {
             LogEvent::UpdateBegun { .. } | LogEvent::Updated { .. } => {
                 return self.update_failure.take().is_some();
             }
+            LogEvent::Addon(addon) => {
+                let Some(latest) = &mut self.latest else {
+                    return false;
+                };
+                latest.addons.retain(|other| other.name != addon.name);
+                latest.addons.push(addon.clone());
+            }
+            // The same text as in the sync report.
+            LogEvent::StoreFailed { message, .. } => {
+                self.store_failure = Some(format!("state_unwritable: {message}"));
+            }
+            LogEvent::StoreRecovered => self.store_failure = None,
             _ => return false,
         }
         true

@@ -12,14 +12,16 @@ use agent_core::pbx::durable::{Durable, IdleReason};
 use agent_core::port::Watch;
 use agent_core::time::Now;
 use agent_drive::files::{Durability, Root, replace};
+use protocol::id::KeyId;
 use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{ApiState, SyncReport};
 use protocol::text::printable;
 use protocol::time::Timestamp;
 
 use super::phase::{Phase, PhaseFile};
-use super::progress::{PROGRESS, Progress};
-use super::{FAILURE, Heartbeat, LastSync, REPORT, process_file};
+use super::progress::{Latest, PROGRESS, Progress};
+use super::{FAILURE, Heartbeat, LastSync, REPORT};
+use crate::process_file;
 
 /// Writes the last successful sync report, the last failure and the agent's phase to files for `status`.
 #[derive(Debug)]
@@ -33,6 +35,8 @@ pub struct StatusWriter {
     /// The failure file is about a step of the enrollment.
     has_failed_step: bool,
     progress: Progress,
+    /// The problems in the latest observation.
+    host_problems: Vec<String>,
     /// Written after the progress that its response causes, so that `status` never pairs it with an earlier document.
     unwritten_sync: Option<LastSync>,
     is_updating: bool,
@@ -59,6 +63,7 @@ impl StatusWriter {
             rechecks_revocation: false,
             has_failed_step: false,
             progress: Progress::default(),
+            host_problems: Vec::new(),
             unwritten_sync: None,
             is_updating: false,
             heartbeat: None,
@@ -73,6 +78,15 @@ impl StatusWriter {
     #[must_use]
     pub fn with_heartbeat(mut self, heartbeat: Arc<Heartbeat>) -> Self {
         self.heartbeat = Some(heartbeat);
+        self
+    }
+
+    /// Publishes the release keys that this process trusts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_release_keys(mut self, keys: impl IntoIterator<Item = KeyId>) -> Self {
+        self.progress.release_keys = Some(keys.into_iter().collect());
+        process_file::write(&self.root, PROGRESS, &self.progress);
         self
     }
 
@@ -193,6 +207,11 @@ impl Watch<Agent> for StatusWriter {
                 self.set_waiting(true);
                 if let Request::Sync(report) = &call.request {
                     self.in_flight = Some((*ticket, Arc::clone(report)));
+                    let latest = Some(Latest::of(report, &self.host_problems));
+                    if self.progress.latest != latest {
+                        self.progress.latest = latest;
+                        process_file::write(&self.root, PROGRESS, &self.progress);
+                    }
                 }
             }
             Action::Note(event) => self.handle_event(now, event),
@@ -203,6 +222,9 @@ impl Watch<Agent> for StatusWriter {
     fn input(&mut self, _: Now, input: &Input<Agent>) {
         if matches!(input, Input::Observed(..) | Input::Reply(..)) {
             self.set_waiting(false);
+        }
+        if let Input::Observed(_, observation) = input {
+            self.host_problems.clone_from(&observation.problems);
         }
         if self.has_failed_step && matches!(input, Input::Performed(_, Ok(_))) {
             self.clear_failure();

@@ -196,6 +196,12 @@ impl Host {
             .container
             .status_of(&["systemctl", "is-active", service]);
         assert_eq!(is_active, Some(3), "{service}");
+        let status: Value =
+            serde_json::from_str(&self.sh("opensource-agent status --json; true")).unwrap();
+        let mut conditions = status["conditions"].as_array().unwrap().iter();
+        // postsrsd is reported, but is no service of its own.
+        let is_down = conditions.any(|it| it["code"] == "service_down" && it["subject"] == service);
+        assert!(is_down || service == "postsrsd", "{status}");
     }
 
     /// Kills the host, and waits until it has booted again.

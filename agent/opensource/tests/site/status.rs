@@ -78,3 +78,40 @@ fn status_and_metrics_follow_the_last_run() {
     assert_metric(&lab, "service_ok{service=\"dnsmasq\"} 0");
     assert_metric(&lab, "service_ok{service=\"nginx\"} 1");
 }
+
+// rule CMD-13
+#[test]
+fn outage_is_another_condition_than_a_change_that_was_not_applied() {
+    let lab = Lab::new();
+    lab.write("etc/environment", "METRICS_DIR=/metrics\n");
+    fs::create_dir(lab.path("metrics")).unwrap();
+    let alerting = || {
+        lab.run();
+        let metrics = lab.read(METRICS);
+        let samples = metrics
+            .lines()
+            .filter_map(|it| it.strip_prefix("opensource_agent_condition{"));
+        String::from_iter(samples.filter(|it| !it.contains("\"info\"")))
+    };
+    assert_eq!(alerting(), "");
+
+    lab.write("dnsmasq-refuses", "");
+    lab.configure_site(|site| site["dhcp_range"] = json!("10.0.0.100,10.0.0.150"));
+    assert_eq!(
+        alerting(),
+        r#"code="change_not_applied",severity="warning",subject="dnsmasq"} 1"#
+    );
+    fs::remove_file(lab.path("run/pbx-agent/units/dnsmasq.service")).unwrap();
+    let output = lab.command().args(["status", "--json"]).output().unwrap();
+    let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let conditions = status["conditions"].as_array().unwrap().iter();
+    let serious = conditions.filter(|it| it["severity"] != "info");
+    assert!(
+        serious.map(|it| &it["code"]).eq(["service_down"]),
+        "{status}"
+    );
+
+    fs::remove_file(lab.path("dnsmasq-refuses")).unwrap();
+    lab.configure_site(|site| site["dhcp_range"] = json!("10.0.0.100,10.0.0.160"));
+    assert_eq!(alerting(), "");
+}

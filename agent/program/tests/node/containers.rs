@@ -300,6 +300,14 @@ fn cloud_init_installs_with_read_only_usr_and_resolves_without_nss() {
         "srv/usr/lib/pbx-agent/pbx-agent.service",
         include_str!("../../../packaging/pbx-agent.service"),
     );
+    let key = lab.portal.control().release_keys().remove(0).public;
+    lab.write(
+        "etc/systemd/system/pbx-agent.service.d/lab.conf",
+        &format!("[Service]\nEnvironment=PBX_RELEASE_KEYS={key} PBX_AGENT_VERSION=1.4.0 PBX_AGENT_TEMPO={TIME_SCALE}\n"),
+    );
+    let mut document = lab.document("2026.11.1", "1.4.0", false);
+    document["addons"] = serde_json::json!([]);
+    lab.set_desired(document);
     lab.write_executable(
         "srv/usr/lib/pbx-agent/install",
         include_str!("../../../packaging/install"),
@@ -323,7 +331,9 @@ fn cloud_init_installs_with_read_only_usr_and_resolves_without_nss() {
     // The test of the fleet guide covers the download.
     let curl = "curl() { cp /run/pbx-agent.tar.gz .; }";
     node.exec(&["sh", "-c", &format!("{curl}\n{script}")]);
-    node.wait_until("the first sync", |node| node.report()["k3s"]["api"] == "up");
+    node.wait_until("the document", |node| {
+        node.report()["document"]["applied_generation"] == 1
+    });
 }
 
 // rule SYNC-5

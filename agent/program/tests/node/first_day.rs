@@ -250,7 +250,11 @@ fn unusable_ca_file_leaves_the_previous_cas_trusted() {
     });
     let (status, _) = lab.wait("2m", READY);
     let problem = "certificate 1 is not valid X.509";
-    assert_eq!(status.to_string().matches(problem).count(), 1, "{status}");
+    assert_eq!(
+        status["problems"].to_string().matches(problem).count(),
+        1,
+        "{status}"
+    );
     assert!(
         lab.read("run/pbx-agent/report.json").contains(problem),
         "the portal learns of it"

@@ -47,6 +47,21 @@ impl Lab {
         });
     }
 
+    /// Waits until exactly these conditions are more than information.
+    fn wait_for_alerts(&self, expected: &[&str]) {
+        let are_present = || {
+            let status = self.status();
+            let conditions = status["conditions"].as_array().unwrap().iter();
+            conditions
+                .filter(|it| it["severity"] != "info")
+                .map(|it| &it["code"])
+                .eq(expected)
+        };
+        self.until_with_log("the alerts", are_present, || {
+            self.status()["conditions"].to_string()
+        });
+    }
+
     /// Waits for the swap, and starts the new binary as systemd would.
     fn restart_after_swap(&self, mut agent: Agent, script: &str) -> Agent {
         self.until("the swap", |lab| lab.read(INSTALLED) == script);
@@ -142,4 +157,107 @@ fn failed_download_after_426_is_named_and_can_be_corrected() {
     let _agent = lab.restart_after_swap(agent, &lab.script("1.5.1"));
     lab.portal.control().clear_faults();
     lab.until("the commit", |lab| lab.status()["update"].is_null());
+}
+
+// rule CMD-13
+#[test]
+fn failed_add_on_is_the_only_alert_until_it_is_corrected() {
+    let lab = Lab::new();
+    let _agent = lab.start_installed(&lab.script("1.4.0"));
+    lab.publish("2026.12.1", "1.4.0", lab.script("1.4.0"), VERSION, &[]);
+    let mut document = lab.document("2026.12.1", "1.4.0", true);
+    document["addons"][0]["options"]["misspell"] = json!(true);
+    lab.set_desired(document);
+    lab.problem("add-on cert-manager: failed");
+    lab.assert_wait(
+        &["--applied", "--timeout=1s"],
+        5,
+        "`options.chrat` is undefined",
+    );
+    lab.assert_wait(&["--timeout=2m"], 0, "");
+    lab.wait_for_metric(
+        r#"pbx_agent_condition{code="addon_failed",severity="warning",subject="cert-manager"} 1"#,
+    );
+    lab.wait_for_alerts(&["addon_failed"]);
+    assert_eq!(lab.status()["release_keys"].as_array().unwrap().len(), 1);
+
+    lab.set_document_with("2026.12.1", "1.4.0", false);
+    lab.assert_wait(&["--applied", "--timeout=2m"], 0, "");
+    lab.wait_for_alerts(&[]);
+}
+
+// rule CMD-13
+#[test]
+fn crashes_raise_an_alert_and_orderly_restarts_do_not() {
+    let lab = Lab::new();
+    lab.set_document_with("2026.11.1", "1.4.0", false);
+    let mut agent = lab.start_installed(&lab.script("1.4.0"));
+    for (signal, expected) in [(Signal::TERM, &[][..]), (Signal::KILL, &["restarting"])] {
+        for _ in 0..3 {
+            kill_process(Pid::from_child(&agent.0), signal).unwrap();
+            agent.0.wait().unwrap();
+            lab.wait_for_alerts(&["not_running"]);
+            agent = lab.start_as(&lab.path(INSTALLED));
+            lab.assert_wait(&["--timeout=2m"], 0, "");
+        }
+        lab.wait_for_alerts(expected);
+    }
+}
+
+// rule UPD-9
+#[test]
+fn update_waits_while_the_agent_could_not_start_again() {
+    const CONFIG: &str = "etc/pbx-agent/config.yaml";
+    let lab = Lab::new();
+    let mut agent = lab.start_installed(&lab.script("1.4.0"));
+    let config = lab.read(CONFIG);
+    // An earlier release rejects the command.
+    let without_check = lab
+        .script("1.6.0")
+        .replacen('\n', "\n[ \"$3\" != check ] || exit 2\n", 1);
+    for (release, version, script) in [
+        ("2026.12.1", "1.5.0", lab.script("1.5.0")),
+        ("2026.12.2", "1.6.0", without_check),
+    ] {
+        let installed = lab.read(INSTALLED);
+        lab.write(CONFIG, &format!("{config}http_proxy: http://127.0.0.1:1\n"));
+        assert_eq!(lab.run_command(&["check"]).status.code(), Some(3));
+        lab.publish(release, version, script.clone(), VERSION, &[]);
+        lab.set_document_with(release, version, false);
+        assert!(lab.problem("the update waits").contains("http_proxy"));
+        lab.wait_for_alerts(&["invalid_config"]);
+        assert_eq!(lab.read(INSTALLED), installed);
+
+        lab.write(CONFIG, &config);
+        assert!(lab.run_command(&["check"]).status.success());
+        agent = lab.restart_after_swap(agent, &script);
+        lab.assert_wait(&["--applied", "--timeout=2m"], 0, "");
+    }
+}
+
+// rule UPD-3
+#[test]
+fn rollback_is_shown_only_while_its_version_is_required() {
+    let lab = Lab::new();
+    let mut agent = lab.start_installed(&lab.script("1.4.0"));
+    lab.publish("2026.12.1", "1.5.0", lab.script("1.5.0"), VERSION, &[]);
+    lab.set_document_with("2026.12.1", "1.5.0", false);
+    assert!(agent.0.wait().unwrap().success());
+    assert!(lab.run_command(&["rollback"]).status.success());
+    assert_eq!(lab.status()["update"], "1.5.0 was rolled back");
+    let _agent = lab.start_as(&lab.path(INSTALLED));
+    lab.wait_for_alerts(&["update_failed"]);
+    assert_eq!(lab.status()["update"], "1.5.0 was rolled back");
+
+    lab.publish("2026.12.2", "1.4.0", lab.script("1.4.0"), VERSION, &[]);
+    lab.set_document_with("2026.12.2", "1.4.0", false);
+    lab.assert_wait(&["--applied", "--timeout=2m"], 0, "");
+    lab.until("no update", |lab| lab.status()["update"].is_null());
+
+    lab.publish("2026.12.3", "1.5.1", lab.script("1.5.1"), VERSION, &[]);
+    lab.remove_served_file("1.5.1");
+    lab.set_document_with("2026.12.3", "1.5.1", false);
+    lab.until("the 404", |lab| {
+        lab.status()["update"].to_string().contains("404")
+    });
 }

@@ -21,7 +21,7 @@ metadata:
   name: cert-manager
   namespace: kube-system
 spec:
-  chart: cert-manager
+  chart: cert-manager{{ options.chrat if options.misspell is defined }}
   version: RELEASE
   targetNamespace: cert-manager
   valuesSecrets:

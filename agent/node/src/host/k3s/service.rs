@@ -14,6 +14,7 @@ use super::compatibility::overriding_flag;
 use super::files::{self, K3sFiles};
 use super::log::{JOURNAL_DELAY, K3sLog, RECENT};
 use super::suspension::Suspension;
+use crate::conditions::node as kinds;
 use crate::host::cluster::Cluster;
 use crate::host::problems::Problems;
 use crate::host::support::{now, wait};
@@ -119,7 +120,8 @@ impl Service<'_> {
             self.prepare_restart().await?
         };
         if obstacle.is_some() {
-            self.problems.set(RESTART_DEFERRED, obstacle);
+            self.problems
+                .set(&kinds::RESTART_WAITING, RESTART_DEFERRED, obstacle);
             return Ok(TaskOutput::RestartDeferred);
         }
         self.briefly(self.units.restart(files::UNIT)).await?;

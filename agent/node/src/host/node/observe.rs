@@ -4,10 +4,12 @@ use agent_core::pbx::facts::Observation;
 use protocol::pbx::sync::{ApiState, K3sReport, UnitState};
 
 use super::{Node, NodeInner};
+use crate::conditions::{Condition, node as kinds};
 use crate::host::k3s;
 use crate::host::k3s::service::RESTART_DEFERRED;
 use crate::host::task::TaskError;
 use crate::host::updates::slots;
+use crate::process_file;
 
 impl Node<'_> {
     pub(super) async fn observation(&self) -> Observation {
@@ -18,30 +20,19 @@ impl Node<'_> {
             state_dir,
             ..
         } = &*self.0;
-        let mut problems = self.0.startup_problems.clone();
-        problems.extend(self.0.private_ca.as_ref().and_then(|ca| ca.problem()));
-        if let Err(error) = slots::remove_failed_image(&self.0.root) {
-            problems.push(format!("cannot clean up after an upgrade: {error}"));
-        }
-        match Box::pin(self.undo().clean_up_after_operations()).await {
-            Ok(problem) => problems.extend(problem),
-            Err(TaskError(cause)) => problems.push(format!(
-                "cannot clean up after a restore or rejoin: {cause}"
-            )),
-        }
-        if let Err(error) = slots::save_etc(&self.0.root) {
-            problems.push(format!("cannot save /etc for the next image: {error}"));
-        }
+        let mut conditions = Box::pin(self.clean_up()).await;
         let unit = units.state(k3s::UNIT).await;
         let invocation = self.service().k3s_invocation().await.unwrap_or_default();
         let unit = unit.unwrap_or_else(|error| {
-            problems.push(error.to_string());
+            conditions.push(kinds::K3S_DOWN.with(error.to_string()));
             UnitState::Inactive
         });
         let restart_pending = k3s.needs_restart(invocation.as_deref());
         let version = cluster.version().await;
         match (unit, &version) {
-            (UnitState::Active, Err(error)) => problems.push(error.summary()),
+            (UnitState::Active, Err(error)) => {
+                conditions.push(kinds::K3S_DOWN.with(error.summary()));
+            }
             // Check again: during the request, the drop-ins may have changed and the restart Lease
             // may have been taken.
             (UnitState::Active, Ok(_)) if !k3s.needs_restart(invocation.as_deref()) => {
@@ -49,7 +40,8 @@ impl Node<'_> {
             }
             (UnitState::Activating | UnitState::Failed, _) => {
                 let reason = self.k3s_log().recent_exit_reason().await;
-                problems.extend(reason.map(|reason| format!("k3s fails to start: {reason}")));
+                let message = reason.map(|reason| format!("k3s fails to start: {reason}"));
+                conditions.extend(message.map(|message| kinds::K3S_DOWN.with(message)));
             }
             _ => {}
         }
@@ -57,31 +49,30 @@ impl Node<'_> {
         if version.is_some()
             && let Err(TaskError(cause)) = self.checkpoints().note_running_config().await
         {
-            problems.push(format!("cannot note the configuration of k3s: {cause}"));
+            let message = format!("cannot note the configuration of k3s: {cause}");
+            conditions.push(kinds::HOUSEKEEPING_FAILED.with(message));
         }
         if !restart_pending {
-            self.0.problems.set(RESTART_DEFERRED, None);
+            self.0
+                .problems
+                .set(&kinds::RESTART_WAITING, RESTART_DEFERRED, None);
         }
         self.monitor().update_problems(restart_pending).await;
         if version.is_some() {
             cluster.watch_new_helm_jobs().await;
             self.verification().watch_cluster().await;
         }
-        problems.extend(
-            self.0
-                .problems
-                .current()
-                .iter()
-                .map(|(problem, cause)| format!("{problem}: {cause}")),
-        );
+        conditions.extend(self.0.problems.current());
         if !state_dir.reserve_space() {
             let path = state_dir.path().display();
-            problems.push(format!(
-                "{path}: no space to save the state; free some disk space"
-            ));
+            let message = format!("{path}: no space to save the state; free some disk space");
+            conditions.push(kinds::DISK_FULL.with(message));
         }
         // Only observations identify the image, so that the health gate has its hash to compare.
-        problems.extend(self.0.slots.identify().err());
+        if let Err(message) = self.0.slots.identify() {
+            conditions.push(kinds::IMAGE_UNIDENTIFIED.with(message));
+        }
+        process_file::write(&self.0.root, kinds::HOST_CONDITIONS, &conditions);
         Observation {
             boot: self.0.slots.report(),
             k3s: K3sReport {
@@ -95,7 +86,32 @@ impl Node<'_> {
             // k3s may have been restarted during the requests.
             restart_pending: k3s.needs_restart(invocation.as_deref())
                 && self.service().k3s_invocation().await.unwrap_or_default() == invocation,
-            problems,
+            problems: conditions.into_iter().map(|it| it.message).collect(),
         }
+    }
+
+    /// Cleans up after earlier operations, and returns the conditions that do not depend on the state of k3s.
+    async fn clean_up(&self) -> Vec<Condition> {
+        let startup_problems = self.0.startup_problems.iter();
+        let mut conditions =
+            Vec::from_iter(startup_problems.map(|it| kinds::START_PROBLEM.with(it)));
+        let ca_problem = self.0.private_ca.as_ref().and_then(|ca| ca.problem());
+        conditions.extend(ca_problem.map(|message| kinds::INVALID_CONFIG.with(message)));
+        if let Err(error) = slots::remove_failed_image(&self.0.root) {
+            let message = format!("cannot clean up after an upgrade: {error}");
+            conditions.push(kinds::HOUSEKEEPING_FAILED.with(message));
+        }
+        let leftover = self.undo().clean_up_after_operations().await;
+        let leftover = leftover.unwrap_or_else(|TaskError(cause)| {
+            Some(format!(
+                "cannot clean up after a restore or rejoin: {cause}"
+            ))
+        });
+        conditions.extend(leftover.map(|message| kinds::RECOVERY_INCOMPLETE.with(message)));
+        if let Err(error) = slots::save_etc(&self.0.root) {
+            let message = format!("cannot save /etc for the next image: {error}");
+            conditions.push(kinds::HOUSEKEEPING_FAILED.with(message));
+        }
+        conditions
     }
 }

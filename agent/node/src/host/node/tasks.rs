@@ -16,6 +16,7 @@ use protocol::pbx::operation::DrainOptions;
 use protocol::seal::{Sealed, seal};
 
 use super::{Node, NodeInner};
+use crate::conditions::node as kinds;
 use crate::config;
 use crate::host::credentials::SecretSource as _;
 use crate::host::support::{secure_rng, wait};
@@ -110,13 +111,16 @@ impl Node<'_> {
                 // A maintenance failure is reported, but must not block the add-ons.
                 let failure = cluster.reconcile_editors().await.err();
                 self.0.problems.set(
+                    &kinds::CLUSTER_UPKEEP_FAILED,
                     "cannot update the edit role",
                     failure.map(|it| it.summary()),
                 );
                 let failure = cluster.supervise_helm_jobs().await.err();
-                self.0
-                    .problems
-                    .set("cannot retry Helm jobs", failure.map(|it| it.summary()));
+                self.0.problems.set(
+                    &kinds::CLUSTER_UPKEEP_FAILED,
+                    "cannot retry Helm jobs",
+                    failure.map(|it| it.summary()),
+                );
             }
             Task::WriteDropIns(drop_ins) => {
                 k3s.write_drop_ins(drop_ins, self.service().k3s_invocation().await?.as_deref())?;
@@ -136,11 +140,20 @@ impl Node<'_> {
                     rescanned.store(true, Ordering::Relaxed);
                 }
             }
-            Task::FetchProgram(binary) => binaries.fetch(binary, &self.0.downloads).await?,
+            Task::FetchProgram(binary) => {
+                let fetch = &self.0.background_fetch;
+                return fetch.poll(&self.0.root, binary, &self.0.downloads).await;
+            }
             Task::CheckProgram(version) => {
                 return Ok(TaskOutput::ProgramKeys(binaries.check(version).await?));
             }
-            Task::KeepProgram => binaries.save_previous()?,
+            Task::KeepProgram => {
+                // This step is repeated after every wait, so it directly precedes the swap.
+                if let Some(rehearsal) = self.0.rehearsal.get() {
+                    Box::pin(rehearsal.run(&binaries.downloaded())).await?;
+                }
+                binaries.save_previous()?;
+            }
             Task::ArmRollback { version, after_ms } => {
                 binaries.arm(version, *after_ms, state_dir, units).await?;
             }
@@ -153,7 +166,11 @@ impl Node<'_> {
             Task::CheckCharts { charts, query } => {
                 let (addons, supervision) = cluster.check_charts(charts, query).await?;
                 let failure = supervision.err().map(|it| it.summary());
-                self.0.problems.set("cannot retry Helm jobs", failure);
+                self.0.problems.set(
+                    &kinds::CLUSTER_UPKEEP_FAILED,
+                    "cannot retry Helm jobs",
+                    failure,
+                );
                 return Ok(TaskOutput::AddonsSeen(Box::new(addons)));
             }
             Task::ApplyAddon { objects, .. } => {

@@ -9,6 +9,7 @@ use protocol::pbx::sync::UnitState;
 
 use super::checkpoint::Checkpoints;
 use super::peers::Peers;
+use crate::conditions::node as kinds;
 use crate::host::cluster::{ApiError, Cluster};
 use crate::host::k3s::log::K3sLog;
 use crate::host::k3s::service::Service;
@@ -120,8 +121,11 @@ impl Verification<'_> {
 
     async fn note_members(&self) {
         let failure = self.peers.remember_members().await.err();
-        self.problems
-            .set("cannot store the cluster's servers", failure.map(|it| it.0));
+        self.problems.set(
+            &kinds::HOUSEKEEPING_FAILED,
+            "cannot store the cluster's servers",
+            failure.map(|it| it.0),
+        );
     }
 
     async fn report_findings(&self) -> Vec<String> {
@@ -131,8 +135,11 @@ impl Verification<'_> {
             vec![format!("cannot check the workloads: {cause:.200}")]
         });
         let problem = (!findings.is_empty()).then(|| findings.join("; "));
-        self.problems
-            .set("the cluster does not fully work yet", problem);
+        self.problems.set(
+            &kinds::CLUSTER_UNSETTLED,
+            "the cluster does not fully work yet",
+            problem,
+        );
         findings
     }
 

@@ -116,6 +116,10 @@ impl AgentBinaries {
         self.directory.join(name)
     }
 
+    pub(in crate::host) fn downloaded(&self) -> PathBuf {
+        self.path(NEW)
+    }
+
     /// Downloads a binary, unless it is already present (UPD-1).
     pub(in crate::host) async fn fetch(
         &self,
@@ -449,15 +453,19 @@ WantedBy=timers.target
     )
 }
 
-/// Describes a pending or rolled-back update for `status`, without taking the lock.
-pub(crate) fn describe_trial(root: &Root) -> Option<String> {
+/// Describes a pending update for `status`, without taking the lock. The record of a rollback stays until the next update, so
+/// it is described only if `is_current` accepts its version.
+pub(crate) fn describe_trial(
+    root: &Root,
+    is_current: impl FnOnce(&AgentVersion) -> bool,
+) -> Option<String> {
     let record = state::peek(root, TRIAL)?;
     let trial: Trial = serde_json::from_str(record.get()).ok()?;
     let version = &trial.version;
     match trial.state {
         TrialState::Pending => Some(format!("{version} is on trial")),
-        TrialState::Committed => None,
-        TrialState::RolledBack => Some(format!("{version} was rolled back")),
+        TrialState::RolledBack if is_current(version) => Some(format!("{version} was rolled back")),
+        TrialState::RolledBack | TrialState::Committed => None,
     }
 }
 
@@ -581,7 +589,10 @@ mod tests {
                     assert_eq!(node.is_active(ROLLBACK_TIMER).await, stays_on_trial);
                 }
                 node.assert_timer_leaves(expected).await;
-                assert_eq!(describe_trial(&node.root).is_some(), stays_on_trial);
+                assert_eq!(
+                    describe_trial(&node.root, |_| true).is_some(),
+                    stays_on_trial
+                );
             }
         }
     }

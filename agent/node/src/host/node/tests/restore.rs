@@ -223,7 +223,12 @@ async fn commit_reports_the_parts_that_do_not_work_until_they_do() {
 
     server.api.booted("n-1", "boot");
     server.node.verification().watch_cluster().await;
-    assert!(server.node.0.problems.current().values().eq(&findings[1..]));
+    let problems = server.node.0.problems.current();
+    let expected = format!("the cluster does not fully work yet: {}", findings[1]);
+    assert_eq!(
+        Vec::from_iter(problems.into_iter().map(|it| it.message)),
+        [expected]
+    );
     let slice =
         json!({"metadata": {"labels": {"kubernetes.io/service-name": "b"}}, "endpoints": [{}]});
     server.api.put(

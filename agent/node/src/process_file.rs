@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Best effort. A file that cannot be updated is removed, because it would mislead.
-pub(super) fn write(root: &Root, path: &str, value: &impl Serialize) {
+pub(crate) fn write(root: &Root, path: &str, value: &impl Serialize) {
     let file = root.path(path);
     let written = file
         .parent()
@@ -23,7 +23,7 @@ pub(super) fn write(root: &Root, path: &str, value: &impl Serialize) {
     }
 }
 
-pub(super) fn read<T: DeserializeOwned>(root: &Root, path: &str) -> Option<T> {
+pub(crate) fn read<T: DeserializeOwned>(root: &Root, path: &str) -> Option<T> {
     let (writer, value): (u32, T) =
         serde_json::from_slice(&fs::read(root.path(path)).ok()?).ok()?;
     Path::new(&format!("/proc/{writer}"))

@@ -1,0 +1,246 @@
+//! The coded conditions from which each agent's `status`, metrics and alerts are derived (CMD-13).
+//!
+//! [`node`] and [`site`] list the kinds. A test generates the alert rules and the manual's tables from them.
+
+#[cfg(test)]
+mod generated;
+pub(crate) mod node;
+pub(crate) mod site;
+
+use std::collections::BTreeSet;
+
+use protocol::text::mask_urls;
+use serde::{Deserialize, Serialize};
+
+use crate::textfile::Textfile;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Severity {
+    /// Raises no alert.
+    Info,
+    Warning,
+    Critical,
+}
+
+impl Severity {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Info => "info",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+/// The rule that reports a kind of condition.
+#[derive(Debug, Clone, Copy)]
+#[cfg_attr(
+    not(test),
+    expect(dead_code, reason = "only the generator of the rules reads it")
+)]
+enum Alert {
+    None,
+    /// The agent writes no metrics then, which a rule of this name notices.
+    Silence(&'static str),
+    /// The rule's name, and the minutes for which the condition must last.
+    After(&'static str, u32),
+}
+
+#[derive(Debug)]
+pub(crate) struct Kind {
+    pub(crate) code: &'static str,
+    severity: Severity,
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "only the generator of the rules reads it")
+    )]
+    alert: Alert,
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "only the generator of the manual reads it")
+    )]
+    meaning: &'static str,
+    remedy: &'static str,
+    /// Its possible causes. While one of them is present, it is only information.
+    follows: &'static [&'static Kind],
+    /// It explains every other condition.
+    explains_all: bool,
+    /// Its message appears in the `problems` of `status`.
+    is_problem: bool,
+}
+
+impl Kind {
+    const DEFAULT: Self = Self {
+        code: "",
+        severity: Severity::Warning,
+        alert: Alert::None,
+        meaning: "",
+        remedy: "",
+        follows: &[],
+        explains_all: false,
+        is_problem: true,
+    };
+
+    pub(crate) fn with(&self, message: impl Into<String>) -> Condition {
+        Condition {
+            code: self.code.to_owned(),
+            severity: self.severity,
+            subject: None,
+            message: message.into(),
+            remedy: self.remedy.to_owned(),
+            is_problem: self.is_problem,
+        }
+    }
+
+    pub(crate) fn about(&self, subject: impl ToString, message: impl Into<String>) -> Condition {
+        Condition {
+            subject: Some(subject.to_string()),
+            ..self.with(message)
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Condition {
+    code: String,
+    severity: Severity,
+    /// The add-on, service or volume.
+    subject: Option<String>,
+    pub(crate) message: String,
+    remedy: String,
+    pub(crate) is_problem: bool,
+}
+
+impl Condition {
+    pub(crate) fn is(&self, kind: &Kind) -> bool {
+        self.code == kind.code
+    }
+
+    /// `None` if there is nothing to do.
+    pub(crate) fn remedy(&self) -> Option<&str> {
+        (self.severity > Severity::Info).then_some(&self.remedy)
+    }
+
+    fn may_cause(&self, other: &Self, kind: &Kind) -> bool {
+        let has_other_subject =
+            self.subject.is_some() && other.subject.is_some() && self.subject != other.subject;
+        !has_other_subject && kind.follows.iter().any(|cause| self.is(cause))
+    }
+}
+
+/// Removes repeated messages and the credentials in URLs, and lowers each consequence of another condition to information, so that
+/// one cause raises one alert.
+pub(crate) fn settle(conditions: &mut Vec<Condition>, kinds: &[&Kind]) {
+    let mut seen = BTreeSet::new();
+    conditions.retain(|condition| seen.insert(condition.message.clone()));
+    let present = conditions.clone();
+    let is_present = |kind: &Kind| present.iter().any(|condition| condition.is(kind));
+    let overriding = kinds
+        .iter()
+        .find(|kind| kind.explains_all && is_present(kind));
+    for condition in conditions {
+        condition.message = mask_urls(&condition.message);
+        // A newer agent may have stored it.
+        let Some(kind) = kinds.iter().find(|kind| condition.is(kind)) else {
+            continue;
+        };
+        let is_consequence = match overriding {
+            Some(cause) => !condition.is(cause),
+            None => present.iter().any(|cause| cause.may_cause(condition, kind)),
+        };
+        condition.severity = if is_consequence {
+            Severity::Info
+        } else {
+            kind.severity
+        };
+    }
+}
+
+/// Adds one sample of the gauge `name` for each code and subject, and their number as `total`.
+pub(crate) fn add_gauges(
+    file: &mut Textfile,
+    name: &'static str,
+    total: &'static str,
+    conditions: &[Condition],
+) {
+    let samples = BTreeSet::from_iter(conditions.iter().map(|condition| {
+        let subject = condition.subject.as_deref().unwrap_or_default();
+        [
+            ("code", condition.code.as_str()),
+            ("severity", condition.severity.as_str()),
+            ("subject", subject),
+        ]
+    }));
+    file.gauge(
+        total,
+        "The number of current conditions.",
+        &[],
+        samples.len() as u64,
+    );
+    for labels in samples {
+        file.gauge(name, "A current condition.", &labels, 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn alerting(mut conditions: Vec<Condition>, kinds: &[&Kind]) -> Vec<String> {
+        settle(&mut conditions, kinds);
+        conditions.retain(|it| it.severity > Severity::Info);
+        conditions.into_iter().map(|it| it.message).collect()
+    }
+
+    // rule CMD-13
+    #[test]
+    fn conditions_never_hide_each_other() {
+        for kinds in [node::KINDS, site::KINDS] {
+            let alerts = |selected: &[&Kind]| {
+                alerting(selected.iter().map(|it| it.with(it.code)).collect(), kinds)
+            };
+            let serious = Vec::from_iter(
+                kinds
+                    .iter()
+                    .copied()
+                    .filter(|it| it.severity > Severity::Info),
+            );
+            for (index, one) in serious.iter().enumerate() {
+                assert_eq!(alerts(&[one]), [one.code]);
+                for other in &serious[..index] {
+                    let follows = |a: &Kind, b: &Kind| {
+                        b.explains_all || a.follows.iter().any(|it| it.code == b.code)
+                    };
+                    let are_related = follows(one, other) || follows(other, one);
+                    assert_eq!(
+                        alerts(&[one, other]).len(),
+                        if are_related { 1 } else { 2 },
+                        "{one:?} {other:?}"
+                    );
+                }
+            }
+            // Each cause is listed before its consequences, so no chain of them is a cycle.
+            for (index, kind) in kinds.iter().enumerate() {
+                for cause in kind.follows {
+                    assert!(
+                        kinds[..index].iter().any(|it| it.code == cause.code),
+                        "{}",
+                        kind.code
+                    );
+                }
+            }
+        }
+    }
+
+    // rule CMD-13
+    #[test]
+    fn outage_explains_only_its_own_service() {
+        let conditions = vec![
+            site::SERVICE_DOWN.about("nginx", "down"),
+            site::CHANGE_NOT_APPLIED.about("nginx", "same service"),
+            site::CHANGE_NOT_APPLIED.about("dnsmasq", "other service"),
+        ];
+        assert_eq!(alerting(conditions, site::KINDS), ["down", "other service"]);
+    }
+}

@@ -1,0 +1,370 @@
+//! The conditions of `pbx-agent`.
+
+use super::{Alert, Kind, Severity};
+
+/// The conditions that the running agent found when it last observed the node.
+pub(crate) const HOST_CONDITIONS: &str = "/run/pbx-agent/conditions.json";
+
+/// Each cause comes before its consequences.
+pub(crate) const KINDS: &[&Kind] = &[
+    &NOT_RUNNING,
+    &FROZEN,
+    &IDLE,
+    &RESTARTING,
+    &OPERATION_RUNNING,
+    &DISK_FULL,
+    &INVALID_CONFIG,
+    &STATE_DAMAGED,
+    &STATE_UNWRITABLE,
+    &RECOVERY_INCOMPLETE,
+    &K3S_DOWN,
+    &REQUEST_FAILED,
+    &ENROLLING,
+    &NOT_SYNCED,
+    &NO_RELEASE_KEYS,
+    &UPDATE_FAILED,
+    &DOCUMENT_REJECTED,
+    &DOCUMENT_NOT_APPLIED,
+    &ADDON_FAILED,
+    &ADDON_PENDING,
+    &CLUSTER_UPKEEP_FAILED,
+    &CLUSTER_UNSETTLED,
+    &TOKEN_OUTDATED,
+    &RESTART_WAITING,
+    &CERTIFICATE_EXPIRING,
+    &ENCRYPTION_KEY_UNSTORED,
+    &SNAPSHOTS_OVERDUE,
+    &SNAPSHOTS_NOT_UPLOADED,
+    &SERVER_ID_UNVERIFIED,
+    &HOUSEKEEPING_FAILED,
+    &OTHER_PROBLEM,
+    &START_PROBLEM,
+    &IMAGE_UNIDENTIFIED,
+    &EVENTS_UNDELIVERABLE,
+];
+
+pub(crate) const NOT_RUNNING: Kind = Kind {
+    code: "not_running",
+    severity: Severity::Critical,
+    alert: Alert::Silence("PbxAgentDown"),
+    meaning: "The agent is not running",
+    remedy: "See `systemctl status pbx-agent`",
+    explains_all: true,
+    ..Kind::DEFAULT
+};
+
+pub(crate) const FROZEN: Kind = Kind {
+    code: "frozen",
+    severity: Severity::Critical,
+    alert: Alert::Silence("PbxAgentDown"),
+    meaning: "The agent's heartbeat is overdue",
+    remedy: "See `systemctl status pbx-agent`",
+    explains_all: true,
+    ..Kind::DEFAULT
+};
+
+pub(crate) const IDLE: Kind = Kind {
+    code: "idle",
+    severity: Severity::Critical,
+    alert: Alert::After("PbxAgentIdle", 5),
+    meaning: "The agent sends nothing until you act",
+    remedy: "Correct the cause in `idle_reason`, and restart the agent",
+    explains_all: true,
+    is_problem: false,
+    ..Kind::DEFAULT
+};
+
+pub(crate) const RESTARTING: Kind = Kind {
+    code: "restarting",
+    severity: Severity::Critical,
+    alert: Alert::After("PbxAgentRestarting", 5),
+    meaning: "The agent crashed or was killed three times within an hour, most recently in the last 30 minutes",
+    remedy: "See `journalctl -u pbx-agent`",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const OPERATION_RUNNING: Kind = Kind {
+    code: "operation_running",
+    severity: Severity::Info,
+    meaning: "An operation is running",
+    remedy: "Wait for its end",
+    is_problem: false,
+    ..Kind::DEFAULT
+};
+
+pub(crate) const DISK_FULL: Kind = Kind {
+    code: "disk_full",
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "Less than 10 % and less than 10 GiB is free for k3s, or there is no space for the agent's state",
+    remedy: "Free some disk space",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const INVALID_CONFIG: Kind = Kind {
+    code: "invalid_config",
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "The agent could not start again with `config.yaml` or its `ca_file`",
+    remedy: "Correct the file, and run `pbx-agent check`",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const STATE_DAMAGED: Kind = Kind {
+    code: "state_damaged",
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "A file in `/var/lib/pbx-agent` cannot be read",
+    remedy: "Check the disk, and see `journalctl -u pbx-agent`",
+    follows: &[&DISK_FULL],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const STATE_UNWRITABLE: Kind = Kind {
+    code: "state_unwritable",
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "The agent cannot save its state, and starts nothing new",
+    remedy: "Make `/var/lib/pbx-agent` writable",
+    follows: &[&DISK_FULL],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const RECOVERY_INCOMPLETE: Kind = Kind {
+    code: "recovery_incomplete",
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "A failed restore or rejoin has left work to do",
+    remedy: "Follow the message",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const K3S_DOWN: Kind = Kind {
+    code: "k3s_down",
+    alert: Alert::After("PbxAgentNotReady", 15),
+    meaning: "The Kubernetes API does not respond",
+    remedy: "See `systemctl status k3s`",
+    follows: &[&OPERATION_RUNNING, &RECOVERY_INCOMPLETE],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const REQUEST_FAILED: Kind = Kind {
+    code: "request_failed",
+    alert: Alert::After("PbxAgentNotReady", 15),
+    meaning: "The latest request to the portal, or step of the enrollment, failed",
+    remedy: "Check the portal and the network path to it",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const ENROLLING: Kind = Kind {
+    code: "enrolling",
+    alert: Alert::After("PbxAgentNotReady", 15),
+    meaning: "The enrollment is not complete",
+    remedy: "See `journalctl -u pbx-agent`",
+    follows: &[&RESTARTING, &STATE_UNWRITABLE, &REQUEST_FAILED],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const NOT_SYNCED: Kind = Kind {
+    code: "not_synced",
+    alert: Alert::After("PbxAgentNotReady", 15),
+    meaning: "The latest sync did not succeed, or there has been none since the start",
+    remedy: "See `journalctl -u pbx-agent`",
+    follows: &[&RESTARTING, &STATE_UNWRITABLE],
+    is_problem: false,
+    ..Kind::DEFAULT
+};
+
+pub(crate) const NO_RELEASE_KEYS: Kind = Kind {
+    code: "no_release_keys",
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "The running build trusts no release key, so it rejects every desired state",
+    remedy: "Install a build with `PBX_RELEASE_KEYS`",
+    is_problem: false,
+    ..Kind::DEFAULT
+};
+
+pub(crate) const UPDATE_FAILED: Kind = Kind {
+    code: "update_failed",
+    alert: Alert::After("PbxAgentUpdateFailed", 15),
+    meaning: "The required self-update fails or was rolled back",
+    remedy: "Correct the cause, or publish another release",
+    follows: &[
+        &DISK_FULL,
+        &INVALID_CONFIG,
+        &STATE_DAMAGED,
+        &REQUEST_FAILED,
+        &NOT_SYNCED,
+        &NO_RELEASE_KEYS,
+    ],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const DOCUMENT_REJECTED: Kind = Kind {
+    code: "document_rejected",
+    alert: Alert::After("PbxAgentDocumentNotApplied", 30),
+    meaning: "The desired state or its release was rejected",
+    remedy: "Correct the document or the release at the portal",
+    follows: &[
+        &RESTARTING,
+        &ENROLLING,
+        &REQUEST_FAILED,
+        &NOT_SYNCED,
+        &NO_RELEASE_KEYS,
+    ],
+    is_problem: false,
+    ..Kind::DEFAULT
+};
+
+pub(crate) const DOCUMENT_NOT_APPLIED: Kind = Kind {
+    code: "document_not_applied",
+    alert: Alert::After("PbxAgentDocumentNotApplied", 30),
+    meaning: "The newest desired state is missing, pending or failing",
+    remedy: "See `document` in `pbx-agent status`",
+    follows: &[
+        &RESTARTING,
+        &ENROLLING,
+        &REQUEST_FAILED,
+        &NOT_SYNCED,
+        &OPERATION_RUNNING,
+        &STATE_UNWRITABLE,
+        &K3S_DOWN,
+        &UPDATE_FAILED,
+    ],
+    is_problem: false,
+    ..Kind::DEFAULT
+};
+
+pub(crate) const ADDON_FAILED: Kind = Kind {
+    code: "addon_failed",
+    alert: Alert::After("PbxAgentAddonFailed", 15),
+    meaning: "An add-on failed. Only the leader reports it.",
+    remedy: "Correct the add-on's options or template",
+    follows: &[&K3S_DOWN],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const ADDON_PENDING: Kind = Kind {
+    code: "addon_pending",
+    alert: Alert::After("PbxAgentAddonFailed", 60),
+    meaning: "An add-on is not healthy yet. Only the leader reports it.",
+    remedy: "Check the add-on's pods and Helm job",
+    follows: &[&K3S_DOWN],
+    is_problem: false,
+    ..Kind::DEFAULT
+};
+
+pub(crate) const CLUSTER_UPKEEP_FAILED: Kind = Kind {
+    code: "cluster_upkeep_failed",
+    alert: Alert::After("PbxAgentProblems", 60),
+    meaning: "The leader cannot update the `edit` role or retry Helm jobs",
+    remedy: "See `journalctl -u pbx-agent`",
+    follows: &[&K3S_DOWN],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const CLUSTER_UNSETTLED: Kind = Kind {
+    code: "cluster_unsettled",
+    alert: Alert::After("PbxAgentProblems", 60),
+    meaning: "Parts of the cluster do not work yet after a restore or rejoin",
+    remedy: "Check the parts that the message names",
+    follows: &[&K3S_DOWN],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const TOKEN_OUTDATED: Kind = Kind {
+    code: "token_outdated",
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "After `k3s token rotate`, the configuration of k3s still has the old token",
+    remedy: "Follow the message",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const RESTART_WAITING: Kind = Kind {
+    code: "restart_waiting",
+    alert: Alert::After("PbxAgentProblems", 60),
+    meaning: "A pending restart of k3s did not happen in an open maintenance window",
+    remedy: "Follow the message",
+    follows: &[&K3S_DOWN, &TOKEN_OUTDATED],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const CERTIFICATE_EXPIRING: Kind = Kind {
+    code: "certificate_expiring",
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "A k3s certificate expires within 30 days",
+    remedy: "Restart k3s, which renews all certificates except its CAs",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const ENCRYPTION_KEY_UNSTORED: Kind = Kind {
+    code: "encryption_key_unstored",
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "Secrets are encrypted with a key that is not in the datastore or its snapshots",
+    remedy: "Follow the message",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const SNAPSHOTS_OVERDUE: Kind = Kind {
+    code: "snapshots_overdue",
+    alert: Alert::After("PbxAgentProblems", 60),
+    meaning: "k3s took no scheduled snapshot for over an hour, day, week or two months, whichever its schedule fits in",
+    remedy: "See `journalctl -u k3s`",
+    follows: &[&DISK_FULL, &K3S_DOWN],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const SNAPSHOTS_NOT_UPLOADED: Kind = Kind {
+    code: "snapshots_not_uploaded",
+    alert: Alert::After("PbxAgentProblems", 60),
+    meaning: "The last scheduled snapshot is not in the bucket after ten minutes, or the bucket cannot be read",
+    remedy: "Check the bucket and its keys, and see `journalctl -u k3s`",
+    follows: &[&REQUEST_FAILED],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const SERVER_ID_UNVERIFIED: Kind = Kind {
+    code: "server_id_unverified",
+    alert: Alert::After("PbxAgentProblems", 60),
+    meaning: "The metadata service is down, so a cloned disk would go unnoticed",
+    remedy: "Check `metadata_url`, or set `server_id`",
+    follows: &[&REQUEST_FAILED],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const HOUSEKEEPING_FAILED: Kind = Kind {
+    code: "housekeeping_failed",
+    alert: Alert::After("PbxAgentProblems", 60),
+    meaning: "The agent cannot clean up after an operation, or save what the next one needs",
+    remedy: "Follow the message",
+    follows: &[&DISK_FULL, &STATE_UNWRITABLE, &K3S_DOWN],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const OTHER_PROBLEM: Kind = Kind {
+    code: "other_problem",
+    alert: Alert::After("PbxAgentProblems", 60),
+    meaning: "The sync report has another problem, such as an overdue task",
+    remedy: "See `journalctl -u pbx-agent`",
+    follows: &[&RESTARTING],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const START_PROBLEM: Kind = Kind {
+    code: "start_problem",
+    severity: Severity::Info,
+    meaning: "The agent found a problem when it started, such as a damaged file that it replaced",
+    remedy: "None; it is listed until the next start",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const IMAGE_UNIDENTIFIED: Kind = Kind {
+    code: "image_unidentified",
+    severity: Severity::Info,
+    meaning: "The booted image is unknown, which matters only for image upgrades",
+    remedy: "Boot a unified kernel image with systemd-boot",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const EVENTS_UNDELIVERABLE: Kind = Kind {
+    code: "events_undeliverable",
+    severity: Severity::Info,
+    meaning: "The portal rejected events of an operation",
+    remedy: "None; they are kept for 30 days",
+    ..Kind::DEFAULT
+};

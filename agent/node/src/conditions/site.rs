@@ -1,0 +1,95 @@
+//! The conditions of `opensource-agent`.
+
+use super::{Alert, Kind, Severity};
+
+/// Each cause comes before its consequences.
+pub(crate) const KINDS: &[&Kind] = &[
+    &NOT_RUNNING,
+    &CHECK_IN_FAILED,
+    &SERVICE_DOWN,
+    &CHANGE_NOT_APPLIED,
+    &NOT_APPLIED_YET,
+    &VOLUME_FAILED,
+    &OLD_NGINX_WORKERS,
+    &DAEMONS_UNKNOWN,
+    &NOTICE,
+];
+
+pub(crate) const NOT_RUNNING: Kind = Kind {
+    code: "not_running",
+    severity: Severity::Critical,
+    alert: Alert::Silence("OpensourceAgentDown"),
+    meaning: "No run has finished recently",
+    remedy: "See `systemctl status opensource-agent.timer opensource-agent.service`",
+    explains_all: true,
+    ..Kind::DEFAULT
+};
+
+pub(crate) const CHECK_IN_FAILED: Kind = Kind {
+    code: "check_in_failed",
+    alert: Alert::After("OpensourceAgentCheckInFails", 15),
+    meaning: "The last run failed",
+    remedy: "Check the settings, the Manager and the network path to it",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const SERVICE_DOWN: Kind = Kind {
+    code: "service_down",
+    severity: Severity::Critical,
+    alert: Alert::After("OpensourceAgentServiceFailed", 5),
+    meaning: "A daemon that the site needs is down, or fails its health check",
+    remedy: "See `systemctl status` of the daemon",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const CHANGE_NOT_APPLIED: Kind = Kind {
+    code: "change_not_applied",
+    alert: Alert::After("OpensourceAgentChangeNotApplied", 15),
+    meaning: "A daemon runs, but all or part of its configuration was not applied",
+    remedy: "Correct the entry, certificate or setting that the message names",
+    follows: &[&SERVICE_DOWN],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const NOT_APPLIED_YET: Kind = Kind {
+    code: "not_applied_yet",
+    alert: Alert::After("OpensourceAgentChangeNotApplied", 15),
+    meaning: "A daemon has never received its configuration",
+    remedy: "See `journalctl -u opensource-agent`",
+    follows: &[&CHECK_IN_FAILED],
+    ..Kind::DEFAULT
+};
+
+pub(crate) const VOLUME_FAILED: Kind = Kind {
+    code: "volume_failed",
+    alert: Alert::After("OpensourceAgentVolumeFailed", 15),
+    meaning: "A volume could not be set up",
+    remedy: "Correct the mount or path that the message names",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const OLD_NGINX_WORKERS: Kind = Kind {
+    code: "old_nginx_workers",
+    alert: Alert::After("OpensourceAgentOldNginxWorkers", 60),
+    meaning: "Long connections keep more than 20 old nginx workers in memory",
+    remedy: "Set `worker_shutdown_timeout` in `/etc/opensource-agent/nginx.conf`",
+    is_problem: false,
+    ..Kind::DEFAULT
+};
+
+pub(crate) const DAEMONS_UNKNOWN: Kind = Kind {
+    code: "daemons_unknown",
+    severity: Severity::Info,
+    meaning: "`status` cannot query systemd",
+    remedy: "Run it as root, on a host with D-Bus",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const NOTICE: Kind = Kind {
+    code: "notice",
+    severity: Severity::Info,
+    meaning: "One of the `warnings` of `status`",
+    remedy: "None",
+    is_problem: false,
+    ..Kind::DEFAULT
+};

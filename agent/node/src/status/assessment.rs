@@ -1,0 +1,217 @@
+//! Derives the agent's conditions from what `status` has read (CMD-13).
+
+use std::time::Duration;
+
+use agent_core::pbx::durable::{Durable, EnrollStep};
+use protocol::pbx::sync::{
+    AddonReport, AddonState, ApiState, DocumentReport, DocumentResult, SyncReport,
+};
+
+use super::Phase;
+use super::progress::Progress;
+use crate::conditions::{Condition, node as kinds, settle};
+
+pub(super) struct Evidence<'a> {
+    pub(super) durable: &'a Durable,
+    pub(super) state_problems: Vec<String>,
+    pub(super) config_problem: Option<String>,
+    pub(super) idle_reason: Option<&'a str>,
+    pub(super) is_stopped: bool,
+    /// The age of the heartbeat, if it is overdue.
+    pub(super) overdue: Option<Duration>,
+    pub(super) is_restarting: bool,
+    pub(super) phase: Option<Phase>,
+    /// The cause, if the latest request or enrollment step has failed.
+    pub(super) failure: Option<String>,
+    /// The report of the last successful sync.
+    pub(super) last_report: Option<&'a SyncReport>,
+    pub(super) progress: &'a Progress,
+    /// `None` unless the running agent has observed the node.
+    pub(super) host: Option<Vec<Condition>>,
+    pub(super) document: Option<&'a DocumentReport>,
+    /// The version that the document requires runs and is committed.
+    pub(super) is_updated: bool,
+    pub(super) update_failure: Option<&'a str>,
+}
+
+impl Evidence<'_> {
+    pub(super) fn conditions(&self) -> Vec<Condition> {
+        let mut conditions = Vec::from_iter(
+            self.state_problems
+                .iter()
+                .map(|it| kinds::STATE_DAMAGED.with(it)),
+        );
+        conditions.extend(
+            self.config_problem
+                .iter()
+                .map(|it| kinds::INVALID_CONFIG.with(it)),
+        );
+        conditions.extend(
+            self.progress
+                .store_failure
+                .iter()
+                .map(|it| kinds::STATE_UNWRITABLE.with(it)),
+        );
+        conditions.extend(self.of_node());
+        conditions.extend(self.durable.undeliverable.iter().map(|events| {
+            let id = &events.operation;
+            kinds::EVENTS_UNDELIVERABLE
+                .with(format!("events of operation {id} could not be delivered"))
+        }));
+        conditions.extend(self.of_process());
+        conditions.extend(self.update_failure.map(|it| kinds::UPDATE_FAILED.with(it)));
+        conditions.extend(self.of_document());
+        if let Some(operation) = &self.durable.operation {
+            let offer = &operation.offer;
+            conditions.push(kinds::OPERATION_RUNNING.with(format!(
+                "operation {} ({}) is running",
+                offer.id, offer.kind
+            )));
+        }
+        let reasons = [&kinds::ENROLLING, &kinds::REQUEST_FAILED, &kinds::K3S_DOWN];
+        let has_reason = conditions
+            .iter()
+            .any(|condition| reasons.iter().any(|kind| condition.is(kind)));
+        if self.phase == Some(Phase::Working) && !has_reason {
+            conditions.push(
+                kinds::NOT_SYNCED
+                    .with("the agent has not synced since its start or its last failure"),
+            );
+        }
+        settle(&mut conditions, kinds::KINDS);
+        conditions
+    }
+
+    fn of_process(&self) -> Vec<Condition> {
+        let mut conditions = Vec::from_iter(self.idle_reason.map(|it| kinds::IDLE.with(it)));
+        if let Some(enrollment) = self.durable.enrollment.as_deref() {
+            let has_given_up = self.idle_reason.is_some() && self.durable.identity.is_none();
+            let message = if has_given_up {
+                GIVEN_UP
+            } else {
+                describe_enroll_step(enrollment.step)
+            };
+            conditions.push(kinds::ENROLLING.with(message));
+        }
+        // An idle agent does not retry.
+        if !self.is_stopped && self.idle_reason.is_none() {
+            conditions.extend(self.failure.iter().map(|it| kinds::REQUEST_FAILED.with(it)));
+        }
+        if self.is_stopped {
+            conditions.push(
+                kinds::NOT_RUNNING
+                    .with("the agent is not running; see `systemctl status pbx-agent`"),
+            );
+        }
+        if let Some(seconds) = self.overdue.map(|age| age.as_secs()) {
+            let message = format!(
+                "the agent has not responded for {seconds} s; see `systemctl status pbx-agent`"
+            );
+            conditions.push(kinds::FROZEN.with(message));
+        }
+        if self.is_restarting {
+            conditions.push(
+                kinds::RESTARTING
+                    .with("the agent keeps crashing or freezing; see `journalctl -u pbx-agent`"),
+            );
+        }
+        if self
+            .progress
+            .release_keys
+            .as_ref()
+            .is_some_and(Vec::is_empty)
+        {
+            conditions.push(kinds::NO_RELEASE_KEYS.with("this build trusts no release key"));
+        }
+        conditions
+    }
+
+    /// The running agent's latest findings, or else those of the last successful sync.
+    fn of_node(&self) -> Vec<Condition> {
+        let other = |message: &String| kinds::OTHER_PROBLEM.with(message);
+        let (mut conditions, k3s, addons) =
+            match (&self.host, &self.progress.latest, self.last_report) {
+                (Some(host), Some(latest), _) => {
+                    // Only the leader tries again, and so notices the end of such a failure.
+                    let is_current =
+                        |it: &&Condition| latest.leader || !it.is(&kinds::CLUSTER_UPKEEP_FAILED);
+                    let mut conditions = Vec::from_iter(host.iter().filter(is_current).cloned());
+                    conditions.extend(latest.own_problems.iter().map(other));
+                    (conditions, &latest.k3s, &latest.addons[..])
+                }
+                (.., Some(report)) => (
+                    report.problems.iter().map(other).collect(),
+                    &report.k3s,
+                    &report.addons[..],
+                ),
+                _ => return Vec::new(),
+            };
+        if k3s.api == ApiState::Down {
+            let message = format!(
+                "the Kubernetes API is not responding; k3s.service is {}",
+                k3s.unit
+            );
+            conditions.push(kinds::K3S_DOWN.with(message));
+        }
+        conditions.extend(addons.iter().filter_map(of_addon));
+        conditions
+    }
+
+    fn of_document(&self) -> Option<Condition> {
+        let not_applied = |cause: &str| kinds::DOCUMENT_NOT_APPLIED.with(cause);
+        let received = self
+            .document
+            .filter(|it| it.seen_generation.0 > 0 || it.message.is_some());
+        let Some(document) = received else {
+            return Some(not_applied("the portal has sent none"));
+        };
+        let cause = match &document.message {
+            Some(message) => format!("{}: {message}", document.result),
+            None => document.result.to_string(),
+        };
+        match document.result {
+            DocumentResult::Applied if self.is_updated => None,
+            DocumentResult::Applied => Some(not_applied("the agent's update is not finished")),
+            DocumentResult::Pending | DocumentResult::Failed => Some(not_applied(&cause)),
+            DocumentResult::ManifestRejected
+            | DocumentResult::UnsealedSecret
+            | DocumentResult::UnopenableSecret
+            | DocumentResult::StaleDocument => Some(kinds::DOCUMENT_REJECTED.with(cause)),
+        }
+    }
+}
+
+fn of_addon(addon: &AddonReport) -> Option<Condition> {
+    let kind = match addon.state {
+        AddonState::Applied | AddonState::Removed => return None,
+        AddonState::Pending => &kinds::ADDON_PENDING,
+        AddonState::Failed | AddonState::Unknown(_) => &kinds::ADDON_FAILED,
+    };
+    let cause = addon.message.as_ref().map(|message| format!(": {message}"));
+    let message = format!(
+        "add-on {}: {}{}",
+        addon.name,
+        addon.state,
+        cause.unwrap_or_default()
+    );
+    Some(kind.about(&addon.name, message))
+}
+
+const GIVEN_UP: &str =
+    "not enrolled: correct the cause in `idle_reason`, then run `systemctl restart pbx-agent`";
+
+/// Describes the current step of an unfinished enrollment (ENR-1 to ENR-6).
+fn describe_enroll_step(step: EnrollStep) -> &'static str {
+    match step {
+        EnrollStep::MakeKeys | EnrollStep::ReadServerId | EnrollStep::Ask => {
+            "not enrolled: the portal has not accepted the node yet; see the log"
+        }
+        EnrollStep::StoreAnswer | EnrollStep::DropToken | EnrollStep::WriteK3s => {
+            "not enrolled: saving the enrollment response"
+        }
+        EnrollStep::StartK3s => "not enrolled: accepted by the portal, starting k3s.service",
+        EnrollStep::WaitApi | EnrollStep::WriteSecrets => {
+            "not enrolled: accepted by the portal, waiting for the Kubernetes API; see the log"
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Counts the agent's crashes since the boot. Each new process looks healthy by itself.
+
+use std::fs;
+use std::time::Duration;
+
+use agent_drive::files::{Durability, Root, replace};
+use serde::{Deserialize, Serialize};
+
+use super::heartbeat::uptime;
+
+pub(crate) const RESTARTS: &str = "/run/pbx-agent/restarts.json";
+
+const CRASHES: usize = 3;
+const CRASHES_WITHIN: Duration = Duration::from_hours(1);
+/// The time without a crash that ends the condition.
+const RECOVERY: Duration = Duration::from_mins(30);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Restarts {
+    /// A process has started, and has not ended in an orderly way.
+    is_running: bool,
+    /// The uptimes of the latest starts that followed a crash.
+    crashes: Vec<Duration>,
+}
+
+impl Restarts {
+    pub(super) fn read(root: &Root) -> Self {
+        let text = fs::read(root.path(RESTARTS)).unwrap_or_default();
+        serde_json::from_slice(&text).unwrap_or_default()
+    }
+
+    /// The caller must have locked the state directory.
+    pub fn record_start(root: &Root) {
+        let mut restarts = Self::read(root);
+        restarts.start(uptime());
+        restarts.write(root);
+    }
+
+    /// For an exit after a signal or for an update.
+    pub fn record_orderly_exit(root: &Root) {
+        let mut restarts = Self::read(root);
+        restarts.is_running = false;
+        restarts.write(root);
+    }
+
+    fn start(&mut self, now: Duration) {
+        if std::mem::replace(&mut self.is_running, true) {
+            self.crashes.push(now);
+            self.crashes
+                .drain(..self.crashes.len().saturating_sub(CRASHES));
+        }
+    }
+
+    pub(super) fn are_frequent(&self, now: Duration) -> bool {
+        match self.crashes[..] {
+            [first, .., last] if self.crashes.len() >= CRASHES => {
+                last.saturating_sub(first) <= CRASHES_WITHIN && now.saturating_sub(last) <= RECOVERY
+            }
+            _ => false,
+        }
+    }
+
+    /// Best effort. A file that cannot be updated is removed, because it would mislead.
+    fn write(&self, root: &Root) {
+        let file = root.path(RESTARTS);
+        let text = serde_json::to_vec(self).expect("durations serialize to JSON");
+        let created = file.parent().map_or(Ok(()), fs::create_dir_all);
+        if created
+            .and_then(|()| replace(&file, 0o600, &text, Durability::ProgramEnd))
+            .is_err()
+        {
+            let _ = fs::remove_file(file);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // rule CMD-13
+    #[test]
+    fn only_recent_and_repeated_crashes_count() {
+        for (starts, is_orderly, now, expected) in [
+            (&[0, 4, 8, 12][..], false, 12, true),
+            (&[0, 4, 8, 12], false, 43, false),
+            (&[0, 4, 8], false, 8, false),
+            (&[0, 4, 8, 12], true, 12, false),
+            (&[0, 100, 200, 300], false, 300, false),
+            (&[0, 100, 200, 220, 240], false, 250, true),
+        ] {
+            let mut restarts = Restarts::default();
+            for minute in starts {
+                restarts.start(Duration::from_mins(*minute));
+                restarts.is_running = !is_orderly;
+            }
+            assert_eq!(
+                restarts.are_frequent(Duration::from_mins(now)),
+                expected,
+                "{starts:?} {now}"
+            );
+        }
+    }
+}
