@@ -9,7 +9,10 @@ import uuid
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
-from urllib.request import ProxyHandler, build_opener
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, Request, build_opener
+
+import pytest
 
 from release_files import CHECKOUT, image, load, sh
 
@@ -17,8 +20,9 @@ from release_files import CHECKOUT, image, load, sh
 TIMEOUT_SECONDS = 40 * 60
 
 
-def get(url: str) -> Any:
-    with build_opener(ProxyHandler({})).open(url, timeout=60) as response:
+def get(url: str, token: str = "") -> Any:
+    request = Request(url, headers={"Authorization": f"Bearer {token}"} if token else {})
+    with build_opener(ProxyHandler({})).open(request, timeout=60) as response:
         return json.load(response)
 
 
@@ -32,7 +36,9 @@ def stop(shell: subprocess.Popen[bytes]) -> None:
 def test_guide(binaries: Path) -> None:
     blocks = re.findall(r"^```sh\n(.*?)^```$", (CHECKOUT / "docs/fleet.md").read_text(), re.MULTILINE | re.DOTALL)
     steps = [f"echo '--- block {number}'\n{block}" for number, block in enumerate(blocks, 1)]
-    Path("guide.sh").write_text("".join([Path(__file__).with_name("provider.sh").read_text(), *steps]))
+    # The portal learns of the last document with the next sync.
+    ending = 'ssh server-1 $agent status --wait --applied; printf %s "$MOCK_PORTAL_LAB_TOKEN" > lab-token'
+    Path("guide.sh").write_text("".join([Path(__file__).with_name("provider.sh").read_text(), *steps, ending]))
     Path("image.efi").write_bytes(image("amd64"))
     server = f"pbx-fleet-{uuid.uuid4().hex[:8]}"
     server_image = sh(f"sh '{CHECKOUT}/e2e/container/image.sh' pbx-fleet bookworm cloud-init,curl,prometheus-node-exporter")
@@ -65,7 +71,10 @@ def test_guide(binaries: Path) -> None:
         version = json.loads(sh(f"docker exec -e PBX_AGENT_VERSION=9 {server} /var/lib/pbx-agent/bin/pbx-agent version --json"))
         assert version["version"] == "1.7.0"
         assert version["release_keys"] == [it["keyid"] for it in load("2027.1.4.json")["signatures"]]
-        agent = get(f"{load('portal.json')['lab_url']}/agents/{load('status.json')['agent_id']}")
+        agent_url = f"{load('portal.json')['lab_url']}/agents/{load('status.json')['agent_id']}"
+        with pytest.raises(HTTPError, match="401"):
+            get(agent_url)
+        agent = get(agent_url, Path("lab-token").read_text())
         report = agent["last_report"]
         assert (agent["server_id"], report["agent_version"], report["document"]["applied_generation"]) == (1001, "1.7.0", 4)
         chart = get(f"http://{address}:6443/apis/helm.cattle.io/v1/namespaces/kube-system/helmcharts/cert-manager")
@@ -86,7 +95,7 @@ def test_cloud_init_selects_the_architecture_and_checks_the_hash() -> None:
     digest = sh("tar -cz usr | tee pbx-agent-1-linux-arm64.tar.gz | sha256sum")[:64]
     script = script.replace("@BASE_URL@", Path.cwd().as_uri()).replace("@VERSION@", "1")
     for machine, sha256, code, expected in [
-        ("aarch64", digest, 0, "status --wait"),
+        ("aarch64", digest, 0, "status --wait --applied"),
         ("aarch64", "0" * 64, 1, "FAILED"),
         ("aarch64", "", 1, "no pbx-agent for aarch64"),
         ("riscv64", digest, 1, "no pbx-agent for riscv64"),
