@@ -9,7 +9,10 @@ from subprocess import run
 import pytest
 
 CHECKOUT = Path(__file__).parents[3]
-CLOCKS = {"pbx-agent": "pbx_agent_heartbeat_timestamp_seconds", "opensource-agent": "opensource_agent_last_run_timestamp_seconds"}
+CLOCKS = {
+    "pbx-agent": "pbx_agent_heartbeat_timestamp_seconds",
+    "opensource-agent": "opensource_agent_last_run_timestamp_seconds",
+}
 ROW = re.compile(r"^\| `(\w+)` \|.*\| `(\w+)`, (\w+), after (\d+) min \|", re.MULTILINE)
 
 pytestmark = pytest.mark.parametrize("agent", CLOCKS)
@@ -64,8 +67,10 @@ def test_each_condition_fires_alone_and_beside_any_other(agent):
 
 def test_a_day_of_normal_work_fires_nothing_whatever_the_clock(agent):
     rows = alerting_conditions(agent)
-    # Each condition comes and goes: it lasts nearly as long as its rule allows, and is information for the rest of the time.
-    brief = [(code, severity, f"1x{minutes - 2} stale _x{120 - minutes} " * 12) for code, (_, severity, minutes) in rows.items()]
+    # Each condition comes and goes, and lasts nearly as long as its rule allows.
+    brief = [
+        (code, severity, f"1x{minutes - 2} stale _x{120 - minutes} " * 12) for code, (_, severity, minutes) in rows.items()
+    ]
     information = [(code, "info", "1x1440") for code in rows]
     inputs = host(agent, "busy", "0+60x1440", brief + information, 1440)
     for instance, clock in {"behind": "-600+60x1440", "ahead": "9000+60x1440", "set-back": "0+60x700 0+60x740"}.items():
