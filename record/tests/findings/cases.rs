@@ -43,6 +43,22 @@ fn drift_states_its_slope_and_the_part_that_grew() {
     assert_states(&model, FindingKind::Drift, &phrases);
 }
 
+// The two halves of the run differ by less than the minimum increase, but its ends by more.
+#[test]
+fn drift_of_a_few_milliseconds_is_not_taken_for_fleet_growth() {
+    let model = Model {
+        agents: 1_000,
+        interval: 30.0,
+        ramp: 60.0,
+        warm_up: 65.0,
+        duration: 185.0,
+        work: 0.007,
+        aging: 0.0115,
+        ..Model::small()
+    };
+    assert_states(&model, FindingKind::Drift, &[]);
+}
+
 #[test]
 fn stalls_state_their_times_length_and_period() {
     let cases = [
