@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
-use record::evaluation::{Evaluation, grouped};
+use record::evaluation::{Bound, Evaluation, Quantity, grouped};
 use record::internal::{CpuPressure, Details};
 use record::outcome::Outcome;
 use record::series::Gauge;
@@ -175,6 +175,15 @@ impl Scenario {
         if completed == 0 && has_waiting_agents(evidence) {
             let reason = "no request was made, because the agents were waiting to retry";
             problems.push((Verdict::Fail, reason.to_owned()));
+            evaluations.push(Evaluation {
+                text: "at least 1 request ends".to_owned(),
+                verdict: Verdict::Fail,
+                figure: Some(Quantity::Count(0)),
+                of: None,
+                bound: Bound::AtLeast(Quantity::Count(1)),
+                place: "while the agents waited to retry".to_owned(),
+                broke: None,
+            });
         }
         let worst = problems
             .into_iter()
@@ -316,6 +325,19 @@ impl Scenario {
         result.set_decision(&decision);
         decision
     }
+}
+
+/// The index of the step whose expectations the result lists: the last pass of its size, or without a size, the failure that
+/// gives the verdict.
+#[doc(hidden)]
+pub fn deciding_step(capacity: &Capacity) -> Option<usize> {
+    let failure = History::new(&capacity.steps).failure();
+    let mut steps = capacity.steps.iter();
+    steps.rposition(|step| match (capacity.agents, failure) {
+        (Some(agents), _) => step.agents == agents && step.passed(),
+        (None, Some(failure)) => std::ptr::eq(step, failure.measurement),
+        (None, None) => !step.passed(),
+    })
 }
 
 /// Whether any agent spent part of the window in a backoff, or in a delay that the portal requested.

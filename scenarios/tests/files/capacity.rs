@@ -479,7 +479,10 @@ fn window_without_requests_fails_only_if_agents_wait_to_retry() {
             },
             ..Evidence::from(&result)
         };
-        scenario.measure(&evidence, Purpose::Probe, None).0
+        let (step, evaluations) = scenario.measure(&evidence, Purpose::Probe, None);
+        // A result is inconsistent if no expectation has its verdict.
+        assert!(evaluations.iter().any(|it| it.verdict == step.verdict));
+        step
     };
     for state in [Gauge::BackingOff, Gauge::ToldToWait] {
         let step = measure(state, 0..20);

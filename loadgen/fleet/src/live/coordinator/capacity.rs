@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use record::capacity::{Capacity, Measurement, Purpose};
+use record::capacity::{Measurement, Purpose};
 use record::internal::RunResult;
 use record::label::ByLabel;
 use record::micros::Window;
@@ -121,7 +121,8 @@ impl Coordinator {
         }
         let mut capacity = plan.search.conclude(steps);
         capacity.outage = plan.outage.map(|it| it.lasts.into());
-        let deciding = deciding_step(&capacity).and_then(|it| evaluations.into_iter().nth(it));
+        let deciding = scenario::capacity::deciding_step(&capacity)
+            .and_then(|it| evaluations.into_iter().nth(it));
         let evaluations = deciding.unwrap_or_default();
         self.end().await;
         let scenario = Arc::clone(&self.scenario);
@@ -140,17 +141,6 @@ impl Coordinator {
         };
         (result, decision)
     }
-}
-
-/// The index of the step whose expectations the result lists: the last pass of its size, or without a size, the last failure.
-fn deciding_step(capacity: &Capacity) -> Option<usize> {
-    capacity
-        .steps
-        .iter()
-        .rposition(|step| match capacity.agents {
-            Some(agents) => step.agents == agents && step.passed(),
-            None => !step.passed(),
-        })
 }
 
 impl Searcher<'_> {
