@@ -149,7 +149,9 @@ impl DesiredAddons {
         let has_platform = existing.iter().any(is_platform);
         let state = |&(name, is_enabled): &(&str, bool)| match is_enabled {
             true if self.fails(name) => {
-                format!("{name} failed: template error: undefined value (in {name}:1)")
+                format!(
+                    "{name} failed: template error: undefined value: `options.missing` is undefined (in {name}:1)"
+                )
             }
             true => format!("{name} applied"),
             // A restore has brought an application back.
