@@ -47,7 +47,7 @@ jobs:
         tiers:
           - format tidy lint python-lint deny doc api released
           - manual vectors python-client hostile-requests dashboards fuzz mutants main-job
-          - own-portal own-agent
+          - own-portal findings own-agent
           - cluster
     container:
       image: rust:1.95-bookworm

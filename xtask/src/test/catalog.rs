@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use super::inputs::Input::{self, External, Files, Program};
-use super::schedule::Group::{self, Background, Clusters, Exclusive, Nodes};
+use super::schedule::Group::{self, Alone, Background, Clusters, Exclusive, Nodes};
 use super::{Outcome, api, main_job, pytest, released, tiers};
 use crate::project::Project;
 
@@ -252,7 +252,7 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "own-portal",
-        description: "loadgen passes an independent portal, fails its wrong variants and diagnoses its slow ones",
+        description: "loadgen passes an independent portal, and fails its wrong variants",
         inputs: &[
             PYTEST,
             LOADGEN,
@@ -261,10 +261,20 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/reference_portal"),
         ],
         group: Exclusive,
-        minutes: 18,
+        minutes: 14,
         is_default: true,
-        min_count: 294,
+        min_count: 290,
         run: pytest::own_portal,
+    },
+    Tier {
+        name: "findings",
+        description: "loadgen diagnoses that portal's slow variants on PostgreSQL, and finds nothing in healthy ones",
+        inputs: &[PYTEST, LOADGEN, Files("e2e/reference_portal")],
+        group: Alone,
+        minutes: 5,
+        is_default: true,
+        min_count: 10,
+        run: pytest::findings,
     },
     Tier {
         name: "own-agent",

@@ -12,13 +12,14 @@ use crate::project::Project;
 use crate::{test_agents, tools};
 
 const REFERENCE_PORTAL: &str = "e2e/reference_portal";
-
 const REFERENCE_AGENT: &str = "e2e/reference_agent";
 const MUTATION: &str = "e2e/mutation";
 const FIRMWARE: &str = "e2e/firmware";
 const DASHBOARDS: &str = "e2e/dashboards";
 const CLUSTER: &str = "e2e/cluster";
 const RELEASE: &str = "e2e/release";
+
+const FINDINGS: &str = "tests/test_findings.py";
 
 pub(super) fn lint(project: &Project) -> Result<Outcome> {
     let packages = [
@@ -61,41 +62,36 @@ pub(super) fn lint(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn own_portal(project: &Project) -> Result<Outcome> {
+    Build::Plain.binary(project, "pbx-agent")?;
+    // The tests mostly wait, so more of them than there are cores can run at once.
+    let arguments = [
+        "--numprocesses=5",
+        "--dist=worksteal",
+        &format!("--ignore={REFERENCE_PORTAL}/{FINDINGS}"),
+        REFERENCE_PORTAL,
+    ];
+    with_reference_portal(project, "own-portal", &arguments)
+}
+
+pub(super) fn findings(project: &Project) -> Result<Outcome> {
     let (postgres, _temporary) = match tools::postgresql(project) {
         Ok(installation) => installation,
         Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
     };
-    Build::Plain.binary(project, "pbx-agent")?;
-    let pytest = |name, arguments: &[&str]| {
-        let programs = ["nginx", "openssl"];
-        with_loadgen(
-            project,
-            name,
-            &programs,
-            &tools::REFERENCE_PORTAL,
-            arguments,
-        )
-    };
-    let findings = format!("{REFERENCE_PORTAL}/tests/test_findings.py");
-    // The tests mostly wait, so more of them than there are cores can run at once.
-    let outcome = pytest(
-        "own-portal",
-        &[
-            "--numprocesses=5",
-            "--dist=worksteal",
-            &format!("--ignore={findings}"),
-            REFERENCE_PORTAL,
-        ],
-    )?;
-    let Outcome::Ran(mut count) = outcome else {
-        return Ok(outcome);
-    };
-    // These run alone, because other tests would slow the healthy portals down.
     let postgres = format!("--postgres={}", postgres.display());
-    if let Outcome::Ran(added) = pytest("own-portal-findings", &[&postgres, &findings])? {
-        count.passed += added.passed;
-    }
-    Ok(Outcome::Ran(count))
+    let tests = format!("{REFERENCE_PORTAL}/{FINDINGS}");
+    with_reference_portal(project, "findings", &[&postgres, &tests])
+}
+
+fn with_reference_portal(project: &Project, name: &str, arguments: &[&str]) -> Result<Outcome> {
+    let programs = ["nginx", "openssl"];
+    with_loadgen(
+        project,
+        name,
+        &programs,
+        &tools::REFERENCE_PORTAL,
+        arguments,
+    )
 }
 
 /// These tests mostly wait, so many run at once.

@@ -8,10 +8,12 @@ use super::catalog::Tier;
 /// How a tier uses the machine. Tiers of one group run one after another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Group {
-    /// Only computes, at a low priority, beside any other group.
+    /// Only computes, at a low priority, beside any other group except `Alone`.
     Background,
     /// Measures latencies or needs both CPUs.
     Exclusive,
+    /// Measures trends of a few milliseconds in programs with their own sessions, where Linux ignores our priorities.
+    Alone,
     /// Runs Kubernetes, on less than one CPU.
     Clusters,
     /// Runs nodes, on less than one CPU.
@@ -21,7 +23,9 @@ pub(super) enum Group {
 impl Group {
     fn conflicts_with(self, other: Self) -> bool {
         let both = [self, other];
-        self == other || both.contains(&Self::Exclusive) && !both.contains(&Self::Background)
+        self == other
+            || both.contains(&Self::Alone)
+            || both.contains(&Self::Exclusive) && !both.contains(&Self::Background)
     }
 }
 
@@ -57,7 +61,7 @@ pub(super) fn run_all<T: Send>(mut pending: Vec<&Tier>, run: impl Fn(&Tier) -> T
 
 #[cfg(test)]
 mod tests {
-    use super::Group::{Background, Clusters, Exclusive, Nodes};
+    use super::Group::{Alone, Background, Clusters, Exclusive, Nodes};
     use super::*;
 
     #[test]
@@ -67,5 +71,7 @@ mod tests {
         assert_eq!(next(&[Clusters], &[Exclusive, Nodes]), None);
         assert_eq!(next(&[Exclusive], &[Exclusive, Nodes, Background]), Some(2));
         assert_eq!(next(&[Background], &[Background, Exclusive]), Some(1));
+        assert_eq!(next(&[Background], &[Alone, Exclusive]), None);
+        assert_eq!(next(&[Alone], &[Background]), None);
     }
 }
