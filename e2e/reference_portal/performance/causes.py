@@ -96,6 +96,28 @@ class GrowingTable(Healthy):
         return super().sync(agent, report)
 
 
+#: The time to read a table at its final size from a slow disk.
+DISK_SECONDS = 0.07
+
+
+class MissingIndexOnDisk(MissingIndex):
+    """The scan also waits in proportion to its rows."""
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        seconds_per_row = DISK_SECONDS / scanned_rows(self.FLEET_ROWS, self.load)
+        self.one("SELECT pg_sleep(count(*) * ?::float8) FROM inventory", seconds_per_row)
+        return super().sync(agent, report)
+
+
+class GrowingTableOnDisk(GrowingTable):
+    """The sum also waits in proportion to its rows."""
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        seconds_per_row = DISK_SECONDS / scanned_rows(self.FINAL_ROWS, self.load)
+        self.one("SELECT pg_sleep(count(*) * ?::float8) FROM samples", seconds_per_row)
+        return super().sync(agent, report)
+
+
 #: The share of the whole fleet's syncs that a saturated portal can serve.
 CAPACITY_SHARE = 0.75
 
@@ -148,4 +170,6 @@ CAUSES: dict[str, type[Healthy]] = {
     "periodic-lock": PeriodicLock,
     "slow-instance": SlowInstance,
 }
-PORTALS = CONTROLS | CAUSES
+#: On a shared machine, the same scan can take twice as long from one second to the next, which can hide its trend.
+ON_DISK: dict[str, type[Healthy]] = {"missing-index-on-disk": MissingIndexOnDisk, "growing-table-on-disk": GrowingTableOnDisk}
+PORTALS = CONTROLS | CAUSES | ON_DISK

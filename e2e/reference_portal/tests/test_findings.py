@@ -8,12 +8,14 @@ import re
 import pytest
 
 from performance import rates
-from performance.causes import CAUSES, CONTROLS, PORTALS
+from performance.causes import CAUSES, CONTROLS, ON_DISK
 from performance.load import Load
 from performance.trials import Trial, in_batches, run_together
 
 AGENTS = 30
-WITH_SERVER_TIMING = {"healthy-pair", "small-pool", "growing-table"}
+# A test needs causes that do not depend on the speed of the machine.
+TESTED_CAUSES = [f"{name}-on-disk" if f"{name}-on-disk" in ON_DISK else name for name in CAUSES]
+WITH_SERVER_TIMING = {"healthy-pair", "small-pool", "growing-table-on-disk"}
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +35,7 @@ def run_portals(pytestconfig, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def runs(run_portals):
-    return run_portals(PORTALS)
+    return run_portals([*CONTROLS, *TESTED_CAUSES])
 
 
 @pytest.fixture
@@ -52,7 +54,7 @@ def passed_run(runs, run_portals, panic_watch):
     return get
 
 
-@pytest.mark.parametrize("cause", CAUSES)
+@pytest.mark.parametrize("cause", TESTED_CAUSES)
 def test_a_cause_gets_its_finding(passed_run, cause):
     assert rates.has_right_finding(run := passed_run(cause)), rates.describe(run)
 
@@ -62,7 +64,7 @@ def test_a_healthy_portal_gets_no_finding(passed_run, control):
     assert passed_run(control).findings == []
 
 
-@pytest.mark.parametrize(("cause", "part"), [("small-pool", "pool"), ("growing-table", "db")])
+@pytest.mark.parametrize(("cause", "part"), [("small-pool", "pool"), ("growing-table-on-disk", "db")])
 def test_server_timing_names_the_part_that_grew(passed_run, cause, part):
     texts = [finding["text"] for finding in passed_run(cause).findings]
     assert any(re.search(rf"Server-Timing.*\b{part}\b|\b{part}\b.*Server-Timing", text) for text in texts), texts
