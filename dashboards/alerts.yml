@@ -58,6 +58,20 @@ groups:
         annotations:
           summary: "A failed restore or rejoin has left work to do"
           description: "Follow the message. `pbx-agent status` has the message."
+      - alert: PbxAgentClusterReplaced
+        expr: pbx_agent_condition{code="cluster_replaced", severity!="info"} unless ignoring (code, severity, subject) (pbx_agent_heartbeat_timestamp_seconds == pbx_agent_heartbeat_timestamp_seconds offset 5m)
+        for: 5m
+        labels: { code: cluster_replaced, severity: critical }
+        annotations:
+          summary: "k3s serves a cluster that a restore on another server has replaced"
+          description: "Send `server.rejoin` to the servers of the copy that you give up. `pbx-agent status` has the message."
+      - alert: PbxAgentProblems
+        expr: pbx_agent_condition{code="fenced", severity!="info"} unless ignoring (code, severity, subject) (pbx_agent_heartbeat_timestamp_seconds == pbx_agent_heartbeat_timestamp_seconds offset 5m)
+        for: 15m
+        labels: { code: fenced, severity: warning }
+        annotations:
+          summary: "k3s cannot start, because a restore on another server has replaced its cluster"
+          description: "Send `server.rejoin`. `pbx-agent status` has the message."
       - alert: PbxAgentNotReady
         expr: pbx_agent_condition{code="k3s_down", severity!="info"} unless ignoring (code, severity, subject) (pbx_agent_heartbeat_timestamp_seconds == pbx_agent_heartbeat_timestamp_seconds offset 5m)
         for: 15m

@@ -2,6 +2,7 @@
 //!
 //! Unlike etcd, it checks no client certificate, and fails at once without a quorum. The `cluster` and `k3s` tiers use real ones.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -30,6 +31,16 @@ pub(crate) struct State {
     /// The token of the bootstrap data. The server accepts the one with which it started, even after a rotation.
     pub(crate) stored_token: String,
     pub(crate) database_bytes: u64,
+    /// All keys other than that of the bootstrap data.
+    pub(crate) values: BTreeMap<String, String>,
+}
+
+#[derive(prost::Message)]
+struct PutRequest {
+    #[prost(string, tag = 1)]
+    key: String,
+    #[prost(string, tag = 2)]
+    value: String,
 }
 
 impl State {
@@ -89,6 +100,7 @@ impl K3sServer {
                 members: Vec::new(),
                 stored_token: token.to_owned(),
                 database_bytes: 1 << 20,
+                values: BTreeMap::new(),
             })),
         };
         server.add_member(2, "n-2-0a", || true);
@@ -208,11 +220,21 @@ impl K3sServer {
                     "/bootstrap/{}",
                     agent_core::pbx::k3s::token_hash(&state.stored_token)
                 );
-                uint64::encode(
-                    4,
-                    &(String::decode(request).unwrap() == key).into(),
-                    &mut response,
-                );
+                let wanted = String::decode(request).unwrap();
+                let value = state.values.get(&wanted);
+                if let Some(value) = value {
+                    let mut entry = Vec::new();
+                    string::encode(5, value, &mut entry);
+                    bytes::encode(2, &entry, &mut response);
+                }
+                uint64::encode(4, &(wanted == key || value.is_some()).into(), &mut response);
+            }
+            "/etcdserverpb.KV/Put" => {
+                let PutRequest { key, value } = PutRequest::decode(request).unwrap();
+                state.values.insert(key, value);
+            }
+            "/etcdserverpb.KV/DeleteRange" => {
+                state.values.remove(&String::decode(request).unwrap());
             }
             "/etcdserverpb.Cluster/MemberRemove" => {
                 let id = u64::decode(request).unwrap();

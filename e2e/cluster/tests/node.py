@@ -107,6 +107,9 @@ class Node:
         wanted = self.at_portal()["reports"] + count
         until(lambda: self.at_portal()["reports"] >= wanted)
 
+    def wait_for_problem(self, text):
+        until(lambda: any(text in problem for problem in self.report()["problems"]), 400)
+
     def converge(self, **changes):
         self.lab.desire(**changes)
         until(lambda: self.report()["document"]["applied_generation"] == self.lab.generation)

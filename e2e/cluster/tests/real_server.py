@@ -81,3 +81,7 @@ class RealServer(Node):
 
     def power_off(self):
         self.machine.close()
+
+    def reboot(self):
+        self.power_off()
+        self.machine.boot()

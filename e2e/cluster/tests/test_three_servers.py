@@ -11,6 +11,7 @@ from members import MEMBER, REMOVE, REMOVED
 from processes import until, write
 
 TEMPO = "0.1"
+TAINT = {"key": "dedicated", "effect": "NoSchedule"}
 
 
 @pytest.fixture(scope="module")
@@ -100,6 +101,7 @@ def test_restore_on_a_joined_server_and_rejoin_of_the_others(servers):
     first, second, third = servers
     config_maps = "/api/v1/namespaces/default/configmaps"
     first.kube.create(config_maps, "precious")
+    first.kube.patch(f"{NODES}/n-1", metadata={"labels": {"role": "media"}}, spec={"taints": [TAINT]})
     snapshot = first.succeeds("snapshot.save", name="three")["name"]
     first.kube.delete(f"{config_maps}/precious")
     assert "stop it there first" in second.fails("cluster.restore", snapshot=snapshot, source="s3")
@@ -107,7 +109,11 @@ def test_restore_on_a_joined_server_and_rejoin_of_the_others(servers):
         other.stop_k3s()
     assert second.succeeds("cluster.restore", snapshot=snapshot, source="s3")["forgotten_nodes"] == ["n-1", "n-3"]
     for other in (first, third):
+        other.wait_for_problem("k3s is fenced")
         rejoin(other, second)
+    # The stand-in's API has another URL than the one that servers join, so the Node is completed after the join.
+    node = second.kube.get(f"{NODES}/n-1")
+    assert node["metadata"]["labels"]["role"] == "media" and TAINT in node["spec"]["taints"]
     assert all(it.kube.get(f"{config_maps}/precious") for it in servers)
     assert len(second.k3s.members()) == len(second.kube.get(NODES)["items"]) == 3
     assert [it.service.manifests[-1] for it in servers] == [[]] * 3

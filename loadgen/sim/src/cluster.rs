@@ -5,6 +5,7 @@
 //! The API is up while k3s runs on at least one server, etcd has a quorum and the API is not paused.
 
 pub(crate) mod etcd;
+pub(crate) mod stopped;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,6 +30,7 @@ pub struct SimCluster {
     pub obstacles: Obstacles,
     serving: BTreeSet<NodeName>,
     pub(crate) etcd: etcd::Etcd,
+    pub(crate) stopped: stopped::StoppedServers,
     up_since: Option<Monotonic>,
     /// The API does not respond until this time, even if a server is up.
     paused_until: Option<Monotonic>,
@@ -146,6 +148,15 @@ impl SimCluster {
         }
         self.restarting = Some(Box::new((node.clone(), now.plus_ms(RESTART_TURN_MS))));
         true
+    }
+
+    /// Stops k3s on the servers other than `own`, as the operator does before a restore.
+    pub(crate) fn stop_others(&mut self, own: &NodeName, rule: &str) {
+        let others = Vec::from_iter(self.etcd.members().filter(|node| *node != own).cloned());
+        for node in others {
+            self.withdraw(&node);
+            self.stopped.add(node, rule);
+        }
     }
 
     /// Marks a server's k3s as stopped.

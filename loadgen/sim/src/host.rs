@@ -13,6 +13,7 @@ mod costs;
 pub(crate) mod damage;
 mod datastore;
 mod effects;
+mod fence;
 mod identity;
 mod injection;
 mod log;
@@ -218,6 +219,8 @@ enum K3s {
     Stopped,
     /// The unit is starting, but the server to join does not respond.
     Joining,
+    /// k3s runs with the datastore of a cluster that a restore has replaced.
+    Replaced,
     /// k3s has exited, and systemd will start it again.
     Exited {
         restart_at: Monotonic,
@@ -283,13 +286,14 @@ impl SimHost {
     /// The node's current state.
     pub fn observe(&mut self, now: Monotonic) -> Observation {
         let api = self.advance(now);
+        self.check_fence();
         Observation {
             boot: self.slots.report(),
             k3s: K3sReport {
                 version: (self.k3s_configured).then(|| self.slots.k3s_version().to_owned()),
                 unit: match self.k3s {
                     K3s::Stopped => UnitState::Inactive,
-                    K3s::Joining | K3s::Exited { .. } => UnitState::Activating,
+                    K3s::Joining | K3s::Replaced | K3s::Exited { .. } => UnitState::Activating,
                     K3s::Up { .. } => UnitState::Active,
                 },
                 api,
@@ -453,7 +457,9 @@ impl SimHost {
                     .as_ms()
                     .saturating_sub(now.as_ms())
                     .max(costs.api_call_ms),
-                K3s::Joining | K3s::Exited { .. } | K3s::Stopped => costs.api_call_ms,
+                K3s::Joining | K3s::Replaced | K3s::Exited { .. } | K3s::Stopped => {
+                    costs.api_call_ms
+                }
             },
             Task::WriteSecrets(_) | Task::EmptyPlatform(_) => 2 * costs.api_call_ms,
             Task::LookAtAddons(_) => 5 * costs.api_call_ms,

@@ -273,7 +273,7 @@ invariants! {
         scope: Node,
         needs: Event("a `cluster.restore` that resets a server", Some(Operation)),
         summary: "one cluster never becomes two",
-        meaning: "No server is reset while others serve its cluster with a quorum (OP-3).",
+        meaning: "No server is reset while others serve its cluster with a quorum (OP-3), and a replaced cluster never gets one again (OP-15).",
     }
     25 WorkingData {
         name: "working-data",

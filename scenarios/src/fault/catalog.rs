@@ -512,13 +512,18 @@ keyword_enum! {
         CorruptDatastore = "corrupt_datastore";
         /// A rejoin finds the server with an etcd cluster of its own. The server is repaired when the rule ends.
         SeparateCluster = "separate_cluster";
+        /// Before a restore, the operator stops k3s on the cluster's other servers. Those that have not rejoined are repaired when the rule ends.
+        OthersStopped = "others_stopped";
     }
 }
 
 impl K3s {
     /// Whether the fault is one of the previous datastore.
     pub fn precedes_operation(self) -> bool {
-        matches!(self, Self::CorruptDatastore | Self::SeparateCluster)
+        matches!(
+            self,
+            Self::CorruptDatastore | Self::SeparateCluster | Self::OthersStopped
+        )
     }
 }
 

@@ -144,6 +144,7 @@ fn effect(fault: &Fault) -> String {
         Fault::K3s(K3s::WorkloadsNeverReady) => "workloads never become ready with a new datastore",
         Fault::K3s(K3s::CorruptDatastore) => "corrupt datastore before a restore or rejoin",
         Fault::K3s(K3s::SeparateCluster) => "separate etcd cluster before a rejoin",
+        Fault::K3s(K3s::OthersStopped) => "k3s stopped on the other servers before a restore",
         Fault::K3s(K3s::ExitsAfterReady) => "k3s exits after it is ready with a new datastore",
         Fault::K3s(K3s::FailsAtNextStart) => "k3s fails at its second start with a new datastore",
         Fault::Crash(TaskPhase::Before) => "power loss before a task",

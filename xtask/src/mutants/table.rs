@@ -328,6 +328,20 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         allowed_elsewhere: &[],
     },
     Mutant {
+        name: "starts-a-stopped-k3s",
+        scenario: "damaged-servers",
+        detected_by: Invariant(24),
+        also_allowed: &[],
+        allowed_elsewhere: &[],
+    },
+    Mutant {
+        name: "leaves-replaced-servers-unfenced",
+        scenario: "damaged-servers",
+        detected_by: Invariant(24),
+        also_allowed: &[],
+        allowed_elsewhere: &[],
+    },
+    Mutant {
         name: "goes-back-to-a-bad-program",
         scenario: "release-rollout",
         detected_by: UPDATED,

@@ -171,6 +171,9 @@ impl Machine for Agent {
             self.converge.plan(&mut self.shared, &mut self.document);
             self.fail_on_rejected_manifest();
         }
+        if self.winds_down() && self.slots.host.is_none() {
+            self.operate.wind_down(&mut self.shared);
+        }
     }
 
     fn poll_action(&mut self) -> Option<Action<Self>> {

@@ -108,7 +108,7 @@ pub enum Task {
         taken: Vec<Sealed>,
     },
     /// Downloads a new agent binary, verifies its size and hash, and stores it durably next to the
-    /// running one (UPD-1).
+    /// running one (UPD-1). Returns [`TaskOutput::Downloading`] while the download goes on in the background.
     FetchProgram(Box<Program>),
     /// Runs the downloaded binary and checks that it reports this version. Returns [`TaskOutput::ProgramKeys`], or no output if the
     /// host does not model release keys (UPD-7).
@@ -219,7 +219,8 @@ pub enum Task {
     PreviewDrain(NodeName, DrainOptions),
     /// Reads the state of k3s. Returns [`TaskOutput::K3sChecked`] (OP-13).
     CheckK3s,
-    /// Restarts k3s without waiting for this server's turn (OP-13).
+    /// Restarts k3s without waiting for this server's turn. Returns [`TaskOutput::RestartDeferred`] if the other servers need its
+    /// vote (OP-13).
     StartK3sAgain,
     /// Makes the changes of a restore or a rejoin final. Returns [`TaskOutput::Committed`] (OP-13).
     CommitDatastore,
@@ -395,8 +396,8 @@ pub enum TaskOutput {
         /// Whether k3s is running and has not read all of them (SYNC-5).
         restart_pending: bool,
     },
-    /// From [`Task::RestartK3s`]: k3s was not restarted, because another server is restarting or is
-    /// not ready.
+    /// From [`Task::RestartK3s`] and [`Task::StartK3sAgain`]: k3s was not restarted, because the other servers need it or the
+    /// operator has stopped it.
     RestartDeferred,
     /// From [`Task::RequestToken`].
     TokenIssued {

@@ -158,7 +158,11 @@ impl StartWatch {
 pub(super) enum Verification {
     FirstStart(StartWatch),
     Restart,
-    SecondStart(StartWatch),
+    /// The second start, or the first if a restart would have cost the other servers their quorum.
+    LastStart {
+        watch: StartWatch,
+        is_second: bool,
+    },
     /// With the parts of the cluster that do not work yet.
     Commit(Vec<String>),
 }
@@ -172,7 +176,7 @@ impl Default for Verification {
 impl Verification {
     pub(super) fn task(&self) -> Task {
         match self {
-            Self::FirstStart(_) | Self::SecondStart(_) => Task::CheckK3s,
+            Self::FirstStart(_) | Self::LastStart { .. } => Task::CheckK3s,
             Self::Restart => Task::StartK3sAgain,
             Self::Commit(_) => Task::CommitDatastore,
         }
@@ -216,19 +220,22 @@ impl Verification {
                 false => return pending,
             },
             Self::Restart => {
-                result.map_err(second)?;
-                Self::SecondStart(StartWatch {
+                let is_second = result.map_err(second)? != TaskOutput::RestartDeferred;
+                let watch = StartWatch {
                     waits_for_node: true,
                     ..StartWatch::default()
-                })
+                };
+                Self::LastStart { watch, is_second }
             }
-            Self::SecondStart(watch) => match watch.record(result, now, limits).map_err(second)? {
-                true if watch.kubelet().is_some() && !watch.has_kubelet_reported => {
-                    Self::Commit(vec!["its kubelet does not report".to_owned()])
+            Self::LastStart { watch, is_second } => {
+                let explain = |cause| if *is_second { second(cause) } else { cause };
+                if !watch.record(result, now, limits).map_err(explain)? {
+                    return pending;
                 }
-                true => Self::Commit(Vec::new()),
-                false => return pending,
-            },
+                let is_silent = watch.kubelet().is_some() && !watch.has_kubelet_reported;
+                let finding = is_silent.then(|| "its kubelet does not report".to_owned());
+                Self::Commit(Vec::from_iter(finding))
+            }
             Self::Commit(findings) => {
                 if let TaskOutput::Committed(more) = result? {
                     findings.extend(more);

@@ -1,11 +1,8 @@
 //! The undo of a restore that fails (OP-13, OP-14). The crash matrix of `fleet-sim` interrupts it at every point.
 
-use std::sync::Arc;
-
 use agent_core::internal::pbx::{Reversal, TaskOutput, Undone};
 use agent_core::limits::RESUMES_MAX;
-use agent_core::machine::{Action, Evidence, Input, Machine as _};
-use agent_core::seed::Seed;
+use agent_core::machine::Evidence;
 use protocol::pbx::operation::{EventState, Reason, SnapshotSource, Step};
 use protocol::problem::ProblemCode;
 
@@ -121,34 +118,73 @@ fn restore_that_keeps_crashing_is_undone_before_it_fails() {
     assert_eq!(world.tasks(), ["UndoDatastore"]);
 }
 
-// rules ANS-4, FAIL-6
-#[test]
-fn revocation_pauses_a_restore_until_it_is_lifted() {
-    let mut world = restore_until("StopK3s", |_| {});
+/// A restore during whose task the agent is revoked.
+fn revoked_during(task: &'static str) -> World {
+    let mut world = restore_until(task, |_| {});
     world.sync();
     world.reject(ProblemCode::Revoked);
+    world.settle();
     world.tasks();
-    world.unblock_ok();
-    assert!(world.is_silent_for_a_day());
-    assert_eq!(world.tasks(), ["StopK3s"]);
-
-    world.crash();
-    world.node.evidence = Some(Evidence::NotStarted);
-    let end = world.run_operation().pop().unwrap();
-    assert_eq!(end.state, EventState::Succeeded);
-    assert!(world.tasks().contains(&"StartK3s"));
+    world
 }
 
+// rules ANS-4, FAIL-6
 #[test]
-fn released_agent_only_waits_for_the_api() {
-    let world = restore_until("CheckK3s", |_| {});
-    let (durable, facts) = (Arc::clone(&world.disk), world.facts.clone());
-    let mut agent = agent_core::pbx::Agent::boot(durable, facts, Seed(1), world.now);
-    loop {
-        match agent.poll_action().unwrap() {
-            Action::Store(ticket, _) => agent.handle(Input::Stored(ticket, Ok(())), world.now),
-            Action::Perform(_, task, _) => break assert_eq!(format!("{:?}", *task), "WaitApi"),
-            _ => {}
-        }
+fn revocation_before_the_reset_undoes_a_restore() {
+    let mut world = revoked_during("StopK3s");
+    world.unblock_ok();
+    assert!(world.is_silent_for_a_day());
+    assert_eq!(world.tasks(), ["StopK3s", "UndoDatastore"]);
+    assert!(world.disk.operation.is_none());
+
+    world.crash();
+    assert!(final_message(&mut world).contains("401 before the datastore was replaced"));
+}
+
+// rules ANS-4, FAIL-6
+#[test]
+fn revocation_during_the_reset_lets_a_restore_finish_on_this_server() {
+    let mut world = revoked_during("ResetRestore");
+    world.unblock_ok();
+    assert!(world.is_silent_for_a_day());
+    let verification = ["CheckK3s", "StartK3sAgain", "CheckK3s", "CommitDatastore"];
+    assert_eq!(
+        world.tasks(),
+        [&["ResetRestore", "StartK3s"][..], &verification].concat()
+    );
+
+    world.crash();
+    let end = world.run_operation().pop().unwrap();
+    assert_eq!(end.state, EventState::Succeeded);
+    assert_eq!(world.tasks(), ["ForgetStaleNodes"]);
+}
+
+// rules OPS-4, FAIL-6
+#[test]
+fn revoked_agent_that_restarts_leaves_k3s_working() {
+    for (evidence, last_task) in [
+        (Evidence::NotStarted, "UndoDatastore"),
+        (Evidence::Unclear("no result".to_owned()), "UndoDatastore"),
+        (Evidence::Completed(TaskOutput::Plain), "CommitDatastore"),
+    ] {
+        let mut world = revoked_during("ResetRestore");
+        world.node.block_on = None;
+        world.node.evidence = Some(evidence);
+        world.crash();
+        world.sync();
+        world.reject(ProblemCode::Revoked);
+        assert!(world.is_silent_for_a_day());
+        let tasks = world.tasks();
+        assert_eq!(tasks.last(), Some(&last_task));
+        assert!(!tasks.contains(&"ResetRestore"));
     }
+}
+
+// rule OP-13
+#[test]
+fn k3s_that_is_not_restarted_is_still_watched() {
+    let mut world = restore_until("StartK3sAgain", |_| {});
+    world.node.is_healthy = false;
+    world.unblock(Ok(TaskOutput::RestartDeferred));
+    assert!(final_message(&mut world).starts_with("k3s did not become healthy"));
 }

@@ -17,6 +17,8 @@ pub(crate) const KINDS: &[&Kind] = &[
     &STATE_DAMAGED,
     &STATE_UNWRITABLE,
     &RECOVERY_INCOMPLETE,
+    &CLUSTER_REPLACED,
+    &FENCED,
     &K3S_DOWN,
     &REQUEST_FAILED,
     &ENROLLING,
@@ -134,12 +136,30 @@ pub(crate) const RECOVERY_INCOMPLETE: Kind = Kind {
     ..Kind::DEFAULT
 };
 
+pub(crate) const CLUSTER_REPLACED: Kind = Kind {
+    code: "cluster_replaced",
+    severity: Severity::Critical,
+    alert: Alert::After("PbxAgentClusterReplaced", 5),
+    meaning: "k3s serves a cluster that a restore on another server has replaced",
+    remedy: "Send `server.rejoin` to the servers of the copy that you give up",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const FENCED: Kind = Kind {
+    code: "fenced",
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "k3s cannot start, because a restore on another server has replaced its cluster",
+    remedy: "Send `server.rejoin`",
+    follows: &[&OPERATION_RUNNING],
+    ..Kind::DEFAULT
+};
+
 pub(crate) const K3S_DOWN: Kind = Kind {
     code: "k3s_down",
     alert: Alert::After("PbxAgentNotReady", 15),
     meaning: "The Kubernetes API does not respond",
     remedy: "See `systemctl status k3s`",
-    follows: &[&OPERATION_RUNNING, &RECOVERY_INCOMPLETE],
+    follows: &[&OPERATION_RUNNING, &RECOVERY_INCOMPLETE, &FENCED],
     ..Kind::DEFAULT
 };
 

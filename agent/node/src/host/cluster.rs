@@ -17,6 +17,7 @@ mod leases;
 mod managed;
 mod nodes;
 mod retry;
+mod saved_node;
 mod secret_values;
 
 use std::fmt::Debug;
@@ -42,6 +43,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(super) use self::drain::{Obstacles, Pods};
+pub(super) use self::saved_node::SavedNode;
 use super::download::error_chain;
 
 pub(super) const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
@@ -56,6 +58,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The API of a k3s server.
 pub(super) struct Cluster {
     kubeconfig: PathBuf,
+    /// Replaces the URL in the kubeconfig.
+    server_url: Option<String>,
     client: Mutex<Option<Client>>,
     /// Whether other servers existed when the API last responded.
     has_peers: AtomicBool,
@@ -106,11 +110,20 @@ impl Cluster {
     pub(super) fn of(root: &Root) -> Self {
         Self {
             kubeconfig: root.path(KUBECONFIG),
+            server_url: None,
             client: Mutex::new(None),
             has_peers: false.into(),
             may_hold_restart_lease: true.into(),
             chart_applied_at: 0.into(),
             has_checked_charts: false.into(),
+        }
+    }
+
+    /// Another server that has this node's certificate authorities.
+    pub(super) fn at(root: &Root, server_url: &str) -> Self {
+        Self {
+            server_url: Some(server_url.to_owned()),
+            ..Self::of(root)
         }
     }
 
@@ -218,6 +231,9 @@ impl Cluster {
         // kube's own retries can last longer than a task may, and would repeat evictions.
         config.default_retry = false;
         config.proxy_url = None;
+        if let Some(url) = &self.server_url {
+            config.cluster_url = url.parse().map_err(|error| self.kubeconfig_error(error))?;
+        }
 
         // kube would resolve a host name through libc, which a static binary must avoid.
         let url = &config.cluster_url;

@@ -115,3 +115,17 @@ def test_working_restore_stays_without_its_webhook_and_network(server, snapshot)
         until(lambda finding=finding: finding in str(server.report()["problems"]))
     server.kube.delete(f"{WEBHOOKS}/policy")
     until(lambda: "has no backend" not in str(server.report()["problems"]))
+
+
+def test_revoked_agent_leaves_k3s_running(server, snapshot, lab):
+    marks, invocation = server.marks(), server.invocation()
+    operation = server.post("cluster.restore", snapshot=snapshot, source="s3")
+    until(lambda: lab.control("GET", f"/operations/{operation}")["events"], pause=0.05)
+    lab.control("POST", f"/agents/{server.at_portal()['id']}/revoke")
+    until(lambda: "idle" in server.agent_log())
+    until(lambda: server.invocation() != invocation, 400)
+    # The 401 can arrive before the reset or during it.
+    assert server.marks() in (marks, {"saved"})
+    checkpoint = server.root / "var/lib/pbx-agent/checkpoint.json"
+    until(lambda: not checkpoint.exists() or '"is_complete":true' in checkpoint.read_text(), 400)
+    server.wait_until_ready()

@@ -74,7 +74,9 @@ def test_servers_that_are_gone_or_have_no_quorum_do_not_block_a_restore(servers,
     until(lambda: not first.k3s.has_quorum())
     assert second.succeeds("cluster.restore", snapshot=snapshot, source="s3")["forgotten_nodes"] == ["n-1", "n-3"]
     assert_one_cluster([second], {"saved"})
-    assert not first.k3s.has_quorum()
+    # It would have a quorum again if the third came back.
+    first.wait_for_problem("k3s is fenced")
+    assert first.unit_property("MainPID") == "0"
 
 
 def test_server_without_a_quorum_joins_the_restored_one(servers):

@@ -31,6 +31,10 @@ impl Etcd {
         self.has_majority(|it| it != Member::Lost)
     }
 
+    pub(crate) fn members(&self) -> impl Iterator<Item = &NodeName> {
+        self.members.keys()
+    }
+
     pub(crate) fn contains(&self, node: &NodeName) -> bool {
         self.members.contains_key(node)
     }

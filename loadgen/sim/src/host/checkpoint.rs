@@ -61,7 +61,7 @@ impl SimHost {
                 before: match self.k3s {
                     K3s::Exited { .. } => Before::Failing,
                     K3s::Stopped => Before::Stopped,
-                    K3s::Joining | K3s::Up { .. } => Before::Working,
+                    K3s::Joining | K3s::Replaced | K3s::Up { .. } => Before::Working,
                 },
                 was_separate: self.is_separate,
                 was_viable,
@@ -90,6 +90,7 @@ impl SimHost {
         let fault = self.choose_k3s_fault(record, &|it| !it.precedes_operation(), now);
         self.k3s_fault = fault.map(|it| (it.0, self.invocation + 1));
         self.is_separate = false;
+        self.cluster().stopped.remove(&self.server.node);
         let is_working_snapshot = previous.is_some() && self.exit_reason().is_none();
         if let Some(checkpoint) = self.checkpoint.as_deref_mut() {
             checkpoint.restored_working_data = is_working_snapshot;
@@ -141,6 +142,9 @@ impl SimHost {
     ) -> Result<TaskOutput, TaskError> {
         effects.next()?;
         if let Some(checkpoint) = self.checkpoint.take() {
+            if checkpoint.data.is_some() {
+                self.cluster().stopped.commit_restore();
+            }
             self.record_end(&checkpoint);
         }
         let finding = (!self.has_ready_workloads())
@@ -315,7 +319,9 @@ impl SimHost {
             K3sFault::ExitsAfterReady => Some("controller-manager exited"),
             K3sFault::FailsAtNextStart => Some("cred/passwd newer than datastore"),
             K3sFault::CorruptDatastore => Some("failed to open database"),
-            K3sFault::WorkloadsNeverReady | K3sFault::SeparateCluster => None,
+            K3sFault::WorkloadsNeverReady | K3sFault::SeparateCluster | K3sFault::OthersStopped => {
+                None
+            }
         }
     }
 }

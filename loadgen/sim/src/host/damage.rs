@@ -12,6 +12,10 @@ use crate::cluster::etcd::Member;
 pub enum DatastoreEvent {
     /// A fault has broken the datastore before an operation.
     Corrupted,
+    /// The operator has stopped k3s for a restore on another server.
+    StoppedByOperator,
+    /// k3s has started with the datastore of a cluster that a restore has replaced.
+    StartedReplaced { has_quorum: bool },
     /// The server was reset to a snapshot.
     Reset { others_serve: bool },
     /// An operation was committed or undone.
@@ -28,7 +32,7 @@ pub enum DatastoreEvent {
 #[derive(Debug, Default)]
 pub(super) struct Damage {
     /// The rule that has damaged the server. An operator repairs it once the rule has ended.
-    rule: Option<String>,
+    pub(super) rule: Option<String>,
     events: Vec<DatastoreEvent>,
 }
 
@@ -49,12 +53,18 @@ impl SimHost {
             return;
         }
         let can_separate = is_rejoin && self.others_serve();
-        let applies = |it| {
-            it == K3sFault::CorruptDatastore || it == K3sFault::SeparateCluster && can_separate
+        let can_stop_others = !is_rejoin && self.others_serve();
+        let applies = |fault| match fault {
+            K3sFault::SeparateCluster => can_separate,
+            K3sFault::OthersStopped => can_stop_others,
+            _ => fault == K3sFault::CorruptDatastore,
         };
         let Some((fault, rule)) = self.choose_k3s_fault(record, &applies, now) else {
             return;
         };
+        if fault == K3sFault::OthersStopped {
+            return self.cluster().stop_others(&self.server.node, &rule);
+        }
         self.damage.get_or_insert_default().rule = Some(rule);
         if fault == K3sFault::SeparateCluster {
             self.cluster().etcd.remove(&self.server.node);
@@ -79,6 +89,7 @@ impl SimHost {
         }
         (self.k3s_fault, self.is_separate) = (None, false);
         (self.has_datastore, self.k3s_enabled) = (true, true);
+        self.cluster().stopped.remove(&self.server.node);
         self.cluster().etcd.add(&self.server.node);
         if !matches!(self.k3s, K3s::Up { .. }) {
             self.start_k3s(now);

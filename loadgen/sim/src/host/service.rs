@@ -6,6 +6,7 @@ use agent_core::internal::pbx::TaskOutput;
 use agent_core::pbx::k3s::DropIn;
 use agent_core::pbx::task::DropIns;
 use agent_core::time::Monotonic;
+use protocol::mutant;
 use protocol::pbx::sync::ApiState;
 use scenario::fault::FaultSite;
 use scenario::internal::K3sFault;
@@ -13,6 +14,7 @@ use scenario::internal::K3sFault;
 use super::effects::{EffectCounter, TaskError};
 use super::{K3s, NO_BOOTSTRAP, NO_CONFIG, SimHost};
 use crate::cluster::etcd::Member;
+use crate::cluster::stopped::StoppedServer;
 use crate::faults::Activity;
 
 impl SimHost {
@@ -78,7 +80,8 @@ impl SimHost {
             return Err(NO_CONFIG.into());
         }
         // `begin` leaves k3s running unless it gets the restart Lease. Only the operator or an operation starts a stopped one.
-        if matches!(self.k3s, K3s::Up { .. } | K3s::Stopped) && self.k3s != K3s::RESTARTING {
+        let is_stopped = self.k3s == K3s::Stopped && !mutant!("starts-a-stopped-k3s");
+        if is_stopped || matches!(self.k3s, K3s::Up { .. }) && self.k3s != K3s::RESTARTING {
             return Ok(TaskOutput::RestartDeferred);
         }
         effects.next()?;
@@ -106,6 +109,9 @@ impl SimHost {
     }
 
     pub(super) fn start_k3s(&mut self, now: Monotonic) {
+        if self.start_replaced_k3s() {
+            return;
+        }
         self.restart_pending = false;
         self.manifests_pending = true;
         self.invocation += 1;
@@ -182,6 +188,12 @@ impl SimHost {
             .trigger_fault(FaultSite::Api, Activity::default(), now)
             .is_some();
         let mut cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(StoppedServer::Requested(rule)) = cluster.stopped.get_mut(&self.server.node) {
+            let rule = std::mem::take(rule);
+            drop(cluster);
+            self.follow_operator(rule);
+            cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
+        }
         cluster.advance(now);
         if is_api_down {
             cluster.pause(now.plus_ms(1));
@@ -210,7 +222,7 @@ impl SimHost {
                 self.has_datastore = true;
                 self.k3s = starting_state;
             }
-            K3s::Up { .. } | K3s::Joining | K3s::Exited { .. } | K3s::Stopped => {}
+            K3s::Up { .. } | K3s::Joining | K3s::Replaced | K3s::Exited { .. } | K3s::Stopped => {}
         }
         if cluster.is_up() {
             ApiState::Up

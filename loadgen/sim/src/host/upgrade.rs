@@ -129,7 +129,7 @@ impl SimHost {
                     .is_some();
         let is_rolled_out = match self.k3s {
             K3s::Up { api_at } => api_at.plus_ms(self.server.costs.rollout_ms) <= now,
-            K3s::Joining | K3s::Exited { .. } | K3s::Stopped => false,
+            K3s::Joining | K3s::Replaced | K3s::Exited { .. } | K3s::Stopped => false,
         };
         let rollout = |name: &str| Rollout {
             name: name.to_owned(),

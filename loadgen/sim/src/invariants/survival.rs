@@ -24,7 +24,7 @@ pub(super) struct SurvivalChecker {
     undo_failed: bool,
     /// The server has lost its etcd member, and so depends on another server.
     needs_cluster: bool,
-    /// A fault has broken the datastore, and no operation has replaced it with a working one.
+    /// A fault has broken the datastore or stopped k3s, and no operation has replaced it with a working one.
     is_damaged: bool,
 }
 
@@ -61,7 +61,14 @@ impl SurvivalChecker {
             recorder.record(invariant, is_violated.then(|| text.to_owned()));
         };
         match event {
-            DatastoreEvent::Corrupted => (self.is_damaged, self.is_healthy) = (true, false),
+            DatastoreEvent::Corrupted | DatastoreEvent::StoppedByOperator => {
+                (self.is_damaged, self.is_healthy) = (true, false);
+            }
+            DatastoreEvent::StartedReplaced { has_quorum } => check(
+                Invariant::OneCluster,
+                has_quorum,
+                "k3s has started, and gives the cluster that a restore replaced a quorum",
+            ),
             DatastoreEvent::Reset { others_serve } => check(
                 Invariant::OneCluster,
                 others_serve,

@@ -13,8 +13,8 @@ impl Agent {
     /// Returns the highest-priority action whose slot is free.
     pub(super) fn next_action(&mut self) -> Option<Action<Self>> {
         if self.pacer.is_closed() {
-            // rule FAIL-6: nothing is sent, and the node is left unchanged.
-            return None;
+            // rule FAIL-6: nothing is sent, and only a restore or a rejoin that would leave k3s down goes on.
+            return self.winds_down().then(|| self.start_operation_task())?;
         }
         if self.enroll.is_some() {
             return self.next_enroll_action();
@@ -228,6 +228,9 @@ impl Agent {
 
     /// The time of the next scheduled host task.
     pub(super) fn next_task_wake(&self) -> Option<Wake> {
+        if self.winds_down() && self.slots.host.is_none() {
+            return self.operate.wake(&self.shared);
+        }
         if self.pacer.is_closed()
             || self.pacer.is_rechecking_revocation()
             || self.slots.host.is_some()

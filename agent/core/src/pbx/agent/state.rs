@@ -47,6 +47,11 @@ impl Agent {
             && !self.update.has_exited()
     }
 
+    /// Whether the agent was revoked during a restore or a rejoin, and has yet to leave k3s working.
+    pub(super) fn winds_down(&self) -> bool {
+        self.pacer.is_closed() && OperationRunner::is_replacing_datastore(&self.shared)
+    }
+
     /// Limits the agent to the tasks that the released types can express.
     pub(crate) fn use_released_tasks(&mut self) {
         self.operate.use_released_tasks(&mut self.shared);

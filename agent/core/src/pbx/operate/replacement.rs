@@ -114,6 +114,30 @@ impl OperationRunner {
         (state.log, state.wait) = (log, Wait::Nothing);
     }
 
+    /// Whether k3s would be left stopped or unverified if the operation paused here.
+    pub(in crate::pbx) fn is_replacing_datastore(shared: &Shared) -> bool {
+        Self::reversible_step(shared).is_some()
+    }
+
+    /// Ends a replacement of a revoked agent as early as k3s can be left working: it is undone before its destructive step, and
+    /// verified after it (FAIL-6). Call it only while no task runs.
+    pub(in crate::pbx) fn wind_down(&mut self, shared: &mut Shared) {
+        let Some(step) = Self::reversible_step(shared) else {
+            return;
+        };
+        // A revoked agent makes no observations, which would end these waits.
+        shared.k3s_restarted_at = None;
+        if matches!(self.wait(), Wait::Api(_)) {
+            self.step_state().wait = Wait::Nothing;
+        }
+        let is_replaced = matches!(step, Step::StartK3s | Step::WaitApi);
+        if !is_replaced && !self.must_probe() && self.undo().is_none() {
+            let message =
+                "the portal rejected the agent with 401 before the datastore was replaced";
+            self.fail_after_undo(shared, message.to_owned(), None, Vec::new());
+        }
+    }
+
     /// Call it directly after [`Self::boot`].
     pub(in crate::pbx) fn use_released_tasks(&mut self, shared: &mut Shared) {
         if let Some(StepFailure { message, reason }) = self.undo().map(Undo::cause) {

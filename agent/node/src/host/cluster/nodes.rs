@@ -91,12 +91,12 @@ impl Cluster {
         }
     }
 
-    /// Deletes the other Nodes that send no heartbeat within `grace`, and returns their names.
-    pub(in crate::host) async fn delete_silent_nodes(
+    /// The other Nodes that send no heartbeat within `grace`.
+    pub(in crate::host) async fn silent_nodes(
         &self,
         own_name: &NodeName,
         grace: Duration,
-    ) -> Result<Vec<NodeName>> {
+    ) -> Result<Vec<(NodeName, Uid)>> {
         let mut others = Vec::new();
         for node in self.list::<Node>(&self.all().await?, "").await? {
             // A name that the protocol does not allow belongs to a node that no agent manages.
@@ -109,14 +109,13 @@ impl Cluster {
         if !others.is_empty() {
             wait(grace).await;
         }
-        let mut deleted = Vec::new();
+        let mut silent = Vec::new();
         for (before, name, uid) in others {
             if self.heartbeat(&name).await? == before {
-                self.delete_node(&name, &uid).await?;
-                deleted.push(name);
+                silent.push((name, uid));
             }
         }
-        Ok(deleted)
+        Ok(silent)
     }
 
     pub(super) async fn heartbeat(&self, node: &NodeName) -> Result<Option<MicroTime>> {

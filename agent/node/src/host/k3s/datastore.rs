@@ -4,6 +4,7 @@
 //! its own unit, which continues without the agent and creates a file when it finishes.
 
 mod aside;
+mod fence;
 mod member;
 
 use std::fs::{self, DirBuilder, File};
@@ -24,6 +25,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::process::Command;
 
 pub(in crate::host) use self::aside::DataId;
+pub(in crate::host) use self::fence::{FENCE, FenceRecord};
 pub(in crate::host) use self::member::{Condition, condition};
 use super::files::{self, K3sFiles, SNAPSHOTS};
 use super::log::exit_reason;
@@ -186,11 +188,14 @@ impl Datastore {
         saved.ok_or(DatastoreError::NothingSaved)
     }
 
-    /// A snapshot from before `etcd-snapshot-dir` was set is still in the default directory.
+    /// A snapshot from before `etcd-snapshot-dir` was set is still in the default directory, which a rejoin sets aside.
     fn local_snapshot(&self, name: &SnapshotName) -> Result<PathBuf, DatastoreError> {
         let directory = K3sFiles::of(&self.0).snapshot_directory();
-        let files = [&directory, &self.0.path(SNAPSHOTS)].map(|it| it.join(name.as_str()));
-        let file = files.into_iter().find(|it| it.exists());
+        let current = [directory.clone(), self.0.path(SNAPSHOTS)];
+        let earlier = self.directories_aside().map(|db| db.join("snapshots"));
+        let directories = current.into_iter().chain(earlier);
+        let mut files = directories.map(|directory| directory.join(name.as_str()));
+        let file = files.find(|file| file.exists());
         file.ok_or_else(|| DatastoreError::NoSnapshot {
             name: name.clone(),
             directory,

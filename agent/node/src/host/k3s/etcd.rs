@@ -87,8 +87,25 @@ struct RangeRequest {
 
 #[derive(Message)]
 struct RangeResponse {
+    #[prost(message, repeated, tag = 2)]
+    entries: Vec<Entry>,
     #[prost(uint64, tag = 4)]
     count: u64,
+}
+
+/// `mvccpb.KeyValue`.
+#[derive(Message)]
+struct Entry {
+    #[prost(bytes, tag = 5)]
+    value: Vec<u8>,
+}
+
+#[derive(Message)]
+struct PutRequest {
+    #[prost(string, tag = 1)]
+    key: String,
+    #[prost(bytes, tag = 2)]
+    value: Vec<u8>,
 }
 
 #[derive(Message)]
@@ -238,6 +255,24 @@ impl Etcd {
         };
         let response: RangeResponse = self.call(url, "KV/Range", request).await?;
         Ok(response.count > 0)
+    }
+
+    pub(in crate::host) async fn get(&self, url: &str, key: &str) -> Result<Option<Vec<u8>>> {
+        let request = RangeRequest {
+            key: key.to_owned(),
+            count_only: false,
+        };
+        let mut response: RangeResponse = self.call(url, "KV/Range", request).await?;
+        Ok(response.entries.pop().map(|entry| entry.value))
+    }
+
+    pub(in crate::host) async fn put(&self, url: &str, key: &str, value: Vec<u8>) -> Result<()> {
+        let key = key.to_owned();
+        self.call(url, "KV/Put", PutRequest { key, value }).await
+    }
+
+    pub(in crate::host) async fn delete(&self, url: &str, key: &str) -> Result<()> {
+        self.call(url, "KV/DeleteRange", key.to_owned()).await
     }
 
     pub(in crate::host) async fn database_bytes(&self, url: &str) -> Result<u64> {

@@ -108,6 +108,12 @@ impl Node<'_> {
             ))
         });
         conditions.extend(leftover.map(|message| kinds::RECOVERY_INCOMPLETE.with(message)));
+        let fence = Box::pin(self.fence().check()).await;
+        conditions.extend(fence.unwrap_or_else(|TaskError(cause)| {
+            let message =
+                format!("cannot check whether a restore has replaced the cluster: {cause}");
+            Some(kinds::HOUSEKEEPING_FAILED.with(message))
+        }));
         if let Err(error) = slots::save_etc(&self.0.root) {
             let message = format!("cannot save /etc for the next image: {error}");
             conditions.push(kinds::HOUSEKEEPING_FAILED.with(message));

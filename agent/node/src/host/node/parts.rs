@@ -10,10 +10,12 @@ use crate::host::k3s::service::Service;
 use crate::host::k3s::setup::Setup;
 use crate::host::monitor::Monitor;
 use crate::host::recovery::checkpoint::Checkpoints;
+use crate::host::recovery::fence::Fence;
 use crate::host::recovery::leave::MemberRemoval;
 use crate::host::recovery::peers::Peers;
 use crate::host::recovery::rejoin::Rejoin;
 use crate::host::recovery::restore::Restore;
+use crate::host::recovery::saved_nodes::SavedNodes;
 use crate::host::recovery::undo::Undo;
 use crate::host::recovery::verification::Verification;
 use crate::host::updates::upgrade::Upgrade;
@@ -79,6 +81,26 @@ impl Node<'_> {
         }
     }
 
+    pub(super) fn fence(&self) -> Fence<'_> {
+        Fence {
+            root: &self.0.root,
+            units: &self.0.units,
+            datastore: &self.0.datastore,
+            service: self.service(),
+            checkpoints: self.checkpoints(),
+            peers: self.peers(),
+        }
+    }
+
+    pub(super) fn saved_nodes(&self) -> SavedNodes<'_> {
+        SavedNodes {
+            root: &self.0.root,
+            name: &self.0.name,
+            cluster: &self.0.cluster,
+            peers: self.peers(),
+        }
+    }
+
     pub(super) fn removal(&self) -> MemberRemoval<'_> {
         MemberRemoval {
             root: &self.0.root,
@@ -116,6 +138,7 @@ impl Node<'_> {
             checkpoints: self.checkpoints(),
             peers: self.peers(),
             removal: self.removal(),
+            saved_nodes: self.saved_nodes(),
         }
     }
 
@@ -141,10 +164,13 @@ impl Node<'_> {
             units: &self.0.units,
             k3s: &self.0.k3s,
             cluster: &self.0.cluster,
+            datastore: &self.0.datastore,
             k3s_log: self.k3s_log(),
             service: self.service(),
             checkpoints: self.checkpoints(),
             peers: self.peers(),
+            fence: self.fence(),
+            saved_nodes: self.saved_nodes(),
         }
     }
 

@@ -19,6 +19,7 @@ use super::{Node, NodeInner};
 use crate::conditions::node as kinds;
 use crate::config;
 use crate::host::credentials::SecretSource as _;
+use crate::host::k3s::datastore::FENCE;
 use crate::host::support::{secure_rng, wait};
 use crate::host::task::{LogSink, TaskError, file_error, operation, task_error};
 use crate::host::{backups, drain};
@@ -52,8 +53,13 @@ impl Node<'_> {
         }
         match &**task {
             Task::CheckK3s => return self.verification().check_k3s(operation(task)?).await,
-            Task::StartK3sAgain => self.verification().start_k3s_again().await?,
-            Task::CommitDatastore => return self.verification().commit_and_report().await,
+            Task::StartK3sAgain => return self.verification().start_k3s_again(log_line).await,
+            Task::CommitDatastore => {
+                return self
+                    .verification()
+                    .commit_and_report(operation(task)?)
+                    .await;
+            }
             Task::LeaveCluster => return self.undo().run_again(operation(task)?, log_line).await,
             Task::UndoDatastore { cause } => {
                 return self.undo().run(operation(task)?, cause, log_line).await;
@@ -90,7 +96,14 @@ impl Node<'_> {
                 crash_point!("enroll.token.dropped");
             }
             Task::WriteK3sConfig => self.setup().configure_k3s().await?,
-            Task::StartK3s => self.service().start_k3s().await?,
+            Task::StartK3s => {
+                if self.0.datastore.is_fenced() {
+                    return Err(TaskError(format!(
+                        "a restore has replaced this server's cluster; delete {FENCE} to start k3s with the replaced data"
+                    )));
+                }
+                self.service().start_k3s().await?;
+            }
             Task::RestartK3s => return self.restart_k3s().await,
             Task::WaitApi => {
                 self.service().wait_for_api(log_line).await;
@@ -265,7 +278,7 @@ impl Node<'_> {
             }
             Task::ForgetStaleNodes { grace_ms } => {
                 let grace = Duration::from_millis(*grace_ms);
-                let deleted = cluster.delete_silent_nodes(&self.0.name, grace).await?;
+                let deleted = self.saved_nodes().forget_silent(grace).await?;
                 return Ok(TaskOutput::NodesForgotten(deleted));
             }
             Task::StopK3s(StopReason::Restore {

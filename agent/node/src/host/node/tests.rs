@@ -2,6 +2,7 @@
 
 #[path = "../../../../../loadgen/fleet/src/process/host/etcd_snapshot.rs"]
 pub(in crate::host) mod etcd_snapshot;
+mod fence;
 #[path = "../../../../../e2e/k3s_server.rs"]
 mod k3s_server;
 mod rejoin;

@@ -4,6 +4,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use agent_drive::files::{Durability, Root, replace};
+use futures_util::future::join_all;
 use protocol::id::NodeName;
 
 use super::checkpoint::Checkpoints;
@@ -74,6 +75,47 @@ impl Peers<'_> {
     pub(super) async fn local_members(&self) -> Vec<Member> {
         let live = self.live_members().await;
         live.unwrap_or_else(|| self.datastore.stored_members().unwrap_or_default())
+    }
+
+    /// The members of the current datastore's cluster, if it has started.
+    pub(super) async fn members_of_datastore(&self) -> Result<Vec<Member>, TaskError> {
+        let own = self.datastore.own_member().name;
+        if own.is_empty() {
+            return Ok(Vec::new());
+        }
+        let has_own = |members: &Vec<Member>| members.iter().any(|member| member.name == own);
+        let remembered = self.remembered_members()?;
+        if has_own(&remembered) {
+            return Ok(remembered);
+        }
+        Ok(Some(self.local_members().await)
+            .filter(has_own)
+            .unwrap_or_default())
+    }
+
+    /// A client for this server's etcd member, and its URL. `None` if k3s has no such member.
+    pub(super) fn local_etcd(&self) -> Result<Option<(Etcd, String)>, TaskError> {
+        let Some(url) = self.datastore.own_member().client_urls.pop() else {
+            return Ok(None);
+        };
+        Ok(Some((Etcd::of_node(self.root)?, url)))
+    }
+
+    /// Whether other voters exist, and too few of them respond to have a quorum without this server.
+    pub(super) async fn others_need_vote(&self) -> Result<bool, TaskError> {
+        let own = self.datastore.own_member().name;
+        let mut others = self.local_members().await;
+        others
+            .retain(|member| !member.is_learner && member.name != own && !member.is_of(self.name));
+        if others.is_empty() {
+            return Ok(false);
+        }
+        let etcd = Etcd::of_node(self.root)?;
+        let probes = others
+            .iter()
+            .map(|member| etcd.quorum(std::slice::from_ref(member)));
+        let responding = join_all(probes).await.iter().flatten().count();
+        Ok(2 * responding <= others.len() + 1)
     }
 
     /// The member list from another server, if one serves this node's cluster with a quorum.

@@ -11,6 +11,7 @@ use zeroize::Zeroizing;
 use super::checkpoint::Checkpoints;
 use super::leave::{MemberRemoval, remove_old_member};
 use super::peers::Peers;
+use super::saved_nodes::SavedNodes;
 use crate::host::credentials::SecretSource;
 use crate::host::k3s::compatibility::differences;
 use crate::host::k3s::datastore::Datastore;
@@ -33,6 +34,7 @@ pub(in crate::host) struct Rejoin<'a> {
     pub(in crate::host) checkpoints: Checkpoints<'a>,
     pub(in crate::host) peers: Peers<'a>,
     pub(in crate::host) removal: MemberRemoval<'a>,
+    pub(in crate::host) saved_nodes: SavedNodes<'a>,
 }
 
 impl Rejoin<'_> {
@@ -48,7 +50,7 @@ impl Rejoin<'_> {
             plan,
             ..
         } = self.plan_rejoin(params).await?;
-        let (etcd, members) = self.check_datastore_of(&target, params).await?;
+        let (etcd, Quorum { url, members }) = self.check_datastore_of(&target, params).await?;
         let own_etcd = Etcd::of_node(self.root).ok();
         let is_related = own_etcd
             .as_ref()
@@ -69,8 +71,9 @@ impl Rejoin<'_> {
                     member.name
                 )));
             }
-            Some((etcd, member, members.clone()))
-        } else if let Some(own_etcd) = own_etcd.filter(|_| !is_related)
+            self.saved_nodes.discard(&etcd, &url).await?;
+            Some((&etcd, member, members.clone()))
+        } else if let Some(own_etcd) = own_etcd.as_ref().filter(|_| !is_related)
             && let Some(home) = self.peers.serving_peers(log).await?
             && let Some(member) = own_of(&home.members)
         {
@@ -93,7 +96,13 @@ impl Rejoin<'_> {
         // The member is removed before k3s stops, because a cluster of two needs its vote for that.
         if let Some((etcd, member, members)) = old {
             log(&format!("removing etcd member {}", member.name));
-            remove_old_member(&etcd, &member, &members).await?;
+            remove_old_member(etcd, &member, &members).await?;
+        }
+        // Only a restored copy of this server's cluster accepts its kubeconfig.
+        if is_related {
+            self.saved_nodes
+                .recreate(&etcd, &url, &params.server_url, log)
+                .await;
         }
         self.service.stop_k3s().await
     }
@@ -104,7 +113,7 @@ impl Rejoin<'_> {
         &self,
         target: &Supervisor,
         params: &ServerRejoinParams,
-    ) -> Result<(Etcd, Vec<Member>), TaskError> {
+    ) -> Result<(Etcd, Quorum), TaskError> {
         let (etcd, mut others) = (target.etcd().await?, target.etcd_members().await?);
         others.retain(|it| !it.is_of(self.name));
         let Quorum { url, members } = (etcd.quorum(&others).await).map_err(|error| {
@@ -117,7 +126,7 @@ impl Rejoin<'_> {
         }
         self.datastore
             .check_space(etcd.database_bytes(&url).await?)?;
-        Ok((etcd, members))
+        Ok((etcd, Quorum { url, members }))
     }
 
     /// Does not check the target again, because the etcd member may be gone by now.

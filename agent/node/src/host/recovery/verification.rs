@@ -8,15 +8,18 @@ use protocol::id::{NodeName, OperationId};
 use protocol::pbx::sync::UnitState;
 
 use super::checkpoint::Checkpoints;
+use super::fence::Fence;
 use super::peers::Peers;
+use super::saved_nodes::SavedNodes;
 use crate::conditions::node as kinds;
 use crate::host::cluster::{ApiError, Cluster};
+use crate::host::k3s::datastore::Datastore;
 use crate::host::k3s::log::K3sLog;
 use crate::host::k3s::service::Service;
 use crate::host::k3s::{self, K3sFiles, Settings};
 use crate::host::problems::Problems;
 use crate::host::systemd::Units;
-use crate::host::task::TaskError;
+use crate::host::task::{LogSink, TaskError};
 use crate::state::StateDir;
 
 /// Exists from a restore or a rejoin until the whole cluster works.
@@ -30,10 +33,13 @@ pub(in crate::host) struct Verification<'a> {
     pub(in crate::host) units: &'a Units,
     pub(in crate::host) k3s: &'a K3sFiles,
     pub(in crate::host) cluster: &'a Cluster,
+    pub(in crate::host) datastore: &'a Datastore,
     pub(in crate::host) k3s_log: K3sLog<'a>,
     pub(in crate::host) service: Service<'a>,
     pub(in crate::host) checkpoints: Checkpoints<'a>,
     pub(in crate::host) peers: Peers<'a>,
+    pub(in crate::host) fence: Fence<'a>,
+    pub(in crate::host) saved_nodes: SavedNodes<'a>,
 }
 
 impl Verification<'_> {
@@ -101,13 +107,25 @@ impl Verification<'_> {
             && !self.cluster.has_initialized_node().await?)
     }
 
-    pub(in crate::host) async fn commit_and_report(&self) -> Result<TaskOutput, TaskError> {
+    pub(in crate::host) async fn commit_and_report(
+        &self,
+        operation: &OperationId,
+    ) -> Result<TaskOutput, TaskError> {
         self.checkpoints.commit_datastore()?;
+        let mut findings = if self.datastore.was_reset_by(operation) {
+            let failure = self.fence.announce_restore().await.err();
+            Vec::from_iter(failure.map(|TaskError(cause)| {
+                format!("the other servers are not fenced, so disable k3s on them: {cause:.200}")
+            }))
+        } else {
+            self.saved_nodes.complete().await
+        };
         if let Err(error) = fs::write(self.state_dir.path().join(SETTLING), "") {
             tracing::warn!("cannot record that the cluster is settling: {error}");
         }
         self.note_members().await;
-        Ok(TaskOutput::Committed(self.report_findings().await))
+        findings.extend(self.report_findings().await);
+        Ok(TaskOutput::Committed(findings))
     }
 
     /// The periodic checks of a cluster whose API is ready.
@@ -154,10 +172,22 @@ impl Verification<'_> {
     }
 
     /// The second start has the settings that all later ones will have.
-    pub(in crate::host) async fn start_k3s_again(&self) -> Result<(), TaskError> {
+    ///
+    /// It is left out if the other servers would lose their quorum. The checks before a join exclude the known causes of a failure
+    /// at that start, which are tokens and keys that differ from the cluster's.
+    pub(in crate::host) async fn start_k3s_again(
+        &self,
+        log: LogSink<'_>,
+    ) -> Result<TaskOutput, TaskError> {
+        if self.peers.others_need_vote().await? {
+            log("k3s is not restarted, because the other servers need its vote");
+            self.k3s
+                .end_join(self.service.k3s_invocation().await?.as_deref())?;
+            return Ok(TaskOutput::RestartDeferred);
+        }
         self.k3s.end_join(None)?;
-        self.service
-            .with_exit_reason(self.units.restart(k3s::UNIT))
-            .await
+        let restart = self.units.restart(k3s::UNIT);
+        self.service.with_exit_reason(restart).await?;
+        Ok(TaskOutput::Plain)
     }
 }

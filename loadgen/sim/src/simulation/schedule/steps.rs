@@ -386,6 +386,7 @@ impl Builder {
             "separate_cluster",
             "corrupt_datastore",
             "workloads_never_ready",
+            "others_stopped",
         ] {
             if !self.has_node_faults || self.rng.percent(50) {
                 continue;

@@ -80,7 +80,12 @@ async fn restore_and_rejoin_start_a_k3s_that_the_operator_stopped() {
         }
         let first = server.node.service().k3s_invocation().await.unwrap();
         assert!(server.path(RUNNING).exists());
-        server.node.verification().start_k3s_again().await.unwrap();
+        server
+            .node
+            .verification()
+            .start_k3s_again(&mut |_| {})
+            .await
+            .unwrap();
         assert_ne!(server.node.service().k3s_invocation().await.unwrap(), first);
     }
 }

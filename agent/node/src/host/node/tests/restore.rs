@@ -215,7 +215,7 @@ async fn commit_reports_the_parts_that_do_not_work_until_they_do() {
         server
             .node
             .verification()
-            .commit_and_report()
+            .commit_and_report(&server.operation)
             .await
             .unwrap(),
         TaskOutput::Committed(findings.to_vec())
