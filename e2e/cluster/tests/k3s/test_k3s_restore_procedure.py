@@ -34,7 +34,8 @@ def saved(servers):
     first, _, third = servers
     first.kube.patch(f"{NODES}/n-1", metadata={"labels": {"role": "media"}}, spec={"taints": [TAINT]})
     first.mark("saved")
-    nodes = until(lambda: settings(first))
+    until(lambda: len(settings(first)) == len(servers))
+    nodes = settings(first)
     assert nodes["n-1"][:2] == ("media", True)
     return third.succeeds("snapshot.save", name="three")["name"], nodes
 

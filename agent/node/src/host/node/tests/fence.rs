@@ -3,6 +3,7 @@ use std::time::SystemTime;
 use super::*;
 
 const FENCE: &str = "db/etcd/pbx-fence";
+const RECORD: &str = "db/etcd/pbx-replaced.json";
 const DROP_IN: &str = "/etc/systemd/system/k3s.service.d/90-pbx-fence.conf";
 
 impl Server {
@@ -104,6 +105,15 @@ async fn rejoin_lifts_the_fence_and_its_undo_puts_it_back() {
         assert_eq!(server.check_fence().await.is_some(), fails);
         assert_eq!(server.path(DROP_IN).exists(), fails);
     }
+}
+
+// rule OP-15
+#[tokio::test]
+async fn fence_stays_after_a_crash_before_its_record() {
+    let (server, _other) = fenced().await;
+    fs::remove_file(server.path(RECORD)).unwrap();
+    assert_eq!(server.check_fence().await, Some("fenced"));
+    assert!(server.path(FENCE).exists() && server.path(DROP_IN).exists());
 }
 
 // rule OP-15
