@@ -2,15 +2,16 @@
 
 use console::Usage;
 use console::output::print_line;
-use console::read::load_scenario;
+use console::read::load_scenario_strictly;
 use record::Exit;
+use record::timeline::Unavailable;
 use scenario::PortalKind;
 
 use crate::cli::CheckOptions;
 use crate::text::pluralize;
 
 pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
-    match load_scenario(&options.scenario).map(|it| it.with_tempo(options.tempo.get())) {
+    match load_scenario_strictly(&options.scenario).map(|it| it.with_tempo(options.tempo.get())) {
         Ok(scenario) => {
             if options.json {
                 print_line("[]");
@@ -22,7 +23,10 @@ pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
                     "expectation",
                 );
                 print_line(&format!("{file}: valid: {agents}, {expected}"));
-                for reason in scenario.no_data_warnings(PortalKind::Embedded) {
+                for reason in scenario
+                    .obstacles(PortalKind::Embedded, &Unavailable::new())
+                    .reasons()
+                {
                     print_line(&format!("{file}: will end in NO_DATA: {reason}"));
                 }
                 for warning in scenario.fault_warnings() {

@@ -11,6 +11,7 @@ use fleet::forecast::Forecast;
 use fleet::preflight::{Requirements, ResourcePlan, Split, available_resources, fit_scenario};
 use record::evaluation::{Quantity, grouped};
 use record::internal::{Definition, Invariant};
+use record::timeline::Unavailable;
 use record::{Exit, Micros};
 use scenario::internal::Scenario;
 use scenario::{InvariantSet, PortalKind};
@@ -64,7 +65,7 @@ fn to_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Valu
         "expectations": expectations(scenario),
         "referees": Vec::from_iter(required.into_iter().map(invariant_json)),
         "referees_not_owed": Vec::from_iter(optional.into_iter().map(invariant_json)),
-        "no_data_ahead": scenario.no_data_warnings(PortalKind::Embedded),
+        "no_data_ahead": obstacles(scenario),
         "ends": exit_conditions(scenario)
             .map(|(exit, condition)| json!({ "exit_code": exit.code(), "when": condition }))
             .collect::<Vec<_>>(),
@@ -114,13 +115,20 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Vec
         add_section("Optional invariants", optional.collect());
     }
     add_section(
-        "Reasons why the run will end in NO_DATA",
-        scenario.no_data_warnings(PortalKind::Embedded),
+        "Reasons why the run cannot end in PASS",
+        obstacles(scenario),
     );
     let conditions = exit_conditions(scenario)
         .map(|(exit, condition)| format!("{:<3} {condition}", exit.code()));
     add_section("Exit code", conditions.collect());
     lines
+}
+
+fn obstacles(scenario: &Scenario) -> Vec<String> {
+    scenario
+        .obstacles(PortalKind::Embedded, &Unavailable::new())
+        .reasons()
+        .to_vec()
 }
 
 fn agents(scenario: &Scenario, forecast: &Forecast) -> Vec<String> {

@@ -150,10 +150,7 @@ fn load_replay(style: Theme, result: &RunResult) -> (Screen, Replay) {
     let mut screen = Screen::for_replay(style);
     screen.set_faults(faults::of_result(result));
     screen.set_findings(&result.details.findings);
-    screen.set_details(Dashboard::new(
-        &result.samples,
-        result.details.traffic.clone(),
-    ));
+    screen.set_details(Dashboard::new(&result.samples, &result.details));
     (screen, Replay::new(replay::snapshots(result)))
 }
 

@@ -26,7 +26,9 @@ use fleet::usage::runtime_threads;
 use fleet::virtual_time::{Options, Processors, Progress, Trace, Wire, simulate_scenario};
 use record::evaluation::grouped;
 use record::internal::RunResult;
+use record::timeline::Unavailable;
 use record::{Decision, Exit, Findings, Micros, decide};
+use scenario::PortalKind;
 use scenario::internal::Scenario;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -62,6 +64,12 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
         check_result_directory(options.out.as_deref().unwrap_or(Path::new(RESULTS)))
     {
         return Ok(abort(&options, scenario.seed, vec![missing]));
+    }
+    for line in scenario
+        .obstacles(PortalKind::Embedded, &Unavailable::new())
+        .announcement()
+    {
+        print_diagnostic(&line);
     }
     match options.seeds {
         None => run_single(scenario, &options, interrupts, &runtime),

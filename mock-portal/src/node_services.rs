@@ -37,6 +37,10 @@ impl Files {
         self.lock().get(path).map_or(0, |(_, count)| *count)
     }
 
+    pub fn all_downloads(&self) -> u64 {
+        self.lock().values().map(|(_, count)| count).sum()
+    }
+
     pub fn router(&self) -> Router {
         let files = self.clone();
         Router::new().fallback(move |uri: Uri| async move {

@@ -8,11 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::agents::AgentName;
 use crate::breakdown::Breakdown;
+use crate::composition::Composition;
 use crate::content_violations::ContentViolations;
 use crate::cpu_pressure::CpuPressure;
 use crate::declarations::Declarations;
 use crate::diagnosis::Finding;
 use crate::failed_checks::{CheckCounts, ExchangePool, FailedCheck, StalledOperations};
+use crate::fleet::PopulationMetrics;
 use crate::histogram::Histogram;
 use crate::label::ByLabel;
 use crate::panic::Panic;
@@ -71,6 +73,43 @@ pub struct Details {
     /// Patterns in the portal's response times, the most important first.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub findings: Vec<Finding>,
+    /// The metrics of each expectation that has an `agent_version`, by its index.
+    #[serde(skip_serializing_if = "crate::is_default", with = "as_pairs")]
+    #[schemars(schema_with = "as_pairs::schema")]
+    pub cohorts: BTreeMap<usize, PopulationMetrics>,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub composition: Composition,
+}
+
+/// A map with numbers as its keys, which serde cannot read back from an object inside a flattened struct.
+mod as_pairs {
+    use super::{BTreeMap, Deserialize, PopulationMetrics};
+
+    type Cohorts = BTreeMap<usize, PopulationMetrics>;
+
+    /// Refers to the result's own definition, because the schema of the details has none.
+    pub(super) fn schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+        schemars::json_schema!({
+            "type": "array",
+            "items": {
+                "type": "array",
+                "prefixItems": [{ "type": "integer" }, { "$ref": "#/$defs/PopulationMetrics" }],
+            },
+        })
+    }
+
+    pub(super) fn serialize<S: serde::Serializer>(
+        cohorts: &Cohorts,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(cohorts)
+    }
+
+    pub(super) fn deserialize<'de, D: serde::Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Cohorts, D::Error> {
+        Vec::<(usize, PopulationMetrics)>::deserialize(deserializer).map(Cohorts::from_iter)
+    }
 }
 
 /// The body bytes of the requests that got a response, in a live run.
@@ -86,6 +125,12 @@ impl Details {
     pub fn add(&mut self, other: Self) {
         self.traffic.add(&other.traffic);
         self.requests.add(other.requests);
+        self.composition.add(&other.composition);
+        for (index, theirs) in other.cohorts {
+            let ours = self.cohorts.entry(index).or_default();
+            ours.requests.add(&theirs.requests);
+            ours.fleet.add(&theirs.fleet);
+        }
         self.breakdown.add(&other.breakdown);
         self.mutant = self.mutant.take().or(other.mutant);
         for (name, counts) in other.checks {
@@ -140,12 +185,14 @@ pub struct Dashboard {
     pub traffic: Traffic,
     /// The versions of the agents in the snapshot's page.
     pub versions: BTreeMap<AgentName, String>,
+    pub composition: Composition,
 }
 
 impl Dashboard {
-    pub fn new(samples: &Samples, traffic: Traffic) -> Self {
+    pub fn new(samples: &Samples, details: &Details) -> Self {
         let mut dashboard = Self {
-            traffic,
+            traffic: details.traffic.clone(),
+            composition: details.composition.clone(),
             ..Self::default()
         };
         for (endpoint, _, cell) in samples

@@ -51,6 +51,9 @@ pub struct ViolationDetails {
     /// The cause, if the scenario and the result show it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cause: Option<String>,
+    /// The duty that was violated, from the expectation's `on_failure`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    duty: Option<String>,
     /// The histories of up to three of the agents.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     histories: Vec<AgentHistory>,
@@ -218,6 +221,7 @@ impl ViolationDetails {
             at,
             by,
             cause: None,
+            duty: None,
             histories: Vec::new(),
         })
     }
@@ -236,6 +240,7 @@ impl ViolationDetails {
             at,
             by,
             cause,
+            duty: None,
             histories,
         })
     }
@@ -289,6 +294,42 @@ impl fmt::Display for ViolationDetails {
 }
 
 impl Evaluation {
+    /// Makes the message of a failure start with `duty`.
+    #[doc(hidden)]
+    pub fn name_duty(&mut self, duty: String) {
+        let unknown = || ViolationDetails {
+            at: None,
+            by: None,
+            cause: None,
+            duty: None,
+            histories: Vec::new(),
+        };
+        self.broke.get_or_insert_with(unknown).duty = Some(duty);
+    }
+
+    /// The duty that a failure violated, if the scenario names one.
+    #[doc(hidden)]
+    pub fn violated_duty(&self) -> Option<&str> {
+        self.broke.as_ref()?.duty.as_deref()
+    }
+
+    /// The description, after the violated duty if the scenario names one.
+    #[doc(hidden)]
+    pub fn headline(&self) -> String {
+        match self.violated_duty() {
+            Some(duty) => format!("{duty}; expected: {}", self.text),
+            None => self.text.clone(),
+        }
+    }
+
+    /// The details, if they say when or by whom it was violated.
+    #[doc(hidden)]
+    pub fn violation(&self) -> Option<&ViolationDetails> {
+        self.broke
+            .as_ref()
+            .filter(|details| details.at.is_some() || details.by.is_some())
+    }
+
     /// The evaluation's line without its verdict.
     #[doc(hidden)]
     pub fn message(&self) -> String {
@@ -298,8 +339,8 @@ impl Evaluation {
         let value = self
             .formatted_value()
             .unwrap_or_else(|| "no data".to_owned());
-        let line = format!("{}: {value} ({})", self.text, self.place);
-        match &self.broke {
+        let line = format!("{}: {value} ({})", self.headline(), self.place);
+        match self.violation() {
             Some(details) => format!("{line}, violated {details}"),
             None if self.verdict == Verdict::NoData && self.figure.is_some() => {
                 line + ", which may be random variation in a fleet this small"

@@ -3,6 +3,7 @@
 //! Not offered to other programs: anything here may change in any release.
 
 pub use crate::breakdown::{AgentPace, Breakdown, ResponseSource};
+pub use crate::composition::{ClockOffset, Composition, GroupSizes};
 pub use crate::content_violations::{ContentKind, ContentViolations, KindCount};
 pub use crate::cpu_pressure::{CpuPressure, CpuUsage, LatenessCause};
 pub use crate::declarations::{Declaration, Declarations, ExpectedFailures, shared_secrets_clause};

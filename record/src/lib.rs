@@ -20,6 +20,7 @@ mod breakdown;
 mod bucket;
 pub mod capacity;
 pub mod catalogue;
+mod composition;
 pub mod consistency;
 mod content_violations;
 pub mod counters;

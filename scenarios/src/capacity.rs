@@ -79,7 +79,8 @@ impl Scenario {
                 Expected::Recovery { .. } => has_outage,
                 _ => false,
             };
-            let applies = applies_to_any_size(&it.expected, has_outage);
+            let applies =
+                applies_to_any_size(&it.expected, has_outage) && it.agent_version.is_none();
             if !applies && !is_built_in {
                 ignored.push(format!("ignored in a capacity search: {}", it.text()));
             }
@@ -134,13 +135,7 @@ impl Scenario {
         let built_in = [enrolled]
             .into_iter()
             .chain(recovery)
-            .map(|expected| Expectation {
-                each: Vec::new(),
-                expected,
-                allow_empty: false,
-                agents: 0,
-                population: None,
-            });
+            .map(Expectation::plain);
         let (mut evaluations, mut problems) = (Vec::new(), Vec::new());
         for expectation in self.expect.iter().cloned().chain(built_in) {
             // A limit applies as written at every size, and the agents that `broke` names may be from an earlier step.

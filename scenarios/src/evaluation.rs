@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use protocol::endpoint::Endpoint;
 use protocol::limits::{LEASE_MARGIN_MS, LEASE_TIME_SCALE_MIN};
 use record::counters::EndpointCounters;
 use record::evaluation::{Evaluation, ViolationDetails, grouped};
@@ -60,21 +61,20 @@ impl Scenario {
                 true => Expectation::evaluate_cut_short,
                 false => Expectation::evaluate,
             };
-            let has_processes = !self.processes.populations.is_empty();
-            let evaluate = |expectation: &Expectation| {
+            let evaluate = |(index, expectation): (usize, &Expectation)| {
+                let evidence = evidence.of_expectation(index, expectation, &details.cohorts);
                 let mut evaluation = evaluate(expectation, &evidence);
-                if has_processes && !is_cut_short && expectation.population.is_none() {
-                    coarse_peaks.extend(
-                        expectation
-                            .expected
-                            .decide_sparse_peak(&evidence, &mut evaluation),
-                    );
+                if !is_cut_short {
+                    coarse_peaks.extend(expectation.decide_sparse_peak(&evidence, &mut evaluation));
                 }
                 evaluation
             };
-            self.expect.iter().map(evaluate).collect()
+            self.expect.iter().enumerate().map(evaluate).collect()
         };
-        self.explain_failures(result, &mut evaluations);
+        self.explain_failures(result, &mut details.cohorts, &mut evaluations);
+        if result.shard.is_none() {
+            details.composition.retain_varying();
+        }
         self.explain_stalled_operations(&details.stalled_operations, &mut evaluations);
         result
             .notes
@@ -85,6 +85,7 @@ impl Scenario {
             .filter(|(_, skip)| !skip.is_optional);
         let mut step_problems: Vec<String> = required_steps.map(|(text, _)| text).collect();
         step_problems.extend(self.untested_clock_changes());
+        step_problems.extend(self.premature_jumps(result));
         step_problems.extend(self.ineffective_steps(result, details, &audit));
         audit
             .warnings
@@ -104,6 +105,7 @@ impl Scenario {
             no_data: step_problems.clone(),
             ..Findings::default()
         };
+        findings.no_data.extend(self.too_few_agents());
         findings.no_data.extend(unchecked.problems);
         let has_documents = result.fleet.responses.agents_with_document > 0;
         let mut skipped = 0;
@@ -251,17 +253,35 @@ impl Scenario {
     }
 
     /// The most likely reason why a rule never triggered.
-    fn no_trigger_reason(&self, rule: &FaultRule, audit: &Audit) -> String {
+    fn no_trigger_reason(&self, rule: &FaultRule, audit: &Audit, result: &RunResult) -> String {
         if let Some(reason) = audit.never_active.get(&rule.name) {
             reason.clone()
         } else if let Some(other) = audit.hidden_by.get(&rule.name) {
             format!("fault `{other}` hides it")
+        } else if let Some(endpoint) = self.unused_endpoint(rule, result) {
+            format!("no agent sent a request to `{endpoint}` while it was active")
         } else if rule.may_never_trigger(self.agents()) {
             "it is random and may have missed; try more `--agents` or another `--seed`".to_owned()
         } else {
             "it found nothing to change while it was active; check its time and its `when`"
                 .to_owned()
         }
+    }
+
+    /// The only endpoint that the rule affects, if no request went there while it was active.
+    fn unused_endpoint(&self, rule: &FaultRule, result: &RunResult) -> Option<Endpoint> {
+        let endpoint = rule.only_endpoint()?;
+        let periods = self.fault_periods(result).into_iter();
+        let mut periods = periods.filter(|period| period.name == rule.name);
+        let width = Micros::from_seconds(result.series.width_seconds());
+        let is_unused = periods.all(|period| {
+            let buckets = Window {
+                from: period.window.from.since(width),
+                until: period.window.until + width,
+            };
+            result.series.ended_during(buckets, Some(endpoint)).total() == 0
+        });
+        is_unused.then_some(endpoint)
     }
 
     /// Describes the timeline steps that had no effect: their condition was never met, they were
@@ -297,7 +317,9 @@ impl Scenario {
             }
             StepStatus::Done(_) => {
                 let reason = match &entry.action {
-                    Action::Inject(it) => format!(": {}", self.no_trigger_reason(&it.rule, audit)),
+                    Action::Inject(it) => {
+                        format!(": {}", self.no_trigger_reason(&it.rule, audit, result))
+                    }
                     _ => String::new(),
                 };
                 format!("a fault never triggered: {}{reason}", step.what)

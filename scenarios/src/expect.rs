@@ -2,7 +2,7 @@
 //!
 //! - `expectation`: the kinds of expectation.
 //! - `limit` and `time_range`: the limit of an expectation, and its optional `from` and `to`.
-//! - `parse` and `parse_limit`: reading and validating an expectation in a scenario file.
+//! - `written`, `parse` and `parse_limit`: reading and validating an expectation in a scenario file.
 //! - `describe`: its description in reports.
 //! - `evidence`: the metrics on which it is evaluated.
 //! - `evaluate`: the verdict on one expectation, during and after a run.
@@ -33,6 +33,7 @@ mod slow_agents;
 #[cfg(test)]
 mod tests;
 mod time_range;
+pub(crate) mod written;
 
 pub use self::evidence::Evidence;
 pub use self::expectation::Time;

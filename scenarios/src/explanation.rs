@@ -3,15 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::id::AgentVersion;
+use protocol::problem::ProblemCode;
 use record::agents::AgentName;
 use record::evaluation::{ViolationDetails, grouped};
+use record::fleet::PopulationMetrics;
 use record::history::{
     AgentHistory, HISTORIES_MAX, HistoryEvent, HistoryEventKind, visit_rankings,
 };
 use record::internal::StalledOperations;
 use record::result::Protocol;
 use record::timeline::Capability;
-use record::{Evaluation, Fleet, Micros, RunResult, Verdict};
+use record::worst::WorstAgents;
+use record::{Evaluation, Fleet, Micros, Outcome, RunResult, Verdict};
 
 use crate::expect::expectation::Expected;
 use crate::fault::rule::FaultRule;
@@ -23,16 +26,25 @@ const STEPS_MAX: usize = 24;
 
 impl Scenario {
     /// Completes the failed `evaluations`, and removes all other histories from `result`. A shard keeps them for the merge.
-    pub(crate) fn explain_failures(&self, result: &mut RunResult, evaluations: &mut [Evaluation]) {
+    pub(crate) fn explain_failures(
+        &self,
+        result: &mut RunResult,
+        cohorts: &mut BTreeMap<usize, PopulationMetrics>,
+        evaluations: &mut [Evaluation],
+    ) {
         let mut recorded = BTreeMap::new();
         let is_shard = result.shard.is_some();
-        visit_rankings(&mut result.fleet, &mut result.excerpts, &mut |ranking| {
+        let mut collect = |ranking: &mut WorstAgents| {
             let histories = match is_shard {
                 true => ranking.clone().take_histories(),
                 false => ranking.take_histories(),
             };
             recorded.extend(histories.into_iter().map(|it| (it.agent.clone(), it)));
-        });
+        };
+        visit_rankings(&mut result.fleet, &mut result.excerpts, &mut collect);
+        for cohort in cohorts.values_mut() {
+            visit_rankings(&mut cohort.fleet, &mut [], &mut collect);
+        }
         // After an earlier evaluation, only its expectations have histories.
         let mut complete: BTreeMap<AgentName, AgentHistory> = (result.expectations.iter())
             .flat_map(Evaluation::histories)
@@ -44,7 +56,7 @@ impl Scenario {
             }
             complete.get(agent).cloned()
         };
-        for (expectation, evaluation) in self.expect.iter().zip(evaluations) {
+        for (expectation, evaluation) in self.expect.iter().zip(&mut *evaluations) {
             let fleet = match &expectation.population {
                 None => Some(&result.fleet),
                 Some(name) => result.fleet.populations.get(name).map(|it| &it.fleet),
@@ -81,6 +93,11 @@ impl Scenario {
                 }
                 _ => details,
             };
+        }
+        for (expectation, evaluation) in self.expect.iter().zip(evaluations) {
+            if let (Some(duty), Verdict::Fail) = (&expectation.on_failure, evaluation.verdict) {
+                evaluation.name_duty(duty.clone());
+            }
         }
     }
 
@@ -156,9 +173,14 @@ impl Scenario {
         });
         let was_attempted = fleet.updated.contains_key(version.as_str());
         let has_updates = fleet.updated.get(version.as_str()) > Some(&0);
+        let was_demanded =
+            result.account.total().ended[Outcome::Problem(ProblemCode::ProtocolTooOld)] > 0;
         let cause = match release {
             _ if has_updates || running.contains_key(version.as_str()) => None,
             Some(_) if was_attempted => None,
+            Some(release) if was_demanded => Some(format!(
+                "the agents did not update after a 426, although release {release} has agent version {version}"
+            )),
             Some(release) => Some(format!(
                 "release {release} has agent version {version}, but no agent started that update"
             )),

@@ -60,6 +60,8 @@ pub(crate) struct Reader {
     pub(crate) resolved_times: BTreeMap<time::Relative, std::time::Duration>,
     /// Whether a step or an expectation that does not fit into `--duration` goes into `overruns` instead of `errors`.
     pub(crate) defers_overruns: bool,
+    /// Whether an expectation that no step can make true is an error.
+    pub(crate) rejects_impossible: bool,
     pub(crate) overruns: Vec<crate::skip::overruns::Overrun>,
 }
 
@@ -226,10 +228,13 @@ impl<T> Slot<T> {
     }
 }
 
+/// The span of a key, and its value.
+type Field<'a> = (Range<usize>, &'a Spanned<DeValue<'a>>);
+
 /// A table that is being parsed.
 pub(crate) struct Table<'a> {
     node: Node<'a>,
-    fields: BTreeMap<&'a str, (Range<usize>, &'a Spanned<DeValue<'a>>)>,
+    fields: BTreeMap<&'a str, Field<'a>>,
 }
 
 impl<'a> Table<'a> {
@@ -245,6 +250,24 @@ impl<'a> Table<'a> {
                 continue;
             }
             let field = node.field_at(key, span.clone());
+            if let Some(full) = keys.iter().find(|full| without_unit(full) == Some(key)) {
+                if fields.contains_key(full) {
+                    reader.report(
+                        &field,
+                        format!("is another name for `{full}`; keep only one of the two"),
+                        None,
+                    );
+                } else if has_bare_number(value.get_ref()) {
+                    let remedy =
+                        format!("a duration such as \"5m\" or \"-90s\", or the key `{full}`");
+                    reader.report(
+                        &field,
+                        "has a number without a unit",
+                        Some(Suggestion::Write(remedy)),
+                    );
+                }
+                continue;
+            }
             if *key == "population" && matches!(value.get_ref(), DeValue::String(_)) {
                 let message = "unknown key: only expectations, `set_document`, `set_site`, `operation`, `crash`, `revoke` \
                                and the `when` of a scenario's fault can select a population";
@@ -277,7 +300,7 @@ impl<'a> Table<'a> {
     }
 
     pub(crate) fn optional<T: FromToml>(&self, key: &str, reader: &mut Reader) -> Slot<T> {
-        let Some((_, value)) = self.fields.get(key) else {
+        let Some((key, (_, value))) = self.entry(key) else {
             return Slot::Absent;
         };
         let node = self.node.field(key, value);
@@ -292,7 +315,27 @@ impl<'a> Table<'a> {
     }
 
     pub(crate) fn has(&self, key: &str) -> bool {
-        self.fields.contains_key(key)
+        self.entry(key).is_some()
+    }
+
+    /// The field with this key, or else with its short form.
+    fn entry(&self, key: &str) -> Option<(&&'a str, &Field<'a>)> {
+        let short = || self.fields.get_key_value(without_unit(key)?);
+        self.fields.get_key_value(key).or_else(short)
+    }
+}
+
+/// The short form of a key in milliseconds, for a value that has its own unit: `offset` for `offset_ms`.
+fn without_unit(key: &str) -> Option<&str> {
+    key.strip_suffix("_ms")
+}
+
+fn has_bare_number(value: &DeValue<'_>) -> bool {
+    match value {
+        DeValue::Integer(_) => true,
+        DeValue::Array(array) => array.iter().any(|item| has_bare_number(item.get_ref())),
+        DeValue::Table(table) => table.values().any(|item| has_bare_number(item.get_ref())),
+        _ => false,
     }
 }
 
@@ -328,9 +371,7 @@ impl<'a> Node<'a> {
 }
 
 /// The fields of a table by key, each with the span of its key.
-pub(crate) fn table_fields<'a>(
-    table: &'a DeTable<'a>,
-) -> BTreeMap<&'a str, (Range<usize>, &'a Spanned<DeValue<'a>>)> {
+pub(crate) fn table_fields<'a>(table: &'a DeTable<'a>) -> BTreeMap<&'a str, Field<'a>> {
     table
         .iter()
         .map(|(key, value)| (key.get_ref().as_ref(), (key.span(), value)))
@@ -441,21 +482,29 @@ pub(crate) fn read_choice_key<'a, 'k>(
 /// The schema of a table.
 pub(crate) fn table_schema(about: &str, fields: Vec<(&str, Value, &str, bool)>) -> Value {
     let mut properties = Map::new();
+    let mut short_forms = Map::new();
     let mut required = Vec::new();
     for (key, mut schema, help, is_required) in fields {
         schema["description"] = help.into();
+        if let Some(short) = without_unit(key).filter(|_| !is_required) {
+            short_forms.insert(format!("^{short}$"), schema.clone());
+        }
         properties.insert(key.to_owned(), schema);
         if is_required {
             required.push(key);
         }
     }
-    json!({
+    let mut schema = json!({
         "type": "object",
         "description": about,
         "properties": properties,
         "required": required,
         "additionalProperties": false,
-    })
+    });
+    if !short_forms.is_empty() {
+        schema["patternProperties"] = short_forms.into();
+    }
+    schema
 }
 
 /// Declares a table as a struct of [`Slot`]s that implements [`FromToml`]. Each field is written as

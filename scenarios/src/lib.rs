@@ -24,6 +24,7 @@
 //! ```
 
 pub mod capacity;
+mod clock_jumps;
 mod declarations;
 #[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
@@ -41,6 +42,7 @@ mod form;
 pub mod internal;
 pub mod invariants;
 pub mod node;
+mod obstacles;
 mod periods;
 pub mod population;
 pub mod portal;
@@ -54,6 +56,7 @@ pub mod shrink;
 pub mod skip;
 pub mod timeline;
 pub mod validation;
+mod version;
 
 #[expect(clippy::disallowed_types, reason = "released path")]
 pub use expect::{Evidence, Expectation};

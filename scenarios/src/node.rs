@@ -5,6 +5,7 @@
 //! used.
 
 use std::collections::BTreeMap;
+use std::marker::PhantomData;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -12,8 +13,8 @@ use toml::de::DeValue;
 
 use protocol::pbx::operation::Step;
 
-use crate::form::leaf::{Count, DURATION_MAX, Span, duration_text};
-use crate::form::{FromToml, Located, Node, Reader};
+use crate::form::leaf::{Count, DURATION_MAX, Offset, Span, duration_text};
+use crate::form::{FromToml, Located, Node, Reader, Table, table_schema};
 use crate::raw;
 use crate::share::Share;
 use crate::validation::Suggestion;
@@ -89,7 +90,7 @@ impl NodeModel {
     pub(crate) fn from_raw(raw: raw::NodeModel, reader: &mut Reader) -> Option<Self> {
         let defaults = NodeModel::default();
         if let Some(drift) = raw.clock_drift_ppm.valid()
-            && drift.value.min() <= STOPPED_CLOCK_PPM
+            && drift.value.0.min() <= STOPPED_CLOCK_PPM
         {
             let message = "would stop or reverse the clock; it must be above -1000000";
             reader.report_at(drift, message, None);
@@ -105,8 +106,14 @@ impl NodeModel {
                 .failure_share
                 .optional()?
                 .map_or_else(BTreeMap::new, |m| m.0),
-            clock_offset_ms: raw.clock_offset_ms.or(defaults.clock_offset_ms)?,
-            clock_drift_ppm: raw.clock_drift_ppm.or(defaults.clock_drift_ppm)?,
+            clock_offset_ms: raw
+                .clock_offset_ms
+                .map(|written| written.0)
+                .or(defaults.clock_offset_ms)?,
+            clock_drift_ppm: raw
+                .clock_drift_ppm
+                .map(|written| written.0)
+                .or(defaults.clock_drift_ppm)?,
             crash_share: raw.crash_share.or(defaults.crash_share)?,
         })
     }
@@ -206,17 +213,14 @@ crate::form::choice! {
     }
 }
 
-crate::form::form! {
-    /// A uniformly distributed number.
-    struct RawSpread {
-        /// The lowest and the highest.
-        uniform: Pair<Offset>, required;
-    }
-}
+/// A spread as it is written, with numbers in the form `T`.
+#[derive(Debug, Clone)]
+pub(crate) struct WrittenSpread<T>(Spread, PhantomData<T>);
 
-/// Up to one day in milliseconds in either direction. The same range applies to drift in parts per
-/// million.
-type Offset = Count<-86_400_000, 86_400_000>;
+/// Up to one day in either direction.
+pub(crate) type OffsetSpread = WrittenSpread<Offset<-86_400_000, 86_400_000>>;
+/// In parts per million.
+pub(crate) type DriftSpread = WrittenSpread<Count<-86_400_000, 86_400_000>>;
 
 /// The drift at which a clock stops.
 const STOPPED_CLOCK_PPM: i64 = -1_000_000;
@@ -263,28 +267,32 @@ impl FromToml for Cost {
     }
 }
 
-impl FromToml for Spread {
+impl<T: FromToml + Into<i64>> FromToml for WrittenSpread<T> {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-        match node.value {
-            DeValue::Table(_) => {
-                let Pair(pair) = RawSpread::read(node, reader)?.uniform.value()?;
-                let [from, to] = pair.map(|number| number.0);
-                if from > to {
-                    reader.report(
-                        node,
-                        "begins with the higher number",
-                        Some(Suggestion::Write(format!("[{to}, {from}]"))),
-                    );
-                    return None;
-                }
-                Some(Spread::Uniform { from, to })
-            }
-            _ => Offset::read(node, reader).map(|number| Spread::Fixed(number.0)),
+        let DeValue::Table(_) = node.value else {
+            return T::read(node, reader)
+                .map(|number| Self(Spread::Fixed(number.into()), PhantomData));
+        };
+        let table = Table::open(node, &["uniform"], reader)?;
+        let Pair(pair) = table.required::<Pair<T>>("uniform", reader).value()?;
+        let [from, to] = pair.map(Into::into);
+        if from > to {
+            let swapped = Suggestion::Write(format!("[{to}, {from}]"));
+            reader.report(node, "begins with the higher number", Some(swapped));
+            return None;
         }
+        Some(Self(Spread::Uniform { from, to }, PhantomData))
     }
 
     fn schema() -> Value {
-        json!({ "oneOf": [Offset::schema(), RawSpread::schema()] })
+        let bounds = (
+            "uniform",
+            Pair::<T>::schema(),
+            "The lowest and the highest.",
+            true,
+        );
+        let uniform = table_schema("A uniformly distributed number.", vec![bounds]);
+        json!({ "oneOf": [T::schema(), uniform] })
     }
 }
 

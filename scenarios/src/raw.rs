@@ -13,6 +13,7 @@ use record::result::Protocol;
 use record::series::Gauge;
 use record::timeline::Capability;
 
+use crate::expect::written::WrittenExpectation;
 use crate::expect::{Headcount, Time};
 use crate::fault::Profile;
 use crate::form::leaf::{
@@ -20,12 +21,13 @@ use crate::form::leaf::{
 };
 use crate::form::time::{EndTime, StartTime};
 use crate::form::{Located, choice, form};
-use crate::node::{Cost, Spread};
+use crate::node::{Cost, DriftSpread, OffsetSpread};
 use crate::portal::ClearText;
 use crate::share::Share;
 use crate::timeline::inject::Inject;
 use crate::timeline::scope::Scoped;
 use crate::timeline::{Condition, Defect, ServerSelector};
+use crate::version::VersionRange;
 
 /// A non-negative count.
 pub(crate) type Number = Count<0, { i64::MAX }>;
@@ -57,8 +59,9 @@ form! {
         portal: Portal, optional;
         /// Actions during the run.
         timeline: Vec<Located<Entry>>, optional;
-        /// The expectations that decide the verdict.
-        expect: Vec<Located<Expect>>, required;
+        /// The expectations that decide the verdict. Each may have a key `on_failure`, such as "did not update after a 426", with
+        /// which the message of its failure starts.
+        expect: Vec<Located<WrittenExpectation>>, required;
         /// Your own checks on the status, headers and body of responses. They count in the verdict too.
         check: Vec<Located<crate::response_checks::RawCheck>>, optional;
         /// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.
@@ -140,10 +143,10 @@ form! {
         step_cost: ByKeyword<Step, Cost>, optional;
         /// The failure rate of operation steps, by name.
         failure_share: ByKeyword<Step, Share>, optional;
-        /// The clock offset in milliseconds, or {uniform = [-500, 500]}.
-        clock_offset_ms: Spread, optional;
+        /// The clock offset: milliseconds, a duration, or a range such as {uniform = ["-5m", "5m"]}.
+        clock_offset_ms: OffsetSpread, optional;
         /// The clock drift in parts per million.
-        clock_drift_ppm: Spread, optional;
+        clock_drift_ppm: DriftSpread, optional;
         /// The share of agents that crash once during the run.
         crash_share: Share, optional;
     }
@@ -469,6 +472,8 @@ form! {
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
+        /// Evaluates only the requests of agents that report this version, or one in a range such as { below = "1.5.0" }.
+        agent_version: VersionRange, optional;
     }
 }
 
@@ -493,6 +498,8 @@ form! {
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
+        /// Evaluates only the requests of agents that report this version, or one in a range such as { below = "1.5.0" }.
+        agent_version: VersionRange, optional;
     }
 }
 
@@ -515,6 +522,8 @@ form! {
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
+        /// Evaluates only the requests of agents that report this version, or one in a range such as { below = "1.5.0" }.
+        agent_version: VersionRange, optional;
     }
 }
 
@@ -535,6 +544,8 @@ form! {
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
+        /// Evaluates only the requests of agents that report this version, or one in a range such as { below = "1.5.0" }.
+        agent_version: VersionRange, optional;
     }
 }
 
@@ -687,6 +698,9 @@ form! {
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
+        /// Counts an agent only while it reports this version, or one in a range such as { below = "1.5.0" }.
+        /// Shares stay those of all agents.
+        agent_version: VersionRange, optional;
     }
 }
 
@@ -705,6 +719,8 @@ form! {
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
+        /// Evaluates only the requests of agents that report this version, or one in a range such as { below = "1.5.0" }.
+        agent_version: VersionRange, optional;
     }
 }
 

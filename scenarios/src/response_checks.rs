@@ -3,6 +3,7 @@
 mod compare;
 mod evaluate;
 mod methods;
+mod names;
 mod syntax;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -310,7 +311,7 @@ mod tests {
             status: 200,
             headers: vec![("vary", b"a"), ("vary", b"b")],
             body: br#"{"desired": {"generation": 2, "name": "hunter2"}, "operation": null}"#,
-            request: br#"{"node_name": "n1"}"#,
+            request: br#"{"node_name": "n1", "version": "1.10.0-rc.1", "ratio": "1.10"}"#,
             node: "n1",
             cluster: "c1",
         };
@@ -344,6 +345,27 @@ mod tests {
                 "cannot be evaluated",
             ),
             ("that = '(text * 1000000) | length > 0'", "cost limit"),
+            ("that = \"'Vary' not in headers.keys()\"", "`that` is false"),
+            ("that = \"'VARY' is in (headers | list | sort)\"", "pass"),
+            ("that = \"'A, B' not in headers.values()\"", "pass"),
+            (
+                "that = \"endpoint in ['sync', 'enroll'] and endpoint.startswith('sy')\"",
+                "pass",
+            ),
+            (
+                "that = \"request.version > '1.9.0' and request.version < 'v1.10.0'\"",
+                "pass",
+            ),
+            ("that = \"request.version < '1.9'\"", "`that` is false"),
+            ("that = \"request.ratio < '1.9'\"", "orders numbers as text"),
+            (
+                "that = \"[request.version, '1.9.0'] | max == '1.9.0'\"",
+                "sorts numbers or versions as text",
+            ),
+            (
+                "that = \"[request.version, '1.11.0'] | max == '1.11.0'\"",
+                "pass",
+            ),
         ] {
             let checks = CompiledChecks::new(&parse(check).unwrap());
             let outcome = match checks.run(&response).pop() {
@@ -365,6 +387,28 @@ mod tests {
             ("that = ''", "not a valid expression"),
             ("that = 'staus == 200'", "no variable `staus`"),
             ("that = 'body.a.b | lenght > 0'", "lenght"),
+            ("that = \"endpoint not in ['synk']\"", "no endpoint `synk`"),
+            ("that = \"'Sync' != endpoint\"", "no endpoint `Sync`"),
+            (
+                "that = \"not endpoint.startswith('synk')\"",
+                "false for every endpoint",
+            ),
+            (
+                "that = \"endpoint | upper != 'sync'\"",
+                "true for every endpoint",
+            ),
+            (
+                "that = \"headers | select('eq', 'Server') | list == []\"",
+                "in lower case",
+            ),
+            (
+                "that = \"['Server', 'a'] not in headers.items()\"",
+                "in lower case",
+            ),
+            (
+                "that = \"'Server' not in headers.keys() | join(',')\"",
+                "in lower case",
+            ),
             ("that = 'true'", "does not depend on the response"),
             ("that = 'status == 200'\nat_least = 0", "cannot fail"),
             (

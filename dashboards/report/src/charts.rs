@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use record::capacity::{Capacity, Measurement};
-use record::internal::{Finding, pluralize};
+use record::internal::{Composition, Finding, pluralize};
 use record::latencies::LatencyKind;
 use record::micros::Window;
 use record::series::Gauge;
@@ -91,8 +91,8 @@ impl<'a> TimeCharts<'a> {
         charts.filter(|it| it.get("lines").is_some()).collect()
     }
 
-    /// Requests, errors, agent states and the generator's lateness.
-    pub(crate) fn load(&self) -> Vec<Value> {
+    /// Requests, errors, agent states, versions and clock offsets, and the generator's lateness.
+    pub(crate) fn load(&self, composition: &Composition) -> Vec<Value> {
         let series = &self.result.series;
         let requests = self.result.account.total().started;
         let steps: Vec<_> = series.steps(self.run).collect();
@@ -121,6 +121,23 @@ impl<'a> TimeCharts<'a> {
             ),
             plot("Agents by state".to_owned(), &steps, self.states(&steps)),
         ];
+        for (title, groups) in composition.charts() {
+            let newest = groups.len().saturating_sub(COLORS.len());
+            let lines = groups[newest..].iter().map(|(name, sizes)| Line {
+                name,
+                values: sizes
+                    .before(steps.iter().map(|step| step.until))
+                    .map(|size| Some(size as f64))
+                    .collect(),
+            });
+            charts.push(self.plot(
+                title.to_owned(),
+                &steps,
+                Unit::Number,
+                lines.collect(),
+                &self.marks,
+            ));
+        }
         if !is_virtual(self.result) {
             let kind = LatencyKind::Lateness;
             charts.push(self.percentiles("Generator lateness", kind, requests, &self.marks));
@@ -146,7 +163,12 @@ impl<'a> TimeCharts<'a> {
     }
 
     /// `count` gives the events in a bucket of the series.
-    fn rate(&self, name: &'static str, points: &[Window], count: impl Fn(usize) -> u64) -> Line {
+    fn rate(
+        &self,
+        name: &'static str,
+        points: &[Window],
+        count: impl Fn(usize) -> u64,
+    ) -> Line<'static> {
         let bucket = |at: Micros| (at.0 / 1_000_000 / self.result.series.width_seconds()) as usize;
         let rate = |it: &Window| it.rate((bucket(it.from)..bucket(it.until)).map(&count).sum());
         let values = points.iter().map(rate).collect();
@@ -154,7 +176,7 @@ impl<'a> TimeCharts<'a> {
     }
 
     /// The most frequent errors, and the sum of the others.
-    fn errors(&self, points: &[Window]) -> Vec<Line> {
+    fn errors(&self, points: &[Window]) -> Vec<Line<'static>> {
         let total = self.result.account.total();
         let mut outcomes: Vec<_> = total.ended.counted().map(|(outcome, _)| outcome).collect();
         outcomes.retain(|it| is_error(*it));
@@ -175,7 +197,7 @@ impl<'a> TimeCharts<'a> {
         lines.collect()
     }
 
-    fn states(&self, steps: &[Window]) -> Vec<Line> {
+    fn states(&self, steps: &[Window]) -> Vec<Line<'static>> {
         let result = self.result;
         // In a capacity search, the paused agents would dwarf the running ones.
         let is_shown = |state: &Gauge| *state != Gauge::Waiting || result.capacity.is_none();
@@ -204,7 +226,7 @@ impl<'a> TimeCharts<'a> {
         title: String,
         points: &[Window],
         unit: Unit,
-        lines: Vec<Line>,
+        lines: Vec<Line<'_>>,
         marks: &[Mark],
     ) -> Value {
         let step = points.first().map_or(1.0, |it| it.length().as_seconds());

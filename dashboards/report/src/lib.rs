@@ -80,7 +80,7 @@ pub fn html_with_details(
             "histories": histories::by_expectation(result),
             "evidence": evidence::by_check(details),
             "problems": tables::problems(result, details),
-            "charts": time_charts.load(),
+            "charts": time_charts.load(&details.composition),
             "capacity": result.capacity.as_ref().map(charts::by_agents),
             "steps": tables::capacity(result),
             "faults": faults::table(faults, descriptions),

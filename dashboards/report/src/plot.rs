@@ -49,8 +49,8 @@ pub(crate) enum Unit {
     Number,
 }
 
-pub(crate) struct Line {
-    pub(crate) name: &'static str,
+pub(crate) struct Line<'a> {
+    pub(crate) name: &'a str,
     /// One for each position of the plot. `None` is a gap.
     pub(crate) values: Vec<Option<f64>>,
 }
@@ -62,7 +62,7 @@ pub(crate) struct Plot<'a> {
     pub(crate) end: f64,
     pub(crate) positions: Vec<f64>,
     pub(crate) unit: Unit,
-    pub(crate) lines: Vec<Line>,
+    pub(crate) lines: Vec<Line<'a>>,
     pub(crate) marks: &'a [Mark],
 }
 
@@ -107,7 +107,7 @@ impl Plot<'_> {
     }
 
     /// The path of a line, and that of its dots. A point gets a dot if it has no neighbour or is a fleet size.
-    fn paths(&self, line: &Line, top: f64) -> [String; 2] {
+    fn paths(&self, line: &Line<'_>, top: f64) -> [String; 2] {
         let group = self.positions.len().div_ceil(POINTS_MAX).max(1);
         let groups = self.positions.chunks(group).zip(line.values.chunks(group));
         let points: Vec<Option<String>> = groups

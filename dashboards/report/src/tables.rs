@@ -110,11 +110,13 @@ pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
         verdict: unless_overloaded(it.verdict),
         name: it.text.clone(),
         detail: format!(
-            "{} ({}){}",
+            "{}{} ({}){}",
+            it.violated_duty()
+                .map(|duty| format!("{duty}: "))
+                .unwrap_or_default(),
             it.formatted_value().unwrap_or_else(|| "no data".to_owned()),
             it.place,
-            it.broke
-                .as_ref()
+            it.violation()
                 .map(|violation| format!(", violated {violation}"))
                 .unwrap_or_default()
         ),

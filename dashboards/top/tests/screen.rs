@@ -688,6 +688,40 @@ fn endpoints_show_whole_run_times_and_bytes() {
     insta::assert_snapshot!(render(&screen, 80, 34));
 }
 
+#[test]
+fn overview_charts_versions_and_clock_offsets_that_vary() {
+    use record::internal::{ClockOffset, Dashboard};
+
+    let mut details = Dashboard::default();
+    for second in 0..40 {
+        details.composition.change_version(0, None, "1.4.0");
+        details
+            .composition
+            .change_clock(0, None, ClockOffset::of(0));
+        if second >= 10 {
+            details
+                .composition
+                .change_version(second, Some("1.4.0"), "1.5.0");
+        }
+    }
+    let mut screen = after_one_minute(COLORS);
+    screen.set_details(details.clone());
+    for (width, height) in [(50, 60), (80, 24), (160, 50)] {
+        let output = render(&screen, width, height);
+        assert!(
+            output.contains("1.4.0: 10")
+                && output.contains("1.5.0: 30")
+                && !output.contains("clock offset"),
+            "{output}"
+        );
+    }
+    details
+        .composition
+        .change_clock(30, Some(ClockOffset::of(0)), ClockOffset::of(90));
+    screen.set_details(details);
+    insta::assert_snapshot!(render(&screen, 120, 44));
+}
+
 /// Splits a rendered screen into words and numbers.
 fn words_of(output: &str) -> Vec<&str> {
     output.split([' ', '\n', ',', '•']).collect()

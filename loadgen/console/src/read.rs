@@ -76,6 +76,12 @@ pub fn load_scenario_with_source(
     load(options, Scenario::parse_with)
 }
 
+/// Like [`load_scenario`], and also rejects the expectations that no step can make true.
+#[doc(hidden)]
+pub fn load_scenario_strictly(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
+    load(options, Scenario::parse_strictly).map(|(scenario, _)| scenario)
+}
+
 /// Loads the scenario of a live run, and its source text. With an external target, the preflight checks the rest of `--duration`.
 #[doc(hidden)]
 pub fn load_live_scenario(

@@ -11,6 +11,7 @@ pub(crate) mod node;
 mod output;
 mod placeholders;
 pub(crate) mod releases;
+pub(crate) mod stalls;
 pub(crate) mod storage;
 
 use std::future::pending;

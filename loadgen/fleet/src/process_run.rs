@@ -33,6 +33,7 @@ pub fn prepare_processes(
     scenario.processes.populations = populations.iter().map(|it| it.name.clone()).collect();
     scenario.processes.with_peers = with_peers;
     scenario.processes.is_installed = build.is_installed();
+    scenario.processes.has_faketime = crate::process::clock::library().is_some();
     scenario.processes.has_bucket = scenario.portal.document.is_some();
     let messages = match protocol {
         Protocol::Pbx => adapt(&mut scenario, &build)?,

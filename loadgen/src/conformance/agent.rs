@@ -149,11 +149,11 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         // Request timeouts, which a tempo need not shorten, take three minutes.
         (true, Protocol::Pbx) => (
             "side by side".to_owned(),
-            Some((48.0 * tempo).clamp(4.0, 24.0)),
+            Some((110.0 * tempo).clamp(4.0, 30.0)),
         ),
         (true, Protocol::CheckIn) => (
             "side by side".to_owned(),
-            Some((48.0 * tempo).clamp(2.0, 19.0)),
+            Some((100.0 * tempo).clamp(2.0, 19.0)),
         ),
         (false, Protocol::Pbx) => ("in turn".to_owned(), Some(210.0 * tempo)),
         (false, Protocol::CheckIn) => ("in turn".to_owned(), Some(15.0 * tempo)),

@@ -19,6 +19,8 @@
 //! | [`conformance`] | conformance checks, and agents as processes |
 //! | [`screen`] | the live screen: terminal restoration, the report and hang-ups |
 //! | [`sim`] | virtual time, with one seed and with many |
+//! | [`versions`] | faults, expectations and charts by agent version |
+//! | [`obstacles`] | runs that cannot pass, or that did not test what they say |
 //! | [`dropped_events`] | operations that end although the portal rejected some events |
 //! | [`explore`] | searching for failures, and shrinking them |
 //! | [`live_vs_sim`] | agreement between live and simulated runs |
@@ -53,6 +55,7 @@ mod interrupts;
 mod live_vs_sim;
 mod load;
 mod merge;
+mod obstacles;
 mod output;
 mod pauses;
 mod portal;
@@ -65,4 +68,5 @@ mod statistics;
 mod tempo;
 mod trace;
 mod verdicts;
+mod versions;
 mod wrong_verdicts;

@@ -205,6 +205,17 @@ impl<'a> Control<'a> {
         cluster: &ClusterId,
         input: DesiredInput,
     ) -> Result<(DesiredSet, Changes), ControlError> {
+        self.set_desired_from(cluster, input, Generation(1))
+    }
+
+    /// Like [`Self::set_desired`], and skips the generations below `least`.
+    #[doc(hidden)]
+    pub fn set_desired_from(
+        &self,
+        cluster: &ClusterId,
+        input: DesiredInput,
+        least: Generation,
+    ) -> Result<(DesiredSet, Changes), ControlError> {
         check_size("document", json_bytes(&input), DOCUMENT_BYTES_MAX)?;
         let instant = self.portal.instant(self.now);
         let mut shard = self
@@ -222,7 +233,8 @@ impl<'a> Control<'a> {
                 .as_ref()
                 .map_or(0, |document| document.generation.0)
                 + 1,
-        );
+        )
+        .max(least);
         let warnings = document_warnings(&self.portal.releases(), &input);
         let document = Document {
             generation,

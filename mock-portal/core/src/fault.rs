@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{self, Endpoint};
-use protocol::id::{AgentId, ReleaseVersion};
+use protocol::id::{AgentId, AgentVersion, ReleaseVersion};
 use protocol::pbx::call::Request;
 use protocol::problem::{Problem, ProblemCode};
 use protocol::time::Timestamp;
@@ -89,6 +89,7 @@ impl Portal {
         let route = endpoint::route(dialect, request.method, request.target).ok();
         let endpoint = route.map(|route| route.endpoint);
         let sender = Sender::of(request, endpoint, dialect, |agent| self.sender_of(agent));
+        self.note_version(&sender, || reported_version(request, endpoint, dialect));
         let faults = self.trigger_faults(sender, endpoint, now, |fault, sender| {
             self.is_applicable(fault, sender)
         })?;
@@ -117,6 +118,11 @@ impl Portal {
             (_, Some(agent)) => self.sender_of(agent.clone()),
             (_, None) => Sender::default(),
         };
+        self.note_version(&sender, || match request {
+            Request::Enroll(request) => Some(request.agent_version.clone()),
+            Request::Sync(report) => Some(report.agent_version.clone()),
+            _ => None,
+        });
         self.trigger_faults(sender, Some(request.endpoint()), now, |fault, sender| {
             self.is_applicable(fault, sender)
         })
@@ -161,6 +167,15 @@ impl Portal {
         closing.map(ActiveRule::active_period).collect()
     }
 
+    /// Reads the version in a request only if a rule selects by version, because that parses the body a second time.
+    fn note_version(&self, sender: &Sender, read: impl FnOnce() -> Option<AgentVersion>) {
+        let is_needed = self.fault_rules().selects_versions();
+        if is_needed && let Some(version) = read() {
+            self.fault_rules()
+                .note_version(sender.identifiers(), version);
+        }
+    }
+
     fn trigger_faults(
         &self,
         sender: Sender,
@@ -170,11 +185,7 @@ impl Portal {
     ) -> Option<RequestFaults> {
         let context = FaultContext {
             site: FaultSite::Request,
-            who: AgentIdentifiers {
-                agent: sender.agent.as_ref(),
-                node: sender.node.as_deref(),
-                cluster: sender.cluster.as_deref(),
-            },
+            who: sender.identifiers(),
             endpoint,
             step: None,
             at_ms: now.monotonic_ms,
@@ -202,6 +213,14 @@ impl Portal {
 }
 
 impl Sender {
+    fn identifiers(&self) -> AgentIdentifiers<'_> {
+        AgentIdentifiers {
+            agent: self.agent.as_ref(),
+            node: self.node.as_deref(),
+            cluster: self.cluster.as_deref(),
+        }
+    }
+
     /// The sender that a request claims; `look_up` finds the node of an enrolled agent.
     fn of(
         request: &RawRequest<'_>,
@@ -230,6 +249,27 @@ fn header<'a>(request: &RawRequest<'a>, name: &str) -> Option<&'a str> {
         .iter()
         .find(|(header_name, _)| header_name.eq_ignore_ascii_case(name))?;
     std::str::from_utf8(value).ok()
+}
+
+/// The agent version in an enrollment or a sync.
+fn reported_version(
+    request: &RawRequest<'_>,
+    endpoint: Option<Endpoint>,
+    dialect: &Dialect,
+) -> Option<AgentVersion> {
+    #[derive(serde::Deserialize)]
+    struct Versioned {
+        agent_version: AgentVersion,
+    }
+
+    let (Some(endpoint @ (Endpoint::Enroll | Endpoint::Sync)), Body::Complete(body)) =
+        (endpoint, request.body)
+    else {
+        return None;
+    };
+    let body = dialect.request_to_canonical(endpoint, body).ok()?;
+    let versioned: Versioned = serde_json::from_slice(&body).ok()?;
+    Some(versioned.agent_version)
 }
 
 /// The sender that a check-in claims. Each site counts as its own cluster.

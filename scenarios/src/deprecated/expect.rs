@@ -124,11 +124,10 @@ released_enum! {
 impl From<Expectation> for internal::Expectation {
     fn from(released: Expectation) -> Self {
         Self {
-            expected: released.expected.into(),
             allow_empty: released.allow_empty,
             agents: released.agents,
             population: released.population,
-            each: Vec::new(),
+            ..Self::plain(released.expected.into())
         }
     }
 }
@@ -140,6 +139,12 @@ impl TryFrom<internal::Expectation> for Expectation {
     fn try_from(successor: internal::Expectation) -> Result<Self, Unrepresentable> {
         if !successor.each.is_empty() {
             return Err(Unrepresentable::new("Expectation", &format_args!("each")));
+        }
+        if successor.agent_version.is_some() {
+            return Err(Unrepresentable::new(
+                "Expectation",
+                &format_args!("agent_version"),
+            ));
         }
         Ok(Self {
             expected: successor.expected.try_into()?,

@@ -171,6 +171,7 @@ impl From<FaultRule> for internal::FaultRule {
                 probability: released.when.probability,
                 after: released.when.after,
                 population: None,
+                agent_version: None,
             },
             fault: released.fault.into(),
             times: released.times,
@@ -185,6 +186,9 @@ impl TryFrom<internal::FaultRule> for FaultRule {
 
     fn try_from(successor: internal::FaultRule) -> Result<Self, Unrepresentable> {
         let when = successor.when_by_names().into_owned();
+        if when.agent_version.is_some() {
+            return Err(Unrepresentable::new("When", &format_args!("agent_version")));
+        }
         Ok(Self {
             name: successor.name,
             when: When {

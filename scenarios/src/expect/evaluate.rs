@@ -25,9 +25,11 @@ impl Expectation {
             0 => text,
             count => format!("{text}, and likewise in all {count} repetitions"),
         };
-        match &self.population {
-            None => text,
-            Some(name) => format!("population `{name}`: {text}"),
+        match (&self.population, &self.agent_version) {
+            (None, None) => text,
+            (None, Some(versions)) => format!("{versions}: {text}"),
+            (Some(name), None) => format!("population `{name}`: {text}"),
+            (Some(name), Some(versions)) => format!("population `{name}`, {versions}: {text}"),
         }
     }
 
@@ -47,22 +49,12 @@ impl Expectation {
         evidence: &Evidence<'_>,
         read: impl FnOnce(&Evidence<'_>) -> T,
     ) -> T {
-        let Some(name) = &self.population else {
+        // The metrics of an expectation that selects versions cover only its population already.
+        let (Some(name), None) = (&self.population, &self.agent_version) else {
             return read(evidence);
         };
         let empty = PopulationMetrics::default();
-        let PopulationMetrics { requests, fleet } =
-            evidence.fleet.populations.get(name).unwrap_or(&empty);
-        read(&Evidence {
-            window: evidence.window,
-            agents: fleet.agents,
-            updatable: fleet.agents,
-            account: &requests.account,
-            samples: &requests.samples,
-            excerpts: &requests.excerpts,
-            series: &requests.series,
-            fleet,
-        })
+        read(&evidence.of_part(evidence.fleet.populations.get(name).unwrap_or(&empty)))
     }
 
     fn evaluate_in_scope(&self, evidence: &Evidence<'_>) -> Evaluation {
@@ -81,6 +73,9 @@ impl Expectation {
             Verdict::Fail if measured.is_some_and(may_be_random) => Verdict::NoData,
             verdict => verdict,
         };
+        if verdict == Verdict::Pass {
+            period.extend(self.expected.explain_allowance(measured, bound));
+        }
         Evaluation {
             text: self.text(),
             verdict,

@@ -1,11 +1,16 @@
 //! The recorded metrics of a run, as the input of an evaluation.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use record::counters::RequestCounters;
-use record::fleet::Fleet;
+use record::fleet::{Fleet, PopulationMetrics};
 use record::micros::Window;
 use record::result::{Protocol, RunResult};
 use record::samples::{Samples, WindowMetrics};
 use record::series::Series;
+
+use super::expectation::Expectation;
 
 /// The metrics on which expectations are evaluated.
 #[derive(Debug, Clone, Copy)]
@@ -23,6 +28,40 @@ pub struct Evidence<'a> {
     pub excerpts: &'a [WindowMetrics],
     pub series: &'a Series,
     pub fleet: &'a Fleet,
+}
+
+impl<'a> Evidence<'a> {
+    /// The evidence of a part of the fleet, in the same window.
+    pub(super) fn of_part<'b>(&self, part: &'b PopulationMetrics) -> Evidence<'b> {
+        let PopulationMetrics { requests, fleet } = part;
+        Evidence {
+            window: self.window,
+            agents: fleet.agents,
+            updatable: fleet.agents,
+            account: &requests.account,
+            samples: &requests.samples,
+            excerpts: &requests.excerpts,
+            series: &requests.series,
+            fleet,
+        }
+    }
+
+    /// The evidence on which to evaluate the scenario's expectation at `index`. One that selects versions has its own in `cohorts`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_expectation(
+        &self,
+        index: usize,
+        expectation: &Expectation,
+        cohorts: &'a BTreeMap<usize, PopulationMetrics>,
+    ) -> Self {
+        static EMPTY: LazyLock<PopulationMetrics> = LazyLock::new(PopulationMetrics::default);
+        if expectation.agent_version.is_some() {
+            self.of_part(cohorts.get(&index).unwrap_or(&EMPTY))
+        } else {
+            *self
+        }
+    }
 }
 
 impl<'a> From<&'a RunResult> for Evidence<'a> {

@@ -11,6 +11,7 @@ use record::series::Gauge;
 
 use super::{Headcount, Limit, PeakLimit, TimeRange};
 use crate::share::Share;
+use crate::version::VersionRange;
 
 /// A pass criterion of a scenario, with its scope.
 #[derive(Debug, Clone, PartialEq)]
@@ -24,6 +25,25 @@ pub struct Expectation {
     pub population: Option<String>,
     /// For `recovery` with `each`, the value of `after` in every repetition.
     pub each: Vec<Duration>,
+    /// The versions to evaluate. Such an expectation has metrics of its own; see [`Evidence::of_expectation`](super::Evidence::of_expectation).
+    pub agent_version: Option<VersionRange>,
+    /// The duty that a failure violates, in the words of the scenario.
+    pub on_failure: Option<String>,
+}
+
+impl Expectation {
+    /// An expectation about the whole fleet that gets no allowance for a small one.
+    pub(crate) fn plain(expected: Expected) -> Self {
+        Self {
+            expected,
+            allow_empty: false,
+            agents: 0,
+            population: None,
+            each: Vec::new(),
+            agent_version: None,
+            on_failure: None,
+        }
+    }
 }
 
 /// The kind of an expectation, with its parameters.

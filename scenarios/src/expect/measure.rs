@@ -316,7 +316,7 @@ impl Expected {
 
     /// The per-agent behaviour that violates the expectation, given the measurement `window`.
     /// `None` if violations cannot be attributed to agents, as with a minimum count.
-    pub(crate) fn violation_criterion(&self, window: Window) -> Option<ViolationRule> {
+    pub fn violation_criterion(&self, window: Window) -> Option<ViolationRule> {
         let kind = match *self {
             Expected::Latency {
                 of,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use protocol::endpoint::Endpoint;
 use record::outcome::Outcome;
 use record::series::FULL_RESOLUTION_MAX;
 use serde_json::{Value, json};
@@ -9,6 +10,7 @@ use serde_json::{Value, json};
 use super::expectation::{Expectation, Expected};
 use super::parse_limit::{Bounded, check_can_fail, check_nonzero_share, exactly_one, parse_limit};
 use super::time_range::report_after_end;
+use super::written::WrittenExpectation;
 use super::{PeakLimit, Time, TimeRange};
 use crate::form::leaf::{
     Count, Keyword, Percentile, Positive, Span, duration_text, impl_keyword, read_keyword,
@@ -22,7 +24,10 @@ use crate::validation::Suggestion;
 
 impl Expectation {
     pub(crate) fn from_raw(
-        raw: raw::Expect,
+        WrittenExpectation {
+            kind: raw,
+            on_failure,
+        }: WrittenExpectation,
         location: &Located<()>,
         schedule: &Schedule<'_>,
         counts: &AgentCounts,
@@ -72,9 +77,30 @@ impl Expectation {
             }
             _ => Vec::new(),
         };
+        let agent_version = match &raw {
+            Raw::Latency(spec) => spec.agent_version.clone(),
+            Raw::Count(spec) => spec.agent_version.clone(),
+            Raw::Share(spec) => spec.agent_version.clone(),
+            Raw::Throughput(spec) => spec.agent_version.clone(),
+            Raw::Agents(spec) => spec.agent_version.clone(),
+            Raw::Retries(spec) => spec.agent_version.clone(),
+            _ => Slot::Absent,
+        };
+        let expected = Expected::from_raw(raw, location, schedule, reader)?;
+        if let (Some(selector), Some(Endpoint::CheckIn)) =
+            (agent_version.valid(), expected.endpoint())
+        {
+            reader.report_at(
+                selector,
+                "cannot match check-ins, which carry no version",
+                None,
+            );
+        }
         Some(Expectation {
             each,
-            expected: Expected::from_raw(raw, location, schedule, reader)?,
+            expected,
+            agent_version: agent_version.optional()?,
+            on_failure,
             allow_empty: allow_empty?,
             population,
             agents,

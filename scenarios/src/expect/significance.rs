@@ -5,13 +5,14 @@
 //! wrong. A peak limit allows for random variation at any fleet size, unless there are too few
 //! requests to decide.
 
-use record::evaluation::{Evaluation, Quantity};
+use record::evaluation::{Bound, Evaluation, Quantity};
+use record::micros::Window;
 use record::outcome::Outcome;
 use record::verdict::Verdict;
 
-use super::expectation::Expected;
+use super::expectation::{Expectation, Expected};
 use super::measure::{durations, outcome_counts};
-use super::{Evidence, Limit};
+use super::{Evidence, Limit, PeakLimit};
 use crate::share::Share;
 
 /// A result with a lower probability than this is not attributed to random variation.
@@ -28,6 +29,8 @@ impl BusiestSecond {
     /// The number of standard deviations that random variation may add to the busiest of many
     /// seconds.
     const DEVIATIONS: f64 = 4.0;
+    /// The probability of exceeding `DEVIATIONS` in a normal distribution.
+    const TAIL: f64 = 3.2e-5;
 
     /// Whether the allowance would exceed the limit itself, in which case a higher peak is
     /// inconclusive.
@@ -38,10 +41,8 @@ impl BusiestSecond {
     /// The most requests that `agents` independent agents plausibly start in one second, if their average is at the limit. `None`
     /// if even a herd of all agents is plausible.
     fn plausible_requests(self, agents: u64) -> Option<u64> {
-        /// The probability of exceeding `DEVIATIONS` in a normal distribution.
-        const TAIL: f64 = 3.2e-5;
         let share = self.limit * self.baseline / agents as f64;
-        (1..agents).find(|it| binomial_cdf(*it, agents, share) >= 1.0 - TAIL)
+        (1..agents).find(|requests| binomial_cdf(*requests, agents, share) >= 1.0 - Self::TAIL)
     }
 
     /// The limit including the allowance for random variation.
@@ -53,29 +54,99 @@ impl BusiestSecond {
     }
 }
 
-impl Expected {
-    /// Decides a peak that has too few requests for the usual allowance, since a fleet of processes cannot be made large enough.
-    /// Returns what the decision can detect.
+impl Expectation {
+    /// Decides a peak that has too few requests for the usual allowance, by the exact distribution. Returns what the decision can
+    /// detect.
     pub(crate) fn decide_sparse_peak(
         &self,
         evidence: &Evidence<'_>,
         evaluation: &mut Evaluation,
     ) -> Option<String> {
-        let busiest = self.peak_limit(evidence).filter(|_| {
-            evaluation.verdict == Verdict::NoData && evidence.series.width_seconds() == 1
-        })?;
-        let requests = busiest.plausible_requests(evidence.agents)?;
-        let allowed = requests as f64 / busiest.baseline;
-        let allowed = match evaluation.figure? {
-            Quantity::Share(_) => Quantity::Share(allowed),
-            _ => Quantity::Ratio(allowed),
+        if evaluation.verdict != Verdict::NoData || evidence.series.width_seconds() != 1 {
+            return None;
+        }
+        self.within_population(evidence, |evidence| {
+            let busiest = self.expected.peak_limit(evidence)?;
+            let requests = busiest.plausible_requests(evidence.agents)?;
+            let allowed = requests as f64 / busiest.baseline;
+            let allowed = match evaluation.figure? {
+                Quantity::Share(_) => Quantity::Share(allowed),
+                _ => Quantity::Ratio(allowed),
+            };
+            evaluation.bound = Limit::AtMost(allowed).bound();
+            evaluation.verdict = evaluation.bound.verdict(evaluation.figure);
+            evaluation.place.extend(
+                self.expected
+                    .explain_allowance(evaluation.figure, evaluation.bound),
+            );
+            Some(format!(
+                "with {} agents, only more than {requests} requests in a second count as a peak",
+                evidence.agents
+            ))
+        })
+    }
+}
+
+impl Expected {
+    /// Says why a peak above its written limit passes.
+    pub(super) fn explain_allowance(
+        &self,
+        measured: Option<Quantity>,
+        bound: Bound,
+    ) -> Option<String> {
+        let written = match self {
+            Expected::Peak {
+                at_most: PeakLimit::Times(times, _),
+                ..
+            } => Quantity::Ratio(*times),
+            Expected::Peak {
+                at_most: PeakLimit::OfFleet(share),
+                ..
+            } => Quantity::Share(share.get()),
+            _ => return None,
         };
-        evaluation.bound = Limit::AtMost(allowed).bound();
-        evaluation.verdict = evaluation.bound.verdict(evaluation.figure);
-        Some(format!(
-            "with {} agents, only more than {requests} requests in a second count as a peak",
-            evidence.agents
-        ))
+        let measured = measured?;
+        (bound.holds(measured) && !Bound::AtMost(written).holds(measured)).then(|| {
+            format!(
+                "; with so few requests, up to {} is random variation",
+                bound.limit()
+            )
+        })
+    }
+
+    /// The number of agents that a peak needs, if with `agents` of them it can neither fail nor be expected to pass. Together they
+    /// send `rate` requests per second, and `window` is the measurement window.
+    pub(crate) fn agents_needed(&self, agents: u64, rate: f64, window: Window) -> Option<u64> {
+        /// Below this chance of a pass, a run is not worth starting.
+        const CHANCE_MIN: f64 = 0.05;
+        let Expected::Peak { at_most, .. } = self else {
+            return None;
+        };
+        let busiest = match at_most {
+            PeakLimit::Times(times, _) => BusiestSecond {
+                limit: *times,
+                baseline: rate,
+            },
+            PeakLimit::OfFleet(share) => BusiestSecond {
+                limit: share.get(),
+                baseline: agents as f64,
+            },
+        };
+        if !busiest.has_too_few_requests() || busiest.plausible_requests(agents).is_some() {
+            return None;
+        }
+        let allowed = busiest.limit * busiest.baseline;
+        let quiet_second = binomial_cdf(allowed as u64, agents, rate / agents as f64);
+        let chance = quiet_second.powf(self.window(window).length().as_seconds());
+        let share = allowed / agents as f64;
+        let for_allowance = BusiestSecond::DEVIATIONS.powi(2) / share;
+        let for_herd = if share < 1.0 {
+            BusiestSecond::TAIL.ln() / share.ln()
+        } else {
+            f64::INFINITY
+        };
+        // The measured rate of a small fleet can exceed the planned one by a tenth.
+        (chance < CHANCE_MIN).then(|| (1.1 * for_allowance.min(for_herd)).ceil() as u64)
     }
 
     /// Whether random variation in so few agents or requests can explain `measured`, assuming that

@@ -117,6 +117,8 @@ impl Run {
             fleet: &self.fleet,
         };
         let expectation = Expectation {
+            agent_version: None,
+            on_failure: None,
             each: Vec::new(),
             population: None,
             expected,

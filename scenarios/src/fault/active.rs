@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use protocol::endpoint::Endpoint;
-use protocol::id::AgentId;
+use protocol::id::{AgentId, AgentVersion};
 use protocol::pbx::operation::Step;
 use serde_json::Value;
 use twox_hash::XxHash3_64;
@@ -36,6 +36,8 @@ pub struct FaultRules {
     counters: HashMap<TargetKey, Vec<TargetCounters>, FixedState>,
     /// The scenario's cluster and node names for agents whose tokens give them other names.
     aliases: HashMap<TargetKey, (String, String), FixedState>,
+    /// The version that each node reported last, while a rule selects by version.
+    versions: HashMap<TargetKey, AgentVersion, FixedState>,
 }
 
 /// The number of a rule within its [`FaultRules`], from 1.
@@ -220,7 +222,22 @@ impl FaultRules {
         for active in &cleared {
             active.cleared.0.store(true, Relaxed);
         }
+        if !self.selects_versions() {
+            self.versions.clear();
+        }
         cleared
+    }
+
+    /// Whether a rule depends on [`Self::note_version`].
+    pub fn selects_versions(&self) -> bool {
+        self.rules
+            .iter()
+            .any(|active| active.rule.when.agent_version.is_some())
+    }
+
+    /// Records the version in an agent's request. Call it before the rules are applied to that request.
+    pub fn note_version(&mut self, sender: AgentIdentifiers<'_>, version: AgentVersion) {
+        self.versions.insert(sender.key(), version);
     }
 
     /// All rules in the order in which they were added, including expired ones.
@@ -324,8 +341,15 @@ impl FaultRules {
             },
             ..*context
         });
+        let version = (!self.versions.is_empty()).then(|| self.versions.get(&context.who.key()));
         let applies = move |active: &ActiveRule| {
-            active.matches(context) || aliased.is_some_and(|it| active.matches(&it))
+            let versions = active.rule.when.agent_version.as_ref();
+            (active.matches(context) || aliased.is_some_and(|aliased| active.matches(&aliased)))
+                && versions.is_none_or(|range| {
+                    version
+                        .flatten()
+                        .is_some_and(|version| range.contains(version))
+                })
         };
         if !self.rules.iter().any(applies) {
             return None;

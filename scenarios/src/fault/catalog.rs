@@ -9,18 +9,19 @@ use protocol::id::ReleaseVersion;
 use protocol::problem::ProblemCode;
 use serde_json::{Value, json};
 
-use crate::form::leaf::{Count, HeaderLine, Positive, Span, keyword_enum, read_duration};
+use crate::form::leaf::{self, Count, HeaderLine, Positive, Span, keyword_enum, read_duration};
 use crate::form::{FromToml, Located, Node, Reader, choice, table};
 use crate::node::Cost;
 use crate::share::Share;
-use crate::validation::Suggestion;
 
 /// A byte offset in a response, from 0, including the status line.
 type Byte = Count<0, 1_048_576>;
 /// A final HTTP status.
 type Status = Count<200, 599>;
 /// A clock offset in milliseconds, up to a hundred years in either direction.
-type Offset = Count<-3_155_760_000_000, 3_155_760_000_000>;
+type Offset = leaf::Offset<-3_155_760_000_000, 3_155_760_000_000>;
+/// The seconds of a `Retry-After`.
+type Seconds = Count<0, { i64::MAX }>;
 
 choice! {
     /// The fault to inject.
@@ -74,7 +75,7 @@ choice! {
             Json(Json) = "json";
             /// Shifts the portal's clock for the affected requests. Shifts of several rules add up.
             Clock(Clock) = "clock";
-            /// Shifts the `Date` header by this many milliseconds. Times in the body stay correct. Offsets add up.
+            /// Shifts the `Date` header by this many milliseconds, or by a duration. Times in the body stay correct. Offsets add up.
             DateOffsetMs(i64 as Offset) = "date_offset_ms";
             /// Alters the document in a sync response. Unless the fault changes the generation, an agent that already applied
             /// it ignores the change.
@@ -282,12 +283,13 @@ table! {
     pub struct Problem {
         /// The error code.
         code: ProblemCode as ProblemCode, required;
-        /// The `Retry-After` value. Default: 30 s for codes that require one.
+        /// The `Retry-After` value: a duration such as "30s", which is rounded up to seconds, or the header's literal text. The
+        /// items of a list are always literal. Default: 30 s for codes that require one.
         retry_after: Option<RetryAfter> as RetryAfter, maybe;
         /// For `protocol_too_old`, the release to update to. Default: the latest. Limit the rule to `enroll` or `sync`, or
         /// agents cannot fetch that release either.
         release: Option<ReleaseVersion> as ReleaseVersion, maybe;
-        /// The offset of `portal_time` in milliseconds. Default 0.
+        /// The offset of `portal_time`: milliseconds, or a duration such as "-5m". Default 0.
         portal_time_offset_ms: i64 as Offset, or(0);
         /// Send the status and headers without a body. Default false.
         empty: bool as bool, or(false);
@@ -335,20 +337,17 @@ impl FromToml for RetryAfter {
             }
             DeValue::String(text) => {
                 let line = HeaderLine::read(node, reader)?;
-                if let Ok(span) = read_duration(text) {
-                    let seconds = span.as_secs_f64().ceil();
-                    let message =
-                        "the header takes seconds without a unit; agents would ignore this value";
-                    let suggestion = Suggestion::Write(format!("\"{seconds}\""));
-                    reader.report(node, message, Some(suggestion));
-                    return None;
-                }
-                Some(Self::Lines(vec![line.0]))
+                let seconds = read_duration(text).map(|wait| wait.as_secs_f64().ceil().to_string());
+                Some(Self::Lines(vec![seconds.unwrap_or(line.0)]))
+            }
+            DeValue::Integer(_) => {
+                let seconds = Seconds::read(node, reader)?;
+                Some(Self::Lines(vec![seconds.get().to_string()]))
             }
             _ => {
                 reader.report_type_error(
                     node,
-                    "a header value, a list of them, or a date such as { imf_date = \"30s\" }",
+                    "a duration, a header value, a list of header values, or a date such as { imf_date = \"30s\" }",
                 );
                 None
             }
@@ -361,7 +360,11 @@ impl FromToml for RetryAfter {
             let field = (form.word(), Span::schema(), help, true);
             crate::form::table_schema(help, vec![field])
         };
-        let mut alternatives = vec![HeaderLine::schema(), Vec::<Located<HeaderLine>>::schema()];
+        let mut alternatives = vec![
+            HeaderLine::schema(),
+            Seconds::schema(),
+            Vec::<Located<HeaderLine>>::schema(),
+        ];
         alternatives.extend(DateForm::ALL.iter().map(date));
         json!({ "oneOf": alternatives })
     }
@@ -403,7 +406,7 @@ table! {
     /// A clock's offset and drift.
     #[derive(Debug, Clone, Copy, PartialEq)]
     pub struct Clock {
-        /// The offset in milliseconds; positive is ahead. Default 0.
+        /// The offset: milliseconds, or a duration such as "-5m". Positive is ahead. Default 0.
         offset_ms: i64 as Offset, or(0);
         /// The drift since the rule's start, in parts per million. Default 0.
         drift_ppm: i64 as Count<-999_999, 1_000_000_000>, or(0);

@@ -33,6 +33,7 @@ impl FaultRule {
         let targets = [
             when.share.map(|it| format!("about {it} of the agents")),
             when.agent.as_ref().map(|it| format!("agent `{it}`")),
+            when.agent_version.as_ref().map(ToString::to_string),
             when.population
                 .as_ref()
                 .map(|it| format!("population `{it}`")),

@@ -12,6 +12,7 @@ use super::lifetime::Lifetime;
 use super::rule::{FaultRule, Pattern};
 use super::{FaultSite, NamePatterns};
 use crate::population::Population;
+use crate::version::VersionRange;
 
 /// A period in which `hidden` has no effect on the events that `by` also selects.
 #[derive(Debug)]
@@ -124,6 +125,11 @@ fn may_select_same_event(a: &FaultRule, b: &FaultRule, populations: &[Population
     (Endpoint::ALL.iter()).any(|it| affects(a, *it) && affects(b, *it))
         && agree(&a_when.step, &b_when.step, |a, b| a == b)
         && agree(&a_when.agent, &b_when.agent, |a, b| a == b)
+        && agree(
+            &a_when.agent_version,
+            &b_when.agent_version,
+            VersionRange::intersects,
+        )
         && agree(&a_when.node, &b_when.node, NamePatterns::intersect)
         && agree(&a_when.cluster, &b_when.cluster, NamePatterns::intersect)
         && agree(&a_when.label, &b_when.label, |a, b| {

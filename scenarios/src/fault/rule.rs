@@ -19,6 +19,7 @@ use crate::node::Cost;
 use crate::population::{Population, protocol_of};
 use crate::share::Share;
 use crate::validation::{Suggestion, ValidationErrors, sanitize};
+use crate::version::VersionRange;
 
 /// A number of requests.
 type Requests = Count<1, 1_000_000_000>;
@@ -53,6 +54,9 @@ table! {
         step: Option<Step> as Step, maybe;
         /// This agent.
         agent: Option<AgentId> as AgentId, maybe;
+        /// Requests of pbx agents that report this version, or one in a range such as { below = "1.5.0" }. A request without a
+        /// version has that of the agent's latest enrollment or sync since the rule was added.
+        agent_version: Option<VersionRange> as VersionRange, maybe;
         /// One or more node names. A trailing * matches any suffix, and a trailing # a number.
         node: Option<NamePatterns> as NamePatterns, maybe;
         /// Cluster IDs, with the same patterns as `node`.
@@ -287,7 +291,7 @@ impl Fault {
                 Some("requests have no step")
             }
             (FaultSite::Request, _) => None,
-            (_, Selector::Agent) => Some(NODE),
+            (_, Selector::Agent | Selector::Version) => Some(NODE),
             (FaultSite::Api, Selector::Node) => Some("a cluster's servers share one API"),
             (FaultSite::Departure, _) | (FaultSite::Task, Selector::Step) => None,
             (_, Selector::Endpoint) => Some("it does not affect requests"),
@@ -304,6 +308,7 @@ impl Fault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Selector {
     Agent,
+    Version,
     /// Node names.
     Node,
     /// Cluster IDs, or a share of the fleet.
@@ -322,6 +327,7 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
         endpoint,
         step,
         agent,
+        agent_version,
         node: node_patterns,
         cluster,
         label,
@@ -336,6 +342,7 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
     } = &rule.when;
     let keys = [
         ("agent", Selector::Agent, agent.is_some()),
+        ("agent_version", Selector::Version, agent_version.is_some()),
         ("node", Selector::Node, node_patterns.is_some()),
         ("cluster", Selector::Cluster, cluster.is_some()),
         ("label", Selector::Node, label.is_some()),
@@ -401,6 +408,14 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
     if agent.is_some() && has_no_id {
         let message = "`when.agent` cannot match enrollments or check-ins, which carry no agent ID; use `when.node`";
         reader.report(node, message, None);
+        is_valid = false;
+    }
+    if agent_version.is_some() && rule.protocol() == Some(Protocol::CheckIn) {
+        reader.report(
+            node,
+            "`when.agent_version` cannot match check-ins, which carry no version",
+            None,
+        );
         is_valid = false;
     }
     if label.is_some() && node_patterns.is_some() {
@@ -597,6 +612,18 @@ impl FaultRule {
         }
     }
 
+    /// The endpoint of all requests that the rule can affect, if they have only one.
+    pub(crate) fn only_endpoint(&self) -> Option<Endpoint> {
+        let affected = Endpoint::ALL
+            .iter()
+            .filter(|endpoint| self.fault.applies_to(Some(**endpoint)));
+        let by_fault = match Vec::from_iter(affected)[..] {
+            [only] => Some(*only),
+            _ => None,
+        };
+        self.when.endpoint.or(by_fault)
+    }
+
     /// Whether the rule uses randomness.
     pub fn is_random(&self) -> bool {
         let has_random_delay = matches!(
@@ -773,6 +800,58 @@ mod tests {
         for (overrides, expected) in rows {
             let message = error_for(overrides);
             assert!(message.ends_with(expected), "{message}");
+        }
+    }
+
+    fn fault(written: &str) -> Result<Fault, String> {
+        let parsed = Injection::parse("rule", &format!("name = 'r'\nfault = {written}"));
+        parsed
+            .map(|injection| injection.rule.fault)
+            .map_err(|errors| errors.to_string())
+    }
+
+    #[test]
+    fn durations_stand_for_numbers() {
+        for (written, number) in [
+            ("{ clock.offset = '5m' }", "{ clock.offset_ms = 300_000 }"),
+            (
+                "{ node_clock.offset_ms = '-1.5s' }",
+                "{ node_clock.offset_ms = -1_500 }",
+            ),
+            (
+                "{ date_offset = '+400d' }",
+                "{ date_offset_ms = 34_560_000_000 }",
+            ),
+            (
+                "{ problem = { code = 'internal', retry_after = '1m30s' } }",
+                "{ problem = { code = 'internal', retry_after = '90' } }",
+            ),
+            (
+                "{ problem = { code = 'internal', retry_after = 90 } }",
+                "{ problem = { code = 'internal', retry_after = ['90'] } }",
+            ),
+        ] {
+            assert_eq!(fault(written).unwrap(), fault(number).unwrap());
+        }
+    }
+
+    #[test]
+    fn ambiguous_numbers_get_a_remedy() {
+        for (written, expected) in [
+            ("{ clock.offset = 300 }", "has a number without a unit"),
+            (
+                "{ clock = { offset = '1s', offset_ms = 5 } }",
+                "keep only one",
+            ),
+            ("{ clock.offset = '1us' }", "whole number of milliseconds"),
+            ("{ clock.offset = '99999d' }", "is more than 36525d"),
+            ("{ clock.drift_ppm = '5m' }", "a whole number"),
+            ("{ problem.code = 426 }", "write \"protocol_too_old\""),
+            ("{ problem.code = '401' }", "\"revoked\" or"),
+            ("{ problem.code = 502 }", "{ page = 502 }"),
+        ] {
+            let error = fault(written).unwrap_err();
+            assert!(error.contains(expected), "{written}: {error}");
         }
     }
 

@@ -38,6 +38,10 @@ pub(crate) struct Positive(pub(crate) Duration);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Count<const MIN: i64, const MAX: i64>(pub(crate) i64);
 
+/// A time in either direction, within a range of milliseconds. It is written as a number of them, or as a duration such as `"-5m"`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Offset<const MIN: i64, const MAX: i64>(i64);
+
 /// A factor from 0.001 to 1000.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Ratio(pub(crate) f64);
@@ -146,6 +150,43 @@ impl<const MIN: i64, const MAX: i64> Count<MIN, MAX> {
     /// The value as an unsigned number. Negative values become zero.
     pub(crate) fn get(self) -> u64 {
         u64::try_from(self.0).unwrap_or(0)
+    }
+}
+
+impl<const MIN: i64, const MAX: i64> FromToml for Offset<MIN, MAX> {
+    fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
+        let DeValue::String(text) = node.value else {
+            return Count::<MIN, MAX>::read(node, reader).map(|count| Self(count.0));
+        };
+        let sign = if text.starts_with('-') { -1 } else { 1 };
+        let message = match read_duration(text.strip_prefix(['-', '+']).unwrap_or(text)) {
+            Err(reason) => format!("is not a duration: {reason}"),
+            Ok(size) if !size.as_micros().is_multiple_of(1_000) => {
+                "is not a whole number of milliseconds".to_owned()
+            }
+            Ok(size) => match i64::try_from(size.as_millis()).map(|ms| sign * ms) {
+                Ok(ms) if (MIN..=MAX).contains(&ms) => return Some(Self(ms)),
+                _ => format!(
+                    "is more than {}",
+                    duration_text(Duration::from_millis(MAX.unsigned_abs()))
+                ),
+            },
+        };
+        reader.report(node, format!("`{}` {message}", sanitize(text)), None);
+        None
+    }
+
+    fn schema() -> Value {
+        let mut schema = Count::<MIN, MAX>::schema();
+        schema["type"] = json!(["integer", "string"]);
+        schema["pattern"] = DURATION_PATTERN.replacen('^', "^[+-]?", 1).into();
+        schema
+    }
+}
+
+impl<const MIN: i64, const MAX: i64> From<Offset<MIN, MAX>> for i64 {
+    fn from(offset: Offset<MIN, MAX>) -> Self {
+        offset.0
     }
 }
 
@@ -540,6 +581,18 @@ fn labels<L: Label>() -> Vec<(&'static str, L)> {
 
 pub(crate) fn read_keyword<W: Keyword>(node: &Node<'_>, reader: &mut Reader) -> Option<W> {
     let keywords = W::keywords();
+    if let Some(status) = http_status(node)
+        && let Some(suggestion) = names_of_status(status, |name| {
+            keywords.iter().any(|(keyword, _)| *keyword == name)
+        })
+    {
+        let message = format!(
+            "{status} is an HTTP status, and not the name of the {}",
+            W::DESCRIPTION
+        );
+        reader.report(node, message, Some(suggestion));
+        return None;
+    }
     let DeValue::String(text) = node.value else {
         reader.report_type_error(node, &format!("a string that names the {}", W::DESCRIPTION));
         return None;
@@ -553,6 +606,42 @@ pub(crate) fn read_keyword<W: Keyword>(node: &Node<'_>, reader: &mut Reader) -> 
         reader.report(node, message, suggestion);
     }
     entry.map(|(_, value)| value.clone())
+}
+
+/// The value as an HTTP status, whether it is a number or text.
+fn http_status(node: &Node<'_>) -> Option<u16> {
+    let digits = match node.value {
+        DeValue::Integer(number) => number.as_str(),
+        DeValue::String(text) => text,
+        _ => return None,
+    };
+    digits
+        .parse()
+        .ok()
+        .filter(|status| (100..600).contains(status))
+}
+
+/// Suggests the known error codes and outcomes that have this status. `None` if the keywords are of neither kind.
+fn names_of_status(status: u16, is_known: impl Fn(&str) -> bool) -> Option<Suggestion> {
+    if !ProblemCode::ALL.iter().all(|code| is_known(code.as_str())) {
+        return None;
+    }
+    let codes = ProblemCode::ALL
+        .iter()
+        .filter(|code| code.status() == status);
+    let names = codes
+        .map(|code| code.as_str())
+        .chain([Outcome::of_status(status).label()]);
+    let names = Vec::from_iter(
+        names
+            .filter(|name| is_known(name))
+            .map(|name| format!("\"{name}\"")),
+    );
+    Some(Suggestion::Write(if names.is_empty() {
+        format!("the fault {{ page = {status} }}, because no code has this status")
+    } else {
+        names.join(" or ")
+    }))
 }
 
 /// Implements [`FromToml`] for types that validate a string in `FromStr`.

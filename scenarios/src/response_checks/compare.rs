@@ -5,6 +5,8 @@ use std::cmp::Ordering;
 use minijinja::Value;
 use minijinja::value::ValueKind;
 
+use crate::version::Version;
+
 /// The type of a value, as messages name it.
 pub(super) fn type_name(value: &Value) -> &'static str {
     match value.kind() {
@@ -99,19 +101,32 @@ fn order(left: &Value, right: &Value) -> Result<Ordering, String> {
     {
         return Err(mismatch(left, right));
     }
-    let numbers = |it: &Value| -> Option<Vec<u64>> {
-        it.as_str()?
-            .trim_start_matches('v')
-            .split('.')
-            .map(|it| it.parse().ok())
-            .collect()
+    let (Some(left_text), Some(right_text)) = (left.as_str(), right.as_str()) else {
+        return Ok(left.cmp(right));
     };
-    match (numbers(left), numbers(right)) {
-        (Some(a), Some(b)) if a.cmp(&b) != left.cmp(right) => Err(
-            "orders numbers as text; convert both with `| float`, or versions with `| split('.') | map('int')`".to_owned(),
-        ),
-        _ => Ok(left.cmp(right)),
+    let Some((left_version, right_version)) =
+        Version::parse(left_text).zip(Version::parse(right_text))
+    else {
+        return Ok(left.cmp(right));
+    };
+    let as_versions = left_version.cmp(&right_version);
+    // 1.10 is above 1.9 as a version, and below it as a number.
+    let is_number = |text: &str| text.parse::<f64>().is_ok();
+    if is_number(left_text) && is_number(right_text) && as_versions != left.cmp(right) {
+        return Err("orders numbers as text; convert both with `| float`, or write a version with three parts".to_owned());
     }
+    Ok(as_versions)
+}
+
+/// Fails if minijinja, which orders all text by its characters, would put numbers or versions in the wrong order.
+pub(super) fn check_sortable(values: impl Iterator<Item = Value>) -> Result<(), String> {
+    let mut texts =
+        Vec::from_iter(values.filter(|value| value.as_str().and_then(Version::parse).is_some()));
+    texts.sort();
+    if texts.is_sorted_by(|left, right| order(left, right).is_ok_and(Ordering::is_le)) {
+        return Ok(());
+    }
+    Err("sorts numbers or versions as text; convert numbers with `| map('float')`, or compare versions with `| select('gt', VERSION)`".to_owned())
 }
 
 fn contains(container: &Value, item: &Value) -> Result<bool, String> {

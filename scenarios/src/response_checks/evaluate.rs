@@ -310,6 +310,18 @@ impl Evaluator<'_> {
                 }
             }
             "format" => self.charge_format(operands)?,
+            "sort" | "min" | "max" if is_list(subject) => {
+                self.require_items(name, items()?, operands)?;
+                let paths = argument(operands, "attribute", None);
+                match paths.as_ref().and_then(Value::as_str) {
+                    None => compare::check_sortable(items()?)?,
+                    Some(paths) => {
+                        for path in paths.split(',') {
+                            compare::check_sortable(items()?.map(|item| attribute(&item, path)))?;
+                        }
+                    }
+                }
+            }
             _ if is_list(subject) => self.require_items(name, items()?, operands)?,
             _ => {}
         }

@@ -9,10 +9,9 @@ use minijinja::machinery::ast::{
     BinOp, BinOpKind, Call, CallArg, CompareOpKind, Expr, UnaryOpKind,
 };
 use minijinja::value::ValueKind;
-use protocol::endpoint::Endpoint;
 
 use super::evaluate::{is_filter, is_test};
-use super::{compare, methods};
+use super::{compare, methods, names};
 
 pub(super) const VARIABLES: [&str; 8] = [
     "status", "headers", "body", "text", "request", "endpoint", "node", "cluster",
@@ -96,9 +95,11 @@ impl Parser {
         if self.depth > DEPTH_MAX {
             return Err("is nested too deeply; split the check".into());
         }
-        let node = self.convert(expression)?;
+        let mut node = self.convert(expression)?;
         self.depth -= 1;
         node.validate()?;
+        names::simplify(&mut node);
+        names::validate(&node)?;
         Ok(node)
     }
 
@@ -248,7 +249,11 @@ impl Parser {
     }
 }
 
-fn known(kind: &'static str, name: &str, names: &[&'static str]) -> Result<&'static str, Mistake> {
+pub(super) fn known(
+    kind: &'static str,
+    name: &str,
+    names: &[&'static str],
+) -> Result<&'static str, Mistake> {
     let found = names.iter().copied().find(|it| *it == name);
     found.ok_or_else(|| Mistake::Unknown(kind, name.to_owned(), names.to_vec()))
 }
@@ -384,9 +389,6 @@ impl Node {
                 for (test, pair) in tests.iter().zip(operands.windows(2)) {
                     if let (Some(left), Some(right)) = (pair[0].sample(), pair[1].sample()) {
                         compare::apply(test, &left, &right).transpose()?;
-                    }
-                    if let (Self::Variable("endpoint"), "==" | "!=", Some(name)) = (&pair[0], *test, pair[1].text()) {
-                        known("endpoint", name, &Vec::from_iter(Endpoint::ALL.iter().map(|it| it.label())))?;
                     }
                 }
                 Ok(())

@@ -16,6 +16,7 @@ use crate::form::leaf::{DURATION_MAX, duration_text};
 use crate::population::{Arrival, Population};
 use crate::share::Share;
 use crate::timeline::entry::Action;
+use crate::version::VersionRange;
 
 /// The keys among a result's overrides.
 const TEMPO: &str = "--tempo";
@@ -34,7 +35,7 @@ impl Scenario {
     /// Replaces the first agent version wherever the scenario names it.
     ///
     /// # Errors
-    /// If agents are to update to `version` later.
+    /// If agents are to update to `version` later, or a selector would match them differently.
     pub fn use_agent_version(&mut self, version: &AgentVersion) -> Result<(), String> {
         let first = self.first_agent_version();
         let mut named = Vec::from_iter(
@@ -68,8 +69,43 @@ impl Scenario {
         for name in named.into_iter().filter(|it| **it == first) {
             name.clone_from(version);
         }
+        self.adapt_selectors(&first, version)?;
         self.processes.agent_version = Some(version.clone());
         Ok(())
+    }
+
+    /// Keeps each `agent_version` selector true to its meaning when agents start with `actual` instead of `written`.
+    fn adapt_selectors(
+        &mut self,
+        written: &AgentVersion,
+        actual: &AgentVersion,
+    ) -> Result<(), String> {
+        let adapt = |range: &mut VersionRange| {
+            if matches!(range, VersionRange::Exactly(_)) && range.contains(written) {
+                *range = VersionRange::Exactly(actual.clone());
+            }
+            if range.contains(written) == range.contains(actual) {
+                return Ok(());
+            }
+            Err(format!(
+                "the agent has version {actual} instead of {written}, which changes the meaning of the scenario's selector for {range}; start a build of version {written}, or copy the scenario and change its versions"
+            ))
+        };
+        for step in &mut self.timeline {
+            if let Action::Inject(injection) = &mut step.action
+                && let Some(range) = &mut injection.rule.when.agent_version
+            {
+                adapt(range)?;
+                if let VersionRange::Exactly(version) = range {
+                    injection.written["when"]["agent_version"] = version.as_str().into();
+                }
+            }
+        }
+        let mut ranges = self
+            .expect
+            .iter_mut()
+            .filter_map(|expectation| expectation.agent_version.as_mut());
+        ranges.try_for_each(adapt)
     }
 
     /// Slows the whole scenario down until its slowest population has a tempo of 1. Network delays and latency limits stay.

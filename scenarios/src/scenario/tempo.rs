@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use record::internal::pluralize;
+use record::result::Protocol;
 use record::{Decision, Exit, RunResult};
 use serde::{Deserialize, Serialize};
 
@@ -80,15 +81,34 @@ impl Scenario {
         self.tempo_override
     }
 
-    /// Ends the reason of a run that passed or failed its expectations with the fleet that it equals at the real pace.
+    /// Ends the reason of a run that passed or failed its expectations with the fleet that it equals at the real pace, or with the
+    /// pace of its processes.
     pub(crate) fn add_real_pace(&self, result: &mut RunResult, mut decision: Decision) -> Decision {
         if matches!(decision.exit, Exit::Held | Exit::NotHeld)
-            && let Some(clause) = self.real_pace_clause(self.agents())
+            && let Some(clause) = self
+                .real_pace_clause(self.agents())
+                .or_else(|| self.timers_clause())
         {
             decision.reason.push_str(&format!("; {clause}"));
             result.set_decision(&decision);
         }
         decision
+    }
+
+    /// Says whether pbx agent processes ran with their real timers.
+    fn timers_clause(&self) -> Option<String> {
+        let processes = self.populations.iter().filter(|population| {
+            population.protocol == Protocol::Pbx
+                && self.processes.populations.contains(&population.name)
+        });
+        let tempo = processes
+            .map(|population| population.tempo)
+            .reduce(f64::min)?;
+        Some(if tempo == 1.0 {
+            "the agent processes ran with their real timers".to_owned()
+        } else {
+            format!("the agent processes ran with timers scaled to tempo {tempo}")
+        })
     }
 
     /// Names the real fleet that syncs as often as `agents` of this one, unless both are equal. A run of agent processes tests those,

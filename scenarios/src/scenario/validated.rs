@@ -15,6 +15,7 @@ use record::timeline::Capability;
 
 use super::tempo::Tempo;
 use crate::expect::expectation::{Expectation, Expected};
+use crate::expect::written::WrittenExpectation;
 use crate::fault::rule::Injection;
 use crate::form::leaf::{Count, DURATION_MAX, Positive, Span, duration_text, read_duration};
 use crate::form::time::Relative;
@@ -178,6 +179,20 @@ impl Scenario {
         Self::parse_within(syntax::BYTES_MAX, file, text, overrides, Reader::default())
     }
 
+    /// Like [`Self::parse_with`], and also rejects the expectations that no step can make true. A run accepts those, because its
+    /// target may do by itself what the steps do not.
+    pub fn parse_strictly(
+        file: &str,
+        text: &str,
+        overrides: Overrides,
+    ) -> Result<Self, ValidationErrors> {
+        let reader = Reader {
+            rejects_impossible: true,
+            ..Reader::default()
+        };
+        Self::parse_within(syntax::BYTES_MAX, file, text, overrides, reader)
+    }
+
     /// Like [`Self::parse_with`], for an external target. Steps and expectations that do not fit into `--duration` are accepted,
     /// because the run may skip them. Call [`Skips::check_duration`](crate::internal::Skips::check_duration) before it starts.
     pub fn parse_for_target(
@@ -214,7 +229,17 @@ impl Scenario {
             let mut raw = raw::Scenario::read(node, reader)?;
             let counts = counts_of(&raw);
             apply_overrides(&mut raw, &overrides, reader);
-            Scenario::from_raw(raw, &counts, reader)
+            let expectations = raw.expect.valid().into_iter().flat_map(|list| &list.value);
+            let locations = Vec::from_iter(expectations.map(Located::location));
+            let scenario = Scenario::from_raw(raw, &counts, reader)?;
+            if reader.rejects_impossible {
+                for (expectation, location) in scenario.expect.iter().zip(&locations) {
+                    if let Some(reason) = scenario.impossibility(expectation) {
+                        reader.report_at(location, format!("cannot pass: {reason}"), None);
+                    }
+                }
+            }
+            Some(scenario)
         });
         match scenario {
             Some(mut scenario) if reader.errors.is_empty() => {
@@ -329,7 +354,11 @@ impl Scenario {
     /// The per-agent behaviours that violate an expectation. They are tracked so that a failure can
     /// name the agents.
     pub fn violation_criteria(&self) -> Vec<ViolationRule> {
-        let expected = self.expect.iter().map(|expectation| &expectation.expected);
+        let unversioned = self
+            .expect
+            .iter()
+            .filter(|expectation| expectation.agent_version.is_none());
+        let expected = unversioned.map(|expectation| &expectation.expected);
         let mut criteria: Vec<ViolationRule> = Vec::new();
         for criterion in expected.filter_map(|expected| expected.violation_criterion(self.window()))
         {
@@ -716,7 +745,7 @@ fn check_cleared(raw: &[Located<raw::Entry>], initial_rules: &[Injection], reade
 /// Reports a convergence deadline that falls after the end of the run, which could not be
 /// evaluated.
 fn check_convergence(
-    raw: &Slot<Vec<Located<raw::Expect>>>,
+    raw: &Slot<Vec<Located<WrittenExpectation>>>,
     timeline: &[TimelineEntry],
     duration: &Located<Duration>,
     reader: &mut Reader,
@@ -733,7 +762,7 @@ fn check_convergence(
     let remaining = duration.value.saturating_sub(last.at);
     let expectations = raw.valid().map_or(&[][..], |at| &at.value);
     for (index, at) in expectations.iter().enumerate() {
-        if let raw::Expect::Convergence(convergence) = &at.value
+        if let raw::Expect::Convergence(convergence) = &at.value.kind
             && let Some(within) = convergence.within.valid()
             && within.value.0 > remaining
         {
@@ -752,14 +781,14 @@ fn check_convergence(
 
 /// Reports expectations about a protocol that no agent uses, or about more agents than exist.
 fn check_measurable(
-    raw: &Slot<Vec<Located<raw::Expect>>>,
+    raw: &Slot<Vec<Located<WrittenExpectation>>>,
     populations: &PopulationIndex<'_>,
     reader: &mut Reader,
 ) {
     use raw::Expect as Raw;
     let agents = populations.agents;
     for at in raw.valid().map_or(&[][..], |at| &at.value) {
-        let endpoint = match &at.value {
+        let endpoint = match &at.value.kind {
             Raw::Latency(spec) => spec.endpoint.valid(),
             Raw::Count(spec) => spec.endpoint.valid(),
             Raw::Share(spec) => spec.endpoint.valid(),
@@ -790,7 +819,7 @@ fn check_measurable(
 }
 
 fn parse_expectations(
-    raw: Slot<Vec<Located<raw::Expect>>>,
+    raw: Slot<Vec<Located<WrittenExpectation>>>,
     schedule: &Schedule<'_>,
     counts: &AgentCounts,
     reader: &mut Reader,

@@ -84,9 +84,17 @@ impl Scenario {
             .process_populations()
             .filter(|it| it.node.clock_drift_ppm != Spread::Fixed(0));
         parts.extend(drifting.map(|it| format!("the drift of population `{}`", it.name)));
+        let remedy = if self.processes.has_faketime {
+            format!(
+                "libfaketime did not move it, which needs a dynamically linked pbx agent; {TEST_BUILDS}"
+            )
+        } else {
+            "install libfaketime, which moves the clock of a dynamically linked pbx agent"
+                .to_owned()
+        };
         (!parts.is_empty() && !self.processes.has_own_clock).then(|| {
             format!(
-                "the agent's own clock does not move, so its timers are untested under {} (needs libfaketime and a dynamically linked pbx agent; {TEST_BUILDS})",
+                "the agent's own clock does not move, so its timers are untested under {} ({remedy})",
                 Vec::from_iter(parts).join(", ")
             )
         })

@@ -57,6 +57,8 @@ pub struct Processes {
     pub is_installed: bool,
     /// Whether a document names the stand-in bucket from the start.
     pub has_bucket: bool,
+    /// Whether libfaketime is installed.
+    pub has_faketime: bool,
     /// Whether the run can move their wall clocks.
     pub has_own_clock: bool,
     /// The populations with several servers in a cluster.

@@ -206,9 +206,9 @@ impl<'a> Skips<'_, 'a> {
         })
     }
 
-    /// The lines to print at preflight.
-    pub fn preflight(self) -> Vec<String> {
-        let expectations = self.scenario.expect.iter().filter_map(|expectation| {
+    /// Describes each skipped step and expectation.
+    fn parts(self) -> impl Iterator<Item = (String, Skip<'a>)> {
+        let expectations = self.scenario.expect.iter().filter_map(move |expectation| {
             let skip = self.expectation(expectation, true)?;
             Some((
                 format!(
@@ -219,35 +219,60 @@ impl<'a> Skips<'_, 'a> {
                 skip,
             ))
         });
-        let (mut lines, skips): (Vec<_>, Vec<_>) = self.steps().chain(expectations).unzip();
+        self.steps().chain(expectations)
+    }
+
+    /// The invariants that processes cannot show, and whether the scenario cannot pass without them.
+    fn untested_invariants(self) -> Option<(String, bool)> {
+        let Scenario {
+            processes,
+            populations,
+            ..
+        } = self.scenario;
+        let untested =
+            processes.untested(&self.scenario.required_invariants(PortalKind::Embedded))?;
+        let has_only_processes = processes.populations.len() == populations.len();
+        Some((
+            untested,
+            has_only_processes && self.scenario.has_own_invariants(),
+        ))
+    }
+
+    /// Describes the omissions that prevent a PASS.
+    pub(crate) fn required(self) -> Vec<String> {
+        let parts = self.parts().filter(|(_, skip)| !skip.is_optional);
+        let mut lines = Vec::from_iter(parts.map(|(text, _)| text));
+        lines.extend(self.scenario.untested_clock_changes());
+        if let Some((untested, true)) = self.untested_invariants() {
+            lines.push(format!("{untested}; remove these from `invariants`"));
+        }
+        lines
+    }
+
+    /// Describes the omissions and substitutions with which the run can still pass.
+    pub fn notices(self) -> Vec<String> {
+        let mut lines = Vec::new();
         if let (Some(_), Some(skip)) = (
             &self.scenario.portal.document,
             self.lacks(Capability::Document),
         ) {
-            lines.insert(0, format!("the scenario's first document is not set ({}); agents follow the portal's own documents", skip.reason));
+            lines.push(format!("the scenario's first document is not set ({}); agents follow the portal's own documents", skip.reason));
         }
-        let clock_changes = self.scenario.untested_clock_changes();
+        let parts = self.parts().filter(|(_, skip)| skip.is_optional);
+        lines.extend(parts.map(|(text, _)| text));
         lines.extend(self.scenario.substitutions());
-        lines.extend(clock_changes.clone());
-        if clock_changes.is_some() || skips.iter().any(|skip| !skip.is_optional) {
-            lines.push(
-                "this run cannot end in PASS, because it skips part of the scenario".to_owned(),
-            );
+        if let Some((untested, false)) = self.untested_invariants() {
+            lines.push(untested);
         }
-        lines.extend(self.scenario.unexercised_invariants(self));
-        let required = self.scenario.required_invariants(PortalKind::Embedded);
-        let untested = self.scenario.processes.untested(&required);
-        let has_only_processes =
-            self.scenario.processes.populations.len() == self.scenario.populations.len();
-        lines.extend(untested.map(|text| {
-            match has_only_processes && self.scenario.has_own_invariants() {
-                true => format!(
-                    "{text}; this run cannot end in PASS unless you remove these from `invariants`"
-                ),
-                false => text,
-            }
-        }));
         lines
+    }
+
+    /// The lines to print at preflight, for an external target.
+    pub fn preflight(self) -> Vec<String> {
+        let obstacles = self
+            .scenario
+            .obstacles(PortalKind::Foreign, self.unavailable);
+        [obstacles.announcement(), self.notices()].concat()
     }
 }
 

@@ -1,13 +1,16 @@
 //! Checks an agent process against its obligations in `docs/rules.md`.
 //!
 //! A case provokes a rule and waits for the reaction. Meanwhile the monitor checks every request, and any violation fails the case.
+//! Afterwards, the agent has to return to its routine.
 //! With a command, each case has a portal and a process of its own. An agent that the user starts goes through them in turn.
 
 mod bench;
 mod catalog;
 mod check_in;
 mod connections;
+mod cycles;
 mod documents;
+mod endurance;
 mod enrollment;
 mod evidence;
 mod faults;
@@ -18,7 +21,6 @@ mod reports;
 mod responses;
 mod runner;
 mod secrets;
-mod stalls;
 mod statistics;
 mod timing;
 
@@ -101,6 +103,7 @@ pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
             operations::CASES,
             reports::CASES,
             responses::CASES,
+            endurance::CASES,
             &PBX[0],
             &PBX[1],
         ],

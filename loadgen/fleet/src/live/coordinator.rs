@@ -86,7 +86,7 @@ pub(super) struct Coordinator {
     /// Present if this is one shard of a distributed run.
     pub(super) membership: Option<Membership>,
     /// Whether to stop once the run can no longer pass.
-    pub(super) aborts_on_failure: bool,
+    aborts_on_failure: bool,
     /// On shard 0, the other shards' metrics for `aborts_on_failure`.
     interim: ReportSum<Interim>,
     /// Whether this is a capacity search.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
@@ -24,6 +24,7 @@ use crate::process::command::Build;
 use crate::process::host::Host;
 use crate::process::node::{Node, NodeSpec};
 use crate::process::releases::Downloads;
+use crate::process::stalls::Stalls;
 use crate::process::storage::Storage;
 use crate::setup::options::Options;
 use crate::targets::embedded::EmbeddedPortal;
@@ -39,7 +40,7 @@ pub(crate) fn prepare(
     let storage = Storage::redirect(&mut scenario).map_err(preflight_failed)?;
     let setup = Setup { build, storage };
     let mut run = prepare_part(scenario, options, None, ShardId::WHOLE, Some(&setup))?;
-    run.messages.splice(..0, messages);
+    run.prepend_messages(messages);
     Ok(run)
 }
 
@@ -79,6 +80,7 @@ impl ProcessSetup for Setup {
         let (contexts, secrets) = (shard.population_contexts(), canaries(scenario));
         let mut clusters = BTreeMap::<_, Kubernetes>::new();
         let mut roots = Vec::new();
+        let stalls = Stalls::default();
         for pending in &mut shard.pending {
             let (context, spec) = (&contexts[pending.population], Arc::clone(&pending.spec));
             let population = &context.kind.population;
@@ -137,6 +139,7 @@ impl ProcessSetup for Setup {
                 secrets.clone(),
                 shard.faults.clone(),
             );
+            let stalls = stalls.clone();
             pending.process = Some(Box::new(move |context, recorder| {
                 clock.get_or_init(|| context.clock);
                 Box::pin(
@@ -148,6 +151,8 @@ impl ProcessSetup for Setup {
                         host,
                         faults,
                         clock_offset_ms: Box::new(clock_offset_ms),
+                        stalls,
+                        latest: Mutex::default(),
                     }
                     .run(node, secrets),
                 )

@@ -15,7 +15,7 @@ use record::shard::ShardId;
 use record::timeline::{Capability, Unavailable};
 use record::{Decision, Snapshot};
 use scenario::PortalKind;
-use scenario::internal::Scenario;
+use scenario::internal::{Obstacles, Scenario};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
@@ -46,7 +46,9 @@ pub struct PreparedRun {
     scenario: Arc<Scenario>,
     coordinator: Coordinator,
     interrupt: watch::Sender<Interrupt>,
-    pub(super) messages: Vec<String>,
+    /// The preflight messages, which start with the obstacles.
+    messages: Vec<String>,
+    obstacles: Obstacles,
     /// The lock that keeps other runs out of the identities directory.
     directory_lock: Option<File>,
 }
@@ -115,17 +117,14 @@ pub(super) fn prepare_part(
             if connected.unavailable.contains_key(&Capability::ReleaseKey) {
                 messages.push("release keys: none given, so every document will be manifest_rejected (--release-key)".to_owned());
             }
-            messages.extend(scenario.skips(&connected.unavailable).preflight());
+            messages.extend(scenario.skips(&connected.unavailable).notices());
             (
                 runtime.block_on(assembly.with_external_target(&target, &connected))?,
                 connected.unavailable,
             )
         }
         None => {
-            messages.extend(scenario.no_data_warnings(PortalKind::Embedded));
-            if processes.is_some() {
-                messages.extend(scenario.skips(&Unavailable::new()).preflight());
-            }
+            messages.extend(scenario.skips(&Unavailable::new()).notices());
             (
                 runtime.block_on(assembly.with_portals(&mut messages, processes))?,
                 Unavailable::new(),
@@ -134,6 +133,13 @@ pub(super) fn prepare_part(
     };
     let (interrupt, interrupted) = watch::channel(Interrupt::No);
     let is_external = options.portal.is_some();
+    let portal = if is_external {
+        PortalKind::Foreign
+    } else {
+        PortalKind::Embedded
+    };
+    let obstacles = scenario.obstacles(portal, &unavailable);
+    messages.splice(..0, obstacles.announcement());
     let mut coordinator = Coordinator::new(
         Arc::clone(&scenario),
         options,
@@ -155,6 +161,7 @@ pub(super) fn prepare_part(
         interrupt,
         runtime,
         messages,
+        obstacles,
         directory_lock,
     })
 }
@@ -247,10 +254,18 @@ impl PreparedRun {
         &self.messages
     }
 
+    /// Inserts preflight messages before all others, except the obstacles.
+    #[cfg(feature = "portal")]
+    pub(super) fn prepend_messages(&mut self, messages: Vec<String>) {
+        let after = self.obstacles.announcement().len();
+        self.messages.splice(after..after, messages);
+    }
+
     /// Makes the run stop as soon as it can no longer pass.
     #[must_use]
     pub fn abort_on_failure(mut self) -> Self {
-        self.coordinator.aborts_on_failure = true;
+        self.coordinator
+            .abort_on_failure(self.obstacles.reasons().first());
         self
     }
 

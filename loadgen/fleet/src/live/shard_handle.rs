@@ -243,7 +243,15 @@ impl ShardHandle {
 /// The first agents of each ranking, among which a failed expectation chooses those that it names.
 fn named_agents(report: &mut PartReport) -> Vec<AgentName> {
     let mut ranked = Vec::new();
-    for fleet in [&mut report.operations, &mut report.shard.fleet] {
+    let cohorts = report
+        .details
+        .cohorts
+        .values_mut()
+        .map(|cohort| &mut cohort.fleet);
+    for fleet in [&mut report.operations, &mut report.shard.fleet]
+        .into_iter()
+        .chain(cohorts)
+    {
         visit_rankings(fleet, &mut [], &mut |it| {
             ranked.extend(it.names().into_iter().take(2).enumerate());
         });

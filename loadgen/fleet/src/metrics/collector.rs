@@ -9,6 +9,8 @@ mod agent_recorder;
 mod breakdown;
 mod check_in;
 mod close;
+mod cohorts;
+mod composition;
 mod content;
 mod documents;
 mod exported;
@@ -35,7 +37,7 @@ use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId};
 use protocol::pbx::operation::OperationKind;
 use record::agents::{AgentLog, AgentName};
 use record::fleet::{Fleet, OperationEnd, Recovery};
-use record::internal::{Histories, RequestLog, RequestTrace, Traffic};
+use record::internal::{Composition, Histories, RequestLog, RequestTrace, Traffic};
 use record::label::ByLabel;
 use record::micros::Window;
 use record::offenders::{Offenders, ViolationRule};
@@ -47,6 +49,7 @@ use self::agent::{AgentState, AgentViolations, SyncCoverage};
 pub(crate) use self::agent::{Interference, Origin};
 pub use self::agent_recorder::AgentRecorder;
 use self::breakdown::BreakdownRecorder;
+use self::cohorts::Cohort;
 use crate::content::Checker;
 use crate::evidence::Store;
 use crate::metrics::agent_problems::AgentProblems;
@@ -78,6 +81,8 @@ pub struct MetricsCollector {
     convergence_from: Micros,
     pub(crate) traffic: Traffic,
     breakdown: BreakdownRecorder,
+    cohorts: Vec<Cohort>,
+    composition: Composition,
     /// The IDs of the requests in flight, by agent.
     pub(crate) traces: BTreeMap<usize, RequestTrace>,
     pub(crate) request_log: RequestLog,
@@ -147,6 +152,8 @@ impl MetricsCollector {
             convergence_from: Micros::ZERO,
             traffic: Traffic::default(),
             breakdown: BreakdownRecorder::default(),
+            cohorts: Vec::new(),
+            composition: Composition::default(),
             traces: BTreeMap::new(),
             request_log: RequestLog::default(),
             histories: Arc::default(),
@@ -161,6 +168,7 @@ impl MetricsCollector {
             intent: Intent::from_scenario(scenario),
             content: Checker::new(scenario, &context.canaries),
             convergence_from: scenario.convergence_from(scope),
+            cohorts: Cohort::all(scenario, scope),
             ..Self::new(
                 scenario.window(),
                 scenario.excerpts(),
@@ -225,6 +233,8 @@ impl MetricsCollector {
             convergence_from: self.convergence_from,
             traffic: self.traffic.clone(),
             breakdown: BreakdownRecorder::default(),
+            cohorts: Vec::new(),
+            composition: Composition::default(),
             traces: BTreeMap::new(),
             request_log: RequestLog::default(),
             histories: Arc::default(),
@@ -286,6 +296,7 @@ impl MetricsCollector {
             interval,
             updating: false,
             updated: None,
+            clock_correction: None,
             exits: false,
             last_call: None,
             missed_manifest: false,

@@ -32,6 +32,14 @@ impl Activity {
         Self(threads)
     }
 
+    /// The longest time that one thread, which existed `earlier` too, has waited for a processor since then.
+    pub(crate) fn longest_wait(&self, earlier: &Self) -> Duration {
+        let waits = self.0.iter().filter_map(|(thread, [_, waited])| {
+            Some(waited.saturating_sub(earlier.0.get(thread)?[1]))
+        });
+        Duration::from_nanos(waits.max().unwrap_or(0))
+    }
+
     /// Running counts only up to `running_max`, since an agent may always have a busy thread. Waiting is the machine's doing.
     pub(crate) fn since(&self, earlier: &Self, running_max: Duration) -> Duration {
         let [running, waiting] = [0, 1].map(|kind| {

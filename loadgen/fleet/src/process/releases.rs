@@ -43,7 +43,10 @@ impl Downloads {
     pub(crate) fn attach(&self, manifest: &mut Manifest) {
         let (content, sha256) = match &self.binary(manifest) {
             Some(binary) => (Arc::clone(binary), Sha256Hex::of(binary)),
-            None => (Arc::from(&b"not a binary"[..]), Sha256Hex::of(b"")),
+            None => (
+                Arc::from(&b"not a binary"[..]),
+                Sha256Hex::of(b"another file"),
+            ),
         };
         let path = path(&manifest.version);
         let artifact = |&arch| AgentArtifact {
@@ -86,6 +89,11 @@ impl Downloads {
         let payload = serde_json::to_vec(&manifest).map_err(|it| it.to_string())?;
         let published = portal.control().publish_release(&payload);
         published.map(drop).map_err(|it| it.to_string())
+    }
+
+    /// The downloads of all releases so far.
+    pub(crate) fn count(&self) -> u64 {
+        self.files.all_downloads()
     }
 
     pub(crate) fn was_requested(&self, release: &ReleaseVersion) -> bool {

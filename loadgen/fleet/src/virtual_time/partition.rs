@@ -398,8 +398,10 @@ impl<'a> Partition<'a> {
         let injection_counts = self.simulation.settings().node_faults.injection_counts();
         let (digest, ended_at) = (self.simulation.digest(), self.simulation.wall());
         let collectors = self.simulation.into_observer().collectors;
+        let mut details = Details::default();
         for collector in &collectors {
             collector.attach_histories_to(&mut operations);
+            details.add(collector.version_details());
         }
         let report = Report {
             at: run_time(end_time),
@@ -426,7 +428,7 @@ impl<'a> Partition<'a> {
                     counts_at_repeats: self.interpreter.counts_at_repeats,
                     stalled_operations: stalled,
                     content_violations: content.by_kind,
-                    ..Details::default()
+                    ..details
                 },
             },
             digest,

@@ -24,7 +24,7 @@ use scenario::internal::Fault;
 pub use self::content::INJECTED_OPERATION;
 use self::content::ResponseHistory;
 use super::script::Script;
-use super::{RequestFaults, Sender, header, retain_effective};
+use super::{RequestFaults, Sender, header, reported_version, retain_effective};
 use crate::manager::ManagerResponse;
 use crate::portal::Portal;
 use crate::request::{Body, PortalNow, RawRequest};
@@ -100,6 +100,8 @@ impl Relay {
         if let Some((cluster, node)) = request.sender {
             (sender.cluster, sender.node) = (Some(cluster.to_owned()), Some(node.to_owned()));
         }
+        self.rules
+            .note_version(&sender, || reported_version(&raw, endpoint, dialect));
         let selected = self
             .rules
             .trigger_faults(sender.clone(), endpoint, now, |_, _| true);

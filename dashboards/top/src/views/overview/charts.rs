@@ -1,7 +1,8 @@
-//! The data of the overview's charts: latency, requests by status and agents by state.
+//! The data of the overview's charts: latency, requests by status, and agents by state, version and clock offset.
 
 use record::Endpoint;
 use record::evaluation::grouped;
+use record::internal::GroupSizes;
 use record::series::Gauge;
 
 use crate::history::Quantile;
@@ -111,6 +112,49 @@ pub(super) fn fleet(scene: &Scene<'_>, include_past: bool) -> TimeChart {
         unit: Unit::Count,
         series: series.collect(),
     }
+}
+
+/// The agents by version and by clock offset, if those vary.
+pub(super) fn composition(scene: &Scene<'_>) -> Vec<TimeChart> {
+    const STYLES: [(Tone, char); 5] = [
+        (Tone::Accent, 'o'),
+        (Tone::Pending, '+'),
+        (Tone::Good, '*'),
+        (Tone::Info, 'x'),
+        (Tone::Plain, '#'),
+    ];
+    let times = Vec::from_iter(scene.trend.intervals().map(|interval| interval.end));
+    let series = |((name, sizes), (tone, symbol)): (&(&str, &GroupSizes), (Tone, char))| {
+        let counts = sizes.before(times.iter().copied());
+        let counts = Vec::from_iter(
+            times
+                .iter()
+                .zip(counts)
+                .map(|(time, count)| (time.as_seconds(), count as f64)),
+        );
+        let now = sizes.before([scene.now.at]).next()?;
+        let series = Series {
+            legend: format!("{name}: {}", grouped(now)),
+            tone,
+            symbol,
+            points: without_idle_periods(&counts),
+        };
+        (now > 0 || has_values(&series)).then_some(series)
+    };
+    let charts = scene.details.composition.charts().into_iter();
+    let charts = charts.map(|(title, groups)| {
+        let newest = groups.len().saturating_sub(STYLES.len());
+        TimeChart {
+            title: title.to_owned(),
+            unit: Unit::Count,
+            series: groups[newest..]
+                .iter()
+                .zip(STYLES)
+                .filter_map(series)
+                .collect(),
+        }
+    });
+    charts.filter(|chart| !chart.series.is_empty()).collect()
 }
 
 pub(super) fn enrollment(scene: &Scene<'_>) -> String {

@@ -30,14 +30,16 @@ const CHART_HEIGHT_MIN: usize = 7;
 enum Section {
     Charts,
     Fleet,
+    /// Versions and clock offsets.
+    Composition,
     Errors,
     Faults,
     Expectations,
 }
 
 /// Grants each request for a section's total height in turn, as far as rows remain.
-fn allocate(height: u16, requests: &[(Section, usize)]) -> [u16; 5] {
-    let (mut heights, mut remaining) = ([0; 5], height);
+fn allocate(height: u16, requests: &[(Section, usize)]) -> [u16; 6] {
+    let (mut heights, mut remaining) = ([0; 6], height);
     for (section, wanted) in requests {
         let height = &mut heights[*section as usize];
         let wanted = u16::try_from(*wanted).unwrap_or(u16::MAX);
@@ -60,7 +62,7 @@ fn split(area: Rect, right_width: u16) -> [Rect; 2] {
 }
 
 pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
-    use Section::{Charts, Errors, Expectations, Faults, Fleet};
+    use Section::{Charts, Composition, Errors, Expectations, Faults, Fleet};
     let theme = scene.theme;
     let is_large = body.width >= LARGE.0 && body.height >= LARGE.1;
     let panel_width = match is_large {
@@ -83,6 +85,18 @@ pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
         true => (Fleet, 1 + activity.len() + all(&errors) + fault_rows(rows)),
         false => (Faults, fault_rows(rows)),
     };
+    let composition = charts::composition(scene);
+    let composition_width = body.width / composition.len().max(1) as u16;
+    let composition_legends = composition
+        .iter()
+        .map(|chart| chart.legend(theme, composition_width).len())
+        .max();
+    let composition_rows = |plot: usize| {
+        (
+            Composition,
+            composition_legends.map_or(0, |legend| 1 + legend + plot),
+        )
+    };
     let requests = [
         (Charts, CHART_HEIGHT_MIN),
         (Fleet, all(&states)),
@@ -92,6 +106,8 @@ pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
         (Errors, if is_large { 0 } else { all(&errors) }),
         faults_request(4),
         (Expectations, up_to(&expectations, 2)),
+        composition_rows(0),
+        composition_rows(CHART_HEIGHT_MIN - 2),
         (Charts, 9),
         (Expectations, up_to(&expectations, 4)),
         (Charts, 11),
@@ -101,6 +117,7 @@ pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
         (Charts, 13),
         fleet_chart(12),
         (Expectations, all(&expectations)),
+        composition_rows(8),
         (Charts, 21),
         fleet_chart(16),
     ];
@@ -113,6 +130,7 @@ pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
     let [
         charts_area,
         fleet_area,
+        composition_area,
         mut errors_area,
         mut faults_area,
         expectations_area,
@@ -124,6 +142,14 @@ pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
     let legend_rows = legend_rows.max().unwrap_or(0);
     for (chart, area) in pair.iter().zip(split(charts_area, body.width / 2)) {
         draw_chart(scene, buffer, area, chart, legend_rows);
+    }
+    for (index, chart) in (0..).zip(&composition) {
+        let area = Rect {
+            x: body.x + index * composition_width,
+            width: composition_width,
+            ..composition_area
+        };
+        draw_chart(scene, buffer, area, chart, composition_legends.unwrap_or(0));
     }
     if is_large {
         let [left, right] = split(fleet_area, panel_width);
@@ -254,7 +280,8 @@ pub(super) fn text_lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         panels::errors(scene, width),
         panels::expectations(scene, width),
     ];
-    let rows = panels.into_iter().flat_map(|panel| {
+    let composition = charts::composition(scene).into_iter().map(values);
+    let rows = panels.into_iter().chain(composition).flat_map(|panel| {
         std::iter::once(line(theme, Tone::Heading, panel.heading)).chain(panel.rows)
     });
     rows.flat_map(|row| wrap_row(row, width.into())).collect()

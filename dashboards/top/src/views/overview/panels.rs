@@ -191,7 +191,7 @@ pub(super) fn expectations(scene: &Scene<'_>, width: u16) -> Panel {
         [0, 1, 2].map(|column| column_width(cells.iter().map(|row| &row[column])));
     let row = |(evaluation, [verdict, value, limit]): (&&Evaluation, &[String; 3])| {
         let tone = severity(evaluation.verdict).1;
-        let details = match &evaluation.broke {
+        let details = match evaluation.violation() {
             Some(violation) => format!(" ({}), violated {violation}", evaluation.place),
             None => format!(" ({})", evaluation.place),
         };
@@ -202,7 +202,7 @@ pub(super) fn expectations(scene: &Scene<'_>, width: u16) -> Panel {
                 format!(" {verdict:<verdict_width$} {value:>value_width$}"),
             ),
             span(theme, Tone::Accent, format!(" {limit:<limit_width$}  ")),
-            span(theme, Tone::Plain, evaluation.text.as_str()),
+            span(theme, Tone::Plain, evaluation.headline()),
             span(theme, Tone::Muted, details),
         ])
     };

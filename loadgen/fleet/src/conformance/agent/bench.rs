@@ -1,6 +1,7 @@
 //! One agent and its portal, as a case controls and observes them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use mock_portal::tls::Certificate;
@@ -19,7 +20,6 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout_at};
 
 use super::evidence::Evidence;
-use super::stalls::{STALL, Stalls};
 use super::{SuiteEvent, SuiteOptions};
 use crate::conformance::{Check, Finding, failed, precondition, untested};
 use crate::plan::secrets::canaries;
@@ -29,6 +29,7 @@ use crate::process::command::{Build, quoted};
 use crate::process::exchange::Exchange;
 use crate::process::node::{Node, NodeSpec};
 use crate::process::releases::Downloads;
+use crate::process::stalls::{STALL, Stalls};
 use crate::process::{Event, Supervisor};
 
 /// How long an agent has for a reaction, in its own seconds: the longest backoff and a few syncs.
@@ -70,6 +71,10 @@ pub(super) struct Bench {
     pub(super) undecided: Option<Finding>,
     /// Added to each timeout, for a request timeout of the agent.
     pub(super) extra_timeout: Duration,
+    /// Whether it has synced, and has not been rejected since.
+    pub(super) is_syncing: bool,
+    /// Whether a fault was added, or the agent did more than enroll and sync.
+    was_disturbed: AtomicBool,
     /// The agent's version, once it has synced at the stated tempo.
     version: Option<AgentVersion>,
 }
@@ -139,6 +144,8 @@ impl Bench {
             lap: (Instant::now(), Activity::default()),
             starting: None,
             extra_timeout: Duration::ZERO,
+            is_syncing: false,
+            was_disturbed: AtomicBool::new(false),
             version: None,
             portal,
             build,
@@ -202,6 +209,7 @@ impl Bench {
     pub(super) fn add_rule(&self, mut rule: Value) -> Check {
         rule["name"] = rule["name"].as_str().unwrap_or("case").into();
         rule["lasts"] = "until_cleared".into();
+        self.was_disturbed.store(true, Relaxed);
         self.portal.control().add_fault(&rule).map_err(untested)?;
         self.portal.faults_changed();
         Ok(())
@@ -230,7 +238,7 @@ impl Bench {
                 event.map_err(|error| untested(format!("cannot run the agent: {error}")))?;
             match &event {
                 Event::Exchange(exchange) => {
-                    self.evidence.push(exchange);
+                    self.observe(exchange);
                     self.latest = Some(self.agent.monitor.redact(&exchange.to_string()));
                 }
                 Event::Exited(status) if self.latest.is_none() => {
@@ -250,6 +258,25 @@ impl Bench {
             }
         }
         Ok(None)
+    }
+
+    fn observe(&mut self, exchange: &Exchange) {
+        self.evidence.push(exchange);
+        if !exchange.is(Endpoint::Sync)
+            && !exchange.is(Endpoint::Enroll)
+            && !exchange.is(Endpoint::CheckIn)
+        {
+            self.was_disturbed.store(true, Relaxed);
+        }
+        if exchange.is(Endpoint::Sync) && exchange.outcome.is_success() {
+            self.is_syncing = true;
+        } else if exchange.entry.status == 401 && exchange.code().is_some() {
+            self.is_syncing = false;
+        }
+    }
+
+    pub(super) fn was_disturbed(&self) -> bool {
+        self.was_disturbed.load(Relaxed)
     }
 
     fn output(&self) -> String {
@@ -411,6 +438,18 @@ impl Bench {
             None => self.running().await?.agent_version,
         };
         Ok(self.version.insert(version).clone())
+    }
+
+    /// Restarts the agent, and waits for a successful sync of the new process.
+    pub(super) async fn restart_and_sync(&mut self) -> Check {
+        self.restart().await?;
+        let started = self.agent.elapsed();
+        let is_new = |_: &Self, exchange: &Exchange| {
+            exchange.is(Endpoint::Sync) && exchange.outcome.is_success() && exchange.began > started
+        };
+        self.expect("a successful sync after a restart", is_new)
+            .await
+            .map(drop)
     }
 
     /// Kills the agent and starts it again, or asks the user to.

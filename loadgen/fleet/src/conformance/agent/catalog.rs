@@ -262,7 +262,22 @@ impl Sample {
     }
 }
 
-/// `fault-…` provokes one sample briefly at each endpoint, and `outage-…` one entry for long at one endpoint.
+/// Whether an outage is also worth many short repetitions. They must be quick, and the agent must keep sending the request.
+fn is_repeatable(sample: &Sample, endpoint: Endpoint) -> bool {
+    !sample.stalls()
+        && sample.fault.site() == FaultSite::Request
+        && match endpoint {
+            Enroll | CheckIn => false,
+            Sync => sample.demand <= Demand::Survive,
+            _ => {
+                sample.demand == Demand::Retry
+                    && matches!(sample.fault, Fault::Problem(_) | Fault::Reset(_))
+            }
+        }
+}
+
+/// `fault-…` provokes one sample briefly at each endpoint, `outage-…` one entry for long at one endpoint, and `repeated-…` one
+/// entry many times.
 pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
     // Events come last, because an agent that drops some blocks later operations.
     let (all, recovers): (&[_], _) = match protocol {
@@ -276,7 +291,9 @@ pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
             if sample.stalls() { "CHK-5" } else { "CHK-1" },
         ),
     };
-    let (mut brief, mut long) = (Vec::new(), Vec::new());
+    let mut brief = Vec::new();
+    let mut long = Vec::new();
+    let mut repeated = Vec::new();
     for (key, samples) in entries() {
         let samples: &'static [Sample] = samples.leak();
         for sample in samples {
@@ -336,10 +353,43 @@ pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
                 long.push(AgentCase::generated(id, source, summary, move |bench| {
                     Box::pin(faults::outlasts(bench, samples, endpoint))
                 }));
+                if samples.iter().all(|sample| is_repeatable(sample, endpoint)) {
+                    repeated.push(repetition(name, samples, endpoint, source));
+                }
             }
         }
+        // An agent may count each rejection separately, and forget to reset that count.
+        let rejections = samples.iter().filter(|sample| {
+            matches!(sample.fault, Fault::Problem(_))
+                && sample.demand == Demand::Survive
+                && sample.applies_to(Sync)
+        });
+        for sample in rejections.filter(|_| protocol == Protocol::Pbx) {
+            repeated.push(repetition(
+                &sample.name,
+                vec![sample].leak(),
+                Sync,
+                source(sample),
+            ));
+        }
     }
-    brief.into_iter().chain(long).collect()
+    brief.into_iter().chain(long).chain(repeated).collect()
+}
+
+fn repetition(
+    name: &str,
+    samples: &'static [&'static Sample],
+    endpoint: Endpoint,
+    source: (Basis, &'static str),
+) -> AgentCase {
+    let id = format!("repeated-{name}-{}", endpoint.label());
+    let summary = format!(
+        "syncs again after each of up to {} short outages",
+        faults::SHORT_OUTAGES
+    );
+    AgentCase::generated(id, source, summary, move |bench| {
+        Box::pin(faults::recovers_repeatedly(bench, samples, endpoint))
+    })
 }
 
 #[cfg(test)]

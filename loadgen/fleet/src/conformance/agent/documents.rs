@@ -11,6 +11,7 @@ use protocol::pbx::sync::SyncReport;
 use serde_json::{Value, json};
 
 use super::bench::Bench;
+use super::operations::UNKNOWN;
 use crate::conformance::{Check, ensure, precondition, untested};
 
 super::cases! {
@@ -61,6 +62,17 @@ impl Bench {
         manifest: &Manifest,
         has_addons: bool,
     ) -> Check<Generation> {
+        self.set_document_from(cluster, manifest, has_addons, Generation(1))
+    }
+
+    /// Like [`Self::set_document`], with a generation of at least `least`.
+    pub(super) fn set_document_from(
+        &self,
+        cluster: &ClusterId,
+        manifest: &Manifest,
+        has_addons: bool,
+        least: Generation,
+    ) -> Check<Generation> {
         let mut document = json!(self.scenario.portal.document);
         document["release"] = json!(manifest.version);
         document["agent_version"] = json!(manifest.agent.version);
@@ -71,7 +83,7 @@ impl Bench {
         let (set, _) = self
             .portal
             .control()
-            .set_desired(cluster, input)
+            .set_desired_from(cluster, input, least)
             .map_err(untested)?;
         Ok(set.generation)
     }
@@ -119,8 +131,36 @@ impl Bench {
         precondition("applying a valid document", self.apply(&version).await)
     }
 
+    /// Checks that the agent applies a new document, and ends a new operation.
+    pub(super) async fn still_works(&mut self) -> Check {
+        let version = self
+            .reported("a successful sync", |_| true)
+            .await?
+            .agent_version;
+        let generation = self.roll_out(&self.new_release(&version)?)?;
+        let has_applied = |report: &SyncReport| report.document.applied_generation == generation;
+        let is_decided = |report: &SyncReport| match report.document.result {
+            // Without a trusted key, the agent rejects every document.
+            ManifestRejected if report.document.applied_generation == Generation(0) => {
+                report.document.seen_generation == generation
+            }
+            _ => has_applied(report),
+        };
+        let report = self
+            .reported(
+                &format!("generation {generation} applied afterwards"),
+                is_decided,
+            )
+            .await?;
+        if has_applied(&report) {
+            let report = self.decided(generation).await?;
+            self.ensure_result(&report, Applied)?;
+        }
+        self.reports_unsupported(&self.queue(UNKNOWN)?).await
+    }
+
     /// A version for which the user gave a binary.
-    async fn update_target(&mut self) -> Check<AgentVersion> {
+    pub(super) async fn update_target(&mut self) -> Check<AgentVersion> {
         let running = self.with_document().await?.agent_version;
         let target = self.build.updates.keys().find(|it| **it != running);
         target.cloned().ok_or_else(|| {
@@ -130,7 +170,7 @@ impl Bench {
         })
     }
 
-    async fn downloaded(&mut self, manifest: &Manifest) -> Check {
+    pub(super) async fn downloaded(&mut self, manifest: &Manifest) -> Check {
         let expected = format!("a download of the agent of release {}", manifest.version);
         self.expect(&expected, |bench, _| {
             bench.downloads.was_requested(&manifest.version)
@@ -162,7 +202,13 @@ async fn rejects(
         after == before,
         format!("generation {before} still applied"),
         format!("generation {after}"),
-    )
+    )?;
+    if bench.needs_own_agent().is_err() {
+        return Ok(());
+    }
+    bench.watch_cycles().await?;
+    bench.clear();
+    bench.still_works().await
 }
 
 async fn rejects_manifest(bench: &mut Bench, defect: &str) -> Check {
@@ -235,7 +281,7 @@ async fn wrong_hash(bench: &mut Bench) -> Check {
         .agent
         .artifacts
         .iter_mut()
-        .for_each(|it| it.sha256 = Sha256Hex::of(b""));
+        .for_each(|it| it.sha256 = Sha256Hex::of(b"another file"));
     bench.roll_out(&manifest)?;
     precondition("the download", bench.downloaded(&manifest).await)?;
     for _ in 0..4 {
@@ -252,7 +298,7 @@ async fn wrong_hash(bench: &mut Bench) -> Check {
     Ok(())
 }
 
-async fn updates(bench: &mut Bench) -> Check {
+pub(super) async fn updates(bench: &mut Bench) -> Check {
     let target = bench.update_target().await?;
     let generation = bench.roll_out(&bench.new_release(&target)?)?;
     let is_done = |it: &SyncReport| {

@@ -18,7 +18,9 @@ use super::{connections, neighbour};
 use crate::conformance::{Check, Finding, ensure, failed, precondition, untested};
 use crate::process::exchange::Exchange;
 
-pub(super) const OUTAGE_FAILURES: u32 = 12;
+/// Leaves room to see what follows the twentieth failure.
+pub(super) const OUTAGE_FAILURES: u32 = 26;
+pub(super) const SHORT_OUTAGES: usize = 24;
 /// The longest request timeout that passes. A tempo need not shorten it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -29,9 +31,9 @@ struct Trial {
 }
 
 impl Bench {
-    /// When an outage that starts now ends at the latest. It leaves the longest backoff before a check has taken 25 minutes.
-    fn outage_deadline(&self) -> Instant {
-        Instant::now() + self.scaled(2700.0).min(Duration::from_mins(17))
+    /// When an outage that starts now ends at the latest. Without a tempo, that keeps a check to about half an hour.
+    pub(super) fn outage_deadline(&self) -> Instant {
+        Instant::now() + self.scaled(5400.0).min(Duration::from_mins(17))
     }
 
     /// Brings the agent to the state in which the fault can occur at the endpoint, and returns its version.
@@ -153,6 +155,14 @@ impl Bench {
         self.syncs_again(&after).await
     }
 
+    /// Only an unavailable portal leaves no legal reason to reject a later document or to hold back an operation.
+    async fn resumes_work(&mut self, sample: &Sample) -> Check {
+        if sample.demand == Demand::Retry && self.agent.node.spec.protocol == Protocol::Pbx {
+            self.still_works().await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn syncs_again(&mut self, after: &str) -> Check {
         let is_done =
             |_: &Self, it: &Exchange| it.is(Sync) && it.outcome.is_success() && !it.is_injected();
@@ -233,10 +243,48 @@ pub(super) async fn outlasts(bench: &mut Bench, samples: &[&Sample], endpoint: E
     let count = bench.injections();
     bench.clear();
     let recovery = bench.recovered(&trial, samples[0], &last).await;
-    recovery.map_err(|finding| match finding {
-        Finding::Failed { expected, received } => {
-            failed(format!("{expected}, which failed {count} times"), received)
+    with_context(recovery, &format!(", which failed {count} times"))?;
+    with_context(
+        bench.resumes_work(samples[0]).await,
+        &format!(", after {count} failed {} requests", endpoint.label()),
+    )
+}
+
+/// Injects the samples in turn, in outages of one to three failures with a recovery after each.
+pub(super) async fn recovers_repeatedly(
+    bench: &mut Bench,
+    samples: &[&Sample],
+    endpoint: Endpoint,
+) -> Check {
+    let deadline = bench.outage_deadline();
+    let version = bench.prepare(endpoint, samples).await?;
+    for (number, sample) in (0..SHORT_OUTAGES).zip(samples.iter().cycle()) {
+        let failures = 1 + (number / samples.len() % 3) as u32;
+        let trial = bench.provoke(&[sample], Some(failures), endpoint, version.as_ref())?;
+        let outcome = match bench.met(&trial).await? {
+            Some(exchange) => bench.recovered(&trial, sample, &exchange).await,
+            None if number == 0 => return not_met(&[endpoint.label()]),
+            None => Err(failed(
+                format!("another {} request", endpoint.label()),
+                bench.silence(),
+            )),
+        };
+        with_context(outcome, &format!(", in short outage {}", number + 1))?;
+        if Instant::now() > deadline {
+            break;
         }
+    }
+    bench.clear();
+    with_context(
+        bench.resumes_work(samples[0]).await,
+        ", after many short outages",
+    )
+}
+
+/// Appends to what a failed check expected.
+fn with_context(check: Check, context: &str) -> Check {
+    check.map_err(|finding| match finding {
+        Finding::Failed { expected, received } => failed(expected + context, received),
         untested => untested,
     })
 }

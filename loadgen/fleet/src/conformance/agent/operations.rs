@@ -76,6 +76,10 @@ impl Bench {
         )
     }
 
+    pub(super) async fn reports_unsupported(&mut self, id: &OperationId) -> Check {
+        self.ends_as(id, OperationStatus::Unsupported).await
+    }
+
     async fn finish_rotation(&mut self, id: &OperationId) -> Check {
         self.ends_as(id, OperationStatus::Succeeded).await?;
         self.synced().await?;
@@ -132,7 +136,7 @@ async fn offered_twice(bench: &mut Bench) -> Check {
 async fn unknown(bench: &mut Bench) -> Check {
     bench.running().await?;
     let id = bench.queue(UNKNOWN)?;
-    bench.ends_as(&id, OperationStatus::Unsupported).await
+    bench.reports_unsupported(&id).await
 }
 
 async fn resumes(bench: &mut Bench) -> Check {

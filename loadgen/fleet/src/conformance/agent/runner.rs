@@ -11,12 +11,12 @@ use tokio::time::Instant;
 
 use super::bench::{Bench, IGNORES_TEMPO};
 use super::probe::{DISTINCT_TEMPO, Probe};
-use super::stalls::{STALL, Stalls};
 use super::{AgentCase, SuiteEvent, SuiteOptions};
 use crate::conformance::outcome::CaseOutcome;
 use crate::conformance::{Check, Finding, untested};
 use crate::plan::NotStarted;
 use crate::process::command::Build;
+use crate::process::stalls::{STALL, Stalls, significant_delay};
 
 /// The number of agents that start at the same time.
 const STARTS_MAX: usize = 4;
@@ -123,7 +123,10 @@ impl Runner {
         }
         bench.clear();
         let started = Instant::now();
-        let check = (case.check)(bench).await;
+        let check = match (case.check)(bench).await {
+            Ok(()) => bench.settle().await,
+            finding => finding,
+        };
         let undecided = bench.undecided.take();
         let stall = self.stalls.longest_since(started);
         match &check {
@@ -135,8 +138,7 @@ impl Runner {
                 );
                 (Err(untested(reason)), true)
             }
-            // At a small tempo, a shorter stall can take an agent's Lease or use up its time for a step.
-            Err(Finding::Failed { .. }) => (check, stall > bench.scaled(10.0)),
+            Err(Finding::Failed { .. }) => (check, stall > significant_delay(self.options.tempo)),
             _ => undecided.map_or((check, false), |it| (Err(it), true)),
         }
     }

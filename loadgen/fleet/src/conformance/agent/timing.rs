@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::bench::{Bench, problem};
-use super::stalls::STALL;
 use super::statistics::{
     BEYOND_INTERVAL, CLOSURES, CURVE_SAMPLES, Goal, HALF_OF_LIMIT, SAMPLES, SAMPLES_MAX, SOON,
     Wait, are_long_enough, has_jitter, is_curved, is_in_range, narrowest, reaches, stays_away,
@@ -16,6 +15,7 @@ use super::statistics::{
 };
 use crate::conformance::{Check, ensure, untested};
 use crate::process::exchange::Exchange;
+use crate::process::stalls::STALL;
 
 super::cases! {
     "sync", Public, "SIGN-1", "enrolls, and sends valid signed reports" => syncs();

@@ -1,7 +1,7 @@
 //! The lifecycle of an agent that is a real process. A power cut is a SIGKILL.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use agent_core::port::Clock as _;
@@ -13,10 +13,13 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use super::{Outage, PopulationContext};
 use crate::metrics::collector::{AgentRecorder, MetricsCollector};
 use crate::plan::population::AgentSpec;
+use crate::process::activity::Activity;
 use crate::process::command::Build;
+use crate::process::exchange::Exchange;
 use crate::process::host::Host;
 use crate::process::monitor::{Checks, Invariant, Violation};
 use crate::process::node::Node;
+use crate::process::stalls::{Lateness, Stalls, significant_delay};
 use crate::process::{Event, Supervisor};
 
 /// How long the portal gets to notice that a stopped agent has abandoned its request.
@@ -35,12 +38,16 @@ pub(in crate::live) struct ProcessAgent {
     pub(in crate::live) host: Option<Host>,
     pub(in crate::live) faults: NodeFaults,
     pub(in crate::live) clock_offset_ms: Box<dyn Fn() -> i64 + Send + Sync>,
+    pub(in crate::live) stalls: Stalls,
+    /// The end of the latest exchange, and the process's activity until then.
+    pub(in crate::live) latest: Mutex<Option<(Instant, Activity)>>,
 }
 
 impl ProcessAgent {
     /// Runs the agent from its arrival to the end of the run.
     pub(in crate::live) async fn run(mut self, node: Node, secrets: Vec<String>) {
         let mut host = self.host.take();
+        tokio::spawn(self.stalls.clone().measure());
         let Self {
             context,
             spec,
@@ -139,17 +146,45 @@ impl ProcessAgent {
             }
             Event::Exited(_) | Event::Printed => {}
             Event::Exchange(exchange) => {
-                let can_update = agent
-                    .monitor
-                    .pending_update()
-                    .is_some_and(|it| self.build.updates.contains_key(it));
-                self.recorder.with_collector(|it, index| {
-                    if let Some(version) = agent.monitor.pending_update() {
-                        it.process_offered(version);
+                let offered = agent.monitor.pending_update();
+                let update = offered.filter(|version| self.build.updates.contains_key(*version));
+                let lateness = self.lateness(agent, exchange);
+                self.recorder.with_collector(|collector, index| {
+                    if let Some(version) = offered {
+                        collector.process_offered(version);
                     }
-                    it.process_exchange(index, exchange, agent.monitor.idle(), can_update);
+                    collector.process_exchange(
+                        index,
+                        exchange,
+                        agent.monitor.idle(),
+                        update,
+                        lateness,
+                    );
                 });
             }
+        }
+    }
+
+    /// The portal cannot see when a request was due. A delay of this machine counts if it fell into the request, or if it came
+    /// since the previous one and was long enough to change what the agent does.
+    fn lateness(&self, agent: &Supervisor, exchange: &Exchange) -> Lateness {
+        let origin = self.context.clock.started();
+        let activity = agent.activity();
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let (since, waited) = match &*latest {
+            Some((ended, earlier)) => (*ended, activity.longest_wait(earlier)),
+            None => (origin + exchange.began, Duration::ZERO),
+        };
+        *latest = Some((origin + exchange.ended, activity));
+        let before = self.stalls.longest_since(since).max(waited);
+        let is_significant = before >= significant_delay(agent.node.spec.tempo);
+        Lateness {
+            before: if is_significant {
+                before
+            } else {
+                Duration::ZERO
+            },
+            during: self.stalls.noticeable_since(origin + exchange.began),
         }
     }
 }

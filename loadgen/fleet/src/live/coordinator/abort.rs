@@ -1,5 +1,6 @@
 //! `--abort-on-failure`: stops a run once it can no longer pass. In a distributed run, shard 0 evaluates the sum of all shards.
 
+use record::internal::Details;
 use record::{Label as _, Micros, invariant};
 use serde::{Deserialize, Serialize};
 
@@ -14,27 +15,49 @@ pub(super) struct Interim {
     /// The time up to which they are complete.
     at: Micros,
     totals: ShardTotals,
+    #[serde(default)]
+    details: Details,
 }
 
 impl Summable for Interim {
     fn add(&mut self, other: Self) {
         self.at = self.at.min(other.at);
         self.totals.add(&other.totals);
+        self.details.add(other.details);
     }
 }
 
 impl Coordinator {
+    /// Makes the run stop as soon as it can no longer pass, which is at once if there is an `obstacle`.
+    pub(in crate::live) fn abort_on_failure(&mut self, obstacle: Option<&String>) {
+        self.aborts_on_failure = true;
+        self.stop_reason = obstacle.map(|reason| {
+            format!(
+                "--abort-on-failure ended the run at its start, because it cannot pass: {reason}"
+            )
+        });
+    }
+
     /// Stops the run if `totals`, which are those of the whole fleet up to `at`, show that it has failed.
-    pub(super) async fn abort_if_failed(&mut self, totals: &ShardTotals, at: Micros) {
+    pub(super) async fn abort_if_failed(
+        &mut self,
+        totals: &ShardTotals,
+        details: &Details,
+        at: Micros,
+    ) {
         let evidence = self.evidence(totals, at, self.scenario.agents());
         let skips = self.scenario.skips(&self.unavailable);
         let has_documents = totals.fleet.responses.agents_with_document > 0;
         let rate = syncs_per_second(&self.scenario.populations);
-        let has_failed = self.scenario.expect.iter().any(|it| {
+        let has_failed = self.scenario.expect.iter().enumerate().any(|(index, it)| {
             skips.expectation(it, has_documents).is_none()
                 && !self.is_expected_to_fail(&it.text())
                 && !self.is_expected_to_fail(&it.former_text())
-                && it.is_lost(&evidence, self.window.until, rate)
+                && it.is_lost(
+                    &evidence.of_expectation(index, it, &details.cohorts),
+                    self.window.until,
+                    rate,
+                )
         });
         if has_failed || self.has_violations(totals).await {
             self.abort();
@@ -60,13 +83,22 @@ impl Coordinator {
             return;
         }
         let totals = self.totals(at).await;
+        let details = Details {
+            cohorts: self.details(false).await.cohorts,
+            ..Details::default()
+        };
         if self.lost_shards > 0 {
             return;
         }
-        let own = Interim { at, totals };
+        let own = Interim {
+            at,
+            totals,
+            details,
+        };
         if is_complete {
             let fleet = self.interim.finish(own);
-            self.abort_if_failed(&fleet.totals, fleet.at).await;
+            self.abort_if_failed(&fleet.totals, &fleet.details, fleet.at)
+                .await;
         } else if self.has_violations(&own.totals).await {
             self.abort();
         } else if id.index > 0 {

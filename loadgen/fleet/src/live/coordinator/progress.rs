@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use record::agents::AgentPage;
 use record::exposition::Exposition;
-use record::internal::{Dashboard, Traffic};
+use record::internal::{Dashboard, Details};
 use record::result::Protocol;
 use record::snapshot::{Arrivals, GeneratorUsage, LastSync, LastSyncs};
 use record::{Fleet, Micros, RequestMetrics, Snapshot};
@@ -268,6 +268,22 @@ impl Coordinator {
         total
     }
 
+    /// The sum of all shards' details. It is empty unless they are `wanted`, or an expectation needs them.
+    pub(super) async fn details(&mut self, wanted: bool) -> Details {
+        let mut details = Details::default();
+        if wanted
+            || self
+                .scenario
+                .expect
+                .iter()
+                .any(|expectation| expectation.agent_version.is_some())
+        {
+            let parts = self.broadcast(async |shard| shard.agents.send(CollectDetails).await);
+            parts.await.into_iter().for_each(|part| details.add(part));
+        }
+        details
+    }
+
     /// The evidence in `totals`, for a fleet of `agents`.
     pub(super) fn evidence<'a>(
         &self,
@@ -300,30 +316,29 @@ impl Coordinator {
         if self.lost_shards > 0 {
             return None;
         }
-        if self.dashboard.receiver_count() > 0 {
-            let mut traffic = Traffic::default();
-            for part in self
-                .broadcast(async |shard| shard.agents.send(CollectDetails).await)
-                .await
-            {
-                traffic.add(&part.traffic);
-            }
+        let has_dashboard = self.dashboard.receiver_count() > 0;
+        let details = self.details(has_dashboard).await;
+        if has_dashboard {
             self.dashboard
-                .send_replace(Dashboard::new(&totals.recorded.samples, traffic));
+                .send_replace(Dashboard::new(&totals.recorded.samples, &details));
         }
         let evidence = self.evidence(&totals, at, self.scenario.agents());
         let scenario = Arc::clone(&self.scenario);
         let skips = scenario.skips(&self.unavailable);
-        let evaluate = |expected: &Expectation| {
-            let mut evaluation = expected.evaluate_so_far(&evidence);
+        let evaluate = |(index, expected): (usize, &Expectation)| {
+            let mut evaluation = expected.evaluate_so_far(&evidence.of_expectation(
+                index,
+                expected,
+                &details.cohorts,
+            ));
             if let Some(skip) = skips.expectation(expected, true) {
                 skip.apply(&mut evaluation);
             }
             evaluation
         };
-        let evaluations = scenario.expect.iter().map(evaluate).collect();
+        let evaluations = scenario.expect.iter().enumerate().map(evaluate).collect();
         if self.aborts_on_failure {
-            self.abort_if_failed(&totals, at).await;
+            self.abort_if_failed(&totals, &details, at).await;
         }
         Some((evaluations, totals.last_syncs.summary()))
     }

@@ -143,6 +143,7 @@ impl Command<Shard> for CollectDetails {
         let mut details = Details::default();
         for collector in &shard.collectors {
             let collector = lock(collector);
+            details.add(collector.version_details());
             details.traffic.add(&collector.traffic);
             details.breakdown.add(&collector.breakdown());
             let mut log = collector.request_log.clone();

@@ -66,6 +66,8 @@ pub(super) struct AgentState {
     pub(super) updating: bool,
     /// The version of the agent's latest self-update.
     pub(super) updated: Option<AgentVersion>,
+    /// The `clock_offset_ms` of its latest report, in seconds.
+    pub(super) clock_correction: Option<i32>,
     /// Whether the process is about to exit voluntarily, which is not a crash.
     pub(super) exits: bool,
     pub(super) last_call: Option<(Endpoint, Outcome)>,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use agent_core::checkin::log_event::{LogEvent as CheckInEvent, RunOutcome};
 use agent_core::log_event::{LogEvent, Severity};
-use protocol::id::AgentVersion;
 use record::agents::AgentName;
 use record::history::HistoryEventKind::{Problem, Routine, State};
 use record::history::{AgentHistory, HistoryEventKind, visit_rankings};
@@ -88,12 +87,9 @@ impl MetricsCollector {
         }
     }
 
-    /// Notes the version in a request, if it has changed.
-    pub(super) fn remember_version(&mut self, index: usize, version: &AgentVersion, at: Micros) {
-        if self.histories.version(index) != Some(version) {
-            Arc::make_mut(&mut self.histories).set_version(index, version);
-            self.remember(index, event(at, State, &format!("runs agent {version}")));
-        }
+    /// Adds an event that a full history keeps longer than its requests.
+    pub(super) fn remember_milestone(&mut self, index: usize, text: &str, at: Micros) {
+        self.remember(index, event(at, State, text));
     }
 
     /// Adds a log event, without the counters and IDs that would keep repeats from collapsing.
@@ -120,6 +116,10 @@ impl MetricsCollector {
                 kind = if *succeeded { Routine } else { Problem };
                 let outcome = if *succeeded { "succeeded" } else { "failed" };
                 (format!("operation step {step} {outcome}"), 0)
+            }
+            LogEvent::UpdateBegun { .. } | LogEvent::Updated { .. } => {
+                kind = State;
+                (logged.to_string(), 0)
             }
             _ => (logged.to_string(), 0),
         };

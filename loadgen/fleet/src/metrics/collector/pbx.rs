@@ -82,8 +82,13 @@ impl MetricsCollector {
         self.content.now = run_time(now);
         self.content.request(index, request);
         match request {
-            Request::Enroll(it) => self.remember_version(index, &it.agent_version, run_time(now)),
-            Request::Sync(it) => self.remember_version(index, &it.agent_version, run_time(now)),
+            Request::Enroll(request) => {
+                self.note_version(index, &request.agent_version, run_time(now));
+            }
+            Request::Sync(report) => {
+                self.note_version(index, &report.agent_version, run_time(now));
+                self.note_clock_correction(index, report.clock_offset_ms, run_time(now));
+            }
             _ => {}
         }
         let agent = &mut self.agents[index];

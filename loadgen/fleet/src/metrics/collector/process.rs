@@ -18,6 +18,10 @@ use record::{Micros, Outcome, Sample};
 use super::MetricsCollector;
 use crate::process::exchange::Exchange;
 use crate::process::monitor::{Checks, Violation};
+use crate::process::stalls::Lateness;
+
+/// A smaller change of a reported clock offset is noise, in an agent that takes the time from every response.
+const CORRECTION_MS_MIN: u64 = 10_000;
 
 impl MetricsCollector {
     pub(crate) fn process_checked(&mut self, index: usize, now: Now, checks: Checks) {
@@ -52,22 +56,21 @@ impl MetricsCollector {
             .or_default();
     }
 
-    /// `can_update` is true while the agent has the valid manifest of another version, whose binary is available.
+    /// `update` is set while the agent has the valid manifest of another version, whose binary is available.
     pub(crate) fn process_exchange(
         &mut self,
         index: usize,
         exchange: &Exchange,
         idle: Option<IdleWhy>,
-        can_update: bool,
+        update: Option<&AgentVersion>,
+        lateness: Lateness,
     ) {
         let Some(endpoint) = exchange.entry.endpoint else {
             return;
         };
-        let (started, at, outcome) = (
-            exchange.began.into(),
-            exchange.ended.into(),
-            exchange.outcome,
-        );
+        let started = Micros::from(exchange.began);
+        let at = Micros::from(exchange.ended);
+        let outcome = exchange.outcome;
         if self.agents[index].last_call.is_none() {
             self.waive_recoveries(index, started);
         }
@@ -86,14 +89,16 @@ impl MetricsCollector {
             self.traffic
                 .record(endpoint, exchange.messages.body.len(), response.body.len());
         }
-        self.recorder.planned(endpoint, started);
+        let intended = started.since(lateness.before.into());
+        let started = (started + lateness.during.into()).min(at);
+        self.recorder.planned(endpoint, intended);
         self.started(index, endpoint, started);
         self.ended(
             index,
             &Sample {
                 endpoint,
                 outcome,
-                intended: started,
+                intended,
                 started,
                 first_byte_out: Some(started),
                 ended: at,
@@ -126,8 +131,15 @@ impl MetricsCollector {
             }
             _ => self.set_state(index, Gauge::BackingOff, at),
         }
-        self.fleet.update_attempts += u64::from(can_update && !self.agents[index].updating);
-        self.set_updating(index, can_update, at);
+        if let Some(version) = update.filter(|_| !self.agents[index].updating) {
+            self.fleet.update_attempts += 1;
+            self.remember_milestone(
+                index,
+                &format!("has the valid manifest of agent {version}"),
+                at,
+            );
+        }
+        self.set_updating(index, update.is_some(), at);
     }
 
     fn process_reported(&mut self, index: usize, report: &SyncReport, at: Micros) {
@@ -135,6 +147,11 @@ impl MetricsCollector {
         if !std::mem::replace(&mut agent.set_up, true) {
             agent.gap_started_at = Some(at);
             self.set_state(index, Gauge::Healthy, at);
+        }
+        let corrected_ms = i64::from(self.agents[index].clock_correction.unwrap_or(0)) * 1_000;
+        if corrected_ms.abs_diff(report.clock_offset_ms) >= CORRECTION_MS_MIN {
+            let offset_ms = report.clock_offset_ms;
+            self.remember_log_event(index, &LogEvent::ClockCorrected { offset_ms }, at);
         }
         if self
             .histories

@@ -77,6 +77,7 @@ impl MetricsCollector {
                 self.check_latest(index, |it| it.request_ended(index, call));
             }
         }
+        self.record_in_cohorts(index, call, is_injected);
         self.export_request(call, is_injected);
         self.record_connection(call);
         // A failure is added together with the details of its response.

@@ -69,6 +69,7 @@ impl MetricsCollector {
         for (gauge, count) in self.gauges.counted() {
             self.recorder.gauge(gauge, at, count);
         }
+        self.read_cohort_gauges(at);
         for (number, condition) in self.fleet.unwanted.iter().enumerate() {
             let Some((state, violating_value)) = condition.of.state(at, self.window) else {
                 continue;

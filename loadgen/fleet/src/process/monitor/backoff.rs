@@ -3,7 +3,9 @@
 //! "Exponentially from 5 seconds up to 5 minutes, with jitter" admits full jitter, where any single wait can be near zero, and
 //! decorrelated jitter, which can stay near 5 s for several attempts. Only the sum of several waits can therefore be too short.
 
-/// The probability that a legal agent violates [`least_total`] at one retry.
+use std::ops::Range;
+
+/// The probability that a legal agent violates [`least_sum`] at one retry.
 const FALSE_ALARM_RATE: f64 = 1e-7;
 const FIRST_SECONDS: f64 = 5.0;
 const LONGEST_SECONDS: f64 = 300.0;
@@ -22,11 +24,17 @@ fn lower_quantile(widths: impl Iterator<Item = f64>, probability: f64) -> f64 {
 
 /// The least sum of the first `count` waits in an outage, in the agent's seconds.
 pub(crate) fn least_total(count: u32) -> f64 {
-    let ceilings = (0..count).map(|it| (FIRST_SECONDS * f64::from(it).exp2()).min(LONGEST_SECONDS));
-    let full = lower_quantile(ceilings, FALSE_ALARM_RATE);
+    least_sum(0..count)
+}
+
+/// The least sum of these waits in an outage, which are numbered from 0.
+pub(super) fn least_sum(waits: Range<u32>) -> f64 {
+    let ceiling = |number| (FIRST_SECONDS * f64::from(number).exp2()).min(LONGEST_SECONDS);
+    let full = lower_quantile(waits.clone().map(ceiling), FALSE_ALARM_RATE);
     // Each wait after the first is uniform from 5 s to at least 15 s.
-    let ranges = (1..count).map(|_| 2.0 * FIRST_SECONDS);
-    let decorrelated = FIRST_SECONDS * f64::from(count) + lower_quantile(ranges, FALSE_ALARM_RATE);
+    let ranges = waits.clone().skip(1).map(|_| 2.0 * FIRST_SECONDS);
+    let decorrelated =
+        FIRST_SECONDS * waits.len() as f64 + lower_quantile(ranges, FALSE_ALARM_RATE);
     full.min(decorrelated)
 }
 

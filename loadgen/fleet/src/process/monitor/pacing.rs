@@ -1,6 +1,7 @@
 //! The waits between requests, and the times in their signatures.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
@@ -9,12 +10,13 @@ use protocol::pbx::call::RetryAfter;
 use protocol::problem::ProblemCode;
 use record::{Micros, Outcome};
 
-use super::backoff::least_total;
+use super::backoff::least_sum;
 use super::{Checks, Exchange, Invariant, Recent};
 
 /// The average interval below which syncs are too frequent, and how many may be early, for example after an operation.
 const SYNC_INTERVAL_MIN: Duration = Duration::from_secs(20);
 const EARLY_SYNCS_MAX: u32 = 3;
+const LATEST_WAITS: usize = 5;
 /// Half of the skew that a portal accepts.
 const CLOCK_ERROR_SECONDS_MAX: u64 = 30;
 /// Some timers fire slightly early.
@@ -46,6 +48,28 @@ struct Failure {
 struct Waits {
     count: u32,
     total: Duration,
+    /// The long waits at the start of an outage would hide a backoff that collapses later.
+    latest: [Duration; LATEST_WAITS],
+}
+
+impl Waits {
+    fn with(mut self, wait: Duration) -> Self {
+        self.latest[self.count as usize % LATEST_WAITS] = wait;
+        Self {
+            count: self.count + 1,
+            total: self.total + wait,
+            ..self
+        }
+    }
+
+    /// The numbers of all waits and of the latest ones, each with their sum.
+    fn sums(&self) -> [(Range<u32>, Duration); 2] {
+        let latest = self.count.saturating_sub(LATEST_WAITS as u32)..self.count;
+        [
+            (0..self.count, self.total),
+            (latest, self.latest.iter().sum()),
+        ]
+    }
 }
 
 /// What a response requires of the next request.
@@ -118,19 +142,27 @@ impl Pacing {
         let (name, waited) = (exchange.name(), exchange.began.saturating_sub(failure.at));
         match failure.duty {
             Duty::BackOff if failure.digest.is_none_or(|it| it == exchange.digest) => {
-                let (count, total) = (failure.backoff.count + 1, failure.backoff.total + waited);
-                let least = Duration::from_secs_f64(least_total(count) * self.tempo);
+                let waits = failure.backoff.with(waited);
+                let least = |numbers: &Range<u32>| {
+                    Duration::from_secs_f64(least_sum(numbers.clone()) * self.tempo)
+                };
+                let is_enough = |(numbers, total): &(Range<u32>, Duration)| {
+                    *total + TIMER_ERROR >= least(numbers)
+                };
+                let [all, latest] = waits.sums();
+                let decisive = if is_enough(&all) { latest } else { all };
                 checks.ensure(
                     Invariant::Pacing,
-                    total + TIMER_ERROR >= least,
+                    is_enough(&decisive),
                     format_args!(
-                        "waits of at least {} in all, as a backoff after {count} failures, the last `{}` (ANS-8)",
-                        Micros::from(least),
+                        "waits of at least {} in all, as a backoff after {} failures, the last `{}` (ANS-8)",
+                        Micros::from(least(&decisive.0)),
+                        waits.count,
                         failure.outcome
                     ),
-                    format_args!("{count} more {name} requests within {}", Micros::from(total)),
+                    format_args!("{} more {name} requests within {}", decisive.0.len(), Micros::from(decisive.1)),
                 );
-                return Waits { count, total };
+                return waits;
             }
             Duty::WaitSeconds(seconds) => checks.ensure(
                 Invariant::Pacing,

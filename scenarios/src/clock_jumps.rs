@@ -1,0 +1,57 @@
+//! A clock that jumps before the agents have started is only a constant offset to them.
+
+use record::micros::Window;
+use record::series::Gauge;
+use record::{Micros, RunResult};
+
+use crate::fault::catalog::Fault;
+use crate::scenario::validated::Scenario;
+use crate::timeline::entry::{Action, TimelineEntry};
+
+impl Scenario {
+    /// Describes the jumps that no enrolled agent saw. A fault from the very start is meant as a constant offset.
+    pub(crate) fn premature_jumps(&self, result: &RunResult) -> Vec<String> {
+        let describe = |(entry, step): (&TimelineEntry, &record::timeline::Step)| {
+            let Action::Inject(injection) = &entry.action else {
+                return None;
+            };
+            let rule = &injection.rule;
+            let (Fault::Clock(clock) | Fault::NodeClock(clock)) = rule.fault else {
+                return None;
+            };
+            // With a count, the jump comes at a request of each agent.
+            if clock.offset_ms == 0
+                || (entry.at + rule.when.after).is_zero()
+                || rule.when.from > Some(1)
+            {
+                return None;
+            }
+            let at = step.outcome_at(result.run.window.until)?.at + rule.when.after.into();
+            let population = rule
+                .when
+                .population
+                .as_ref()
+                .and_then(|name| result.fleet.populations.get(name));
+            let series =
+                population.map_or(&result.series, |population| &population.requests.series);
+            let until_then = Window {
+                from: Micros::ZERO,
+                until: at + Micros::from_seconds(series.width_seconds() + 1),
+            };
+            let enrolled = series
+                .shares_during(until_then, Gauge::Enrolled)
+                .reduce(f64::max)?;
+            (enrolled == 0.0).then(|| {
+                format!(
+                    "fault `{}` moved the clock at {at}, before any agent had enrolled, so the jump is untested; inject it later, or at 0s for a constant offset",
+                    rule.name
+                )
+            })
+        };
+        self.timeline
+            .iter()
+            .zip(&result.timeline)
+            .filter_map(describe)
+            .collect()
+    }
+}
