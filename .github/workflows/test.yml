@@ -47,7 +47,7 @@ jobs:
         tiers:
           - format tidy lint python-lint deny doc api released
           - manual vectors python-client hostile-requests dashboards fuzz mutants main-job
-          - own-portal findings own-agent
+          - own-portal findings own-agent shipped-scenarios
           - cluster
     container:
       image: rust:1.95-bookworm

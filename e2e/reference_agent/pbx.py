@@ -62,9 +62,14 @@ def requested_wait(response: Response) -> float:
     return int(value) if value.isdigit() else max(parsedate_to_datetime(value).timestamp() - time.time(), 0)
 
 
+def sleep(seconds: float) -> None:
+    """Under libfaketime 0.9.10, `time.sleep` fails."""
+    select.select([], [], [], seconds)
+
+
 def idle() -> NoReturn:
     while not planted("exits-when-idle"):
-        time.sleep(60)
+        sleep(60)
     sys.exit("revoked")
 
 
@@ -78,6 +83,7 @@ class Agent:
         self.failures = 0
         self.wait = 5.0
         self.sequence = 0
+        self.next_sync = time.monotonic()
         self.last_error: Json | None = None
         self.seen, self.result = self.state["applied"], "applied"
 
@@ -106,7 +112,10 @@ class Agent:
         self.failures += 1
         if planted("gives-up") and self.failures == 10:
             idle()
-        time.sleep(self.wait * TEMPO)
+        sleep(self.wait * TEMPO)
+
+    def adopt_time(self, response: Response) -> None:
+        self.offset = datetime.fromisoformat(response.body["portal_time"]).timestamp() - time.time()
 
     def call(self, path: str, message: Json | None = None) -> Response:
         """Retries until the request succeeds or is rejected for good."""
@@ -118,6 +127,8 @@ class Agent:
             rejections += response.status in (400, 401) and not planted("no-attempt-limit")
             if response.status == 200:
                 self.failures = 0
+                if planted("follows-portal-time") and "portal_time" in response.body:
+                    self.adopt_time(response)
                 return response
             is_revoked = "id" in self.state and not planted("ignores-401")
             if code == "image_mismatch" or (response.status == 401 and (is_revoked or rejections == 3)):
@@ -125,11 +136,11 @@ class Agent:
             if rejections == 3 or response.status in (404, 426):
                 return response
             if code == "replayed":
-                time.sleep(1)
+                sleep(1)
             elif code == "clock_skew" and not planted("ignores-skew"):
-                self.offset = datetime.fromisoformat(response.body["portal_time"]).timestamp() - time.time()
+                self.adopt_time(response)
             elif response.status == 429 and not planted("ignores-retry-after"):
-                time.sleep(requested_wait(response) + random.uniform(0, 10) * TEMPO)
+                sleep(requested_wait(response) + random.uniform(0, 10) * TEMPO)
             else:
                 self.back_off()
 
@@ -255,17 +266,19 @@ class Agent:
             self.operate(operation)
         clock = time.time if planted("wall-clock-timer") else time.monotonic
         deadline = clock() + max(due - time.monotonic(), 20 * TEMPO)
+        if planted("fixed-schedule"):
+            self.next_sync += TEMPO * random.uniform(*INTERVAL)
+            deadline = self.next_sync
         while (left := deadline - clock()) > 0:
-            # Under libfaketime 0.9.10, time.sleep fails.
-            select.select([], [], [], left)
+            sleep(left)
 
     def run(self) -> NoReturn:
         if planted("slow-start"):
-            time.sleep(random.uniform(0.1, 0.6))
+            sleep(random.uniform(0.1, 0.6))
         elif "id" in self.state:
             if planted("stalls-after-restart"):
                 idle()
-            time.sleep(random.uniform(0, 30) * TEMPO)
+            sleep(random.uniform(0, 30) * TEMPO)
         unusable = 0
         while True:
             try:

@@ -1,6 +1,7 @@
 //! `cargo xtask test-agents`: builds pbx-agent in several versions with a test key, for `loadgen run --builds`.
 //!
-//! Unlike the published agent, these are linked dynamically, so that libfaketime can move their clocks. They have no `lab` feature.
+//! Unlike the published agent, these are linked dynamically, so that libfaketime can move their clocks. By default, all
+//! versions are one build with the `lab` feature, which obeys a scenario's tempo.
 
 use std::fs;
 use std::io::Write;
@@ -10,9 +11,11 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
-use crate::binaries::{Build, executable_path};
+use crate::binaries::{Build, LAB_FEATURES, executable_path};
 use crate::project::Project;
 
+/// The variable that sets the version: at compile time, or for a `lab` build at run time.
+const VERSION: &str = "PBX_AGENT_VERSION";
 /// The version with which the shipped scenarios start.
 const FIRST: &str = "1.4.0";
 /// The versions to which they update.
@@ -24,12 +27,27 @@ pub(crate) struct Options {
     /// The versions that 1.4.0 can update to. The default serves all shipped scenarios.
     #[arg(value_name = "VERSION", default_values = UPDATES)]
     updates: Vec<String>,
+    /// Build each version without the `lab` feature. It ignores the tempo, so most scenarios take five times as long.
+    #[arg(long)]
+    real_timers: bool,
+}
+
+/// How the agents measure their waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Timers {
+    Scaled,
+    Real,
 }
 
 pub(crate) fn run(project: &Project, options: &Options, out: &mut impl Write) -> Result<()> {
     let directory = build(
         project,
         &Vec::from_iter(options.updates.iter().map(String::as_str)),
+        if options.real_timers {
+            Timers::Real
+        } else {
+            Timers::Scaled
+        },
     )?;
     Ok(writeln!(
         out,
@@ -39,7 +57,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut impl Write) ->
 }
 
 /// Replaces the directory of the builds, and returns its path.
-pub(crate) fn build(project: &Project, updates: &[&str]) -> Result<PathBuf> {
+pub(crate) fn build(project: &Project, updates: &[&str], timers: Timers) -> Result<PathBuf> {
     let directory = project.target.join("test-agents");
     let mut keys = Command::new(Build::Plain.binary(project, "mock-portal")?);
     if directory.exists() {
@@ -56,32 +74,50 @@ pub(crate) fn build(project: &Project, updates: &[&str]) -> Result<PathBuf> {
     let files = updates.iter().map(|it| (*it, format!("pbx-agent-{it}")));
     // The first version comes last, so that loadgen rejects the directory of an interrupted build.
     for (version, file) in files.chain([(FIRST, "pbx-agent".to_owned())]) {
-        eprintln!("xtask: building pbx-agent {version} …");
-        let mut cargo = Build::Plain.cargo(project, "build");
-        // The settings and the directory keep these binaries apart from the plain and the static one.
-        cargo
-            .args(["--quiet", "--message-format=json", "--bin=pbx-agent"])
-            .arg("--config=profile.dev.package.pbx-agent.strip=true")
-            .arg("--config=profile.dev.package.pbx-agent.debug-assertions=false")
-            .arg("--target-dir")
-            .arg(project.target.join("versioned"))
-            .env("CARGO_BUILD_BUILD_DIR", &project.target)
-            .env("PBX_AGENT_VERSION", version)
-            .env("PBX_RELEASE_KEYS", key);
-        let binary = executable_path(project.run("build test agent", &mut cargo)?, "pbx-agent")?;
+        let name = if timers == Timers::Real {
+            version
+        } else {
+            "lab"
+        };
+        let copy = std::path::absolute(directory.join(format!("{name}.bin")))?;
+        if !copy.exists() {
+            eprintln!("xtask: building pbx-agent {name} …");
+            let binary = compile(project, timers, version, key)?;
+            fs::copy(binary, &copy).with_context(|| format!("write {}", copy.display()))?;
+        }
+        let mut check = Command::new(&copy);
         project
-            .run("test agent version", Command::new(&binary).arg("version"))?
+            .run(
+                "test agent version",
+                check.arg("version").env(VERSION, version),
+            )?
             .ensure_success(&format!("{version} is not a valid version"))?;
-        let copy = std::path::absolute(directory.join(format!("{version}.bin")))?;
-        fs::copy(binary, &copy).with_context(|| format!("write {}", copy.display()))?;
-        fs::write(directory.join(&file), launcher(&copy))
+        fs::write(directory.join(&file), launcher(&copy, version))
             .with_context(|| format!("write {file}"))?;
     }
     Ok(directory)
 }
 
+/// A `lab` build gets its version from the launcher, and its key from loadgen.
+fn compile(project: &Project, timers: Timers, version: &str, key: &str) -> Result<PathBuf> {
+    let mut cargo = Build::Plain.cargo(project, "build");
+    // The settings and the directory keep these binaries apart from the plain and the static ones.
+    cargo
+        .args(["--quiet", "--message-format=json", "--bin=pbx-agent"])
+        .arg("--config=profile.dev.package.pbx-agent.strip=true")
+        .arg("--config=profile.dev.package.pbx-agent.debug-assertions=false")
+        .arg("--target-dir")
+        .arg(project.target.join("versioned"))
+        .env("CARGO_BUILD_BUILD_DIR", &project.target);
+    match timers {
+        Timers::Scaled => cargo.args(LAB_FEATURES),
+        Timers::Real => cargo.env(VERSION, version).env("PBX_RELEASE_KEYS", key),
+    };
+    executable_path(project.run("build test agent", &mut cargo)?, "pbx-agent")
+}
+
 /// The file that agents install and download. A development build itself can exceed the size limit of an update.
-fn launcher(binary: &Path) -> String {
+fn launcher(binary: &Path, version: &str) -> String {
     let path = binary.to_string_lossy().replace('\'', r"'\''");
-    format!("#!/bin/sh\nexec '{path}' \"$@\"\n")
+    format!("#!/bin/sh\n{VERSION}='{version}' exec '{path}' \"$@\"\n")
 }

@@ -1,77 +1,119 @@
-"""Runs the shipped scenarios against agents without the `lab` feature. They run side by side in real time, for 45 minutes.
+"""Runs the shipped scenarios, side by side, against our agents and against the legal variants of the independent ones.
 
 pytest collects this file only when it is named.
 """
 
+import re
+import shlex
 import subprocess
+import sys
+import time
 import tomllib
-from contextlib import suppress
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
+from threading import Lock
 
 import pytest
 
+SOURCES = Path(__file__).parents[1]
 DIRECTORY = Path(__file__).parents[3] / "scenarios"
 SCENARIOS = {path.stem: tomllib.loads(path.read_text()) for path in sorted(DIRECTORY.glob("*.toml")) if path.stem != "Cargo"}
 del SCENARIOS["soak"]  # It takes thirty days.
+RUNS_MAX = 26
 AGENTS = 6
-OVERLOADED = 3
-# Six are too few for the shares in these.
-LARGER = {"api-down": 10, "revocation-wave": 10}
+PASS, USAGE, OVERLOADED, NO_DATA = 0, 2, 3, 5
+# Six are too few for the shares or peaks in these.
+LARGER = {"api-down": 10, "revocation-wave": 10, "portal-outage": 10, "replay-after-restart": 12, "wave-429": 17}
 # A part of each needs a simulated node.
 PARTIAL = {"damaged-servers", "failed-restores", "operations-mix", "operations-under-faults", "restore-and-upgrade"}
 # A limit on a share of a few requests can leave these undecided.
 RANDOM = {"replay-after-restart", "revocation-wave", "rolling-deploy"}
+VARIANTS = ["default", "full-jitter", "decorrelated-jitter", "uniform-jitter", "follows-portal-time"]
+# In a mixed fleet, each node has the next variant. A variant has a fleet of its own where the scenario is about its choice.
+RUNS = [(name, agent) for name in SCENARIOS for agent in ("ours", "mixed")]
+RUNS += [("clock-skew", "follows-portal-time"), ("storm-426", "full-jitter")]
+RUNS += [("portal-outage", variant) for variant in VARIANTS if "jitter" in variant]
+
+
+def seconds(name):
+    number, unit = re.fullmatch(r"(\d+)([sm])", SCENARIOS[name]["duration"]).groups()
+    return int(number) * (60 if unit == "m" else 1)
+
+
+def agent_options(name, agent, builds):
+    is_check_in = SCENARIOS[name]["population"][0].get("protocol") == "check-in"
+    if agent == "ours":
+        return ["--command=./opensource-agent --root {dir}" if is_check_in else f"--builds={builds}"]
+    python = shlex.join([sys.executable, str(SOURCES / ("check_in.py" if is_check_in else "pbx.py"))])
+    if agent == "mixed":
+        return [f"--command=set -- {' '.join(VARIANTS)}; shift $((${{LAB_NODE##*-}} % $#)); exec {python} $1"]
+    return [f"--command=exec {python} {agent}"]
 
 
 @pytest.fixture(scope="module")
 def runs(request, tmp_path_factory):
     binaries = request.config.getoption("binaries").resolve()
     builds = request.config.getoption("builds").resolve()
-    directory, processes = tmp_path_factory.mktemp("shipped"), {}
+    directory, processes, starting = tmp_path_factory.mktemp("shipped"), [], Lock()
+    # The "binary" of an independent agent is a file with its version.
+    updates = []
+    for launcher in builds.glob("pbx-agent-*"):
+        version = launcher.name.removeprefix("pbx-agent-")
+        (directory / version).write_text(version)
+        updates.append(f"--update={version}={directory / version}")
 
-    def start(name):
-        is_check_in = SCENARIOS[name]["population"][0].get("protocol") == "check-in"
-        agent = "--command=./opensource-agent --root {dir}" if is_check_in else f"--builds={builds}"
-        arguments = ["run", name, f"--agents={LARGER.get(name, AGENTS)}", f"--out={directory / name}", agent]
-        with (directory / f"{name}.log").open("w") as log:
-            processes[name] = subprocess.Popen([binaries / "loadgen", *arguments], cwd=binaries, stdout=log, stderr=log)
+    def run_once(name, agent):
+        out = directory / f"{name}-{agent}"
+        options = [f"--agents={LARGER.get(name, AGENTS)}", f"--out={out}", *agent_options(name, agent, builds)]
+        with starting, out.with_suffix(".log").open("w") as log:
+            # Many starts at once would overload the machine.
+            time.sleep(1.5)
+            command = [binaries / "loadgen", "run", name, *options, *([] if agent == "ours" else updates)]
+            process, started = subprocess.Popen(command, cwd=binaries, stdout=log, stderr=log), time.monotonic()
+            processes.append(process)
+        code = process.wait()
+        ratio = (time.monotonic() - started) / seconds(name)
+        return code, out.with_suffix(".log").read_text(), ratio
 
-    def wait(name: str) -> int:
+    def run(name, agent):
+        code, log, ratio = run_once(name, agent)
+        is_busy = code == OVERLOADED and "the generator" in log and "panicked at" not in log
+        return run_once(name, agent) if is_busy else (code, log, ratio)
+
+    def finish(name, agent):
         for _ in range(50):
-            with suppress(subprocess.TimeoutExpired):
-                return processes[name].wait(timeout=60)
+            if wait([futures[name, agent]], timeout=60).done:
+                return futures[name, agent].result()
             # xtask ends a tier that prints nothing.
-            print(f"waiting for {name}; {sum(it.poll() is None for it in processes.values())} still run", flush=True)
+            print(f"waiting for {name}; {sum(not future.done() for future in futures.values())} runs remain", flush=True)
         raise TimeoutError(name)
 
-    def read_log(name):
-        log = (directory / f"{name}.log").read_text()
-        assert "panicked at" not in log, log
-        return log
-
-    def finish(name):
-        if wait(name) == OVERLOADED and "the generator could not keep up" in read_log(name):
-            start(name)
-        return wait(name), read_log(name)
-
-    for name in [item.callspec.params["name"] for item in request.session.items if item.module is request.module]:
-        start(name)
+    selected = [item.callspec.params for item in request.session.items if item.module is request.module]
+    selected.sort(key=lambda params: -seconds(params["name"]))
+    pool = ThreadPoolExecutor(RUNS_MAX)
+    futures = {(params["name"], params["agent"]): pool.submit(run, **params) for params in selected}
     yield finish
-    for process in processes.values():
+    pool.shutdown(wait=False, cancel_futures=True)
+    for process in processes:
         process.kill()
-        process.wait()
 
 
-@pytest.mark.parametrize("name", SCENARIOS)
-def test_shipped(runs, name, capsys):
+@pytest.mark.parametrize(("name", "agent"), RUNS)
+def test_shipped(runs, name, agent, capsys):
     with capsys.disabled():
-        code, log = runs(name)
+        code, log, ratio = runs(name, agent)
+        print(f" {name}, {agent}: exit code {code} after {ratio:.2f} times its duration", flush=True)
     lines = [line for line in log.splitlines() if "/s done" not in line]
     print(*lines, sep="\n")
-    if name in PARTIAL:
-        assert code == 5 and "this run cannot end in PASS" in log and "needs a simulated node" in log
-    elif any("wrong_images" in population for population in SCENARIOS[name]["population"]):
-        assert code == 2 and "need simulated nodes" in log
+    assert "panicked at" not in log
+    is_hopeless = "this run cannot end in PASS" in log
+    if any("wrong_images" in population for population in SCENARIOS[name]["population"]):
+        assert code == USAGE and "need simulated nodes" in log
+    elif name in PARTIAL:
+        assert code == NO_DATA and is_hopeless and "needs a simulated node" in log
+    elif agent != "ours" and is_hopeless:
+        # The independent agent has no node.
+        assert code == NO_DATA and "starts k3s inside {dir}" in log
     else:
-        assert "this run cannot end in PASS" not in log
-        assert code == 0 or (name in RANDOM and code == 5 and "in a fleet this small" in lines[-1])
+        assert not is_hopeless
+        assert code == PASS or (name in RANDOM and code == NO_DATA and "in a fleet this small" in lines[-1])

@@ -1,5 +1,9 @@
 """Scenarios whose agents are processes. The file's name makes these long tests start first."""
 
+import signal
+import time
+from pathlib import Path
+
 import pytest
 
 MIXED = """
@@ -21,6 +25,7 @@ expect = [
 SHORT = """
 name = "short"
 duration = "10s"
+generator.lateness_p99_at_most = "10s"
 population = [{ name = "real", count = 1, tempo = 0.2, node.boot_time = "0s" }]
 expect = [{ count = { endpoint = "sync", outcome = "ok", at_least = 2 } }]
 """
@@ -36,6 +41,7 @@ expect = [{ enrolled = { exactly = "all" } }]
 LATE = """
 name = "late"
 duration = "14s"
+generator.lateness_p99_at_most = "10s"
 population = [{ name = "real", count = 1, tempo = 0.05, node.boot_time = "0s" }]
 timeline = [{ at = "2s", do.inject = { name = "closed", fault = "refuse", lasts = "2s" } }]
 expect = [{ recovery = { after = "closed.end", within = "9s" } }]
@@ -62,13 +68,50 @@ timeline = [
 ]
 expect = [{ updated = { to = "1.4.9", exactly = 0 } }, { updated = { to = "1.5.0", exactly = "all" } }]
 """
+STALLED = """
+name = "stalled"
+duration = "40s"
+warm_up = "10s"
+invariants = ["pacing"]
+population = [{ name = "real", count = 3, tempo = 0.1, node.boot_time = "0s" }]
+expect = [{ sync_deficit = { at_most = 0.05 } }]
+"""
 
 
-@pytest.mark.parametrize("scenario", ["storm-426", "portal-outage"])
-def test_shipped(lab, scenario):
-    output, _ = lab.call("run", scenario, "--agents=12", "--out=out", *lab.pbx_agent(), exits=0)
-    assert "untested for processes: steps-recorded" in output
+def tolerant_copy(lab, scenario: str) -> str:
+    """The other tests keep this machine busy, which is no concern of these."""
+    text = (Path(__file__).parents[3] / "scenarios" / f"{scenario}.toml").read_text()
+    (lab.directory / "s.toml").write_text(f'generator.lateness_p99_at_most = "10s"\n{text}')
+    return "s.toml"
+
+
+def test_shipped(lab):
+    output, _ = lab.call("run", tolerant_copy(lab, "storm-426"), "--agents=12", "--out=out", *lab.pbx_agent(), exits=0)
+    assert "untested for processes: steps-recorded" in output and "timers scaled to tempo 0.2" in output
+    assert "Agents by version" in (lab.directory / "out/report.html").read_text()
     lab.call("view", "out", exits=0)
+
+
+def test_failure_names_the_duty(lab) -> None:
+    output, _ = lab.call("run", tolerant_copy(lab, "storm-426"), "--agents=6", *lab.python("pbx.py", "ignores-426"), exits=1)
+    verdict = output.splitlines()[-1]
+    assert verdict.startswith("FAIL") and "did not update after a 426" in verdict and "check its time" not in verdict
+    assert "has the valid manifest of agent 1.5.0" in output
+
+
+def test_stall_of_loadgen_is_not_blamed_on_the_agents(lab) -> None:
+    (lab.directory / "s.toml").write_text(STALLED)
+    process = lab.start("run", "s.toml", *lab.pbx_agent())
+    try:
+        progress = (line for line in process.stderr if "/s done" in line)
+        next(progress), next(progress)
+        process.send_signal(signal.SIGSTOP)
+        time.sleep(12)
+        process.send_signal(signal.SIGCONT)
+        output, _ = process.communicate()
+    finally:
+        process.kill()
+    assert process.returncode == 3 and "the generator could not keep up" in output, output
 
 
 @pytest.mark.parametrize(
@@ -80,7 +123,7 @@ def test_shipped(lab, scenario):
     ],
 )
 def test_shipped_scenario_finds_a_defect(lab, scenario: str, mutant: str, exits: int) -> None:
-    lab.call("run", scenario, "--agents=6", *lab.pbx_agent(f"PBX_AGENT_MUTANT={mutant}"), exits=exits)
+    lab.call("run", tolerant_copy(lab, scenario), "--agents=6", *lab.pbx_agent(f"PBX_AGENT_MUTANT={mutant}"), exits=exits)
 
 
 @pytest.mark.parametrize("defect", ["never_syncs", "dies_at_start", "does_not_run"])
@@ -94,7 +137,9 @@ def test_clock_of_the_process_moves(lab, defect: str, exits: int) -> None:
 
 
 def test_static_binary_is_tested_only_for_a_constant_offset(lab) -> None:
-    assert "timers are untested under fault `back`" in run(lab, SET_BACK, *lab.pbx_agent(), exits=5)
+    output = run(lab, SET_BACK, "--abort-on-failure", *lab.pbx_agent(), exits=5)
+    assert "timers are untested under fault `back`" in output and "ended the run at its start" in output
+    assert "install libfaketime" not in output
     run(lab, SET_BACK.replace('at = "20s"', 'at = "0s"'), *lab.pbx_agent(), exits=0)
 
 
@@ -115,7 +160,8 @@ def test_scenario_adapts_to_a_build_without_a_tempo(lab):
     (lab.directory / "s.toml").write_text(SHORT)
     _, log = lab.call("run", "s.toml", "--out=out", "--command=pbx-agent --root {dir} run", exits=0)
     assert "which replaces 1.4.0" in log and "runs in real time: 50 s instead of 10 s" in log
-    assert "instead of tempo 0.2" in lab.call("view", "out", exits=0)[0]
+    view, _ = lab.call("view", "out", exits=0)
+    assert "instead of tempo 0.2" in view and "ran with their real timers" in view
 
 
 def test_agent_that_missed_the_outage_has_not_recovered(lab):
@@ -126,7 +172,7 @@ def test_agent_that_missed_the_outage_has_not_recovered(lab):
 
 @pytest.mark.parametrize("scenario", ["bad-config", "flapping-etag"])
 def test_check_in(lab, scenario):
-    lab.call("run", scenario, "--agents=3", "--command=opensource-agent --root {dir}", exits=0)
+    lab.call("run", tolerant_copy(lab, scenario), "--agents=3", "--command=opensource-agent --root {dir}", exits=0)
 
 
 def run(lab, text, *arguments, exits):

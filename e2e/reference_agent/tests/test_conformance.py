@@ -45,6 +45,17 @@ PBX_DEFECTS = [
     ("accepts-clear-addon-secrets", "clear-document-addons-secret-options", "not sealed"),
     ("ignores-consent", "consent-diag-collect", "diag.collect to end as `refused`"),
     ("stalls-after-restart", "restart", "the operation's final event"),
+    ("fixed-schedule", "outage-refuse-sync", "SYNC-1"),
+]
+LATE_DEFECTS = [
+    ("generation-overflows", "generation-digits", "generation 2147483648"),
+    ("events-accumulate", "many-operations", "before conformance.unknown succeeds"),
+    ("report-grows", "clear-secret", "reports in a row that each grew"),
+    ("update-flag-stays-set", "update-after-failures", "a download of the agent"),
+    ("rejection-never-clears", "clear-secret", "the result `applied`"),
+    ("restart-reverts-key", "many-operations", "signature"),
+    ("sync-timer-leaks", "repeated-reset-sync", "SYNC-1"),
+    ("downloads-until-hash-matches", "version-digits", "a successful sync"),
 ]
 CHECK_IN_DEFECTS = [
     ("misspelled", "fields", "servcies"),
@@ -111,6 +122,11 @@ def test_legal_jitter_passes(lab, variant):
     lab.check("--case=backoff*,outage-problem-internal-sync", *lab.python("pbx.py", variant), exits=0)
 
 
+def test_agent_that_follows_the_portals_time_passes(lab) -> None:
+    cases = "--case=clock-skew,many-clock-jumps,report-clock,fault-clock*"
+    lab.check(cases, *lab.python("pbx.py", "follows-portal-time"), exits=0)
+
+
 def test_independent_agent_reports_truthfully(lab):
     assert len(lab.check("--case=report-*", *lab.python("pbx.py"), exits=0)) == 6
 
@@ -170,6 +186,11 @@ def test_dialect(lab):
 def test_pbx_defect(lab, defect, case, cause):
     tempo = 0.15 if "jitter" in defect or defect.endswith(("-backoff", "-refused", "-interval")) else 0.03
     assert cause in lab.finding(case, *lab.python("pbx.py", defect), tempo=tempo)
+
+
+@pytest.mark.parametrize(("defect", "case", "cause"), LATE_DEFECTS)
+def test_late_defect(lab, defect: str, case: str, cause: str) -> None:
+    assert cause in lab.finding(case, *lab.python("late_defects.py", defect), tempo=0.03)
 
 
 @pytest.mark.parametrize(("defect", "case", "cause"), CHECK_IN_DEFECTS)

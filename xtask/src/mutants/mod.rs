@@ -254,7 +254,7 @@ impl<'a> MutantRunner<'a> {
         Ok(Self {
             project,
             binary,
-            scenarios: names.collect(),
+            scenarios: names.chain([table::OWN_HABITS.to_owned()]).collect(),
         })
     }
 
@@ -267,7 +267,7 @@ impl<'a> MutantRunner<'a> {
         Self { binary, ..self }
     }
 
-    /// The names of all shipped scenarios that can be run in virtual time.
+    /// The names of all shipped scenarios that can be run in virtual time, and of the mutants' own.
     pub(crate) fn scenarios(&self) -> &[String] {
         &self.scenarios
     }
@@ -280,7 +280,13 @@ impl<'a> MutantRunner<'a> {
         let agents = scale * other.map_or(DEFAULT_AGENTS, |(_, agents)| *agents);
         let mut sim = Command::new("timeout");
         sim.arg(RUN_SECONDS_MAX).arg(&self.binary);
-        sim.args(["sim", scenario, "--agents", &agents.to_string()]);
+        let source = match scenario {
+            table::OWN_HABITS => self.project.root.join("xtask/src/mutants/own-habits.toml"),
+            shipped => shipped.into(),
+        };
+        sim.arg("sim")
+            .arg(source)
+            .args(["--agents", &agents.to_string()]);
         sim
     }
 

@@ -4,6 +4,9 @@
 use super::Check::{self, Expectation, FaultsTriggered, Identities, Invariant, RequestCounters};
 use super::Mutant;
 
+/// The scenario for defects that only the habits of our own engine reveal. It is a file beside this one.
+pub(super) const OWN_HABITS: &str = "own-habits";
+
 /// The default fleet size.
 pub(super) const DEFAULT_AGENTS: u64 = 20;
 
@@ -13,6 +16,7 @@ pub(super) const AGENTS_BY_SCENARIO: &[(&str, u64)] = &[
     ("portal-outage", 200),
     ("wave-429", 200),
     ("replay-after-restart", 200),
+    (OWN_HABITS, 210),
     ("steady", 100),
     ("rotation-wave", 100),
     ("revocation-wave", 100),
@@ -46,7 +50,10 @@ const UPDATING: Check = Expectation("`updating` at a");
 const FRESH: Check = Expectation("without a successful sync");
 const NO_WRONG_KEYS: Check = Expectation("requests end as `bad_signature`");
 const GAPS: Check = Expectation("gaps between successful syncs");
-const REPLAYED: Check = Expectation("sync requests end as `replayed`");
+const REPLAYED: Check = Expectation("ends as `replayed`");
+const SKEWED: Check = Expectation("requests end as `clock_skew`");
+const MANIFESTS: Check = Expectation("manifest requests end");
+const NO_EARLY_SYNCS: Check = Expectation("no sync requests end as `ok`");
 const ENROLL_REQUESTS: Check = Expectation("enroll requests end");
 const ONE_IDENTITY: Check = Expectation("no agent has a duplicate identity");
 
@@ -54,7 +61,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "ignores-retry-after",
         scenario: "wave-429",
-        detected_by: SYNCS,
+        detected_by: NO_EARLY_SYNCS,
         also_allowed: &[],
         allowed_elsewhere: &[],
     },
@@ -273,8 +280,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "asks-again-for-a-refused-release",
-        scenario: "storm-426",
-        detected_by: RETRIES,
+        scenario: OWN_HABITS,
+        detected_by: MANIFESTS,
         also_allowed: &[],
         allowed_elsewhere: &[],
     },
@@ -392,7 +399,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "remembers-no-signatures",
-        scenario: "replay-after-restart",
+        scenario: OWN_HABITS,
         detected_by: REPLAYED,
         also_allowed: &[],
         allowed_elsewhere: &[],
@@ -427,8 +434,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "takes-any-clock",
-        scenario: "clock-skew",
-        detected_by: SYNCS,
+        scenario: OWN_HABITS,
+        detected_by: SKEWED,
         also_allowed: &[],
         allowed_elsewhere: &[],
     },

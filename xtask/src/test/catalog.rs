@@ -295,7 +295,7 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "shipped-scenarios",
-        description: "the shipped scenarios pass agent processes without test hooks, or say what they lack",
+        description: "the shipped scenarios pass both real agents and each legal variant of the independent ones, or say what they lack",
         inputs: &[
             PYTEST,
             LOADGEN,
@@ -305,10 +305,10 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/reference_agent"),
             Files("e2e/reference_portal/requirements.txt"),
         ],
-        group: Nodes,
-        minutes: 60,
-        is_default: false,
-        min_count: 25,
+        group: Exclusive,
+        minutes: 12,
+        is_default: true,
+        min_count: 60,
         run: pytest::shipped_scenarios,
     },
     Tier {

@@ -118,7 +118,7 @@ pub(super) fn own_agent(project: &Project) -> Result<Outcome> {
 
 pub(super) fn shipped_scenarios(project: &Project) -> Result<Outcome> {
     Build::Plain.binary(project, "opensource-agent")?;
-    let agents = test_agents::build(project, &test_agents::UPDATES)?;
+    let agents = test_agents::build(project, &test_agents::UPDATES, test_agents::Timers::Scaled)?;
     with_loadgen(
         project,
         "shipped-scenarios",
