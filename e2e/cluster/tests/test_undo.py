@@ -30,6 +30,20 @@ def second(lab, server):
     return Server(lab, 2, {"server": server.service.url})
 
 
+@pytest.fixture(scope="module")
+def stranger(lab):
+    """The only server of another cluster."""
+    stranger = Server(lab, 3, {})
+    stranger.kube.create(SECRETS, "own", stringData={"key": "value"})
+    return stranger
+
+
+@pytest.fixture(scope="module")
+def third(server, second, stranger):
+    """With three voters, the verification may restart one."""
+    stranger.outcome(stranger.post_rejoin(server), "succeeded")
+
+
 def test_restore_names_a_setting_that_does_not_fit_the_snapshot(server, snapshot):
     invocation = server.service.invocation()
     for key, value in [("agent-token", "another"), ("cluster-cidr", "10.50.0.0/16")]:
@@ -69,23 +83,6 @@ def test_snapshot_directory(server):
         server.succeeds("cluster.restore", snapshot=name, source="local")
 
 
-def test_rejoin_of_another_cluster_is_undone_and_leaves_it(lab, server):
-    stranger = Server(lab, 3, {})
-    stranger.kube.create(SECRETS, "own", stringData={"key": "value"})
-    with stranger.edited({"future-token": "another"}):
-        message = stranger.outcome(stranger.post_rejoin(server), "failed")
-    assert message.startswith("at its second start, ") and "k3s has its previous data again; it is running" in message
-    assert stranger.kube.secret("own") == {"key": "value"}
-    # With a dead second member, that cluster would have no quorum.
-    assert [it[:3] for it in server.k3s.members()] == ["n-1"]
-    # This voter never registers a Node, and its etcd ends with k3s.
-    with stranger.edited(BROKEN_API):
-        message = stranger.outcome(stranger.post_rejoin(server), "failed")
-    assert "apiserver exited" in message and "k3s has its previous data again; it is running" in message
-    assert (stranger.kube.secret("own"), server.k3s.member_nodes()) == ({"key": "value"}, ["n-1"])
-    stranger.power_off()
-
-
 def test_restore_is_not_undone_after_another_server_has_joined(lab):
     restored = Server(lab, 4, {})
     snapshot = restored.succeeds("snapshot.save", name="shared")["name"]
@@ -93,15 +90,25 @@ def test_restore_is_not_undone_after_another_server_has_joined(lab):
     until(lambda: restored.status()["operation"] and restored.status()["operation"]["step"] == "wait_api")
     restored.stop_agent()
     restored.wait_until_ready()
-    joined = Server(lab, 5, {"server": restored.url})
+    # With only one other voter, the verification would not restart k3s.
+    joined, last = (Server(lab, number, {"server": restored.url}) for number in (5, 6))
     members = joined.k3s.members()
     with restored.edited(BROKEN_API):
         restored.restart_agent()
         assert "k3s keeps the new data" in restored.outcome(operation, "failed")
     until(joined.k3s.has_quorum)
     assert restored.k3s.member_name() in members and joined.k3s.members() == members
-    for it in (restored, joined):
-        it.power_off()
+    for member in (restored, joined, last):
+        member.power_off()
+
+
+def test_rejoin_of_another_cluster_is_undone_and_leaves_it(server, stranger):
+    # This voter never registers a Node, and its etcd ends with k3s.
+    with stranger.edited(BROKEN_API):
+        message = stranger.outcome(stranger.post_rejoin(server), "failed")
+    assert "apiserver exited" in message and "k3s has its previous data again; it is running" in message
+    # With a dead second member, that cluster would have no quorum.
+    assert (stranger.kube.secret("own"), server.k3s.member_nodes()) == ({"key": "value"}, ["n-1"])
 
 
 def test_rejoin_names_what_k3s_would_reject(server, second):
@@ -118,11 +125,18 @@ def test_rejoin_names_what_k3s_would_reject(server, second):
     assert server.k3s.members() == members
 
 
+def test_rejoin_that_fails_at_its_second_start_is_undone(server, second, stranger):
+    with stranger.edited({"future-token": "another"}):
+        message = stranger.outcome(stranger.post_rejoin(server), "failed")
+    assert message.startswith("at its second start, ") and "k3s has its previous data again; it is running" in message
+    assert (stranger.kube.secret("own"), sorted(server.k3s.member_nodes())) == ({"key": "value"}, ["n-1", "n-2"])
+
+
 @pytest.mark.parametrize(
     ("settings", "cause"),
     [({"future-setting": True}, "configuration value mismatch"), ({"future-token": "another"}, "newer than datastore")],
 )
-def test_server_whose_member_was_removed_joins_again(server, second, settings, cause):
+def test_server_whose_member_was_removed_joins_again(server, second, third, settings, cause):
     members = server.k3s.members()
     with second.edited(settings):
         message = second.outcome(second.post_rejoin(server), "failed")

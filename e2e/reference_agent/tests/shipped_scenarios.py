@@ -21,11 +21,13 @@ SCENARIOS = {path.stem: tomllib.loads(path.read_text()) for path in sorted(DIREC
 del SCENARIOS["soak"]  # It takes thirty days.
 RUNS_MAX = 26
 AGENTS = 6
-PASS, USAGE, OVERLOADED, NO_DATA = 0, 2, 3, 5
+PASS, FAIL, USAGE, OVERLOADED, NO_DATA = 0, 1, 2, 3, 5
 # Six are too few for the shares or peaks in these.
 LARGER = {"api-down": 10, "revocation-wave": 10, "portal-outage": 10, "replay-after-restart": 12, "wave-429": 17}
 # A part of each needs a simulated node.
 PARTIAL = {"damaged-servers", "failed-restores", "operations-mix", "operations-under-faults", "restore-and-upgrade"}
+# The independent agent does not implement these operations, which is a true FAIL.
+UNSUPPORTED = {"access.issue", "access.revoke", "diag.collect"}
 # A limit on a share of a few requests can leave these undecided.
 RANDOM = {"replay-after-restart", "revocation-wave", "rolling-deploy"}
 VARIANTS = ["default", "full-jitter", "decorrelated-jitter", "uniform-jitter", "follows-portal-time"]
@@ -40,8 +42,12 @@ def seconds(name):
     return int(number) * (60 if unit == "m" else 1)
 
 
+def uses_check_in(name):
+    return SCENARIOS[name]["population"][0].get("protocol") == "check-in"
+
+
 def agent_options(name, agent, builds):
-    is_check_in = SCENARIOS[name]["population"][0].get("protocol") == "check-in"
+    is_check_in = uses_check_in(name)
     if agent == "ours":
         return ["--command=./opensource-agent --root {dir}" if is_check_in else f"--builds={builds}"]
     python = shlex.join([sys.executable, str(SOURCES / ("check_in.py" if is_check_in else "pbx.py"))])
@@ -90,10 +96,14 @@ def runs(request, tmp_path_factory):
 
     selected = [item.callspec.params for item in request.session.items if item.module is request.module]
     selected.sort(key=lambda params: -seconds(params["name"]))
-    pool = ThreadPoolExecutor(RUNS_MAX)
-    futures = {(params["name"], params["agent"]): pool.submit(run, **params) for params in selected}
+    # The independent check-in agent starts Python for every run, so several such fleets would overload the machine.
+    parallel, serial, futures = ThreadPoolExecutor(RUNS_MAX), ThreadPoolExecutor(1), {}
+    for params in selected:
+        pool = serial if uses_check_in(params["name"]) and params["agent"] != "ours" else parallel
+        futures[params["name"], params["agent"]] = pool.submit(run, **params)
     yield finish
-    pool.shutdown(wait=False, cancel_futures=True)
+    for pool in (parallel, serial):
+        pool.shutdown(wait=False, cancel_futures=True)
     for process in processes:
         process.kill()
 
@@ -109,6 +119,9 @@ def test_shipped(runs, name, agent, capsys):
     is_hopeless = "this run cannot end in PASS" in log
     if any("wrong_images" in population for population in SCENARIOS[name]["population"]):
         assert code == USAGE and "need simulated nodes" in log
+    elif (name, agent) == ("operations-mix", "mixed"):
+        assert code == FAIL and set(re.findall(r"^fail +all `(.*?)` operations", log, re.MULTILINE)) == UNSUPPORTED
+        assert len(re.findall(r"^fail ", log, re.MULTILINE)) == len(UNSUPPORTED)
     elif name in PARTIAL:
         assert code == NO_DATA and is_hopeless and "needs a simulated node" in log
     elif agent != "ours" and is_hopeless:

@@ -400,7 +400,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Clusters,
         minutes: 25,
         is_default: false,
-        min_count: 39,
+        min_count: 43,
         run: pytest::k3s,
     },
     Tier {

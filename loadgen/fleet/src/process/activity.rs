@@ -40,6 +40,12 @@ impl Activity {
         Duration::from_nanos(waits.max().unwrap_or(0))
     }
 
+    /// The longest time that one thread has waited for a processor since it started.
+    pub(crate) fn longest_total_wait(&self) -> Duration {
+        let waits = self.0.values().map(|[_, waited]| *waited);
+        Duration::from_nanos(waits.max().unwrap_or(0))
+    }
+
     /// Running counts only up to `running_max`, since an agent may always have a busy thread. Waiting is the machine's doing.
     pub(crate) fn since(&self, earlier: &Self, running_max: Duration) -> Duration {
         let [running, waiting] = [0, 1].map(|kind| {
@@ -65,6 +71,14 @@ mod tests {
         let earlier = activity([("kept", [10, 0]), ("ended", [900, 900])]);
         let later = activity([("kept", [15, 0]), ("new", [1, 1])]);
         assert_eq!(later.since(&earlier, Duration::MAX).as_nanos(), 7);
+    }
+
+    #[test]
+    fn a_new_process_has_only_a_total_wait() {
+        let earlier = activity([("ended", [10, 900])]);
+        let later = activity([("shell", [1, 2]), ("agent", [30, 70])]);
+        assert_eq!(later.longest_wait(&earlier).as_nanos(), 0);
+        assert_eq!(later.longest_total_wait().as_nanos(), 70);
     }
 
     #[test]

@@ -101,6 +101,8 @@ impl Probe {
             let node = &mut bench.agent.node;
             node.clock = Some(FakeClock::create(node.directory()).map_err(unusable)?);
             bench.synced().await?;
+            // An agent that takes the time from every response would hide a jump that comes before it has read this one.
+            bench.watch(10.0).await?;
             if let Some(clock) = &mut bench.agent.node.clock {
                 clock.set(JUMP_SECONDS * 1000).map_err(unusable)?;
             }

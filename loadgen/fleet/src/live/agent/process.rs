@@ -175,6 +175,12 @@ impl ProcessAgent {
             Some((ended, earlier)) => (*ended, activity.longest_wait(earlier)),
             None => (origin + exchange.began, Duration::ZERO),
         };
+        // Each run is a new process, and all of its waits together can make it miss the timer.
+        let waited = if agent.node.spec.protocol == Protocol::CheckIn {
+            activity.longest_total_wait()
+        } else {
+            waited
+        };
         *latest = Some((origin + exchange.ended, activity));
         let before = self.stalls.longest_since(since).max(waited);
         let is_significant = before >= significant_delay(agent.node.spec.tempo);
