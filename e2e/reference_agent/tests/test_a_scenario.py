@@ -96,7 +96,9 @@ def test_failure_names_the_duty(lab) -> None:
     output, _ = lab.call("run", tolerant_copy(lab, "storm-426"), "--agents=6", *lab.python("pbx.py", "ignores-426"), exits=1)
     verdict = output.splitlines()[-1]
     assert verdict.startswith("FAIL") and "did not update after a 426" in verdict and "check its time" not in verdict
-    assert "has the valid manifest of agent 1.5.0" in output
+    # A later document does update it. The terminal has the latest events of a history, and the result has all.
+    assert "runs agent 1.5.0" in output
+    assert "has the valid manifest of agent 1.5.0" in (lab.directory / "loadgen-results/storm-426-1/result.json").read_text()
 
 
 def test_stall_of_loadgen_is_not_blamed_on_the_agents(lab) -> None:

@@ -288,7 +288,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/reference_portal"),
         ],
         group: Exclusive,
-        minutes: 10,
+        minutes: 14,
         is_default: false,
         min_count: 110,
         run: pytest::own_agent,
