@@ -57,3 +57,5 @@ s/\(SuiteEvent::Ended(index, outcome)) => table.record(index, outcome\))/\1.chec
 s/^ *install: args\.install,$/& builds: None,/
 # The hidden `--tempo` of a prepared run.
 s/\(run_prepared_by(.*options\.run,\) frontend)/\1 Default::default(), frontend)/
+# The hidden data of the dashboard.
+s/^\( *\)result\.details\.traffic\.clone(),$/\1\&result.details,/

@@ -11,3 +11,5 @@ s/\.map(|it| format!(" --steps {}", it\.steps));/.and_then(|it| Some(format!(" -
 s/^ *install: args\.install,$/& builds: None,/
 # The hidden `--tempo` of a prepared run.
 s/\(run_prepared_by(.*options\.run,\) frontend)/\1 Default::default(), frontend)/
+# The hidden data of the dashboard.
+s/^\( *\)result\.details\.traffic\.clone(),$/\1\&result.details,/
