@@ -35,11 +35,12 @@ def test_report_of_a_storm(loadgen, browser):
     assert browser.one("h1").text == "PASS storm-426"
     assert [it.text for it in browser.all("#responses figcaption")] == ["sync", "manifest", "enroll"]
     assert "protocol_too_old" in browser.all("#load figure")[1].text
-    assert len(browser.all(".plot .fault")) == len(browser.all(".plot .warm-up")) == 6
+    assert any("Agents by version" in caption.text for caption in browser.all("figcaption"))
+    assert len(browser.all(".plot .fault")) == len(browser.all(".plot .warm-up")) == 7
     first, second = browser.all("#responses figure:first-child .lane .fault span")
     assert [first.text, second.text] == ["tampered", "too-old, too-old-bad, too-old-none"]
     assert first.rect["y"] + first.rect["height"] <= second.rect["y"]
-    assert "HTTP 426 protocol_too_old (release 2027.1.1) on sync requests for nodes none-*" in browser.one("#faults").text
+    assert "HTTP 426 protocol_too_old (release 2027.1.1) on sync requests for population none" in browser.one("#faults").text
     assert "`" not in browser.one("body").text and browser.one("#timeline code").text == "tampered"
 
     bins = rows_of(browser, ".bins")
