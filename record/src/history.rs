@@ -133,7 +133,7 @@ impl AgentHistory {
     }
 
     /// A copy with at most `limit` entries. It prefers the last two, then problems and timeline steps from both ends, then the
-    /// latest of the rest.
+    /// latest changes of state, then the latest of the rest.
     #[must_use]
     pub fn abridged(&self, limit: usize) -> Self {
         let length = self.events.len();
@@ -148,6 +148,7 @@ impl AgentHistory {
         if notable.len() > room {
             notable.drain(room.div_ceil(2)..notable.len() - room / 2);
         }
+        rest.sort_by_key(|index| self.events[*index].kind == HistoryEventKind::State);
         rest.drain(..rest.len().saturating_sub(room - notable.len()));
         let last = length.saturating_sub(limit.min(2))..length;
         let mut shown: Vec<usize> = notable.into_iter().chain(rest).chain(last).collect();
@@ -232,6 +233,9 @@ mod tests {
             [3, 4, 7, 18, 19]
         );
         assert_eq!(history(&[3]).abridged(5).omitted, 16);
+        let mut updated = history(&[3]);
+        updated.events[5].kind = HistoryEventKind::State;
+        assert_eq!(times(updated.abridged(5)), [3, 5, 17, 18, 19]);
         assert_eq!(history(&[3]).abridged(20), history(&[3]));
     }
 }

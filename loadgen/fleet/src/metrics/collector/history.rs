@@ -117,6 +117,10 @@ impl MetricsCollector {
                 let outcome = if *succeeded { "succeeded" } else { "failed" };
                 (format!("operation step {step} {outcome}"), 0)
             }
+            LogEvent::ClockCorrected { .. } if kind == Routine => {
+                kind = State;
+                (logged.to_string(), 0)
+            }
             LogEvent::UpdateBegun { .. } | LogEvent::Updated { .. } => {
                 kind = State;
                 (logged.to_string(), 0)
