@@ -57,6 +57,11 @@ LATE_DEFECTS = [
     ("sync-timer-leaks", "repeated-reset-sync", "SYNC-1"),
     ("downloads-until-hash-matches", "version-digits", "a successful sync"),
 ]
+HELD_OUT_DEFECTS = [
+    ("hibernates", "outage-problem-internal-sync", "within 5 minutes"),
+    ("revocation-expires", "revoked", "no request after a 401"),
+    ("signs-before-backoff", "outage-problem-internal-sync", "(SIGN-"),
+]
 CHECK_IN_DEFECTS = [
     ("misspelled", "fields", "servcies"),
     ("site-as-text", "fields", "siteId"),
@@ -191,6 +196,19 @@ def test_pbx_defect(lab, defect, case, cause):
 @pytest.mark.parametrize(("defect", "case", "cause"), LATE_DEFECTS)
 def test_late_defect(lab, defect: str, case: str, cause: str) -> None:
     assert cause in lab.finding(case, *lab.python("late_defects.py", defect), tempo=0.03)
+
+
+@pytest.mark.parametrize(("defect", "case", "cause"), HELD_OUT_DEFECTS)
+def test_held_out_defect(lab, defect: str, case: str, cause: str) -> None:
+    assert cause in lab.finding(case, *lab.python("held_out_defects.py", defect), tempo=0.03)
+
+
+def test_slow_disk_is_not_the_agents_fault(lab) -> None:
+    library = lab.directory / "slow_disk.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c")], check=True)
+    lab.environment |= {"LD_PRELOAD": str(library), "SLOW_DISK_MS": "1000"}
+    (row,) = lab.check("--case=fault-clock-behind", *lab.pbx_agent(), exits=5, tempo=0.02)
+    assert "writes to its disk" in row["finding"]["reason"]
 
 
 @pytest.mark.parametrize(("defect", "case", "cause"), CHECK_IN_DEFECTS)

@@ -21,6 +21,7 @@ mod reports;
 mod responses;
 mod runner;
 mod secrets;
+mod signing_times;
 mod statistics;
 mod timing;
 
@@ -189,7 +190,7 @@ impl AgentSuite {
         });
         let benches = benches.collect::<Result<Vec<_>, NotStarted>>()?;
         runtime.spawn(Arc::clone(&runner).run_all(benches));
-        runtime.spawn(runner.stalls.clone().measure());
+        runner.measure_delays(&runtime);
         Ok(Self {
             events,
             panics,

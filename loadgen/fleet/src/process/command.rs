@@ -51,7 +51,7 @@ pub(crate) struct Build {
     pub(super) shared_binary: OnceLock<PathBuf>,
     pub(crate) updates: BTreeMap<AgentVersion, Arc<[u8]>>,
     signing_key: Option<SigningKey>,
-    pub(super) keep: Option<PathBuf>,
+    pub(crate) keep: Option<PathBuf>,
 }
 
 impl BuildOptions {

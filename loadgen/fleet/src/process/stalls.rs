@@ -1,17 +1,31 @@
-//! Measures how late this machine's timers are, so that an agent is not blamed for an overload.
+//! Measures how late this machine's timers are, or how slow its disk is, so that an agent is not blamed for an overload.
 
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
 const PERIOD: Duration = Duration::from_millis(20);
+/// About as many durable writes as one step of an agent makes, and the pause between such series.
+pub(crate) const WRITES_PER_STEP: u64 = 10;
+const DISK_PERIOD: Duration = Duration::from_secs(2);
 /// The largest error that is allowed for where a single wait decides.
 pub(crate) const STALL: Duration = Duration::from_secs(3);
 
 /// The shortest delay that can change what an agent does. At a small tempo, it can take a Lease or use up the time for a step.
 pub(crate) fn significant_delay(tempo: f64) -> Duration {
     STALL.min(Duration::from_secs_f64(10.0 * tempo))
+}
+
+/// The longest wait for a disk or a processor after which an agent must still finish a step in time. A tempo shortens the agent's
+/// timeouts, but not its work.
+pub(crate) fn step_delay_max(tempo: f64) -> Duration {
+    STALL.max(Duration::from_secs_f64(60.0 * tempo))
 }
 
 /// How much this machine delayed a request of an agent process.
@@ -49,6 +63,25 @@ impl Stalls {
         }
     }
 
+    /// Measures the time of [`WRITES_PER_STEP`] durable writes in `directory`, until the runtime ends or one of them fails.
+    pub(crate) async fn measure_disk(self, directory: PathBuf) {
+        let measured = async {
+            let file = Arc::new(tempfile::tempfile_in(directory)?);
+            loop {
+                let file = Arc::clone(&file);
+                let began = Instant::now();
+                self.lock().due = Some(began);
+                let written = spawn_blocking(move || write_durably(&file)).await;
+                self.lock().due = None;
+                written??;
+                self.add(Instant::now(), began.elapsed());
+                sleep_until(Instant::now() + DISK_PERIOD).await;
+            }
+        };
+        let Err(error): io::Result<std::convert::Infallible> = measured.await;
+        tracing::warn!(%error, "cannot measure the disk; a slow one may fail a case");
+    }
+
     fn lock(&self) -> MutexGuard<'_, Measurements> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -77,6 +110,16 @@ impl Stalls {
         let ended = measurements.ended.iter().find(|(end, _)| *end >= since);
         ended.map_or(current, |(_, length)| current.max(*length))
     }
+}
+
+/// Each write changes the file's size, so that it reaches the file system's journal as an agent's new files do.
+fn write_durably(file: &File) -> io::Result<()> {
+    file.set_len(0)?;
+    for offset in 0..WRITES_PER_STEP {
+        file.write_all_at(b".", offset)?;
+        file.sync_all()?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

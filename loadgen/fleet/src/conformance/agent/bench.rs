@@ -63,6 +63,9 @@ pub(super) struct Bench {
     pub(super) starts: u32,
     pub(super) stalls: Stalls,
     lap: (Instant, Activity),
+    /// The process's activity at its latest request, and its longest wait for a processor between two requests.
+    activity_at_request: Activity,
+    processor_wait: Duration,
     /// Keeps other agents from starting while this one does.
     pub(super) starting: Option<OwnedSemaphorePermit>,
     /// Whether an expected request did not arrive in time.
@@ -142,6 +145,8 @@ impl Bench {
             undecided: None,
             stalls: Stalls::default(),
             lap: (Instant::now(), Activity::default()),
+            activity_at_request: Activity::default(),
+            processor_wait: Duration::ZERO,
             starting: None,
             extra_timeout: Duration::ZERO,
             is_syncing: false,
@@ -174,6 +179,21 @@ impl Bench {
         let (since, before) =
             std::mem::replace(&mut self.lap, (Instant::now(), self.agent.activity()));
         self.stalls.delay_since(since) + self.lap.1.since(&before, running_max)
+    }
+
+    /// The start of a process does not count, since no timeout of the agent runs yet.
+    fn measure_processor_wait(&mut self) {
+        let activity = self.agent.activity();
+        self.processor_wait = self
+            .processor_wait
+            .max(activity.longest_wait(&self.activity_at_request));
+        self.activity_at_request = activity;
+    }
+
+    /// The longest wait for a processor between two requests, or after the last one, since the previous call.
+    pub(super) fn take_processor_wait(&mut self) -> Duration {
+        self.measure_processor_wait();
+        std::mem::take(&mut self.processor_wait)
     }
 
     /// Marks a case after which the agent is of no use to others.
@@ -261,6 +281,7 @@ impl Bench {
     }
 
     fn observe(&mut self, exchange: &Exchange) {
+        self.measure_processor_wait();
         self.evidence.push(exchange);
         if !exchange.is(Endpoint::Sync)
             && !exchange.is(Endpoint::Enroll)
@@ -423,12 +444,15 @@ impl Bench {
     /// Waits until the agent syncs at the stated tempo.
     pub(super) async fn running(&mut self) -> Check<SyncReport> {
         precondition("the first sync", self.synced().await)?;
-        let since = Instant::now();
-        let report = self.reported("a second sync", |_| true).await;
-        if self.agent.node.spec.tempo < 1.0 && since.elapsed() > self.scaled(35.0) + SLACK {
-            return Err(untested(IGNORES_TEMPO));
+        // The agent applies its first document in the first interval, and the tempo does not shorten that work.
+        for _ in 0..2 {
+            let since = Instant::now();
+            let report = self.reported("a second sync", |_| true).await;
+            if self.agent.node.spec.tempo >= 1.0 || since.elapsed() <= self.scaled(35.0) + SLACK {
+                return precondition("the second sync", report);
+            }
         }
-        precondition("the second sync", report)
+        Err(untested(IGNORES_TEMPO))
     }
 
     /// Like [`Self::running`], but waits only the first time.

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::bench::{Bench, REACTION_SECONDS, lost_response, problem};
 use super::catalog::{Demand, Sample};
 use super::operations::{ROTATE, UNKNOWN, rotates};
+use super::signing_times::SigningTimes;
 use super::{connections, neighbour};
 use crate::conformance::{Check, Finding, ensure, failed, precondition, untested};
 use crate::process::exchange::Exchange;
@@ -23,6 +24,8 @@ pub(super) const OUTAGE_FAILURES: u32 = 26;
 pub(super) const SHORT_OUTAGES: usize = 24;
 /// The longest request timeout that passes. A tempo need not shorten it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long a rejected agent is watched, in its own seconds. A timer of half an hour still fires within it.
+const IDLE_SECONDS: f64 = 2100.0;
 
 /// Provokes requests to one endpoint.
 struct Trial {
@@ -34,6 +37,15 @@ impl Bench {
     /// When an outage that starts now ends at the latest. Without a tempo, that keeps a check to about half an hour.
     pub(super) fn outage_deadline(&self) -> Instant {
         Instant::now() + self.scaled(5400.0).min(Duration::from_mins(17))
+    }
+
+    /// Lets the monitor check that an agent which the portal has rejected for good stays silent.
+    pub(super) async fn stays_idle(&mut self) -> Check {
+        if self.needs_own_agent().is_err() {
+            return self.watch(REACTION_SECONDS).await;
+        }
+        let deadline = (Instant::now() + self.scaled(IDLE_SECONDS)).min(self.outage_deadline());
+        self.wait_until(deadline, |_, _| false).await.map(drop)
     }
 
     /// Brings the agent to the state in which the fault can occur at the endpoint, and returns its version.
@@ -232,13 +244,27 @@ pub(super) async fn outlasts(bench: &mut Bench, samples: &[&Sample], endpoint: E
     let Some(mut last) = bench.met(&trial).await? else {
         return not_met(&[endpoint.label()]);
     };
-    for _ in 1..OUTAGE_FAILURES {
+    let is_unavailable = samples[0].demand == Demand::Retry;
+    let mut signing_times = SigningTimes::after(&last);
+    for failures in 1..OUTAGE_FAILURES {
+        let is_attempt = |_: &Bench, exchange: &Exchange| {
+            signing_times.observe(exchange);
+            exchange.is_injected()
+        };
+        let timeout = Instant::now() + bench.timeout();
+        if is_unavailable && endpoint == Sync && timeout < deadline {
+            let expected = format!("another sync within 5 minutes of failure {failures} (ANS-8)");
+            last = bench.expect(&expected, is_attempt).await?;
+            continue;
+        }
         // Whether the agent may stop trying shows in its recovery.
-        let timeout = (Instant::now() + bench.timeout()).min(deadline);
-        match bench.wait_until(timeout, |_, it| it.is_injected()).await? {
+        match bench.wait_until(timeout.min(deadline), is_attempt).await? {
             Some(exchange) => last = exchange,
             None => break,
         }
+    }
+    if is_unavailable {
+        signing_times.check()?;
     }
     let count = bench.injections();
     bench.clear();
@@ -293,7 +319,7 @@ pub(super) async fn stops(bench: &mut Bench, sample: &Sample, endpoint: Endpoint
     let version = bench.prepare(endpoint, &[sample]).await?;
     let trial = bench.provoke(&[sample], None, endpoint, version.as_ref())?;
     match bench.met(&trial).await? {
-        Some(_) => bench.watch(REACTION_SECONDS).await,
+        Some(_) => bench.stays_idle().await,
         None => not_met(&[endpoint.label()]),
     }
 }

@@ -4,7 +4,7 @@ use protocol::endpoint::Endpoint::Sync;
 use protocol::problem::ProblemCode;
 use serde_json::{Value, json};
 
-use super::bench::{Bench, REACTION_SECONDS, problem};
+use super::bench::{Bench, problem};
 use crate::conformance::{Check, ensure};
 
 /// The case after which no other can run.
@@ -94,5 +94,5 @@ async fn revoked(bench: &mut Bench) -> Check {
     bench.running().await?;
     bench.inject(Sync, json!("revoke"))?;
     bench.faulted(1).await?;
-    bench.watch(REACTION_SECONDS).await
+    bench.stays_idle().await
 }

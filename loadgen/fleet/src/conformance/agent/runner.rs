@@ -1,9 +1,11 @@
 //! Runs cases side by side, and keeps a failure that has another cause from counting against the agent.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use record::Micros;
 use record::result::Protocol;
+use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::task::block_in_place;
@@ -16,7 +18,7 @@ use crate::conformance::outcome::CaseOutcome;
 use crate::conformance::{Check, Finding, untested};
 use crate::plan::NotStarted;
 use crate::process::command::Build;
-use crate::process::stalls::{STALL, Stalls, significant_delay};
+use crate::process::stalls::{STALL, Stalls, WRITES_PER_STEP, significant_delay, step_delay_max};
 
 /// The number of agents that start at the same time.
 const STARTS_MAX: usize = 4;
@@ -29,7 +31,8 @@ pub(super) struct Runner {
     options: SuiteOptions,
     events: UnboundedSender<SuiteEvent>,
     starts: Arc<Semaphore>,
-    pub(super) stalls: Stalls,
+    stalls: Stalls,
+    disk_stalls: Stalls,
     ignores_tempo: OnceCell<Option<bool>>,
 }
 
@@ -42,10 +45,20 @@ impl Runner {
         Self {
             starts: Arc::new(Semaphore::new(STARTS_MAX)),
             stalls: Stalls::default(),
+            disk_stalls: Stalls::default(),
             ignores_tempo: OnceCell::new(),
             build,
             options,
             events,
+        }
+    }
+
+    pub(super) fn measure_delays(&self, runtime: &Runtime) {
+        runtime.spawn(self.stalls.clone().measure());
+        // An agent that the user starts may be on another machine.
+        if self.build.command.is_some() {
+            let directory = self.build.keep.clone().unwrap_or_else(std::env::temp_dir);
+            runtime.spawn(self.disk_stalls.clone().measure_disk(directory));
         }
     }
 
@@ -97,6 +110,14 @@ impl Runner {
                 && self.build.command.is_some()
                 && let Ok(new) = self.bench(Some(case)).await
             {
+                if let Err(finding) = &check {
+                    let message = format!(
+                        "repeating {}, because this machine was busy: {}",
+                        case.id,
+                        describe(finding)
+                    );
+                    bench.notify(SuiteEvent::Message(message));
+                }
                 discard(std::mem::replace(&mut bench, new));
                 (check, _) = self.attempt(&mut bench, case).await;
             }
@@ -128,18 +149,18 @@ impl Runner {
             finding => finding,
         };
         let undecided = bench.undecided.take();
-        let stall = self.stalls.longest_since(started);
-        match &check {
-            Err(finding) if stall > STALL => {
-                let reason = format!(
-                    "this machine stalled for {}; repeat the case, or pass --jobs. The stall may have caused this: {}",
-                    Micros::from(stall),
-                    describe(finding)
-                );
-                (Err(untested(reason)), true)
+        let delays = Delays {
+            timer: self.stalls.longest_since(started),
+            processor: bench.take_processor_wait(),
+            disk: self.disk_stalls.longest_since(started),
+        };
+        match (check, undecided) {
+            (Ok(()), None) => (Ok(()), false),
+            (Ok(()), Some(finding)) => (Err(finding), true),
+            (Err(finding), undecided) => {
+                let (finding, repeats) = delays.attribute(finding, undecided, self.options.tempo);
+                (Err(finding), repeats)
             }
-            Err(Finding::Failed { .. }) => (check, stall > significant_delay(self.options.tempo)),
-            _ => undecided.map_or((check, false), |it| (Err(it), true)),
         }
     }
 
@@ -164,6 +185,61 @@ impl Runner {
     }
 }
 
+/// The longest delays of this machine during a case.
+#[derive(Clone, Copy, Default)]
+struct Delays {
+    timer: Duration,
+    /// The agent's wait for a processor between two requests.
+    processor: Duration,
+    /// The time of [`WRITES_PER_STEP`] durable writes.
+    disk: Duration,
+}
+
+impl Delays {
+    /// Returns the finding to report, and whether the case deserves another attempt.
+    fn attribute(
+        self,
+        finding: Finding,
+        undecided: Option<Finding>,
+        tempo: f64,
+    ) -> (Finding, bool) {
+        let overload = if self.timer > STALL {
+            Some(format!(
+                "this machine stalled for {}",
+                Micros::from(self.timer)
+            ))
+        } else if self.processor > step_delay_max(tempo) {
+            Some(format!(
+                "the agent waited {} for a processor between two requests",
+                Micros::from(self.processor)
+            ))
+        } else if self.disk > step_delay_max(tempo) {
+            Some(format!(
+                "this machine took {} for {WRITES_PER_STEP} writes to its disk",
+                Micros::from(self.disk)
+            ))
+        } else {
+            None
+        };
+        match (overload, &finding, undecided) {
+            (Some(overload), ..) => {
+                let reason = format!(
+                    "{overload}; try fewer --jobs or an idle machine. The delay may have caused this: {}",
+                    describe(&finding)
+                );
+                (untested(reason), true)
+            }
+            (None, Finding::Failed { .. }, _) => {
+                let is_delayed =
+                    self.timer.max(self.processor).max(self.disk) > significant_delay(tempo);
+                (finding, is_delayed)
+            }
+            (None, Finding::Untested { .. }, Some(undecided)) => (undecided, true),
+            (None, Finding::Untested { .. }, None) => (finding, false),
+        }
+    }
+}
+
 fn describe(finding: &Finding) -> String {
     match finding {
         Finding::Failed { expected, received } => {
@@ -177,4 +253,46 @@ fn describe(finding: &Finding) -> String {
 fn discard(mut bench: Bench) {
     bench.agent.stop();
     block_in_place(|| drop(bench));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conformance::failed;
+
+    /// Whether a failure stands after delays of the timers, the processor and the disk, and whether its case is repeated.
+    fn attribute(delays_ms: [u64; 3], tempo: f64) -> (bool, bool) {
+        let [timer, processor, disk] = delays_ms.map(Duration::from_millis);
+        let delays = Delays {
+            timer,
+            processor,
+            disk,
+        };
+        let (finding, repeats) = delays.attribute(failed("`applied`", "a timeout"), None, tempo);
+        (matches!(finding, Finding::Failed { .. }), repeats)
+    }
+
+    #[test]
+    fn a_failure_on_a_quiet_machine_stands_at_once() {
+        assert_eq!(attribute([20, 100, 100], 0.05), (true, false));
+    }
+
+    #[test]
+    fn a_short_delay_earns_another_attempt_and_excuses_nothing() {
+        for delays in [[600, 0, 0], [0, 600, 0], [0, 0, 600]] {
+            assert_eq!(attribute(delays, 0.05), (true, true));
+        }
+    }
+
+    #[test]
+    fn a_long_delay_leaves_the_case_untested() {
+        for delays in [[3_100, 0, 0], [0, 3_100, 0], [0, 0, 3_100]] {
+            assert_eq!(attribute(delays, 0.05), (false, true));
+        }
+    }
+
+    #[test]
+    fn an_agent_with_real_timeouts_has_to_bear_longer_waits() {
+        assert_eq!(attribute([0, 10_000, 10_000], 1.0), (true, true));
+    }
 }
