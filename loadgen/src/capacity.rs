@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Arg, Args};
 use console::Usage;
 use console::mode::Mode;
-use console::options::{RunOptions, TempoOption};
+use console::options::{PaceOptions, RunOptions};
 use console::run::{Frontend, run_at_tempo};
 use fleet::capacity::Settings;
 use fleet::worker::Program;
@@ -38,7 +38,7 @@ const SEARCH: &str = "Search";
 pub(crate) fn adapt_option(option: Arg) -> Arg {
     match option.get_id().as_str() {
         "agents" => option.help("The largest fleet to try [default: the scenario's size]"),
-        "duration" => option.hide(true).env(None),
+        "duration" | "ramp" => option.hide(true).env(None),
         "json" => {
             option.help("Print a JSON object with verdict, exit_code, reason, result and capacity")
         }
@@ -52,7 +52,7 @@ pub(crate) struct Options {
     #[command(flatten)]
     run: RunOptions,
     #[command(flatten)]
-    tempo: TempoOption,
+    pace: PaceOptions,
     #[command(flatten)]
     search: SearchArgs,
 }
@@ -103,7 +103,7 @@ pub(crate) fn search(options: Options, program: Program) -> Result<Exit, Usage> 
     run_at_tempo(
         Mode::Capacity(settings),
         options.run,
-        options.tempo,
+        options.pace,
         frontend,
     )
 }

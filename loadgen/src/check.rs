@@ -11,7 +11,7 @@ use crate::cli::CheckOptions;
 use crate::text::pluralize;
 
 pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
-    match load_scenario_strictly(&options.scenario).map(|it| it.with_tempo(options.tempo.get())) {
+    match load_scenario_strictly(&options.scenario, options.pace) {
         Ok(scenario) => {
             if options.json {
                 print_line("[]");

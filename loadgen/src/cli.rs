@@ -6,7 +6,7 @@ use std::str::FromStr;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use command_line::LogFormat;
-use console::options::{EXIT_CODES, LOG, ScenarioOptions, TempoOption, WorkerOptions, yes_or_no};
+use console::options::{EXIT_CODES, LOG, PaceOptions, ScenarioOptions, WorkerOptions, yes_or_no};
 use fleet::virtual_time::DIFFERENCES_FROM_LIVE;
 
 /// Load-test a portal with a fleet of real agent engines and get a verdict.
@@ -272,7 +272,7 @@ pub(crate) struct LiveRunOptions {
     #[command(flatten)]
     pub run: console::options::RunOptions,
     #[command(flatten)]
-    pub tempo: TempoOption,
+    pub pace: PaceOptions,
     /// Stop as soon as the run can no longer pass.
     #[arg(long, env = "LOADGEN_ABORT_ON_FAILURE", value_parser = yes_or_no())]
     pub abort_on_failure: bool,
@@ -316,7 +316,7 @@ pub(crate) struct SimOptions {
     #[command(flatten)]
     pub scenario: ScenarioOptions,
     #[command(flatten)]
-    pub tempo: TempoOption,
+    pub pace: PaceOptions,
     /// Run once for each seed in this inclusive range, and print a command that repeats each failure.
     #[arg(long, value_name = "A..B", conflicts_with = "trace")]
     pub seeds: Option<Seeds>,
@@ -411,7 +411,7 @@ pub(crate) struct CheckOptions {
     #[command(flatten)]
     pub scenario: ScenarioOptions,
     #[command(flatten)]
-    pub tempo: TempoOption,
+    pub pace: PaceOptions,
     /// Print JSON, including errors.
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
     pub json: bool,

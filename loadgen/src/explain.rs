@@ -6,9 +6,10 @@
 
 use console::Usage;
 use console::output::print_line;
-use console::read::load_scenario;
+use console::read::load_paced_scenario;
 use fleet::forecast::Forecast;
-use fleet::preflight::{Requirements, ResourcePlan, Split, available_resources, fit_scenario};
+use fleet::internal::measure_resources;
+use fleet::preflight::{Requirements, ResourcePlan, Split};
 use record::evaluation::{Quantity, grouped};
 use record::internal::{Definition, Invariant};
 use record::timeline::Unavailable;
@@ -21,8 +22,8 @@ use crate::cli::CheckOptions;
 use crate::text::pluralize;
 
 pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
-    let scenario = match load_scenario(&options.scenario) {
-        Ok(scenario) => scenario.with_tempo(options.tempo.get()),
+    let scenario = match load_paced_scenario(&options.scenario, options.pace) {
+        Ok(scenario) => scenario,
         Err(error) if options.json => {
             print_line(&error.to_json(&options.scenario.scenario).to_string());
             return Ok(Exit::Usage);
@@ -38,7 +39,7 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
         loopback: true,
         split: Split::AsNeeded,
     };
-    let fit = fit_scenario(&scenario, need, available_resources());
+    let fit = measure_resources(&scenario, need);
     match options.json {
         true => print_line(&to_json(&scenario, &forecast, &fit).to_string()),
         false => to_lines(&scenario, &forecast, &fit)

@@ -52,7 +52,7 @@ pub(crate) fn command(options: Options, program: Program) -> Result<Exit, Usage>
 }
 
 fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Usage> {
-    let (mut scenario, source) = console::read::load_live_scenario(&options.run, options.tempo)?;
+    let (mut scenario, source) = console::read::load_live_scenario(&options.run, options.pace)?;
     if let Goal::Capacity(settings) = goal {
         let lines;
         (_, scenario, lines) =

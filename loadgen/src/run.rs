@@ -64,16 +64,10 @@ pub(crate) fn run(
         },
     };
     if !options.build.has_command() {
-        return console::run::run_at_tempo(mode, options.run, options.tempo, frontend);
+        return console::run::run_at_tempo(mode, options.run, options.pace, frontend);
     }
     let (build, populations) = ((*options.build).into(), options.population);
     let prepare =
         move |scenario, options, _: &_| prepare_processes(scenario, options, build, &populations);
-    console::run::run_prepared_by(
-        Box::new(prepare),
-        mode,
-        options.run,
-        options.tempo,
-        frontend,
-    )
+    console::run::run_prepared_by(Box::new(prepare), mode, options.run, options.pace, frontend)
 }

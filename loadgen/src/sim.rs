@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use console::Usage;
 use console::output::{self, one_line, print_diagnostic, print_line};
-use console::read::load_scenario;
+use console::read::load_paced_scenario;
 use console::run::{
     Interrupts, RESULTS, SavedResult, check_result_directory, create_listener,
     create_result_directory, decision_json, not_started, print_steps, print_summary, print_verdict,
@@ -47,7 +47,7 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
     if let Some(mutant) = options.mutant.clone() {
         protocol::mutant::choose(mutant);
     }
-    let scenario = load_scenario(&options.scenario)?.with_tempo(options.tempo.get());
+    let scenario = load_paced_scenario(&options.scenario, options.pace)?;
     if let Some(trace) = &options.trace
         && is_same_file(trace, Path::new(&options.scenario.scenario))
     {
@@ -227,7 +227,10 @@ fn repeat_command(options: &SimOptions, seed: u64) -> String {
     if let Some(duration) = &options.scenario.duration {
         command.push_str(&format!(" --duration {}", quoted(duration)));
     }
-    if let Some(tempo) = options.tempo.get() {
+    if let Some(ramp) = options.pace.ramp() {
+        command.push_str(&format!(" --ramp {ramp}"));
+    }
+    if let Some(tempo) = options.pace.get() {
         command.push_str(&format!(" --tempo {tempo}"));
     }
     #[cfg(any(debug_assertions, mutants))]

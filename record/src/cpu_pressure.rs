@@ -76,6 +76,13 @@ impl CpuUsage {
         }
     }
 
+    fn available_cores(self) -> String {
+        match self.available {
+            100 => "1 core".to_owned(),
+            available => format!("{} cores", cores(available)),
+        }
+    }
+
     /// Describes the effect of the cgroup's limit, if that throttled often enough to affect a 99th percentile.
     pub fn throttling(self) -> Option<String> {
         let limit = self.limit.filter(|_| self.throttled_percent > 0)?;
@@ -101,6 +108,23 @@ impl CpuPressure {
         }
     }
 
+    /// The cause in a few words, for a run in progress.
+    pub(crate) fn brief_cause(&self) -> String {
+        let usage = self.usage;
+        let (subject, used) = match self.cause {
+            LatenessCause::CgroupLimit => ("its CPU limit allows", usage.limit.unwrap_or_default()),
+            LatenessCause::OtherPrograms => ("other programs use", usage.other_programs),
+            LatenessCause::Hypervisor => ("the hypervisor takes", usage.hypervisor),
+            LatenessCause::Generator => ("the generator uses", usage.generator),
+            LatenessCause::Unknown => return "the generator was suspended or blocked".to_owned(),
+        };
+        format!(
+            "{subject} {} of {}",
+            cores(used.min(usage.available)),
+            usage.available_cores()
+        )
+    }
+
     /// The machine that was late for the longest time.
     pub fn worst(machines: &[Self]) -> Option<&Self> {
         machines.iter().max_by_key(|it| it.late_us)
@@ -113,10 +137,7 @@ impl fmt::Display for CpuPressure {
         let usage = self.usage;
         let [own, others, stolen] =
             [usage.generator, usage.other_programs, usage.hypervisor].map(cores);
-        let all = match usage.available {
-            100 => "1 core".to_owned(),
-            available => format!("{} cores", cores(available)),
-        };
+        let all = usage.available_cores();
         if let Some(shard) = self.shard {
             write!(f, "shard {shard}: ")?;
         }

@@ -186,6 +186,7 @@ pub struct Dashboard {
     /// The versions of the agents in the snapshot's page.
     pub versions: BTreeMap<AgentName, String>,
     pub composition: Composition,
+    pub generator: crate::generator_status::GeneratorStatus,
 }
 
 impl Dashboard {

@@ -307,6 +307,13 @@ impl Evaluation {
         self.broke.get_or_insert_with(unknown).duty = Some(duty);
     }
 
+    /// Removes the agents, their histories and the duty, for a failure that the generator itself may have caused.
+    #[doc(hidden)]
+    pub fn withdraw_blame(&mut self) {
+        let at = self.broke.as_ref().and_then(|details| details.at);
+        self.broke = ViolationDetails::new(at, (Vec::new(), 0));
+    }
+
     /// The duty that a failure violated, if the scenario names one.
     #[doc(hidden)]
     pub fn violated_duty(&self) -> Option<&str> {

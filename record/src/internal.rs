@@ -13,6 +13,7 @@ pub use crate::failed_checks::{
     CheckCounts, ExchangeGroup, ExchangePool, FailedCheck, GROUPS_PER_KIND, GROUPS_PER_TOPIC,
     StalledOperations, Topic,
 };
+pub use crate::generator_status::GeneratorStatus;
 pub use crate::har::{
     HAR_ENTRIES_MAX, RECORDED_BODY_BYTES_MAX, RecordedExchange, RecordedMessage, har,
 };

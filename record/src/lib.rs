@@ -33,6 +33,7 @@ pub mod evaluation;
 pub mod exposition;
 mod failed_checks;
 pub mod fleet;
+mod generator_status;
 mod har;
 pub mod histogram;
 pub mod history;

@@ -1,5 +1,6 @@
 //! The requests that one progress line covers.
 
+use crate::generator_status::GeneratorStatus;
 use crate::micros::Micros;
 use crate::snapshot::{RecentMetrics, Snapshot, format_line, successes};
 
@@ -9,6 +10,7 @@ pub struct ProgressPeriod {
     from: Micros,
     until: Micros,
     requests: RecentMetrics,
+    generator: GeneratorStatus,
 }
 
 impl ProgressPeriod {
@@ -18,13 +20,23 @@ impl ProgressPeriod {
         self.requests.add(requests);
     }
 
+    /// Adds the generator's status in the latest sample.
+    pub fn observe_generator(&mut self, status: &GeneratorStatus) {
+        self.generator.extend(status);
+    }
+
+    /// The generator's worst status in this period.
+    pub fn generator(&self) -> &GeneratorStatus {
+        &self.generator
+    }
+
     /// Returns the period so far, and starts the next one at its end.
     #[must_use]
     pub fn take(&mut self) -> Self {
         let next = Self {
             from: self.until,
             until: self.until,
-            requests: RecentMetrics::default(),
+            ..Self::default()
         };
         std::mem::replace(self, next)
     }
@@ -36,7 +48,13 @@ impl ProgressPeriod {
         let per_second = successes(rates.values())
             .filter(|_| seconds > 0.0)
             .map(|count| count as f64 / seconds);
-        format_line(snapshot, per_second, &rates, self.requests.lateness())
+        format_line(
+            snapshot,
+            per_second,
+            &rates,
+            self.requests.lateness(),
+            self.generator.warning(),
+        )
     }
 }
 
@@ -64,6 +82,38 @@ mod tests {
             });
         }
         recorder.recent()
+    }
+
+    #[test]
+    fn line_starts_with_the_worst_lateness_and_its_cause() {
+        use crate::internal::{CpuPressure, CpuUsage};
+
+        let status = |ms: Option<u64>, generator| {
+            let usage = CpuUsage {
+                available: 200,
+                generator,
+                ..CpuUsage::default()
+            };
+            GeneratorStatus {
+                lateness: ms.map(Micros::from_ms),
+                pressure: Some(CpuPressure::new(None, 0, usage)),
+                overload: None,
+            }
+        };
+        let mut period = ProgressPeriod::default();
+        for second in [
+            status(Some(300), 150),
+            status(Some(2_300), 194),
+            status(None, 20),
+        ] {
+            period.observe_generator(&second);
+        }
+        let line = period.take().line(&Snapshot::default());
+        assert!(
+            line.starts_with("LATE by 2.3 s: the generator uses 1.94 of 2 cores | 0s/0s "),
+            "{line}"
+        );
+        assert!(period.line(&Snapshot::default()).starts_with("0s/0s "));
     }
 
     #[test]

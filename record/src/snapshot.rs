@@ -261,15 +261,17 @@ const COLUMNS_MAX: usize = 120;
 pub fn progress_line(snapshot: &Snapshot) -> String {
     let rates = &snapshot.last_second;
     let per_second = successes(rates.values()).map(|count| count as f64);
-    format_line(snapshot, per_second, rates, snapshot.lateness)
+    format_line(snapshot, per_second, rates, snapshot.lateness, None)
 }
 
-/// Formats a snapshot's totals, followed by the throughput and the times of some period that ends with it.
+/// Formats a snapshot's totals, followed by the throughput and the times of some period that ends with it. A `warning` comes
+/// first. It replaces the times, which lateness distorts, but never the errors, so the line may then be wider.
 pub(crate) fn format_line(
     snapshot: &Snapshot,
     successes_per_second: Option<f64>,
     rates: &ByLabel<Endpoint, Rate>,
     lateness: Option<Percentiles>,
+    warning: Option<String>,
 ) -> String {
     let mut line = format!(
         "{:.0}s/{:.0}s {}/{} enrolled",
@@ -314,7 +316,11 @@ pub(crate) fn format_line(
     if let Some(late) = lateness {
         parts.push((Part::Lateness, format!("late p99 {}", late.p99)));
     }
-    join_to_fit(parts)
+    let Some(warning) = warning else {
+        return join_to_fit(parts);
+    };
+    parts.retain(|(part, _)| *part <= Part::Failures);
+    format!("{warning} | {}", join_to_fit(parts))
 }
 
 /// The parts of a progress line, the most important first. Errors make a line long just when its response times matter.

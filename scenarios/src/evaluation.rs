@@ -13,7 +13,7 @@ use record::invariant::{FLOOD, is_about_portal};
 use record::label::Label;
 use record::latencies::LatencyKind;
 use record::micros::{Micros, Window};
-use record::outcome::{Class, Outcome};
+use record::outcome::Class;
 use record::result::{InvariantReport, RunResult};
 use record::timeline::{StepStatus, Unavailable};
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
@@ -25,6 +25,7 @@ use crate::failures;
 use crate::fault::Audit;
 use crate::fault::rule::FaultRule;
 use crate::invariants::{InvariantId, PortalKind};
+use crate::overload::SHORTAGES;
 use crate::response_checks::ResponseCheck;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
@@ -156,6 +157,9 @@ impl Scenario {
         decision
             .reason
             .extend(clauses.iter().flat_map(|it| ["; ", it]));
+        if decision.exit == Exit::Overloaded {
+            evaluations.iter_mut().for_each(Evaluation::withdraw_blame);
+        }
         result.expectations = evaluations;
         result.set_decision(&decision);
         (decision, clauses)
@@ -376,10 +380,7 @@ impl Scenario {
                 ));
             }
         }
-        for (outcome, resource) in [
-            (Outcome::ClientPorts, "source ports"),
-            (Outcome::ClientFiles, "file descriptors"),
-        ] {
+        for (outcome, resource) in SHORTAGES {
             let count = total.ended[outcome];
             if count > 0 {
                 messages.push(format!(

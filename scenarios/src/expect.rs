@@ -35,6 +35,7 @@ mod tests;
 mod time_range;
 pub(crate) mod written;
 
+pub(crate) use self::budget::RATE_MARGIN;
 pub use self::evidence::Evidence;
 pub use self::expectation::Time;
 pub use self::limit::{Headcount, Limit, PeakLimit};

@@ -58,6 +58,8 @@ pub(crate) struct Reader {
     /// The spans of secrets, which are redacted from the stored copy of the text.
     pub(crate) secrets: Vec<Range<usize>>,
     pub(crate) resolved_times: BTreeMap<time::Relative, std::time::Duration>,
+    /// Moves the times since the start of the run, for `--ramp`.
+    pub(crate) ramp_change: Option<crate::scenario::ramp::RampChange>,
     /// Whether a step or an expectation that does not fit into `--duration` goes into `overruns` instead of `errors`.
     pub(crate) defers_overruns: bool,
     /// Whether an expectation that no step can make true is an error.

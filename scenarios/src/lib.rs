@@ -43,6 +43,7 @@ pub mod internal;
 pub mod invariants;
 pub mod node;
 mod obstacles;
+mod overload;
 mod periods;
 pub mod population;
 pub mod portal;

@@ -1,6 +1,7 @@
 //! The validated scenario.
 
 mod adaptation;
+pub(crate) mod ramp;
 pub(crate) mod tempo;
 pub(crate) mod validated;
 

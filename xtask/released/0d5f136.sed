@@ -59,3 +59,5 @@ s/^ *install: args\.install,$/& builds: None,/
 s/\(run_prepared_by(.*options\.run,\) frontend)/\1 Default::default(), frontend)/
 # The hidden data of the dashboard.
 s/^\( *\)result\.details\.traffic\.clone(),$/\1\&result.details,/
+# The hidden scenario's parser also takes `--ramp`.
+s/\(parse_redacted("s", &scenario\.text,\) Default::default())/\1 scenario.adjustments())/

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use command_line::LogFormat;
 use console::mode::Mode;
-use console::options::{RunOptions, TempoOption, WorkerOptions};
+use console::options::{PaceOptions, RunOptions, WorkerOptions};
 use console::run::{Frontend, run_at_tempo};
 use console::{exit_code, worker};
 
@@ -17,7 +17,7 @@ pub(crate) struct Options {
     #[command(flatten)]
     run: RunOptions,
     #[command(flatten)]
-    tempo: TempoOption,
+    pace: PaceOptions,
 }
 
 pub(crate) fn simulate(options: Options, log: &str, format: LogFormat) -> ExitCode {
@@ -35,7 +35,7 @@ pub(crate) fn simulate(options: Options, log: &str, format: LogFormat) -> ExitCo
     let mode = Mode::Whole {
         abort_on_failure: false,
     };
-    exit_code(run_at_tempo(mode, options.run, options.tempo, frontend))
+    exit_code(run_at_tempo(mode, options.run, options.pace, frontend))
 }
 
 /// Runs one shard of a simulation.

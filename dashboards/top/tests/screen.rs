@@ -677,6 +677,22 @@ fn findings_follow_the_failures_at_the_end_of_a_replay() {
 }
 
 #[test]
+fn late_generator_is_named_above_every_view() {
+    let mut details = record::internal::Dashboard::default();
+    details.generator.lateness = Some(Micros::from_ms(2_300));
+    details.generator.overload = Some("it dropped requests".to_owned());
+    for view in ["1", "2", "3", "4", "5", "6"] {
+        let mut screen = press_keys(after_one_minute(COLORS), view);
+        screen.set_details(details.clone());
+        for (width, height) in [(40, 5), (60, 20), (80, 24), (160, 50)] {
+            let output = render(&screen, width, height);
+            let second_line = output.lines().nth(1).unwrap().trim();
+            assert_eq!(second_line, "OVERLOADED, LATE by 2.3 s", "{output}");
+        }
+    }
+}
+
+#[test]
 fn endpoints_show_whole_run_times_and_bytes() {
     let mut details = record::internal::Dashboard::default();
     for us in [400, 800, 800, 1_500] {

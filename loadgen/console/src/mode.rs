@@ -92,13 +92,34 @@ impl Mode {
         })
     }
 
+    /// Says that the run can only end as OVERLOADED, and how to end it now.
+    pub(crate) fn overload_notice(self, reason: &str) -> String {
+        let notice = format!("this run can only end as OVERLOADED, because {reason}");
+        if matches!(
+            self,
+            Self::Whole {
+                abort_on_failure: true
+            }
+        ) {
+            notice
+        } else {
+            format!(
+                "{notice}; press Ctrl-C, or pass --abort-on-failure to stop such a run automatically"
+            )
+        }
+    }
+
     pub(crate) fn progress_line(self, snapshot: &Snapshot, period: &ProgressPeriod) -> String {
         if !matches!(self, Self::Capacity(_)) {
             return period.line(snapshot);
         }
         let count = |states: &[Gauge]| grouped(states.iter().map(|it| snapshot.gauges[*it]).sum());
+        let warning = period
+            .generator()
+            .warning()
+            .map_or_else(String::new, |warning| format!("{warning} | "));
         format!(
-            "  {:.0}s: {} healthy, {} enrolling, {} failing",
+            "  {warning}{:.0}s: {} healthy, {} enrolling, {} failing",
             snapshot.at.as_seconds().floor(),
             count(&[Gauge::Healthy]),
             count(&[Gauge::Enrolling]),

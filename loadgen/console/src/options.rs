@@ -11,7 +11,7 @@ use fleet::credentials::{TokenCommand, TokenSource};
 use fleet::run::{ControlSource, ExternalOptions, ExternalPortal, Options, Sharding};
 use fleet::worker::Program;
 use record::internal::Declarations;
-use scenario::internal::Tempo;
+use scenario::internal::{Ramp, Tempo};
 
 use crate::Usage;
 use crate::read::load_declarations;
@@ -70,10 +70,13 @@ pub struct ScenarioOptions {
     pub seed: Option<u64>,
 }
 
-/// An override for which the released [`ScenarioOptions`] has no field.
+#[doc(hidden)]
+pub use self::PaceOptions as TempoOption;
+
+/// The overrides for which the released [`ScenarioOptions`] has no field.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, Args)]
-pub struct TempoOption {
+pub struct PaceOptions {
     /// Time scale of the agents' intervals, from 0.001 to 1: 0.1 is ten times the real pace. It replaces each population's `tempo`;
     /// the scenario's own times stay.
     #[arg(
@@ -83,9 +86,22 @@ pub struct TempoOption {
         env = "LOADGEN_TEMPO"
     )]
     tempo: Option<Tempo>,
+    /// Time in which all agents start, such as 10m. The warm-up, the timeline and the end of the run move with it.
+    #[arg(
+        long,
+        value_name = "D",
+        allow_hyphen_values = true,
+        env = "LOADGEN_RAMP"
+    )]
+    ramp: Option<Ramp>,
 }
 
-impl TempoOption {
+impl PaceOptions {
+    pub fn ramp(self) -> Option<Ramp> {
+        self.ramp
+    }
+
+    /// The value of `--tempo`.
     pub fn get(self) -> Option<Tempo> {
         self.tempo
     }

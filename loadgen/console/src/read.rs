@@ -7,13 +7,13 @@ use std::path::Path;
 
 use record::internal::Declarations;
 use record::result::Protocol;
-use scenario::internal::{Scenario, parse_declarations};
+use scenario::internal::{Adjustments, Scenario, parse_declarations};
 use scenario::scenario::BYTES_MAX;
 use scenario::{Overrides, ValidationErrors, shipped};
 use serde_json::{Value, json};
 
 use crate::Usage;
-use crate::options::{RunOptions, ScenarioOptions, TempoOption};
+use crate::options::{PaceOptions, RunOptions, ScenarioOptions};
 
 pub use crate::deprecated::in_read::*;
 pub use crate::deprecated::results_and_scenarios::{scenario, scenario_with_source};
@@ -73,33 +73,46 @@ pub fn load_scenario(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
 pub fn load_scenario_with_source(
     options: &ScenarioOptions,
 ) -> Result<(Scenario, String), LoadError> {
-    load(options, Scenario::parse_with)
+    load(options, PaceOptions::default(), Scenario::parse_with)
 }
 
-/// Like [`load_scenario`], and also rejects the expectations that no step can make true.
+/// Like [`load_scenario`], with `--tempo` and `--ramp`.
 #[doc(hidden)]
-pub fn load_scenario_strictly(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
-    load(options, Scenario::parse_strictly).map(|(scenario, _)| scenario)
+pub fn load_paced_scenario(
+    options: &ScenarioOptions,
+    pace: PaceOptions,
+) -> Result<Scenario, LoadError> {
+    load(options, pace, Scenario::parse_with).map(|(scenario, _)| scenario)
+}
+
+/// Like [`load_paced_scenario`], and also rejects the expectations that no step can make true.
+#[doc(hidden)]
+pub fn load_scenario_strictly(
+    options: &ScenarioOptions,
+    pace: PaceOptions,
+) -> Result<Scenario, LoadError> {
+    load(options, pace, Scenario::parse_strictly).map(|(scenario, _)| scenario)
 }
 
 /// Loads the scenario of a live run, and its source text. With an external target, the preflight checks the rest of `--duration`.
 #[doc(hidden)]
 pub fn load_live_scenario(
     options: &RunOptions,
-    tempo: TempoOption,
+    pace: PaceOptions,
 ) -> Result<(Scenario, String), Usage> {
     let (mut scenario, source) = if options.portal.is_some() || options.manager.is_some() {
-        load(&options.scenario, Scenario::parse_for_target)?
+        load(&options.scenario, pace, Scenario::parse_for_target)?
     } else {
-        load_scenario_with_source(&options.scenario)?
+        load(&options.scenario, pace, Scenario::parse_with)?
     };
     scenario.declarations = options.external.declarations()?;
-    Ok((scenario.with_tempo(tempo.get()), source))
+    Ok((scenario, source))
 }
 
 fn load(
     options: &ScenarioOptions,
-    parse: fn(&str, &str, Overrides) -> Result<Scenario, ValidationErrors>,
+    pace: PaceOptions,
+    parse: fn(&str, &str, Adjustments) -> Result<Scenario, ValidationErrors>,
 ) -> Result<(Scenario, String), LoadError> {
     let overrides = Overrides {
         agents: options.agents,
@@ -107,8 +120,17 @@ fn load(
         seed: options.seed,
     };
     let text = read_source(&options.scenario).map_err(LoadError::Unreadable)?;
-    let scenario = parse(&options.scenario, &text, overrides);
-    Ok((scenario.map_err(LoadError::Mistakes)?, text))
+    let scenario = parse(
+        &options.scenario,
+        &text,
+        Adjustments::new(overrides, pace.ramp()),
+    );
+    Ok((
+        scenario
+            .map_err(LoadError::Mistakes)?
+            .with_tempo(pace.get()),
+        text,
+    ))
 }
 
 /// Reads the file of `--declarations`.

@@ -30,7 +30,7 @@ use crate::findings;
 pub use crate::interrupts::{Interrupts, SignalEffect, raise_interrupt};
 use crate::mode::Mode;
 use crate::mode::Preparer;
-use crate::options::{RunOptions, TempoOption, fleet_options};
+use crate::options::{PaceOptions, RunOptions, fleet_options};
 use crate::output::{self, one_line, print_diagnostic, print_line};
 pub use crate::preparation::{prepare, unless_interrupted};
 use crate::read::load_live_scenario;
@@ -86,15 +86,15 @@ pub fn run_as<S>(mode: Mode, options: RunOptions, frontend: Frontend<S>) -> Resu
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
-    run_at_tempo(mode, options, TempoOption::default(), frontend)
+    run_at_tempo(mode, options, PaceOptions::default(), frontend)
 }
 
-/// Like [`run_as`], with `--tempo`.
+/// Like [`run_as`], with `--tempo` and `--ramp`.
 #[doc(hidden)]
 pub fn run_at_tempo<S>(
     mode: Mode,
     options: RunOptions,
-    tempo: TempoOption,
+    pace: PaceOptions,
     frontend: Frontend<S>,
 ) -> Result<Exit, Usage>
 where
@@ -104,7 +104,7 @@ where
         Box::new(fleet::run::prepare_run),
         mode,
         options,
-        tempo,
+        pace,
         frontend,
     )
 }
@@ -115,13 +115,13 @@ pub fn run_prepared_by<S>(
     preparer: Preparer,
     mode: Mode,
     mut options: RunOptions,
-    tempo: TempoOption,
+    pace: PaceOptions,
     frontend: Frontend<S>,
 ) -> Result<Exit, Usage>
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
-    let (scenario, _) = load_live_scenario(&options, tempo)?;
+    let (scenario, _) = load_live_scenario(&options, pace)?;
     let token_command = TokenCommand::default();
     let (json, out) = (options.json, options.out.take());
     let base = fleet_options(frontend.version, frontend.commit, frontend.program);
@@ -414,6 +414,7 @@ async fn observe(mode: Mode, run: &Run, interrupts: &mut Interrupts) {
     let interrupt = run.interrupt();
     let mut next_line = mode.line_interval();
     let mut printed_steps = BTreeSet::new();
+    let mut is_overloaded = false;
     loop {
         tokio::select! {
             biased;
@@ -426,7 +427,12 @@ async fn observe(mode: Mode, run: &Run, interrupts: &mut Interrupts) {
                 let snapshot = snapshots.borrow_and_update().clone();
                 print_steps(&snapshot.timeline, &mut printed_steps);
                 if snapshot.at >= next_line {
-                    output::progress(&mode.progress_line(&snapshot, &run.take_progress_period()));
+                    let period = run.take_progress_period();
+                    output::progress(&mode.progress_line(&snapshot, &period));
+                    if !is_overloaded && let Some(reason) = &period.generator().overload {
+                        is_overloaded = true;
+                        print_diagnostic(&mode.overload_notice(reason));
+                    }
                 }
                 while next_line <= snapshot.at {
                     next_line = next_line + mode.line_interval();

@@ -6,6 +6,7 @@ pub use crate::conformance::model::{Coverage, ModelOptions, Steps};
 pub use crate::conformance::outcome::{CaseOutcome, Reproduction};
 pub use crate::conformance::session::MAX_LAG;
 pub use crate::explore::SearchError;
+pub use crate::live::calibration::measure_resources;
 pub use crate::live::capacity::PlanError;
 pub use crate::live::distributed::merge::MergeError;
 pub use crate::panics::PanicLog;

@@ -6,8 +6,10 @@
 mod agent;
 mod assembly;
 mod backend;
+pub(crate) mod calibration;
 pub mod capacity;
 mod coordinator;
+mod cpu_demand;
 pub mod distributed;
 pub mod manifest_cache;
 pub mod node;

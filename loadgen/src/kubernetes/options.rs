@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use console::options::{EXIT_CODES, TempoOption, yes_or_no};
+use console::options::{EXIT_CODES, PaceOptions, yes_or_no};
 use fleet_kubernetes::{JobOptions, Limits, thousandths};
 use record::shard::SHARDS_MAX;
 
@@ -74,7 +74,7 @@ pub(super) struct RunOptions {
     #[command(flatten)]
     pub(super) run: console::options::RunOptions,
     #[command(flatten)]
-    pub(super) tempo: TempoOption,
+    pub(super) pace: PaceOptions,
     #[command(flatten)]
     pub(super) job: JobArgs,
     /// Print the objects as YAML for `kubectl create` instead of creating them. They contain tokens and credentials.

@@ -30,6 +30,7 @@
 //! | [`capacity`] | the search for the largest fleet |
 //! | [`abort`] | `--abort-on-failure` |
 //! | [`statistics`] | percentiles and verdict lines that must not mislead |
+//! | [`overload`] | the CPU forecast, `--ramp`, and what a late run says |
 //! | [`histories`] | the agent histories that explain a failure |
 //! | [`verdicts`] | verdicts on fleets that lose agents |
 //! | [`program`], [`portal`], [`pauses`] | helpers: the binary in a temporary directory; a portal and a proxy; repeating a check |
@@ -57,6 +58,7 @@ mod load;
 mod merge;
 mod obstacles;
 mod output;
+mod overload;
 mod pauses;
 mod portal;
 mod program;

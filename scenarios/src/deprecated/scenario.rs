@@ -128,6 +128,7 @@ impl Scenario {
             processes: Default::default(),
             resolved_times: Default::default(),
             tempo_override: None,
+            ramp: None,
             overruns: Vec::new(),
             optional: released.optional,
             generator: released.generator,

@@ -13,7 +13,7 @@ use super::{Evidence, Limit};
 
 /// Safety factor on the rate of the remaining requests, relative to the observed or the planned
 /// rate.
-const RATE_MARGIN: f64 = 2.0;
+pub(crate) const RATE_MARGIN: f64 = 2.0;
 
 impl Expectation {
     /// Whether the expectation will fail regardless of how the run continues until `end`.

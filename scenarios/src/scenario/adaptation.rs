@@ -6,6 +6,7 @@ use std::time::Duration;
 use protocol::id::AgentVersion;
 use serde_json::{Value, json};
 
+use super::ramp::RAMP;
 use super::validated::Scenario;
 use crate::expect::expectation::Expected;
 use crate::expect::{PeakLimit, TimeRange};
@@ -187,6 +188,7 @@ impl Scenario {
     /// The overrides and adaptations, as stored in a result.
     pub fn stored_overrides(&self) -> BTreeMap<String, String> {
         let mut map = self.overrides.to_map();
+        map.extend(self.ramp.map(|ramp| (RAMP.to_owned(), ramp.to_string())));
         map.extend(
             self.tempo_override
                 .map(|it| (TEMPO.to_owned(), it.to_string())),

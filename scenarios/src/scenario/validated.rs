@@ -13,6 +13,7 @@ use record::offenders::ViolationRule;
 use record::result::{Protocol, RunInfo};
 use record::timeline::Capability;
 
+use super::ramp::{InvalidRamp, RAMP, Ramp, RampChange};
 use super::tempo::Tempo;
 use crate::expect::expectation::{Expectation, Expected};
 use crate::expect::written::WrittenExpectation;
@@ -77,6 +78,8 @@ pub struct Scenario {
     pub overrides: Overrides,
     /// `--tempo`, for which the released [`Overrides`] has no field.
     pub(crate) tempo_override: Option<Tempo>,
+    /// `--ramp`, which has no field there either.
+    pub(crate) ramp: Option<Ramp>,
     /// The parts that do not fit into `--duration`; see [`Self::parse_for_target`].
     pub(crate) overruns: Vec<Overrun>,
 }
@@ -109,6 +112,28 @@ pub struct Overrides {
     pub seed: Option<u64>,
 }
 
+/// The options that change how a scenario's text is read. The successor of [`Overrides`].
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Adjustments {
+    #[serde(flatten)]
+    pub overrides: Overrides,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ramp: Option<Ramp>,
+}
+
+impl Adjustments {
+    pub fn new(overrides: Overrides, ramp: Option<Ramp>) -> Self {
+        Self { overrides, ramp }
+    }
+}
+
+impl From<Overrides> for Adjustments {
+    fn from(overrides: Overrides) -> Self {
+        Self::new(overrides, None)
+    }
+}
+
 impl Default for GeneratorLimits {
     fn default() -> Self {
         GeneratorLimits {
@@ -133,6 +158,11 @@ impl Overrides {
 }
 
 impl Scenario {
+    /// The options with which the scenario's text was read.
+    pub fn adjustments(&self) -> Adjustments {
+        Adjustments::new(self.overrides.clone(), self.ramp)
+    }
+
     /// The scenario that produced a result, with its secrets redacted.
     ///
     /// # Errors
@@ -144,7 +174,15 @@ impl Scenario {
             duration: run.overrides.get(DURATION).cloned(),
             seed: number(SEED),
         };
-        let mut scenario = Self::parse_redacted(&run.scenario, &run.scenario_toml, overrides)?;
+        let ramp = run.overrides.get(RAMP).map(|text| text.parse()).transpose();
+        let ramp = ramp.map_err(|error: InvalidRamp| {
+            ValidationErrors::of_file(&run.scenario, format!("{RAMP}: {error}"))
+        })?;
+        let mut scenario = Self::parse_redacted(
+            &run.scenario,
+            &run.scenario_toml,
+            Adjustments::new(overrides, ramp),
+        )?;
         let adapted = scenario.adapt_as_stored(&run.overrides);
         adapted.map_err(|error| ValidationErrors::of_file(&run.scenario, error))?;
         Ok(scenario)
@@ -174,7 +212,7 @@ impl Scenario {
     pub fn parse_with(
         file: &str,
         text: &str,
-        overrides: Overrides,
+        overrides: impl Into<Adjustments>,
     ) -> Result<Self, ValidationErrors> {
         Self::parse_within(syntax::BYTES_MAX, file, text, overrides, Reader::default())
     }
@@ -184,7 +222,7 @@ impl Scenario {
     pub fn parse_strictly(
         file: &str,
         text: &str,
-        overrides: Overrides,
+        overrides: impl Into<Adjustments>,
     ) -> Result<Self, ValidationErrors> {
         let reader = Reader {
             rejects_impossible: true,
@@ -198,7 +236,7 @@ impl Scenario {
     pub fn parse_for_target(
         file: &str,
         text: &str,
-        overrides: Overrides,
+        overrides: impl Into<Adjustments>,
     ) -> Result<Self, ValidationErrors> {
         Self::parse_within(syntax::BYTES_MAX, file, text, overrides, deferring_reader())
     }
@@ -207,7 +245,7 @@ impl Scenario {
     pub fn parse_redacted(
         name: &str,
         text: &str,
-        overrides: Overrides,
+        overrides: impl Into<Adjustments>,
     ) -> Result<Self, ValidationErrors> {
         Self::parse_within(
             REDACTED_BYTES_MAX,
@@ -222,12 +260,14 @@ impl Scenario {
         bytes_max: usize,
         file: &str,
         text: &str,
-        overrides: Overrides,
+        adjustments: impl Into<Adjustments>,
         mut reader: Reader,
     ) -> Result<Self, ValidationErrors> {
+        let Adjustments { overrides, ramp } = adjustments.into();
         let scenario = syntax::with_tree(text, bytes_max, &mut reader, |node, reader| {
             let mut raw = raw::Scenario::read(node, reader)?;
             let counts = counts_of(&raw);
+            reader.ramp_change = ramp.map(|ramp| RampChange::apply(ramp, &mut raw));
             apply_overrides(&mut raw, &overrides, reader);
             let expectations = raw.expect.valid().into_iter().flat_map(|list| &list.value);
             let locations = Vec::from_iter(expectations.map(Located::location));
@@ -245,6 +285,7 @@ impl Scenario {
             Some(mut scenario) if reader.errors.is_empty() => {
                 scenario.text = redact_secrets(text, reader.secrets);
                 scenario.overrides = overrides;
+                scenario.ramp = ramp;
                 Ok(scenario)
             }
             _ => {
@@ -468,6 +509,7 @@ impl Scenario {
             text: String::new(),
             overrides: Overrides::default(),
             tempo_override: None,
+            ramp: None,
             overruns: std::mem::take(&mut reader.overruns),
         })
     }

@@ -187,7 +187,14 @@ impl<'a> Schedule<'a> {
         reader: &mut Reader,
     ) -> Option<Duration> {
         let relative = match &at.value {
-            TimePoint::Absolute(time) => return Some((*time).into()),
+            TimePoint::Absolute(time) => {
+                let written = (*time).into();
+                return Some(
+                    reader
+                        .ramp_change
+                        .map_or(written, |change| change.time(written)),
+                );
+            }
             TimePoint::Relative(relative) => relative,
         };
         let (index, delay) = self.look_up(relative, at, reader)?;

@@ -31,7 +31,7 @@ fn population_survives_when_redaction_exceeds_the_size_limit() {
     assert!(scenario.text.len() > BYTES_MAX);
     assert_eq!(scenario.timeline[0].action.population(), Some(1));
 
-    let stored = Scenario::parse_redacted("s", &scenario.text, Default::default()).unwrap();
+    let stored = Scenario::parse_redacted("s", &scenario.text, scenario.adjustments()).unwrap();
     assert_eq!(stored.timeline[0], scenario.timeline[0]);
     let released = scenario::Scenario::parse("s.toml", &text).unwrap();
     assert_eq!(released.step_populations(), [Some(1), None, None]);

@@ -133,11 +133,17 @@ pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
         ..area
     };
     draw_status_bar(scene, buffer, keys);
-    let body = Rect {
+    let mut body = Rect {
         y: area.y + 1,
         height: area.height - 2,
         ..area
     };
+    if let Some(warning) = scene.details.generator.warning() {
+        let banner = line(scene.theme, Tone::Bad, format!(" {warning}"));
+        draw_lines(scene.theme, buffer, Rect { height: 1, ..body }, &[banner]);
+        body.y += 1;
+        body.height -= 1;
+    }
     let page = |lines| page(scene.theme, lines, body.height, scene.scroll);
     let lines = match (scene.view, layout) {
         (View::Overview, Layout::Full) => {

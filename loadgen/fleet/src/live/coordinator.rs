@@ -21,7 +21,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use protocol::time::Timestamp;
 use record::exposition::Exposition;
-use record::internal::{Dashboard, ProgressPeriod, RunResult, StepSpan};
+use record::internal::{Dashboard, GeneratorStatus, ProgressPeriod, RunResult, StepSpan};
 use record::timeline::{Step, StepOutcome, Unavailable};
 use record::{Decision, Micros, Snapshot};
 use scenario::internal::{Action, Scenario};
@@ -65,6 +65,7 @@ pub(super) struct Coordinator {
     files: u64,
     headroom: Headroom,
     pressure: PressureMeter,
+    generator: GeneratorStatus,
     dashboard_request: DashboardRequest,
     interrupted: watch::Receiver<Interrupt>,
     /// The start of the current pause in arrivals.
@@ -121,6 +122,7 @@ impl Coordinator {
             files: 0,
             headroom: headroom(&scenario),
             pressure: PressureMeter::default(),
+            generator: GeneratorStatus::default(),
             dashboard_request: DashboardRequest::default(),
             interrupted,
             paused_since: None,

@@ -19,8 +19,8 @@ use record::internal::RunResult;
 use record::result::{IndexRange, Protocol};
 use record::shard::ShardId;
 use record::{Decision, Findings, Micros, decide};
+use scenario::Population;
 use scenario::internal::{Action, Scenario, Tempo};
-use scenario::{Overrides, Population};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -52,7 +52,7 @@ pub struct Assignment {
     name: String,
     /// The scenario's text, including its secrets.
     source: String,
-    overrides: Overrides,
+    overrides: scenario::internal::Adjustments,
     #[serde(default)]
     tempo: Option<Tempo>,
     target: Option<PortableTarget>,
@@ -121,7 +121,7 @@ pub fn assign_shards(
             memory_bytes: requirements.memory_bytes(requirements.agents.div_ceil(AGENTS_PER_SHARD)),
             name: scenario.name.clone(),
             source: source.to_owned(),
-            overrides: scenario.overrides.clone(),
+            overrides: scenario.adjustments(),
             tempo: scenario.tempo_override(),
             target: target.as_ref().map(|it| it.pack(tokens)),
             goal: Goal::Run,

@@ -20,6 +20,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 use super::assembly::{Assembly, ProcessSetup};
+use super::calibration::forecast_cpu;
 use super::capacity::{Event, Plan};
 use super::coordinator::Coordinator;
 use super::distributed::Membership;
@@ -27,7 +28,7 @@ pub use super::user_requests::{DashboardRequest, Interrupt};
 use crate::panics::{self, PanicLog};
 pub use crate::plan::NotStarted;
 use crate::plan::population::split;
-use crate::plan::preflight::{self, Requirements, Split, fit_scenario};
+use crate::plan::preflight::{self, Requirements, Split, fit_scenario, fit_with_cpu};
 use crate::plan::preflight_failed;
 use crate::plan::secrets::canaries;
 use crate::setup::external::ValidatedTarget;
@@ -48,6 +49,8 @@ pub struct PreparedRun {
     interrupt: watch::Sender<Interrupt>,
     /// The preflight messages, which start with the obstacles.
     messages: Vec<String>,
+    /// Those of the messages that assume the scenario's own arrivals.
+    cpu_forecast: Vec<String>,
     obstacles: Obstacles,
     /// The lock that keeps other runs out of the identities directory.
     directory_lock: Option<File>,
@@ -83,10 +86,13 @@ pub(super) fn prepare_part(
         },
         ..Requirements::for_ranges(&scenario.populations, &ranges)
     };
-    let resources = fit_scenario(&scenario, requirements, preflight::available_resources());
-    if !resources.missing.is_empty() {
-        return Err(NotStarted::Preflight(resources.missing));
+    let available = preflight::available_resources();
+    let missing = fit_scenario(&scenario, requirements, available).missing;
+    if !missing.is_empty() {
+        return Err(NotStarted::Preflight(missing));
     }
+    let cpu_forecast = forecast_cpu(&scenario, requirements, available);
+    let resources = fit_with_cpu(&scenario, requirements, available, cpu_forecast.clone());
     check_thread_capacity(runtime_threads()).map_err(preflight_failed)?;
     let panics = PanicLog::default();
     let _attachment = panics.attach_temporarily();
@@ -161,6 +167,7 @@ pub(super) fn prepare_part(
         interrupt,
         runtime,
         messages,
+        cpu_forecast,
         obstacles,
         directory_lock,
     })
@@ -273,6 +280,8 @@ impl PreparedRun {
     #[must_use]
     pub fn search(mut self, plan: Plan, notify: fn(Event<'_>)) -> Self {
         self.search = Some((plan, notify));
+        self.messages
+            .retain(|message| !self.cpu_forecast.contains(message));
         self
     }
 

@@ -10,6 +10,10 @@ use crate::usage::contention::Contention;
 /// Microseconds that passed, that the generator and all programs used, and that were stolen; then all and throttled periods.
 type Counters = [u64; 6];
 
+fn sum(one: Counters, other: Counters) -> Counters {
+    array::from_fn(|index| one[index] + other[index])
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct PressureMeter {
     latest: Option<(Counters, Contention)>,
@@ -17,6 +21,8 @@ pub(crate) struct PressureMeter {
     while_late: Counters,
     /// The previous interval, unless it counts as late already. A request is recorded only after the stall that delayed it.
     previous: Counters,
+    /// The last two intervals, the latest first.
+    recent: [Counters; 2],
 }
 
 impl PressureMeter {
@@ -34,8 +40,8 @@ impl PressureMeter {
         let Some((before, _)) = self.latest.replace((now, machine)) else {
             return;
         };
-        let sum = |one: Counters, other: Counters| array::from_fn(|it| one[it] + other[it]);
         let interval = array::from_fn(|it| now[it].saturating_sub(before[it]));
+        self.recent = [interval, self.recent[0]];
         self.whole_run = sum(self.whole_run, interval);
         let previous = std::mem::take(&mut self.previous);
         match was_late {
@@ -46,13 +52,26 @@ impl PressureMeter {
 
     /// `None` if the machine's counters could not be read.
     pub(crate) fn finish(&self, shard: Option<u64>) -> Option<CpuPressure> {
-        let (_, machine) = self.latest.filter(|(_, it)| it.cores > 0)?;
         let [late_us, ..] = self.while_late;
-        let [elapsed, own, programs, stolen, periods, throttled] = if late_us > 0 {
+        let counters = if late_us > 0 {
             self.while_late
         } else {
             self.whole_run
         };
+        Some(CpuPressure::new(shard, late_us, self.usage(counters)?))
+    }
+
+    /// Like [`Self::finish`], for the intervals that can have delayed the requests of the latest sample.
+    pub(crate) fn recent(&self) -> Option<CpuPressure> {
+        let counters = sum(self.recent[0], self.recent[1]);
+        Some(CpuPressure::new(None, counters[0], self.usage(counters)?))
+    }
+
+    fn usage(
+        &self,
+        [elapsed, own, programs, stolen, periods, throttled]: Counters,
+    ) -> Option<CpuUsage> {
+        let (_, machine) = self.latest.filter(|(_, it)| it.cores > 0)?;
         let percent = |part: u64, whole| u32::try_from((100 * part).checked_div(whole)?).ok();
         let mut usage = CpuUsage::default();
         usage.available = 100 * machine.cores;
@@ -63,7 +82,7 @@ impl PressureMeter {
             .throttling
             .map(|it| (100.0 * it.cores).round() as u32);
         usage.throttled_percent = percent(throttled, periods).unwrap_or(0);
-        Some(CpuPressure::new(shard, late_us, usage))
+        Some(usage)
     }
 }
 

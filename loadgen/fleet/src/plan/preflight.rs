@@ -102,7 +102,7 @@ pub fn available_resources() -> HostResources {
 
 /// Decides whether a run can start, and how many shards it uses.
 pub fn fit(requirements: Requirements, available: HostResources) -> ResourcePlan {
-    fit_with(requirements, 0, available)
+    fit_with(requirements, 0, available, Vec::new())
 }
 
 /// Like [`fit`], including the memory for a scenario's steps and expectations.
@@ -111,6 +111,16 @@ pub fn fit_scenario(
     scenario: &Scenario,
     requirements: Requirements,
     available: HostResources,
+) -> ResourcePlan {
+    fit_with_cpu(scenario, requirements, available, Vec::new())
+}
+
+/// Like [`fit_scenario`]. Any `cpu_lines`, which come from a measurement, replace the lower bound of the CPU time.
+pub(crate) fn fit_with_cpu(
+    scenario: &Scenario,
+    requirements: Requirements,
+    available: HostResources,
+    cpu_lines: Vec<String>,
 ) -> ResourcePlan {
     // A histogram grows by a page for each sample, until their usual range is covered.
     let histogram = |samples: u64| (2 + samples.min(64)) * 1024;
@@ -130,19 +140,23 @@ pub fn fit_scenario(
     });
     let bytes = copies * (per_agent_times + windows.sum::<u64>())
         + scenario.timeline.len() as u64 * STEP_BYTES;
-    fit_with(requirements, bytes, available)
+    fit_with(requirements, bytes, available, cpu_lines)
 }
 
 fn fit_with(
     requirements: Requirements,
     scenario_bytes: u64,
     available: HostResources,
+    cpu_lines: Vec<String>,
 ) -> ResourcePlan {
     let mut plan = ResourcePlan::default();
     plan.choose_shards(requirements, available);
     plan.check_ports(requirements);
     plan.check_memory(requirements, scenario_bytes, available);
-    plan.check_cpu(requirements, available);
+    if cpu_lines.is_empty() {
+        plan.check_cpu(requirements, available);
+    }
+    plan.told.extend(cpu_lines);
     plan
 }
 

@@ -38,7 +38,7 @@ impl Coordinator {
         });
     }
 
-    /// Stops the run if `totals`, which are those of the whole fleet up to `at`, show that it has failed.
+    /// Stops the run if `totals`, which are those of the whole fleet up to `at`, show that it has failed or is overloaded.
     pub(super) async fn abort_if_failed(
         &mut self,
         totals: &ShardTotals,
@@ -59,9 +59,24 @@ impl Coordinator {
                     rate,
                 )
         });
-        if has_failed || self.has_violations(totals).await {
+        if has_failed
+            || self.certain_overload(totals, at).is_some()
+            || self.has_violations(totals).await
+        {
             self.abort();
         }
+    }
+
+    /// Why a run whose whole fleet has these `totals` can only end as OVERLOADED.
+    pub(super) fn certain_overload(&self, totals: &ShardTotals, at: Micros) -> Option<String> {
+        let recorded = &totals.recorded;
+        let rate = syncs_per_second(&self.scenario.populations);
+        self.scenario.certain_overload(
+            &recorded.account.total(),
+            &recorded.samples.lateness,
+            at,
+            rate,
+        )
     }
 
     /// Does a shard's part in every second. It looks at its own metrics only if `is_due`.

@@ -72,10 +72,13 @@ impl Coordinator {
         let should_evaluate =
             second.is_multiple_of(evaluation_interval_seconds(self.scenario.agents()));
         let generator = self.sample_generator(should_evaluate).await;
+        let lateness = sample.recent.lateness().map(|percentiles| percentiles.p99);
+        self.generator.lateness = lateness.filter(|_| lateness > self.headroom.lateness.limit);
         // Lateness in the warm-up does not affect the verdict.
-        let was_late = (self.is_searching || at > self.window.from)
-            && sample.recent.lateness().map(|it| it.p99) > self.headroom.lateness.limit;
-        self.sample_pressure(was_late);
+        self.sample_pressure(
+            (self.is_searching || at > self.window.from) && self.generator.lateness.is_some(),
+        );
+        self.generator.pressure = self.pressure.recent();
         // Expectations are about the whole fleet, which neither one shard nor a capacity search runs.
         let runs_whole_fleet = self.membership.is_none() && !self.is_searching;
         let evaluated = if should_evaluate && runs_whole_fleet {
@@ -98,8 +101,12 @@ impl Coordinator {
         if self.lost_shards > 0 {
             return;
         }
-        self.progress_period
-            .send_modify(|it| it.extend_to(at, &sample.recent));
+        self.progress_period.send_modify(|period| {
+            period.extend_to(at, &sample.recent);
+            period.observe_generator(&self.generator);
+        });
+        self.dashboard
+            .send_modify(|dashboard| dashboard.generator = self.generator.clone());
         snapshot.send_replace(Snapshot {
             at,
             duration: Micros::from(self.scenario.duration),
@@ -337,6 +344,9 @@ impl Coordinator {
             evaluation
         };
         let evaluations = scenario.expect.iter().enumerate().map(evaluate).collect();
+        if self.generator.overload.is_none() {
+            self.generator.overload = self.certain_overload(&totals, at);
+        }
         if self.aborts_on_failure {
             self.abort_if_failed(&totals, &details, at).await;
         }

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use scenario::Overrides;
-use scenario::internal::Scenario;
+use scenario::internal::{Adjustments, Scenario};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::plan::credentials::CredentialError;
@@ -46,13 +45,13 @@ pub(crate) enum SetupError {
 pub(crate) mod as_text {
     use serde::de::Error as _;
 
-    use super::{Arc, Deserialize, Deserializer, Overrides, Scenario, Serialize, Serializer};
+    use super::{Adjustments, Arc, Deserialize, Deserializer, Scenario, Serialize, Serializer};
 
     #[derive(Serialize, Deserialize)]
     struct SerializedScenario {
         name: String,
         text: String,
-        overrides: Overrides,
+        overrides: Adjustments,
         #[serde(default)]
         tempo: Option<scenario::internal::Tempo>,
         #[serde(default)]
@@ -66,7 +65,7 @@ pub(crate) mod as_text {
         let serialized = SerializedScenario {
             name: scenario.name.clone(),
             text: scenario.text.clone(),
-            overrides: scenario.overrides.clone(),
+            overrides: scenario.adjustments(),
             tempo: scenario.tempo_override(),
             declarations: scenario.declarations.clone(),
         };
