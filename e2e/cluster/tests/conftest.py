@@ -1,6 +1,7 @@
 import json
 import os
 import re
+import signal
 import socket
 from functools import partial
 
@@ -25,6 +26,9 @@ def pytest_addoption(parser):
 
 def pytest_configure(config):
     os.environ["PATH"] = f"{config.option.assets}:{os.environ['PATH']}"
+    # Under nohup, the programs would ignore the hangups that tests send them. They do not inherit a handler.
+    if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda *_: None)
 
 
 def pytest_runtest_makereport(item, call):

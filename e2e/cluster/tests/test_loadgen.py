@@ -183,10 +183,6 @@ def test_a_run_survives_denials_and_a_hangup_and_is_collected_through_socks(user
             kube.patch(f"{bindings}/{name}", subjects=[])
         wait_for(process, "forbidden")
         until(lambda: all("forbidden" in it.read_text() for it in user.cluster.directory.glob("pods/kept-*.log")))
-        # The denials can outlast the run. Without this shard's result, the command is still waiting when it gets the hangup.
-        suspended = user.cluster.processes[user.pod(2)]
-        suspended.send_signal(signal.SIGSTOP)
-        user.callback(suspended.send_signal, signal.SIGCONT)
     finally:
         for name in subjects:
             kube.patch(f"{bindings}/{name}", subjects=subjects[name])
@@ -194,7 +190,6 @@ def test_a_run_survives_denials_and_a_hangup_and_is_collected_through_socks(user
     wait_for(process, "responds again")
     process.send_signal(signal.SIGHUP)
     assert verdict(process, 130).endswith(f"get its verdict with `loadgen kubernetes collect kept -n {NAMESPACE}`")
-    suspended.send_signal(signal.SIGCONT)
 
     config = json.loads(user.cluster.kubeconfig.read_text())
     # Only the proxy knows this name.
