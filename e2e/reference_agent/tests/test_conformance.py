@@ -40,7 +40,7 @@ PBX_DEFECTS = [
     ("wide-interval", "sync-interval", "intervals of"),
     ("no-timeout", "fault-hang-before", "a timeout or size limit"),
     ("crashes-on-html", "fault-page-502", "error: Expecting value"),
-    ("gives-up", "outage-problem-internal-sync", "which failed 10 times"),
+    ("gives-up", "outage-problem-internal-sync", "within 5 minutes of failure 10"),
     ("no-backoff-when-refused", "backoff-closed-port", "while the port is closed"),
     ("accepts-clear-addon-secrets", "clear-document-addons-secret-options", "not sealed"),
     ("ignores-consent", "consent-diag-collect", "diag.collect to end as `refused`"),
@@ -203,12 +203,13 @@ def test_held_out_defect(lab, defect: str, case: str, cause: str) -> None:
     assert cause in lab.finding(case, *lab.python("held_out_defects.py", defect), tempo=0.03)
 
 
-def test_slow_disk_is_not_the_agents_fault(lab) -> None:
+def test_failure_beside_a_slow_disk_is_untested(lab) -> None:
+    """The library slows down the writes with which loadgen measures the disk."""
     library = lab.directory / "slow_disk.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c")], check=True)
     lab.environment |= {"LD_PRELOAD": str(library), "SLOW_DISK_MS": "1000"}
-    (row,) = lab.check("--case=fault-clock-behind", *lab.pbx_agent(), exits=5, tempo=0.02)
-    assert "writes to its disk" in row["finding"]["reason"]
+    (row,) = lab.check("--case=outage-problem-internal-sync", *lab.python("pbx.py", "gives-up"), exits=5, tempo=0.02)
+    assert "The delay may have caused this: expected another sync" in row["finding"]["reason"]
 
 
 @pytest.mark.parametrize(("defect", "case", "cause"), CHECK_IN_DEFECTS)
