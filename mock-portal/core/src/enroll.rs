@@ -285,18 +285,22 @@ fn enroll_response(
     now: PortalInstant,
 ) -> EnrollResponse {
     let document = cluster.document.as_ref().map(|document| &document.input);
-    let secrets = document.map_or(&cluster.secrets.bootstrap, |input| &input.secrets);
     let mut seal = |secret: &_| sealer.seal(&keys.sealing, secret);
+    let k3s = K3sBootstrap {
+        config: k3s_config(),
+        token: seal(&cluster.secrets.k3s_token),
+        agent_token: seal(&cluster.secrets.k3s_agent_token),
+    };
+    let secrets = match &cluster.document {
+        Some(document) => sealer.seal_document(agent_id, &keys.sealing, document).1,
+        None => cluster.secrets.bootstrap.seal(&mut seal),
+    };
     EnrollResponse {
         agent_id: agent_id.clone(),
         portal_time: now.time,
         release: document.map_or_else(|| releases.latest().clone(), |input| input.release.clone()),
-        k3s: K3sBootstrap {
-            config: k3s_config(),
-            token: seal(&cluster.secrets.k3s_token),
-            agent_token: seal(&cluster.secrets.k3s_agent_token),
-        },
-        secrets: secrets.seal(&mut seal),
+        k3s,
+        secrets,
         host: document.map(|input| input.host.clone()),
         manifests: vec![FirstManifest {
             name: ManifestName::new("pbx-hcloud-ccm.yaml").expect("the manifest name is valid"),

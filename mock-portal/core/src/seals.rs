@@ -11,6 +11,7 @@ use foldhash::fast::FixedState;
 use protocol::id::{AgentId, ClusterId, EnrollmentToken, Generation, OperationId};
 use protocol::json::RawJson;
 use protocol::mutant;
+use protocol::pbx::enroll::BootstrapSecrets;
 use protocol::seal::{Sealed, SealingPublicKey};
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng as _;
@@ -92,16 +93,28 @@ impl Sealer {
         if let Some(raw) = cache_get(&self.documents, agent, recipient, &document.generation) {
             return raw;
         }
+        self.seal_document(agent, recipient, document).0
+    }
+
+    /// Seals and caches a document. Also returns its cluster secrets, which an enrollment response repeats: sharing those boxes
+    /// saves both sides a third of their X25519 operations.
+    pub(crate) fn seal_document(
+        &mut self,
+        agent: &AgentId,
+        recipient: &SealingPublicKey,
+        document: &Document,
+    ) -> (RawJson, BootstrapSecrets) {
         let sealed = document.input.seal(document.generation, &mut |secret| {
             self.seal(recipient, secret)
         });
-        cache_insert(
+        let raw = cache_insert(
             &mut self.documents,
             agent,
             recipient,
             document.generation,
             sealed.to_raw(),
-        )
+        );
+        (raw, sealed.secrets)
     }
 
     /// An operation's parameters as raw JSON, with their secrets sealed to `recipient`.
