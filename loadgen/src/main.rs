@@ -42,6 +42,8 @@ use cli::{AnyCommand, Cli, Command, TerminalOptions};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    #[cfg(feature = "fast-signing")]
+    fleet::internal::accelerate_cryptography();
     let cli: Cli<AnyCommand> = match command_line::parse(Exit::Preflight.code()) {
         Ok(cli) => cli,
         Err(exit) => return exit,

@@ -23,7 +23,7 @@ pub use faults::TlsFaults;
 
 /// Returns the crypto provider for all TLS connections of this crate: ring.
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(agent_drive::tls::base_provider())
 }
 
 /// A certificate chain with its private key and, if it was generated, the CA that signed it.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::OnceLock;
 
 use sha2::{Digest, Sha256};
 
@@ -18,10 +19,24 @@ pub struct Sha256Hex([u8; 32]);
 #[error("{0:?} is not a SHA-256: it must be exactly 64 lower-case hex digits")]
 pub struct InvalidHash(pub String);
 
+/// An implementation of SHA-256.
+type HashFunction = fn(&[u8]) -> [u8; 32];
+
+static REPLACEMENT: OnceLock<HashFunction> = OnceLock::new();
+
+/// Makes this process compute [`Sha256Hex::of`] with another library. Only the first call has an effect.
+#[doc(hidden)]
+pub fn replace_sha256(function: HashFunction) {
+    REPLACEMENT.get_or_init(|| function);
+}
+
 impl Sha256Hex {
     /// Hashes `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
-        Self(Sha256::digest(bytes).into())
+        match REPLACEMENT.get() {
+            Some(function) => Self(function(bytes)),
+            None => Self(Sha256::digest(bytes).into()),
+        }
     }
 
     /// Wraps a precomputed hash.

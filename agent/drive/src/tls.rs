@@ -8,14 +8,14 @@ mod chain_cache;
 mod self_signed;
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{
     ClientSessionStore, Resumption, Tls12ClientSessionValue, Tls13ClientSessionValue,
     WantsClientCert, WebPkiServerVerifier,
 };
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -115,10 +115,32 @@ pub fn check_key_pair(certificate: &[u8], key: &[u8]) -> Option<KeyPairProblem> 
     }
 }
 
+static KEY_EXCHANGE: OnceLock<&'static dyn SupportedKxGroup> = OnceLock::new();
+
+/// Makes this process's later providers use `group` in place of ring's group of the same name. Only the first call has an effect.
+#[doc(hidden)]
+pub fn replace_key_exchange(group: &'static dyn SupportedKxGroup) {
+    KEY_EXCHANGE.get_or_init(|| group);
+}
+
+/// ring's provider, with the group of [`replace_key_exchange`].
+#[doc(hidden)]
+pub fn base_provider() -> CryptoProvider {
+    let mut provider = rustls::crypto::ring::default_provider();
+    if let Some(&replacement) = KEY_EXCHANGE.get() {
+        for group in &mut provider.kx_groups {
+            if group.name() == replacement.name() {
+                *group = replacement;
+            }
+        }
+    }
+    provider
+}
+
 /// The crypto provider for all of an agent's TLS connections: ring, preferring AES-128 with
 /// SHA-256. Most processors accelerate SHA-256 but not SHA-384, which rustls prefers by default.
 pub fn provider() -> Arc<CryptoProvider> {
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = base_provider();
     let is_not_preferred = |suite: &SupportedCipherSuite| suite.suite() != PREFERRED_SUITE;
     provider.cipher_suites.sort_by_key(is_not_preferred);
     Arc::new(provider)

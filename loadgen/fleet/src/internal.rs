@@ -2,6 +2,8 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
+#[cfg(feature = "fast-signing")]
+pub use crate::acceleration::accelerate_cryptography;
 pub use crate::conformance::model::{Coverage, ModelOptions, Steps};
 pub use crate::conformance::outcome::{CaseOutcome, Reproduction};
 pub use crate::conformance::session::MAX_LAG;

@@ -29,7 +29,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `panics`, [`usage`], [`worker`] | the panics and the resource usage of this process; workers in this or another process |
+//! | `acceleration`, `panics`, [`usage`], [`worker`] | the cryptography, the panics and the resource usage of this process; workers in this or another process |
 //! | `plan` | inputs that are known before the run: agents, credentials, resource needs |
 //! | `evidence` | capturing and redacting the exchanges that explain a failure |
 //! | `content` | comparing the data that agents receive and the portal stores with the data that the run set |
@@ -45,6 +45,8 @@
 //! | [`virtual_time`] | runs without a clock or connections, with the virtual backend |
 //! | [`explore`] | searching random schedules for failures, and shrinking them |
 
+#[cfg(feature = "fast-signing")]
+mod acceleration;
 pub mod conformance;
 mod content;
 #[expect(

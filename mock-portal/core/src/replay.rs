@@ -12,12 +12,12 @@
 use std::collections::HashSet;
 
 use foldhash::fast::FixedState;
+use protocol::hash::Sha256Hex;
 use protocol::limits::{CLOCK_SKEW_SECONDS_MAX, REPLAY_SECONDS};
 use protocol::mutant;
 use protocol::sign::SigningPublicKey;
 use protocol::time::UnixSeconds;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::clock::PortalInstant;
 
@@ -29,12 +29,9 @@ pub struct ReplayKey(#[serde(with = "hex")] [u8; 16]);
 impl ReplayKey {
     /// The replay key of a signature over `signed`.
     pub(crate) fn of_bytes(key: &SigningPublicKey, signed: &[u8]) -> Self {
-        let hash = Sha256::new()
-            .chain_update(key.0)
-            .chain_update(signed)
-            .finalize();
+        let hash = Sha256Hex::of(&[&key.0, signed].concat());
         let mut replay_key = [0; 16];
-        replay_key.copy_from_slice(&hash[..16]);
+        replay_key.copy_from_slice(&hash.as_bytes()[..16]);
         Self(replay_key)
     }
 
