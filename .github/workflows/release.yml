@@ -19,7 +19,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    timeout-minutes: 180
     # The tools link glibc dynamically, so build them on Debian 12.
     container: rust:1.95-bookworm
     env:
@@ -28,22 +28,11 @@ jobs:
       - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
-      - name: Check the tag
-        run: |
-          version=$(cargo pkgid loadgen | sed 's/.*[#@]//')
-          if [ "$GITHUB_REF_NAME" != "v$version" ]; then
-            echo "::error::the tag is $GITHUB_REF_NAME, but Cargo.toml has version $version"
-            exit 1
-          fi
-      - run: cargo xtask dist --require-release-keys
+      - run: .github/release build "$GITHUB_REF_NAME" dist
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
-          path: |
-            target/dist/*.deb
-            target/dist/*.tar.gz
-            target/dist/*-linux-amd64
-            target/dist/*-linux-arm64
+          path: dist
           if-no-files-found: error
 
   draft:
@@ -62,7 +51,5 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          (cd dist && sha256sum -- *) >SHA256SUMS
-          awk -v version="${GITHUB_REF_NAME#v}" '/^## / { found = $2 == version; next } found' CHANGELOG.md >notes.md
-          test -s notes.md
-          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md dist/* SHA256SUMS
+          .github/release assemble "$GITHUB_REF_NAME" dist >notes.md
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md dist/*

@@ -46,7 +46,7 @@ jobs:
       matrix:
         tiers:
           - format tidy lint python-lint deny doc api released
-          - manual vectors python-client hostile-requests dashboards fuzz mutants main-job
+          - manual vectors python-client hostile-requests dashboards fuzz mutants mutation-tool main-job
           - own-portal findings own-agent shipped-scenarios
           - cluster
     container:
@@ -72,3 +72,31 @@ jobs:
           key: ${{ strategy.job-index }}
           cache-directories: /opt/xtask-tools
       - run: cargo xtask test --ci --tools /opt/xtask-tools ${{ matrix.tiers }}
+
+  # The release workflow's build, in its container, and then the use of its files.
+  dist:
+    if: github.event_name == 'push'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged
+      volumes: [/var/lib/docker]
+    env:
+      # The tests listen on the gateway of a Docker network, so they need a daemon in this container.
+      DOCKER_HOST: unix:///run/own-docker.sock
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - name: Install system packages
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update
+          apt-get install --yes --no-install-recommends docker.io jq mmdebstrap openssl prometheus python3-venv
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
+      - name: Rehearse a release
+        run: |
+          dockerd --host "$DOCKER_HOST" >/tmp/dockerd.log 2>&1 &
+          timeout 60 sh -c 'until docker info >/dev/null 2>&1; do sleep 1; done' || cat /tmp/dockerd.log
+          cargo xtask test --ci dist

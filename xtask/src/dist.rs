@@ -159,11 +159,8 @@ pub(crate) fn static_binary(project: &Project, agent: &Agent) -> Result<PathBuf>
 /// Builds one agent and returns its path. Both packages are selected, so that they share dependencies.
 fn build_agent(project: &Project, name: &str, target: &str) -> Result<PathBuf> {
     eprintln!("xtask: building a static {name} for {target} …");
-    let mut flags = "-C target-feature=+crt-static".to_owned();
-    if target == AMD64 {
-        // The linker runs in the workspace's root. The script is untested on arm64.
-        flags.push_str(" -C symbol-mangling-version=v0 -C link-arg=-Txtask/rustc/static.ld");
-    }
+    // The linker runs in the workspace's root.
+    let mut flags = "-C target-feature=+crt-static -C symbol-mangling-version=v0 -C link-arg=-Txtask/rustc/static.ld".to_owned();
     let mut failure = format!("{name} does not build");
     if let Some(cpu) = cross_cpu(target) {
         flags.push_str(&format!(" -C linker={cpu}-linux-gnu-gcc"));
@@ -185,6 +182,7 @@ fn build_agent(project: &Project, name: &str, target: &str) -> Result<PathBuf> {
         .args(["--bin", name])
         .env("RUSTFLAGS", flags);
     project
+        .optimizing()
         .run("static agents", &mut build)?
         .ensure_success(&failure)?;
     let binary = project.target.join(target).join("dist").join(name);

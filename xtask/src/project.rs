@@ -18,9 +18,11 @@ use crate::watchdog;
 
 /// The number of log lines shown when a command fails.
 const TAIL_LINES: usize = 60;
-/// A command with no output for this long is considered hung. No build or test is silent for
+/// A command with no output for this long is considered hung. No test or development build is silent for
 /// longer, even on a slow machine.
 const SILENT_MAX: Duration = Duration::from_mins(12);
+/// The same for an optimized build, whose link-time optimization is one silent step.
+const OPTIMIZING_SILENT_MAX: Duration = Duration::from_hours(3);
 
 /// Options common to all commands.
 #[derive(Debug, Args)]
@@ -41,6 +43,7 @@ pub(crate) struct Project {
     pub(crate) logs: PathBuf,
     /// Commands are stopped when the stopwatch reaches the duration.
     pub(crate) time_limit: Option<(Stopwatch, Duration)>,
+    pub(crate) silent_max: Duration,
 }
 
 /// Measures wall time for progress messages and time budgets.
@@ -65,6 +68,7 @@ impl Stopwatch {
 #[derive(Debug)]
 pub(crate) struct CommandOutput {
     pub(crate) success: bool,
+    pub(crate) exit_code: Option<i32>,
     /// Interleaved stdout and stderr.
     pub(crate) text: String,
     log: PathBuf,
@@ -101,7 +105,16 @@ impl Project {
             tools,
             logs,
             time_limit: None,
+            silent_max: SILENT_MAX,
         })
+    }
+
+    /// The project for commands that make optimized builds.
+    pub(crate) fn optimizing(&self) -> Self {
+        Self {
+            silent_max: OPTIMIZING_SILENT_MAX,
+            ..self.clone()
+        }
     }
 
     pub(crate) fn time_left(&self) -> Duration {
@@ -151,13 +164,14 @@ impl Project {
             .stderr(err)
             .spawn()
             .with_context(|| format!("start {program}"))?;
-        let status = watchdog::wait(child, log, SILENT_MAX, self.time_left())?;
+        let status = watchdog::wait(child, log, self.silent_max, self.time_left())?;
         let logged = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
         let text = logged
             .split_once('\n')
             .map_or(String::new(), |(_command, text)| text.to_owned());
         Ok(CommandOutput {
             success: status.success(),
+            exit_code: status.code(),
             text,
             log: path,
         })

@@ -13,6 +13,9 @@ use crate::dist::TARGET;
 use crate::mutants::ensure_no_mutants;
 use crate::project::Project;
 
+/// The exit code of a run whose generator was late.
+const OVERLOADED: i32 = 3;
+
 /// A binary that is built with optimizations.
 #[derive(Debug)]
 pub(crate) struct ReleaseBuild {
@@ -51,17 +54,28 @@ pub(crate) const LOADGEN_RELEASE: ReleaseBuild = ReleaseBuild {
     ..LOADGEN
 };
 
+/// This and [`PBX_RELEASE`] select both packages, so that they share dependencies.
 pub(crate) const MOCK_PORTAL: ReleaseBuild = ReleaseBuild {
     name: "mock-portal",
     package: "mock-portal",
-    cargo_args: &["build", "--release", "--bin", "mock-portal"],
+    cargo_args: &[
+        "build",
+        "--profile=dist-speed",
+        "--package=pbx-release",
+        "--bin=mock-portal",
+    ],
     training_runs: &[],
 };
 
 pub(crate) const PBX_RELEASE: ReleaseBuild = ReleaseBuild {
     name: "pbx-release",
     package: "pbx-release",
-    cargo_args: &["build", "--release", "--bin", "pbx-release"],
+    cargo_args: &[
+        "build",
+        "--profile=dist-speed",
+        "--package=mock-portal",
+        "--bin=pbx-release",
+    ],
     training_runs: &[],
 };
 
@@ -113,12 +127,13 @@ impl ReleaseBuild {
         }
         for arguments in self.training_runs {
             eprintln!("xtask: {} {} …", self.name, arguments.join(" "));
-            project
-                .run(
-                    &format!("profile-{}", self.name),
-                    Command::new(instrumented).args(*arguments),
-                )?
-                .ensure_success(&format!("{} failed in a training run", self.name))?;
+            let log = format!("profile-{}", self.name);
+            let output = project.run(&log, Command::new(instrumented).args(*arguments))?;
+            if is_overloaded(output.exit_code, &output.text) {
+                eprintln!("xtask: the run was OVERLOADED, which does not spoil its profile");
+            } else {
+                output.ensure_success(&format!("{} failed in a training run", self.name))?;
+            }
         }
         let mut merge = Command::new(profdata);
         merge
@@ -139,10 +154,21 @@ impl ReleaseBuild {
             "--package",
             self.package,
         ]);
-        let binary = executable_path(project.run(&format!("build-{name}"), cargo)?, name)?;
+        let binary = executable_path(
+            project.optimizing().run(&format!("build-{name}"), cargo)?,
+            name,
+        )?;
         ensure_no_mutants(project, &binary)?;
         Ok(binary)
     }
+}
+
+/// An instrumented binary is slow, but still runs the code that the profile is for. A panic has the same exit code.
+fn is_overloaded(exit_code: Option<i32>, output: &str) -> bool {
+    let verdict = output.lines().last().unwrap_or_default();
+    exit_code == Some(OVERLOADED)
+        && verdict.starts_with("OVERLOADED ")
+        && !output.contains("panicked")
 }
 
 /// Whether `file` exists and was modified after `than`.
@@ -180,4 +206,22 @@ fn llvm_profdata(project: &Project) -> Result<PathBuf> {
         .into_iter()
         .find(|it| llvm_major(it, "--version").as_ref() == Some(&major));
     matching.with_context(|| format!("no llvm-profdata of LLVM {major}: run `rustup component add llvm-tools`, or put one into PATH"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn training_tolerates_only_lateness() {
+        let late = "result: result.json\nOVERLOADED the generator was late\n";
+        assert!(is_overloaded(Some(3), late));
+        assert!(!is_overloaded(None, late));
+        assert!(!is_overloaded(Some(1), "FAIL all agents are enrolled\n"));
+        assert!(!is_overloaded(Some(3), "error: a worker exited\n"));
+        assert!(!is_overloaded(
+            Some(3),
+            &format!("thread 'agents' panicked at x.rs\n{late}")
+        ));
+    }
 }

@@ -6,6 +6,7 @@
 mod api;
 mod catalog;
 pub(crate) mod count;
+mod dist;
 mod features;
 mod inputs;
 mod main_job;
@@ -25,7 +26,7 @@ use clap::Args;
 use clap::builder::FalseyValueParser;
 
 use crate::project::{Project, Stopwatch};
-use catalog::{TIERS, Tier};
+use catalog::{Selection, TIERS, Tier};
 use count::Count;
 use inputs::Inputs;
 use passes::Passes;
@@ -131,6 +132,16 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     if !left_out.is_empty() && options.tiers.is_empty() && !options.due {
         writeln!(out, "left out; name them to run them: {}", names(&left_out))?;
     }
+    if options.tiers.is_empty() && options.due {
+        let by_name = left_out
+            .into_iter()
+            .filter(|tier| tier.selection == Selection::ByName);
+        writeln!(
+            out,
+            "run only when named: {}",
+            names(&Vec::from_iter(by_name))
+        )?;
+    }
     // A tier that was named must run, as in CI.
     summary(
         &lines,
@@ -148,7 +159,12 @@ impl Options {
     }
 
     fn selects(&self, tier: &Tier) -> bool {
-        let is_implied = self.tiers.is_empty() && (tier.is_default || self.due || self.list);
+        let is_implied = self.tiers.is_empty()
+            && match tier.selection {
+                Selection::Always => true,
+                Selection::WhenDue => self.due || self.list,
+                Selection::ByName => self.list && !self.due,
+            };
         (is_implied || self.names(tier)) && !self.skip.iter().any(|it| it == tier.name)
     }
 }
@@ -358,6 +374,7 @@ mod tests {
             tools: root.into(),
             logs: root.into(),
             time_limit: None,
+            silent_max: Duration::from_mins(12),
         };
         project
             .run("init", Command::new("git").arg("init"))

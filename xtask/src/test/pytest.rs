@@ -149,6 +149,12 @@ pub(super) fn dashboards(project: &Project) -> Result<Outcome> {
     )
 }
 
+pub(super) fn mutation_tool(project: &Project) -> Result<Outcome> {
+    let mut pytest = Command::new(tools::python(project, &tools::MUTATION)?);
+    pytest.args(["-m", "pytest", "--quiet", "--tb=short", MUTATION]);
+    run(project, "mutation-tool", &mut pytest)
+}
+
 /// Runs some of the tests of the release tools, and adds them to a tier's outcome so far.
 pub(super) fn add_release_tests(
     project: &Project,
@@ -364,7 +370,7 @@ fn with_cluster(
     run(project, tier, &mut pytest)
 }
 
-fn run(project: &Project, tier: &str, pytest: &mut Command) -> Result<Outcome> {
+pub(super) fn run(project: &Project, tier: &str, pytest: &mut Command) -> Result<Outcome> {
     let output = project.run(tier, pytest)?.ensure_success("pytest failed")?;
     Ok(Outcome::Ran(Count {
         passed: number_before(output.text.lines().last().unwrap_or_default(), "passed"),

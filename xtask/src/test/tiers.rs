@@ -211,6 +211,18 @@ pub(super) fn deny(project: &Project) -> Result<Outcome> {
     }))
 }
 
+pub(super) fn advisories(project: &Project) -> Result<Outcome> {
+    let mut deny = Command::new(tools::cargo_deny(project)?);
+    project
+        .run("advisories", deny.args(["check", "advisories"]))?
+        .ensure_success("cargo deny found an advisory, or could not fetch the database")?;
+    Ok(Outcome::Ran(Count {
+        passed: 1,
+        failed: 0,
+        description: "check".to_owned(),
+    }))
+}
+
 pub(super) fn unit_and_behaviour(project: &Project) -> Result<Outcome> {
     let mut test = Command::new("cargo");
     test.args(["test", "--workspace", "--no-fail-fast"]);
