@@ -7,12 +7,17 @@ import pytest
 
 from release_files import MANIFEST, TEMPLATE, agent, image, sh
 
+pytest.register_assert_rewrite("guide")
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--binaries", type=Path, help="the directory with pbx-release, mock-portal and examples/k3s, or cargo-binstall"
     )
     parser.addoption("--archive", type=Path, help="the archive of the tools, for test_binstall.py")
+    parser.addoption("--dist-files", type=Path, help="the files of a release, for test_dist.py")
+    parser.addoption("--release-key", type=Path, help="the private key that their agent trusts")
+    parser.addoption("--previous", type=Path, help="the directory with the previous release's source and files")
 
 
 @pytest.fixture(autouse=True)

@@ -527,7 +527,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Alone,
         minutes: 180,
         selection: ByName,
-        min_count: 5,
+        min_count: 6,
         run: dist::check,
     },
 ];

@@ -1,0 +1,108 @@
+"""Uses the files of a rehearsed release as their users would."""
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from guide import agent_at_portal, check_whole_guide, command_blocks, debian_image, run_blocks
+from release_files import load, sh
+
+# xtask/src/test/dist.rs builds the previous release's agent with this version.
+PREVIOUS = "0.0.1"
+
+
+@pytest.fixture
+def files(request: pytest.FixtureRequest) -> Path:
+    directory: Path = request.config.getoption("--dist-files")
+    return directory.resolve()
+
+
+@pytest.fixture
+def version(files: Path) -> str:
+    (archive,) = files.glob("pbx-lab-*.tar.gz")
+    return archive.name.removeprefix("pbx-lab-").split("-linux-")[0]
+
+
+@pytest.fixture
+def published_tools(files: Path, binaries: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Puts the archive's programs before the development builds in PATH."""
+    sh(f"mkdir tools; tar -xzf '{files}'/pbx-lab-*.tar.gz --strip-components=1 -C tools")
+    monkeypatch.setenv("PATH", str(Path("tools").resolve()), prepend=os.pathsep)
+
+
+def in_clean_debian(files: Path, script: str) -> str:
+    """Returns the output of a script that root runs in a container without a network."""
+    docker = ["docker", "run", "--rm", "--init", "--network=none", f"--volume={files}:/release:ro", "--workdir=/tmp"]
+    checked = f"if command -v cargo; then exit 1; fi; (cd /release && sha256sum --check --quiet SHA256SUMS); {script}"
+    command = [*docker, "--entrypoint=bash", debian_image(), "-euo", "pipefail", "-c", checked]
+    result = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=20 * 60)
+    assert result.returncode == 0, result.stdout
+    return result.stdout
+
+
+def test_checksums_list_every_file(files: Path) -> None:
+    listed = {line.split()[1] for line in (files / "SHA256SUMS").read_text().splitlines()}
+    assert listed == {file.name for file in files.iterdir()} - {"SHA256SUMS"}
+    # Three for each agent, loadgen, and the archive.
+    assert len(listed) == 8
+
+
+@pytest.mark.parametrize("scenario", ["steady", "storm-426"])
+def test_scenario_passes_for_an_ordinary_user(files: Path, scenario: str) -> None:
+    install = "tar -xzf /release/pbx-lab-*.tar.gz --strip-components=1 -C /usr/local/bin"
+    output = in_clean_debian(files, f"{install}; setpriv --reuid=nobody --regid=nogroup --clear-groups loadgen run {scenario}")
+    assert output.splitlines()[-1].startswith("PASS "), output
+    assert "debug build" not in output
+
+
+def test_packages_contain_working_agents(files: Path, version: str) -> None:
+    script = 'for package in /release/*.deb; do dpkg-deb --extract "$package" .; done'
+    output = in_clean_debian(files, f"{script}; usr/lib/pbx-agent/pbx-agent version; usr/bin/opensource-agent --version")
+    assert f"pbx-agent {version} " in output and f"opensource-agent {version} " in output
+
+
+@pytest.mark.usefixtures("published_tools")
+def test_previous_agent_updates_and_returns(request: pytest.FixtureRequest, files: Path, version: str, binaries: Path) -> None:
+    previous: Path = request.config.getoption("--previous").resolve()
+    _create_key, _build, *blocks = (block.replace("1.4.0", PREVIOUS) for block in command_blocks())
+    update = next(index for index, block in enumerate(blocks) if block.startswith("wait_for()"))
+    # Copies files where the guide creates a key and builds.
+    preparation = f"""
+        cp '{request.config.getoption("--release-key")}' release.pem
+        key=$(pbx-release public-key release.pem)
+        cp --recursive '{previous}/files' files
+        cp '{files}/pbx-agent-{version}-linux-amd64' files
+        cp "$IMAGE" files/node-1.efi
+    """
+    changes = f"""
+        release() {{ manifest "$1" "$2" 1 | pbx-release sign - --key release.pem > "$1.json"; roll_out "$1" "$2" "$key"; }}
+        wait_for {PREVIOUS}
+        cp status.json first.json
+        release 2027.1.2 {version}
+        wait_for {version}
+        release 2027.1.3 {PREVIOUS}
+        wait_for {PREVIOUS}
+
+        # The new agent cannot sync, so the previous one is restored after ten minutes.
+        mock-portal fault add reject 'reset = "before"' --when 'endpoint = "sync", agent_version = "{version}"' --lasts 1h
+        release 2027.1.4 {version}
+        until ssh server-1 $agent version | grep -F 'pbx-agent {version} '; do sleep 5; done
+        until ssh server-1 $agent version | grep -F 'pbx-agent {PREVIOUS} '; do sleep 5; done
+        release 2027.1.5 {PREVIOUS}
+        until ssh server-1 $agent status --wait --applied > status.json && jq -e '.document.applied_generation == 5' status.json
+        do sleep 5; done
+        ssh server-1 $agent status --wait --applied > status.json
+    """
+    steps = [preparation, *blocks[:update], blocks[update].split("\nbuild ")[0], changes]
+    # The cloud-init template is that of the previous release.
+    with run_blocks(steps, binaries, {"CHECKOUT": str(previous / "source")}, minutes_max=40):
+        assert load("status.json")["agent_id"] == load("first.json")["agent_id"]
+        assert agent_at_portal()["last_report"]["update"] == {"running": PREVIOUS, "rolled_back_from": version}
+
+
+@pytest.mark.usefixtures("published_tools")
+def test_guide_with_published_builds(binaries: Path) -> None:
+    """The guide compiles four agents, because their versions and keys are part of the binary."""
+    check_whole_guide(binaries, {}, minutes_max=150)
