@@ -10,7 +10,10 @@ const SENSITIVE: &str = "auth authentication authorization bearer cookie credent
                          password pw pwd secret secrets session sessionid sig signature token";
 /// The words of a name that only describes a credential.
 const DESCRIPTIVE: &str = "cluster count desktop dir file host method mode name path port stdin timeout ttl type url user username version";
-const HARMLESS_HEADERS: &str = "accept cache content env environment host origin proto version";
+/// Standard and conventional headers whose values are public. A part of a name shows nothing: `X-Origin-Verify` holds a secret.
+const HARMLESS_HEADERS: &str = "accept accept-charset accept-encoding accept-language accept-version api-version cache-control \
+                                content-encoding content-language content-type host origin user-agent x-api-version \
+                                x-forwarded-host x-forwarded-proto";
 /// Short options that take a password, after the start of their program's name.
 const PASSWORD_OPTIONS: [(&str, &str); 6] = [
     ("login", "-p"),
@@ -37,7 +40,9 @@ pub fn is_sensitive_name(name: &str) -> bool {
 }
 
 pub(super) fn is_harmless_header(name: &str) -> bool {
-    name == "user-agent" || has_word(name, HARMLESS_HEADERS, str::eq)
+    HARMLESS_HEADERS
+        .split(' ')
+        .any(|harmless| name.eq_ignore_ascii_case(harmless))
 }
 
 /// Whether a setting is a credential itself, and not a switch, a public key or the name of a file.

@@ -124,6 +124,24 @@ fn header_credentials_are_registered_in_parts() {
 }
 
 #[test]
+fn part_of_a_harmless_name_does_not_exempt_a_header() {
+    for name in [
+        "X-Origin-Verify",
+        "X-Host-Proof",
+        "X-Env-Gate",
+        "Accept-Code",
+        "X-Cache-Bypass",
+    ] {
+        let value = format!(
+            "value-of-{}",
+            name.len() * 1_000 + usize::from(name.as_bytes()[2])
+        );
+        read_headers("--header", &[format!("{name}: {value}")]).unwrap();
+        assert_eq!(redact(&value), "[redacted]", "{name}");
+    }
+}
+
+#[test]
 fn harmless_text_stays() {
     let lines = [
         "Authorization: Bearer 9f-harmless",
