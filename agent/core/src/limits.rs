@@ -85,9 +85,9 @@ pub const FINISHED_MAX: usize = 10_000;
 /// The maximum total size of the stored results of finished operations. Beyond it, the oldest
 /// operations lose their results.
 pub const FINISHED_RESULT_BYTES_MAX: usize = 1024 * 1024;
-/// The maximum number of users whose access revocation is stored individually (R60).
+/// The maximum number of users whose access revocation is stored individually.
 pub const REVOCATIONS_MAX: usize = 1_000;
-/// The maximum duration of an access grant (R61).
+/// The maximum duration of an access grant.
 pub const ACCESS_SECONDS_MAX: u64 = 24 * 60 * 60;
 /// The minimum duration of an access grant, which is the least that the Kubernetes API allows.
 pub const ACCESS_SECONDS_MIN: u64 = 10 * 60;
@@ -95,10 +95,9 @@ pub const ACCESS_SECONDS_MIN: u64 = 10 * 60;
 pub const HEALTH_PASSES: u32 = 3;
 /// Failed preflight checks after which an upgrade fails, equivalent to five minutes (OP-5).
 pub const PREFLIGHT_LOOKS_MAX: u32 = 30;
-/// The maximum size of one operation's log on the node. The oldest lines are dropped first (R9).
+/// The maximum size of one operation's log on the node. The oldest lines are dropped first.
 pub const OPERATION_LOG_BYTES_MAX: usize = 1024 * 1024;
-/// The maximum total size of the operation logs on the node. The oldest logs are dropped first
-/// (R9).
+/// The maximum total size of the operation logs on the node. The oldest logs are dropped first.
 pub const OPERATION_LOGS_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 impl Limits {

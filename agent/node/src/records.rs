@@ -197,7 +197,7 @@ impl<'a> Records<'a> {
         correction.is_some()
     }
 
-    /// Derives key pairs from random seeds and stores them before they are used (ENR-1, R5). On
+    /// Derives key pairs from random seeds and stores them before they are used (ENR-1). On
     /// error, no keys are added.
     pub fn add_keys(
         &mut self,

@@ -225,7 +225,7 @@ released_enum! {
         Evict(value: NodeName),
         /// Undoes [`Task::Cordon`]. Fails if the node was cordoned by other means.
         Uncordon(value: NodeName),
-        /// Watches a node and fails if it reports. Returns [`TaskOutput::Gone`] (OP-12, R45).
+        /// Watches a node and fails if it reports. Returns [`TaskOutput::Gone`] (OP-12).
         ConfirmGone {
             node: NodeName,
             /// How long the node must be unresponsive.

@@ -95,7 +95,7 @@ pub struct Durable {
     /// The days on which this agent has run.
     #[serde(default)]
     pub days: Days,
-    /// Access revocations, which must survive a restore (R60).
+    /// Access revocations, which must survive a restore.
     #[serde(default)]
     pub revocations: Option<Box<Revocations>>,
     /// The previous state was unreadable (FILE-13), so the first operation that the portal offers
@@ -457,7 +457,7 @@ pub struct PreUpgradeState {
     pub deployments: Vec<String>,
 }
 
-/// Revoked accounts that a restore brought back (R60).
+/// Revoked accounts that a restore brought back.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestoredAccounts {
@@ -580,7 +580,7 @@ pub struct Days {
 mod tests {
     use super::*;
 
-    // R60: evicting a revocation may remove access, but never restores it.
+    // Evicting a revocation may remove access, but never restores it.
     #[test]
     fn oldest_revocation_is_widened_to_everyone_at_the_limit() {
         let at = |seconds: i64| Timestamp::from_unix_ms(seconds * 1000);

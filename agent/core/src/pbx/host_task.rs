@@ -202,7 +202,7 @@ pub enum Task {
     },
     /// Undoes [`Task::Cordon`]. Fails if the node was cordoned by other means.
     Uncordon(NodeName),
-    /// Watches a node and fails if it reports. Returns [`TaskOutput::Gone`] (OP-12, R45).
+    /// Watches a node and fails if it reports. Returns [`TaskOutput::Gone`] (OP-12).
     ConfirmGone {
         node: NodeName,
         /// How long the node must be unresponsive.

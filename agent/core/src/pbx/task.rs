@@ -23,7 +23,8 @@ pub use crate::deprecated::in_pbx_task::*;
 #[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::pbx::{Task, TaskOutput};
 
-/// The purpose of stopping k3s, which determines the preconditions to check first (R37).
+/// The purpose of stopping k3s, which determines the preconditions to check first. A step that cannot succeed must
+/// not cause an outage.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum StopReason {
     /// A restore. The snapshot must exist, be complete, and match this cluster's token.
@@ -42,7 +43,7 @@ pub enum StopReason {
 pub struct Account {
     pub name: AccountName,
     /// When access was requested, by the portal's clock. It is stored on the object, so that a
-    /// revocation can identify older accounts (R60).
+    /// revocation can identify older accounts.
     pub asked_at: Timestamp,
 }
 

@@ -1,4 +1,4 @@
-//! Each kind of operation, from its offer to its result (OP-7 to OP-12, R60). The `operations`
+//! Each kind of operation, from its offer to its result (OP-7 to OP-12). The `operations`
 //! module tests the behaviour that all kinds share.
 
 use std::sync::Arc;
@@ -107,7 +107,7 @@ fn op_7_issued_access_is_sealed_to_requester() {
     );
 }
 
-// R61: the lifetime is at most a day, and at least the API's minimum.
+// The lifetime is at most a day, and at least the API's minimum.
 #[test]
 fn op_7_lifetime_is_clamped() {
     for (requested, expected) in [(0, 600), (600, 600), (86_400, 86_400), (u64::MAX, 86_400)] {
@@ -190,7 +190,7 @@ fn restore(id: &str) -> OperationOffer {
     )
 }
 
-// R60: revoked access stays revoked even if a snapshot brings it back. Access that was issued later
+// Revoked access stays revoked even if a snapshot brings it back. Access that was issued later
 // is unaffected.
 #[test]
 fn r_60_restore_revokes_access_again() {
@@ -233,7 +233,7 @@ fn r_60_restore_revokes_access_again() {
     );
 }
 
-// R60: a revocation counts as soon as it is stored, regardless of the operation's outcome.
+// A revocation counts as soon as it is stored, regardless of the operation's outcome.
 #[test]
 fn r_60_failed_revocation_is_remembered() {
     let mut world = World::enrolled();

@@ -133,7 +133,7 @@ fn op_1_uses_bucket_from_document() {
     );
 }
 
-// rule OP-1, R46: an empty object does not count as a snapshot. The object is looked up by the name
+// rule OP-1: an empty object does not count as a snapshot. The object is looked up by the name
 // that k3s assigned.
 #[test]
 fn op_1_empty_object_fails_confirmation() {

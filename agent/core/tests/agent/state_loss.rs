@@ -68,7 +68,7 @@ fn file_13_lost_state_is_rebuilt_from_portal() {
     assert_eq!(world.disk.applied_generation.0, 3);
 }
 
-// rule FILE-13 (R4): an operation that may have been in progress is not restarted. Its final event
+// rule FILE-13: an operation that may have been in progress is not restarted. Its final event
 // is numbered after the portal's last one.
 #[test]
 fn file_13_fails_possibly_interrupted_operation() {

@@ -1,4 +1,4 @@
-//! Operation logs, with a size limit per log and in total. The newest lines are kept (FILE-8, R9).
+//! Operation logs, with a size limit per log and in total. The newest lines are kept (FILE-8).
 
 use std::collections::VecDeque;
 

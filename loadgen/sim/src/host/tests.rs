@@ -317,7 +317,7 @@ fn new_key_comes_with_proof_of_possession() {
     ));
 }
 
-// R37: k3s is not stopped for a restore that cannot succeed.
+// k3s is not stopped for a restore that cannot succeed.
 #[test]
 fn k3s_stops_only_for_existing_snapshot_with_matching_token() {
     let mut fixture = Fixture::enrolled();

@@ -1,4 +1,5 @@
-//! `access.issue` and `access.revoke` (OP-7, OP-8, R60).
+//! `access.issue` and `access.revoke` (OP-7, OP-8). A revocation is stored on the node, because restoring an older
+//! snapshot would bring the account back.
 //!
 //! A token never leaves the host in plaintext. It is sealed to the agent's own key and stored that
 //! way between steps, so a crash neither loses nor exposes it. The resulting kubeconfig can be
@@ -127,7 +128,7 @@ pub(super) fn issue_result(data: &StepData) -> Option<OperationResult> {
 }
 
 /// Records a revocation when the operation is accepted, not when it ends, so that it stays in
-/// effect if the operation fails halfway (R60).
+/// effect if the operation fails halfway.
 pub(super) fn record_revocation(
     durable: &mut Durable,
     params: &AccessRevokeParams,
@@ -191,7 +192,7 @@ pub(super) fn revoke_result(accounts: &[AccountName]) -> OperationResult {
     })
 }
 
-/// Selects the revoked accounts, which a restored snapshot has brought back (R60).
+/// Selects the revoked accounts, which a restored snapshot has brought back.
 pub(super) fn still_revoked(durable: &Durable, accounts: Vec<Account>) -> Vec<AccountName> {
     let revocations = durable.revocations.as_deref();
     let is_revoked = |account: &Account| {

@@ -1,5 +1,5 @@
 //! `cluster.restore`: restores the cluster from a snapshot (OP-2, OP-4), and removes access that
-//! was revoked since (R60).
+//! was revoked since.
 
 use protocol::internal::{OperationResult, Params};
 use protocol::pbx::operation::{

@@ -44,7 +44,7 @@ pub(super) fn handle_output(
     Ok(Progress::Complete)
 }
 
-/// Converts the bucket's confirmation into a result. An empty object is an error (R46).
+/// Converts the bucket's confirmation into a result. An empty object is an error.
 pub(super) fn confirmation(
     name: protocol::id::SnapshotName,
     output: TaskOutput,

@@ -1,7 +1,7 @@
 //! The files that k3s reads: its configuration, drop-ins and first-start manifests (FILE-9,
 //! FILE-10, FILE-11).
 //!
-//! The agent writes only its own file names, so that files from the image stay untouched (R43).
+//! The agent writes only its own file names, so that files from the image stay untouched.
 
 mod settings;
 mod tokens;

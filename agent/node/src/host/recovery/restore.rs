@@ -40,7 +40,7 @@ pub(in crate::host) struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    /// Stops k3s, but only after all checks have passed (R37).
+    /// Stops k3s, but only after all checks have passed.
     pub(in crate::host) async fn stop_for_restore(
         &self,
         operation: &OperationId,
