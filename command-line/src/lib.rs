@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::builder::Resettable;
+use clap::builder::{Resettable, StyledStr};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, Parser, ValueEnum};
 use clap_complete::Shell;
@@ -31,8 +31,27 @@ pub fn parse<P: Parser>(write_failure_code: u8) -> Result<P, ExitCode> {
         program.build();
         hide_secret(&program, &mut error);
         mask_invalid_value(&mut error);
+        if error.get(ContextKind::Usage).is_some()
+            && let Some(usage) = general_usage::<P>()
+        {
+            error.insert(ContextKind::Usage, ContextValue::StyledStr(usage));
+        }
         ExitCode::from(print_error::<P>(&error, write_failure_code))
     })
+}
+
+/// The usage line of the subcommand in the process's arguments. The line in clap's errors lists each option that has a value as if it
+/// were required, including those from the environment, such as `--term`.
+fn general_usage<P: Parser>() -> Option<StyledStr> {
+    let mut program = P::command().ignore_errors(true);
+    let matches = program.try_get_matches_from_mut(std::env::args_os()).ok()?;
+    let mut matches = &matches;
+    let mut command = &mut program;
+    while let Some((name, inner)) = matches.subcommand() {
+        command = command.find_subcommand_mut(name)?;
+        matches = inner;
+    }
+    Some(command.render_usage())
 }
 
 /// Redacts an invalid value of an argument whose value is hidden in the help. It is a secret, and

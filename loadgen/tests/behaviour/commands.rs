@@ -522,3 +522,24 @@ fn every_command_has_man_page_with_examples() {
     dir.call(&["man", "file/pages"])
         .assert_usage_error(&["file/pages: cannot write the manual pages: "]);
 }
+
+#[test]
+fn usage_line_omits_options_from_the_environment() {
+    let dir = TestDir::new();
+    for (arguments, usage) in [
+        (&["run"][..], "loadgen run [OPTIONS] <FILE|NAME>"),
+        (&["run", "--agnets"], "loadgen run [OPTIONS] <FILE|NAME>"),
+        (&["kubernetes", "run"], "loadgen kubernetes run [OPTIONS]"),
+    ] {
+        let output = dir
+            .loadgen(arguments)
+            .env("TERM", "xterm")
+            .output()
+            .unwrap();
+        let message = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            message.contains(&format!("Usage: {usage}")) && !message.contains("--term"),
+            "{message}"
+        );
+    }
+}
