@@ -501,6 +501,27 @@ fn key_1_enrollment_rejects_weak_keys() {
     }
 }
 
+#[test]
+fn first_document_shares_its_boxes_with_the_enrollment() {
+    let mut lab = Lab::new();
+    lab.agent("clu_a", "node-a", 1);
+    lab.set_desired("clu_a", desired());
+    let seals = |lab: &Lab| lab.portal.control(lab.now).census().seals;
+    let before = seals(&lab);
+    let mut agent = lab.agent("clu_a", "node-b", 2);
+    let first = desired_of(&lab.sync_ok(&mut agent));
+    // Two k3s tokens, three cluster secrets and one of an add-on.
+    assert_eq!(seals(&lab) - before, 6);
+    assert_eq!(
+        agent.open(&first.secrets.hcloud_token).unwrap(),
+        "CANARY-hcloud"
+    );
+
+    lab.set_desired("clu_a", desired());
+    let second = desired_of(&lab.sync_ok(&mut agent));
+    assert_ne!(second.secrets.hcloud_token, first.secrets.hcloud_token);
+}
+
 // rule SEAL-1: every secret in the response is sealed to the node's key, and no other key opens it.
 #[test]
 fn seal_1_enrollment_secrets_are_sealed_to_node_key() {
