@@ -4,24 +4,8 @@
 //! once, with their positions. The same declarations generate the JSON Schema and the reference pages. The shipped scenarios
 //! are embedded.
 //!
-//! Start with [`Scenario::parse`], or with [`shipped::find`] for a shipped scenario:
-//!
-//! ```
-//! use scenario::Scenario;
-//!
-//! let text = r#"
-//!     name = "small"
-//!     duration = "2m"
-//!     population = [{ name = "nodes", count = 10 }]
-//!     expect = [{ enrolled = { exactly = "all" } }]
-//! "#;
-//! let scenario = Scenario::parse("small.toml", text).unwrap();
-//! assert_eq!(scenario.agents(), 10);
-//! assert_eq!(scenario.expect[0].text(), "all agents are enrolled");
-//!
-//! let errors = Scenario::parse("small.toml", &text.replace("2m", "soon")).unwrap_err();
-//! assert!(errors.to_string().starts_with("small.toml:3:"));
-//! ```
+//! To load and run a scenario from your own code, use the `load-test` crate. [`Scenario::parse`] keeps working, but rejects what later
+//! releases have added, such as response checks and `k3s` faults.
 
 pub mod capacity;
 mod clock_jumps;

@@ -182,7 +182,9 @@ pub fn open(path: &Path, expected: &str) -> Result<File, String> {
 /// The paths of inherited file descriptors.
 const INHERITED_PATHS: [&str; 3] = ["/dev/stdin", "/dev/fd", "/proc/self/fd"];
 
-fn read_file(path: &Path, expected: &str) -> Result<String, String> {
+/// Reads a text file within the size limit of a scenario. `expected` describes it in the error message.
+#[doc(hidden)]
+pub fn read_file(path: &Path, expected: &str) -> Result<String, String> {
     // Limit the read itself, because the reported file size may be wrong.
     let mut bytes = Vec::new();
     let file = open(path, expected)?;

@@ -536,6 +536,22 @@ impl SavedResult {
     }
 }
 
+/// The requests, the histories and the evaluations of a run.
+#[doc(hidden)]
+pub fn summary_lines(result: &record::internal::RunResult) -> Vec<String> {
+    let requests = match result.capacity {
+        None => summary::requests(result),
+        Some(_) => summary::errors(result),
+    };
+    [
+        requests,
+        summary::brief_histories(result),
+        evaluation_lines(result),
+        result.details.content_violations.lines(&result.referees),
+    ]
+    .concat()
+}
+
 /// Prints a run's summary, findings and verdict as text.
 #[doc(hidden)]
 pub fn print_summary(
@@ -543,18 +559,7 @@ pub fn print_summary(
     saved: Option<SavedResult>,
     decision: Decision,
 ) -> Exit {
-    let requests = match result.capacity {
-        None => summary::requests(result),
-        Some(_) => summary::errors(result),
-    };
-    for line in [
-        requests,
-        summary::brief_histories(result),
-        evaluation_lines(result),
-        result.details.content_violations.lines(&result.referees),
-    ]
-    .concat()
-    {
+    for line in summary_lines(result) {
         print_line(&line);
     }
     let decision = print_notes(result, saved, decision);

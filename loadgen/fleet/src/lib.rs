@@ -1,31 +1,9 @@
 //! Runs a scenario's fleet: real agent engines on simulated nodes, over real connections or in virtual time.
 //!
-//! Start with [`virtual_time::simulate`], which needs no network:
+//! To run a load test from your own code, use the `load-test` crate. The functions of earlier releases, such as `virtual_time::simulate`
+//! and `run::prepare`, keep working, but accept only the scenarios of those releases.
 //!
-//! ```
-//! use fleet::virtual_time::{Options, Processors, Progress, Wire, simulate};
-//!
-//! let text = r#"
-//!     name = "small"
-//!     duration = "5m"
-//!     population = [{ name = "nodes", count = 3 }]
-//!     expect = [{ enrolled = { exactly = "all" } }]
-//! "#;
-//! let scenario = scenario::Scenario::parse("small.toml", text).unwrap();
-//! let options = Options {
-//!     wire: Wire::Typed,
-//!     processors: Processors::default(),
-//!     trace: None,
-//!     versions: Default::default(),
-//!     commit: None,
-//! };
-//! let outcome = simulate(&scenario, &options, &Progress::default()).unwrap();
-//! assert_eq!(outcome.result.verdict, record::Verdict::Pass);
-//! assert_eq!(outcome.result.fleet.enrolled, 3);
-//! ```
-//!
-//! [`run::prepare`] starts a live run and [`virtual_time::simulate`] a virtual one. Both return a result that the
-//! `scenario` crate has evaluated. Each module imports only those above it in this table:
+//! A live or virtual run returns a result that the `scenario` crate has evaluated. Each module imports only those above it in this table:
 //!
 //! | Module | Purpose |
 //! |---|---|

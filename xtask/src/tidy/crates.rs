@@ -23,6 +23,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("fleet-kubernetes", 4),
     ("top", 4),
     ("loadgen", 5),
+    ("load-test", 5),
     ("pbx-release", 5),
     ("xtask", 5),
     ("test-features", 5),
