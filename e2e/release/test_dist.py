@@ -60,7 +60,7 @@ def test_scenario_passes_for_an_ordinary_user(files: Path, scenario: str) -> Non
 def test_packages_contain_working_agents(files: Path, version: str) -> None:
     script = 'for package in /release/*.deb; do dpkg-deb --extract "$package" .; done'
     output = in_clean_debian(files, f"{script}; usr/lib/pbx-agent/pbx-agent version; usr/bin/opensource-agent --version")
-    assert f"pbx-agent {version} " in output and f"opensource-agent {version} " in output
+    assert f"pbx-agent {version}\n" in output and f"opensource-agent {version} " in output
 
 
 @pytest.mark.usefixtures("published_tools")
@@ -88,8 +88,8 @@ def test_previous_agent_updates_and_returns(request: pytest.FixtureRequest, file
         # The new agent cannot sync, so the previous one is restored after ten minutes.
         mock-portal fault add reject 'reset = "before"' --when 'endpoint = "sync", agent_version = "{version}"' --lasts 1h
         release 2027.1.4 {version}
-        until ssh server-1 $agent version | grep -F 'pbx-agent {version} '; do sleep 5; done
-        until ssh server-1 $agent version | grep -F 'pbx-agent {PREVIOUS} '; do sleep 5; done
+        until ssh server-1 $agent version | grep -Fx 'pbx-agent {version}'; do sleep 5; done
+        until ssh server-1 $agent version | grep -Fx 'pbx-agent {PREVIOUS}'; do sleep 5; done
         release 2027.1.5 {PREVIOUS}
         until ssh server-1 $agent status --wait --applied > status.json && jq -e '.document.applied_generation == 5' status.json
         do sleep 5; done
