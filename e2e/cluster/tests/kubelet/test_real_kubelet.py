@@ -1,6 +1,7 @@
 """Drains and Helm Jobs on a node with a real kubelet, container runtime and scheduler."""
 
 import json
+from pathlib import Path
 
 import pytest
 
@@ -149,8 +150,15 @@ def test_error_of_a_helm_job_outlives_its_pod(server, lab):
     pod = pod_spec(["busybox", "sh", "-c", script], restartPolicy="OnFailure")
     server.kube.create(JOBS, "helm-install-web", spec={"backoffLimit": 3, "template": {"spec": pod}})
     server.kube.patch(f"{CHARTS}/web/status", status={"jobName": "helm-install-web"})
-    server.addon_reaches("web", "failed")
-    until(lambda: not server.kube.get("/api/v1/namespaces/kube-system/pods")["items"])
+    until(lambda: "chart web not found" in str(server.kube.get(f"{CHARTS}/web")["metadata"].get("annotations")))
+
+    def pod_is_gone():
+        """The kubelet removes a log before its container, and then responds with its own error and status 200. This prolongs that."""
+        for log in Path("/var/log/pods").glob("kube-system_helm-install-web-*/c/*.log"):
+            log.unlink(missing_ok=True)
+        return not server.kube.get("/api/v1/namespaces/kube-system/pods")["items"]
+
+    until(pod_is_gone)
     server.restart_agent()
     server.wait_for_syncs(3)
     assert "Error: INSTALLATION FAILED: chart web not found" in server.addon_reaches("web", "failed", "backoff limit")

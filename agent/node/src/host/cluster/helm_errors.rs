@@ -40,6 +40,22 @@ pub(super) struct ErrorSource<'a> {
     pub(super) revisions: &'a [Revision],
 }
 
+/// Why a Job's pod fails.
+pub(super) struct PodError {
+    pub(super) text: String,
+    pub(super) origin: Origin,
+}
+
+/// The author of an error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Helm,
+    /// The kubelet, on a container that cannot start.
+    Kubelet,
+    /// The agent, which has found only the container's exit status.
+    ExitStatus,
+}
+
 /// Helm's record of a revision.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -56,23 +72,20 @@ struct Info {
 }
 
 impl Cluster {
-    /// The error of the Job's newest pod. With `needs_log`, a bare exit code does not count while the pod's log is unavailable.
-    pub(super) async fn pod_error(
-        &self,
-        source: ErrorSource<'_>,
-        needs_log: bool,
-    ) -> Result<Option<String>> {
+    /// The error of the Job's newest pod.
+    pub(super) async fn pod_error(&self, source: ErrorSource<'_>) -> Result<Option<PodError>> {
         let api = self.namespaced::<Pod>(KUBE_SYSTEM).await?;
         let selector = format!("batch.kubernetes.io/controller-uid={}", uid(source.job).0);
         let pods = self.list(&api, &selector).await?;
         let Some(pod) = pods.into_iter().max_by_key(Pod::creation_timestamp) else {
             return Ok(None);
         };
-        let Some(error) = self.container_error(&api, &pod, needs_log).await else {
+        let Some(error) = self.container_error(&api, &pod).await else {
             return Ok(None);
         };
         let created_at = pod.creation_timestamp().map(|at| at.0).unwrap_or_default();
-        self.redact(source, &error, created_at).await
+        let text = self.redact(source, &error.text, created_at).await?;
+        Ok(text.map(|text| PodError { text, ..error }))
     }
 
     /// Helm's description of a failed revision.
@@ -87,7 +100,7 @@ impl Cluster {
         }
     }
 
-    async fn container_error(&self, api: &Api<Pod>, pod: &Pod, needs_log: bool) -> Option<String> {
+    async fn container_error(&self, api: &Api<Pod>, pod: &Pod) -> Option<PodError> {
         let container = pod.status.as_ref()?.container_statuses.as_ref()?.first()?;
         let state = container.state.as_ref()?;
         let previous = container
@@ -96,7 +109,10 @@ impl Cluster {
             .and_then(|it| it.terminated.as_ref());
         let Some(terminated) = state.terminated.as_ref().or(previous) else {
             // For example, the image cannot be pulled.
-            return state.waiting.as_ref()?.message.clone();
+            return Some(PodError {
+                text: state.waiting.as_ref()?.message.clone()?,
+                origin: Origin::Kubelet,
+            });
         };
         let params = LogParams {
             container: Some(container.name.clone()),
@@ -110,25 +126,21 @@ impl Cluster {
             with_probe_timeout(async { self.checked(api.logs(&pod.name_any(), &params).await) })
                 .await;
         let log = log.unwrap_or_default();
-        // The kubelet responds like this, with status 200, once it has removed the container.
-        let is_unavailable = log.is_empty() || log.starts_with("unable to retrieve container logs");
-        if is_unavailable && needs_log && terminated.message.is_none() {
-            return None;
-        }
         // The other lines trace the script's commands, which contain values.
-        let from_helm = log
-            .lines()
-            .rfind(|it| it.starts_with("Error: "))
-            .map(str::to_owned);
-        from_helm.or_else(|| {
-            let last = terminated
-                .message
-                .as_deref()
-                .and_then(|it| it.lines().next_back());
-            (terminated.exit_code != 0).then(|| match last {
-                Some(line) => format!("exit code {} after: {line}", terminated.exit_code),
-                None => format!("exit code {}", terminated.exit_code),
-            })
+        if let Some(line) = log.lines().rfind(|line| line.starts_with("Error: ")) {
+            return Some(PodError {
+                text: line.to_owned(),
+                origin: Origin::Helm,
+            });
+        }
+        let code = terminated.exit_code;
+        let message = terminated.message.as_deref().unwrap_or_default();
+        (code != 0).then(|| PodError {
+            text: match message.lines().next_back() {
+                Some(line) => format!("exit code {code} after: {line}"),
+                None => format!("exit code {code}"),
+            },
+            origin: Origin::ExitStatus,
         })
     }
 

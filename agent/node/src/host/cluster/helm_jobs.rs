@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::helm::{Revision, failed_revision, job_condition, job_name, release_of};
-use super::helm_errors::ErrorSource;
+use super::helm_errors::{ErrorSource, Origin, PodError};
 use super::managed::applied_at;
 use super::{ApiError, Cluster, FIELD_MANAGER, KUBE_SYSTEM, Kind, Result, uid};
 use crate::host::support::now;
@@ -49,6 +49,7 @@ pub(super) struct Attempts {
     /// The last failed revision whose description was read.
     described_revision: u64,
     redacted_error: Option<String>,
+    is_helm_error: bool,
     /// Whether a Job has run out of attempts and none has completed since, with any configuration.
     pub(super) was_exhausted: bool,
 }
@@ -81,6 +82,15 @@ impl Attempts {
         match &self.redacted_error {
             Some(error) => format!("{retries}; last error: {error}"),
             None => retries,
+        }
+    }
+
+    /// An exit status never replaces Helm's own error. A log can lack that error for many reasons: the kubelet reports a lost log as
+    /// text with status 200, and Kubernetes kills the last attempt before Helm has printed anything.
+    fn store_error(&mut self, error: PodError) {
+        if error.origin != Origin::ExitStatus || !self.is_helm_error {
+            self.is_helm_error = error.origin == Origin::Helm;
+            self.redacted_error = Some(error.text);
         }
     }
 
@@ -261,21 +271,51 @@ impl Cluster {
         source: ErrorSource<'_>,
         failed: Option<&Revision>,
     ) {
-        let has_error = attempts.redacted_error.is_some();
-        let Ok(mut error) = self.pod_error(source, has_error).await else {
+        let Ok(error) = self.pod_error(source).await else {
             return;
         };
-        if let Some(failed) = failed.filter(|it| it.number != attempts.described_revision) {
-            if error.is_none() {
-                let Ok(description) = self.revision_error(source, failed).await else {
-                    return;
-                };
-                error = description;
-            }
-            attempts.described_revision = failed.number;
+        let is_from_helm = error.as_ref().is_some_and(|it| it.origin == Origin::Helm);
+        if let Some(error) = error {
+            attempts.store_error(error);
         }
-        if error.is_some() {
-            attempts.redacted_error = error;
+        let Some(failed) = failed.filter(|it| it.number != attempts.described_revision) else {
+            return;
+        };
+        if !is_from_helm {
+            let Ok(description) = self.revision_error(source, failed).await else {
+                return;
+            };
+            if let Some(text) = description {
+                let origin = Origin::Helm;
+                attempts.store_error(PodError { text, origin });
+            }
+        }
+        attempts.described_revision = failed.number;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Origin::{ExitStatus, Helm, Kubelet};
+    use super::*;
+
+    #[test]
+    fn newest_error_is_kept_except_an_exit_status_after_helms_error() {
+        let rows: [(&[Origin], &str); 6] = [
+            (&[Helm, ExitStatus, ExitStatus], "0"),
+            (&[Helm, ExitStatus, Helm], "2"),
+            (&[ExitStatus, Helm], "1"),
+            (&[ExitStatus, ExitStatus], "1"),
+            (&[Kubelet, ExitStatus], "1"),
+            (&[Helm, Kubelet], "1"),
+        ];
+        for (origins, kept) in rows {
+            let mut attempts = Attempts::default();
+            for (number, &origin) in origins.iter().enumerate() {
+                let text = number.to_string();
+                attempts.store_error(PodError { text, origin });
+            }
+            assert_eq!(attempts.redacted_error.unwrap(), kept, "{origins:?}");
         }
     }
 }
