@@ -26,7 +26,7 @@ pub use snapshot::{MailStatus, RawSnapshot, Snapshot, SnapshotPartError};
 
 use crate::hash::Sha256Hex;
 pub use crate::pbx::sync::UnitState;
-use crate::string_enum::{closed_enum, serde_as_string};
+use crate::string_enum::serde_as_string;
 use crate::time::UnixSeconds;
 
 pub use crate::deprecated::in_checkin::*;
@@ -52,7 +52,7 @@ pub fn parse_last_access_path(path: &str) -> Option<u64> {
     rest.strip_suffix("/last-access")?.parse().ok()
 }
 
-closed_enum! {
+crate::string_enum! {
     /// Services that are enabled together (ENV-1).
     pub enum Group ("service group") {
         /// The web server.
@@ -64,7 +64,7 @@ closed_enum! {
     }
 }
 
-closed_enum! {
+crate::string_enum! {
     /// A managed service. Reports list services in this order.
     pub enum Service ("service") {
         Nginx = "nginx",
@@ -91,7 +91,7 @@ impl Service {
     }
 }
 
-closed_enum! {
+crate::string_enum! {
     /// The result of the last attempt to apply a service's configuration (SVC-3).
     pub enum LastApply ("result of an apply") {
         Success = "success",

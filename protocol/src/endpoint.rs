@@ -7,11 +7,10 @@ use std::str::FromStr;
 
 use crate::dialect::Dialect;
 use crate::id::{OperationId, ReleaseVersion};
-use crate::string_enum::closed_enum;
 
 pub use crate::deprecated::in_endpoint::*;
 
-closed_enum! {
+crate::string_enum! {
     /// An endpoint of either protocol. Its string form is the label used in metrics, matchers and
     /// results.
     pub enum Endpoint ("endpoint") {

@@ -15,7 +15,7 @@ use schemars::{JsonSchema, json_schema};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::string_enum::{closed_enum, schema, serde_as_string};
+use crate::string_enum::{schema, serde_as_string};
 
 pub use crate::deprecated::in_id::*;
 
@@ -223,7 +223,7 @@ text_newtype!(
     SnapshotName, "snapshot name", is_snapshot_name, SNAPSHOT_ALPHABET, SNAPSHOT_PATTERN
 );
 
-closed_enum! {
+crate::string_enum! {
     /// A CPU architecture for which binaries and images are built.
     pub enum Arch ("architecture") {
         /// 64-bit x86.

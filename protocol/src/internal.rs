@@ -8,4 +8,5 @@ pub use crate::dialect::invalid_part::InvalidParts;
 pub use crate::facade::Unrepresentable;
 pub use crate::key_file::{KeyFormatError, MOCK_KEY_HEADING, PemKey};
 pub use crate::pbx::operation::kind::{DrainParams, Kind, OperationResult, Params};
-pub use crate::released_enum;
+pub use crate::string_enum::{StringEnum, UnknownValue, deserialize_string};
+pub use crate::{released_enum, string_enum};

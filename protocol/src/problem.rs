@@ -7,10 +7,9 @@ use serde_json::{Map, Value};
 
 use crate::dialect::{Dialect, Message};
 use crate::id::ReleaseVersion;
-use crate::string_enum::closed_enum;
 use crate::time::Timestamp;
 
-closed_enum! {
+crate::string_enum! {
     /// The protocol's error codes. Each has one HTTP status.
     pub enum ProblemCode ("problem code") {
         /// 400: the request has a syntax or shape error.

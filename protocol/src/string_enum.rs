@@ -1,10 +1,28 @@
-//! Macros for enums that are serialized as strings.
+//! Types that are serialized as strings, and the macro that declares every string enum of the workspace.
 //!
-//! serde's derive would also accept `{"active": null}` for the value `active`, whereas these enums
-//! accept only a string. `closed_enum!` rejects unknown values, and `open_enum!` stores them in
-//! `Unknown` (WIRE-5).
+//! serde's derive would also accept `{"active": null}` for the value `active`, whereas these enums accept only a string.
 
 use std::fmt;
+use std::str::FromStr;
+
+use serde::Deserializer;
+
+/// A closed enum of [`string_enum!`](crate::string_enum!), for code that is generic over them.
+pub trait StringEnum: Copy + PartialEq + 'static {
+    /// The name of the set, for error messages.
+    const WHAT: &'static str;
+    /// The enum's documentation.
+    const ABOUT: &'static str;
+    /// All values, in the order of their declaration.
+    const VALUES: &'static [Self];
+    /// Their strings.
+    const NAMES: &'static [&'static str];
+    /// Their documentation.
+    const DESCRIPTIONS: &'static [&'static str];
+
+    /// The value's position in these lists.
+    fn position(self) -> usize;
+}
 
 /// A string that is not a value of the expected enum.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -83,56 +101,60 @@ macro_rules! schema {
     };
 }
 
-/// The trait implementations shared by closed and open enums.
-macro_rules! string_enum_impls {
-    ($Name:ident, $what:expr) => {
-        impl std::fmt::Display for $Name {
-            fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                formatter.write_str(self.as_str())
-            }
-        }
+pub(crate) use {schema, serde_as_string};
 
-        impl serde::Serialize for $Name {
-            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                serializer.serialize_str(self.as_str())
-            }
-        }
-
-        impl<'de> serde::Deserialize<'de> for $Name {
-            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer.deserialize_str($crate::string_enum::StrVisitor {
-                    expecting: $what,
-                    read: |text: &str| text.parse::<Self>(),
-                })
-            }
-        }
-    };
+/// Parses a string, and rejects all other types.
+pub fn deserialize_string<'de, T: FromStr<Err: fmt::Display>, D: Deserializer<'de>>(
+    deserializer: D,
+    expecting: &'static str,
+) -> Result<T, D::Error> {
+    let read = str::parse::<T>;
+    deserializer.deserialize_str(StrVisitor { expecting, read })
 }
 
-/// Defines a string enum that rejects unknown values.
-macro_rules! closed_enum {
-    ($(#[$meta:meta])* pub enum $Name:ident ($what:literal) { $($(#[$about:meta])* $Variant:ident = $word:literal,)+ }) => {
-        $(#[$meta])*
+/// Declares an enum whose values are strings, with `Display`, `FromStr`, serde and `JsonSchema`.
+///
+/// It rejects other strings. If its variants are followed by `..`, it stores them in `Unknown` instead (WIRE-5).
+#[doc(hidden)]
+#[macro_export]
+macro_rules! string_enum {
+    (
+        $(#[doc = $about:literal])*
+        $vis:vis enum $Name:ident ($what:literal) { $($(#[doc = $help:literal])* $Variant:ident = $word:literal,)+ }
+    ) => {
+        $(#[doc = $about])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum $Name { $($(#[$about])* $Variant,)+ }
+        $vis enum $Name { $($(#[doc = $help])* $Variant,)+ }
 
         impl $Name {
-            /// Every value, in the order of the protocol specification.
-            pub const ALL: &'static [Self] = &[$(Self::$Variant,)+];
+            /// Every value, in the order of its declaration.
+            $vis const ALL: &'static [Self] = &[$(Self::$Variant,)+];
 
-            /// The value on the wire.
-            pub const fn as_str(&self) -> &'static str {
+            /// The value's string.
+            $vis const fn as_str(&self) -> &'static str {
                 match self { $(Self::$Variant => $word,)+ }
             }
         }
 
+        impl $crate::internal::StringEnum for $Name {
+            const WHAT: &'static str = $what;
+            const ABOUT: &'static str = concat!($($about, "\n"),*).trim_ascii();
+            const VALUES: &'static [Self] = Self::ALL;
+            const NAMES: &'static [&'static str] = &[$($word,)+];
+            const DESCRIPTIONS: &'static [&'static str] = &[$(concat!($($help, "\n"),*).trim_ascii(),)+];
+
+            fn position(self) -> usize {
+                self as usize
+            }
+        }
+
         impl std::str::FromStr for $Name {
-            type Err = $crate::string_enum::UnknownValue;
+            type Err = $crate::internal::UnknownValue;
 
             fn from_str(word: &str) -> Result<Self, Self::Err> {
                 match word {
                     $($word => Ok(Self::$Variant),)+
-                    _ => Err($crate::string_enum::UnknownValue {
+                    _ => Err($crate::internal::UnknownValue {
                         what: $what,
                         word: word.to_owned(),
                         known: [$($word,)+].join(", "),
@@ -141,30 +163,28 @@ macro_rules! closed_enum {
             }
         }
 
-        $crate::string_enum::string_enum_impls!($Name, $what);
-        $crate::string_enum::schema!($Name, schemars::json_schema!({
-            "description": concat!("A word: ", $what, "."), "type": "string", "enum": [$($word,)+],
-        }));
+        $crate::string_enum!(@traits $Name, $what, {
+            "description": concat!("The ", $what, "."), "type": "string", "enum": [$($word,)+],
+        });
     };
-}
-
-/// Defines a string enum that preserves unknown values (WIRE-5).
-macro_rules! open_enum {
-    ($(#[$meta:meta])* pub enum $Name:ident ($what:literal) { $($(#[$about:meta])* $Variant:ident = $word:literal,)+ }) => {
-        $(#[$meta])*
+    (
+        $(#[doc = $about:literal])*
+        $vis:vis enum $Name:ident ($what:literal) { $($(#[doc = $help:literal])* $Variant:ident = $word:literal,)+ .. }
+    ) => {
+        $(#[doc = $about])*
         #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum $Name {
-            $($(#[$about])* $Variant,)+
+        $vis enum $Name {
+            $($(#[doc = $help])* $Variant,)+
             /// A value that this version does not know, as received (WIRE-5).
             Unknown(String),
         }
 
         impl $Name {
-            /// Every known value, in the order of the protocol specification.
-            pub const KNOWN: &'static [Self] = &[$(Self::$Variant,)+];
+            /// Every known value, in the order of its declaration.
+            $vis const KNOWN: &'static [Self] = &[$(Self::$Variant,)+];
 
-            /// The value on the wire.
-            pub fn as_str(&self) -> &str {
+            /// The value's string.
+            $vis fn as_str(&self) -> &str {
                 match self { $(Self::$Variant => $word,)+ Self::Unknown(word) => word }
             }
         }
@@ -183,11 +203,38 @@ macro_rules! open_enum {
             }
         }
 
-        $crate::string_enum::string_enum_impls!($Name, $what);
-        $crate::string_enum::schema!($Name, schemars::json_schema!({
-            "description": concat!("A word: ", $what, ". Other values may be added (WIRE-5)."),
+        $crate::string_enum!(@traits $Name, $what, {
+            "description": concat!("The ", $what, ". Other values may be added (WIRE-5)."),
             "type": "string", "examples": [$($word,)+],
-        }));
+        });
+    };
+    (@traits $Name:ident, $what:literal, $schema:tt) => {
+        impl std::fmt::Display for $Name {
+            fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                formatter.pad(self.as_str())
+            }
+        }
+
+        impl serde::Serialize for $Name {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(self.as_str())
+            }
+        }
+
+        impl<'de> serde::Deserialize<'de> for $Name {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                $crate::internal::deserialize_string(deserializer, $what)
+            }
+        }
+
+        impl schemars::JsonSchema for $Name {
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                stringify!($Name).into()
+            }
+
+            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                schemars::json_schema!($schema)
+            }
+        }
     };
 }
-pub(crate) use {closed_enum, open_enum, schema, serde_as_string, string_enum_impls};

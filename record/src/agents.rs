@@ -5,12 +5,13 @@
 
 use std::collections::VecDeque;
 
+use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::label::{Label as _, labels};
+use crate::label::Label as _;
 use crate::micros::Micros;
 use crate::outcome::Outcome;
 use crate::series::Gauge;
@@ -50,9 +51,9 @@ impl std::fmt::Display for AgentName {
     }
 }
 
-labels! {
+string_enum! {
     /// The reason that an agent is idle.
-    pub enum IdleWhy as "idle reason" {
+    pub enum IdleWhy ("idle reason") {
         /// The identity was revoked.
         Revoked = "revoked",
         /// The token was rejected too many times.

@@ -8,10 +8,11 @@ mod server_timing;
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
+use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::label::{ByLabel, labels};
+use crate::label::ByLabel;
 use crate::latencies::{CompactBins, Row};
 use crate::micros::{Micros, Window};
 use crate::samples::ConnectTimes;
@@ -24,9 +25,9 @@ const AGENT_RESPONSES_MIN: u8 = 3;
 /// Agents with more responses are counted as having this many.
 const AGENT_RESPONSES_MAX: u8 = 12;
 
-labels! {
+string_enum! {
     /// A phase of opening a connection.
-    pub(crate) enum Phase as "phase" {
+    pub(crate) enum Phase ("phase") {
         Dns = "dns",
         Tcp = "tcp",
         Tls = "tls",

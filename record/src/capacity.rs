@@ -1,17 +1,17 @@
 //! The measurements and the result of a capacity search.
 
+use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::evaluation::{Quantity, grouped};
-use crate::label::labels;
 use crate::micros::{Micros, Window};
 use crate::statistics::Distribution;
 use crate::verdict::Verdict;
 
-labels! {
+string_enum! {
     /// Why a fleet size was measured.
-    pub enum Purpose as "purpose" {
+    pub enum Purpose ("purpose") {
         /// To narrow the range that contains the limit.
         Probe = "probe",
         /// To rule out that the smallest failing size failed by accident, or that the portal has changed since this size passed.
@@ -21,9 +21,9 @@ labels! {
     }
 }
 
-labels! {
+string_enum! {
     /// The reason why no larger fleet passed.
-    pub enum LimitedBy as "limit" {
+    pub enum LimitedBy ("limit") {
         /// A larger fleet failed an expectation.
         Portal = "portal",
         /// The generator could not run a larger fleet, so the capacity may be higher.

@@ -5,11 +5,13 @@
 //! conventions: a suffix for the base unit, and `_total` for counters. Label values come from
 //! closed sets and are never IDs.
 
-use crate::label::{Label, labels};
+use protocol::internal::string_enum;
 
-labels! {
+use crate::label::Label;
+
+string_enum! {
     /// A metric. [`Metric::help`] describes each one.
-    pub enum Metric as "metric" {
+    pub enum Metric ("metric") {
         LoadgenRequestsPlanned = "loadgen_requests_planned_total",
         LoadgenRequestsDropped = "loadgen_requests_dropped_total",
         LoadgenRequestsStarted = "loadgen_requests_started_total",
@@ -54,18 +56,18 @@ labels! {
     }
 }
 
-labels! {
+string_enum! {
     /// A Prometheus metric type.
-    pub enum Type as "metric type" {
+    pub enum Type ("metric type") {
         Counter = "counter",
         Gauge = "gauge",
         Histogram = "histogram",
     }
 }
 
-labels! {
+string_enum! {
     /// A Prometheus label name.
-    pub enum Dimension as "dimension" {
+    pub enum Dimension ("dimension") {
         /// [`protocol::endpoint::Endpoint`].
         Endpoint = "endpoint",
         /// [`crate::Outcome`].

@@ -357,7 +357,8 @@ mod tests {
         portal
     }
 
-    // case L17: every started request finishes exactly once.
+    // Every started request finishes exactly once.
+    // See https://github.com/wg/wrk/issues/280
     #[test]
     fn check_reports_inconsistent_counters() {
         let consistent = sync_counters(&[
@@ -394,8 +395,11 @@ mod tests {
         }
     }
 
-    // case L6, L17, L23: the counters match the portal's, except for responses that can have been
+    // The counters match the portal's, except for responses that can have been
     // lost.
+    // See https://github.com/giltene/wrk2/issues/56
+    // See https://github.com/wg/wrk/issues/280
+    // See https://github.com/locustio/locust/issues/2708
     #[test]
     fn counters_match_portal_within_possible_losses() {
         let ok = Outcome::Ok;

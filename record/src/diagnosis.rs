@@ -14,18 +14,18 @@ mod server_timing;
 mod stalls;
 
 use protocol::endpoint::Endpoint;
+use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use self::history::History;
 use crate::breakdown::Breakdown;
-use crate::label::labels;
 use crate::micros::Window;
 use crate::series::Series;
 
-labels! {
+string_enum! {
     /// A pattern in the portal's response times.
-    pub enum FindingKind as "finding" {
+    pub enum FindingKind ("finding") {
         /// Responses became slower at a constant load.
         Drift = "drift",
         /// Responses stopped for a while.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use protocol::internal;
+use protocol::internal::string_enum;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -14,7 +15,7 @@ use protocol::pbx::sync::OperationState;
 
 use crate::agents::AgentName;
 use crate::histogram::Histogram;
-use crate::label::{ByLabel, Label, as_name, labels};
+use crate::label::{ByLabel, Label, as_name};
 use crate::micros::Micros;
 use crate::offenders::Offenders;
 use crate::recorder::RequestMetrics;
@@ -184,9 +185,9 @@ pub struct Results {
     pub repeated: u64,
 }
 
-labels! {
+string_enum! {
     /// The state of an operation at the end of a run.
-    pub enum OperationEnd as "operation state" {
+    pub enum OperationEnd ("operation state") {
         Succeeded = "succeeded",
         /// A step failed.
         Failed = "failed",

@@ -338,7 +338,9 @@ mod tests {
         assert_eq!(histogram.quantile(0.0), Some(Micros(0)));
     }
 
-    // case L3, L7: there is no interpolation, so a long wait is one sample.
+    // There is no interpolation, so a long wait is one sample.
+    // See https://github.com/scylladb/scylla-bench/issues/46
+    // See https://github.com/wg/wrk/issues/438
     #[test]
     fn one_recording_is_one_sample() {
         let mut histogram = histogram_of(&[10; 99]);

@@ -8,6 +8,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::ops::{Index, IndexMut};
 
+use protocol::internal::StringEnum;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserialize, Deserializer, MapAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
@@ -29,6 +30,22 @@ pub trait Label: Copy + PartialEq + 'static {
     /// Looks up a label by name.
     fn from_label(label: &str) -> Option<Self> {
         Self::all().iter().copied().find(|l| l.label() == label)
+    }
+}
+
+impl<T: StringEnum> Label for T {
+    const WHAT: &'static str = <T as StringEnum>::WHAT;
+
+    fn all() -> &'static [Self] {
+        T::VALUES
+    }
+
+    fn index(self) -> usize {
+        self.position()
+    }
+
+    fn label(self) -> &'static str {
+        T::NAMES[self.position()]
     }
 }
 
@@ -221,77 +238,3 @@ pub mod as_name {
             .ok_or_else(|| de::Error::custom(format_args!("unknown {} `{name:.80}`", K::WHAT)))
     }
 }
-
-/// Declares a label enum that implements [`Label`] and serializes as its name.
-macro_rules! labels {
-    (
-        $(#[$meta:meta])*
-        $vis:vis enum $name:ident as $what:literal { $( $(#[$vmeta:meta])* $variant:ident = $label:literal ),+ $(,)? }
-    ) => {
-        $(#[$meta])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        $vis enum $name { $( $(#[$vmeta])* $variant ),+ }
-
-        impl $name {
-            /// All labels, in order.
-            $vis const ALL: &'static [$name] = &[ $( $name::$variant ),+ ];
-        }
-
-        impl $crate::label::Label for $name {
-            const WHAT: &'static str = $what;
-
-            fn all() -> &'static [Self] {
-                Self::ALL
-            }
-
-            fn index(self) -> usize {
-                self as usize
-            }
-
-            fn label(self) -> &'static str {
-                match self { $( $name::$variant => $label ),+ }
-            }
-        }
-
-        $crate::label::named!($name);
-    };
-}
-
-/// Implements `Display`, serde and `JsonSchema` for a [`Label`] type, using its name.
-macro_rules! named {
-    ($name:ident) => {
-        impl std::fmt::Display for $name {
-            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.pad($crate::label::Label::label(*self))
-            }
-        }
-
-        impl serde::Serialize for $name {
-            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                $crate::label::as_name::serialize(self, serializer)
-            }
-        }
-
-        impl<'de> serde::Deserialize<'de> for $name {
-            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                $crate::label::as_name::deserialize(deserializer)
-            }
-        }
-
-        impl schemars::JsonSchema for $name {
-            fn schema_name() -> std::borrow::Cow<'static, str> {
-                stringify!($name).into()
-            }
-
-            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
-                let labels: Vec<&str> = <$name as $crate::label::Label>::all()
-                    .iter()
-                    .map(|l| $crate::label::Label::label(*l))
-                    .collect();
-                schemars::json_schema!({ "enum": labels })
-            }
-        }
-    };
-}
-
-pub(crate) use {labels, named};

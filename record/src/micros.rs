@@ -232,8 +232,9 @@ mod tests {
         }
     }
 
-    // case L5: a rate is the count divided by the window's length, and is undefined for an empty
+    // A rate is the count divided by the window's length, and is undefined for an empty
     // window.
+    // See https://github.com/giltene/wrk2/issues/138
     #[test]
     fn empty_window_has_no_rate() {
         let window = |from, until| Window {

@@ -4,12 +4,16 @@
 //! Protocol errors are distinguished by code, not only by status. The agent's engine decides how to
 //! react to an outcome.
 
+use std::borrow::Cow;
+use std::fmt;
+
 use protocol::checkin;
-use protocol::endpoint::Endpoint;
 use protocol::pbx::call::Reply;
 use protocol::problem::ProblemCode;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::label::{Label, named};
+use crate::label::{Label, as_name};
 
 /// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -326,21 +330,32 @@ impl Label for Outcome {
     }
 }
 
-named!(Outcome);
+impl fmt::Display for Outcome {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.pad(self.label())
+    }
+}
 
-impl Label for Endpoint {
-    const WHAT: &'static str = "endpoint";
+impl Serialize for Outcome {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        as_name::serialize(self, serializer)
+    }
+}
 
-    fn all() -> &'static [Self] {
-        Endpoint::ALL
+impl<'de> Deserialize<'de> for Outcome {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        as_name::deserialize(deserializer)
+    }
+}
+
+impl JsonSchema for Outcome {
+    fn schema_name() -> Cow<'static, str> {
+        "Outcome".into()
     }
 
-    fn index(self) -> usize {
-        self as usize
-    }
-
-    fn label(self) -> &'static str {
-        Endpoint::label(self)
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        let labels = Vec::from_iter(Self::all().iter().map(|outcome| outcome.label()));
+        json_schema!({ "enum": labels })
     }
 }
 
@@ -348,9 +363,11 @@ impl Label for Endpoint {
 mod tests {
     use std::collections::BTreeSet;
 
+    use protocol::endpoint::Endpoint;
+
     use super::*;
 
-    fn assert_dense<K: Label + std::fmt::Debug>() {
+    fn assert_dense<K: Label + fmt::Debug>() {
         let names: BTreeSet<&str> = K::all().iter().map(|l| l.label()).collect();
         assert_eq!(names.len(), K::all().len(), "two labels share a name");
         for (index, label) in K::all().iter().enumerate() {

@@ -234,7 +234,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
-        // case L3, L24: each request is counted once, regardless of its duration and its worker.
+        // Each request is counted once, regardless of its duration and its worker.
+        // See https://github.com/scylladb/scylla-bench/issues/46
+        // See https://github.com/artilleryio/artillery/issues/415
         #[test]
         fn counters_series_and_samples_agree(
             rows in prop::collection::vec((any_sample(), any::<bool>()), 0..60),

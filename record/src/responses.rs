@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::endpoint::Endpoint;
+use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::label::labels;
 use crate::outcome::Outcome;
 
 /// Error kinds and unknown fields that are kept by name. Further errors are grouped by status and outcome.
@@ -66,9 +66,9 @@ pub struct Occurrences {
     pub example: Option<String>,
 }
 
-labels! {
+string_enum! {
     /// A response that a correct portal never sends.
-    pub enum Violation as "violation" {
+    pub enum Violation ("violation") {
         /// A secret was not sealed.
         ClearSecret = "clear_secret",
         /// A secret was sealed to the wrong key.

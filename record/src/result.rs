@@ -13,6 +13,7 @@ pub(crate) mod complete;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use protocol::internal::string_enum;
 use schemars::{JsonSchema, Schema};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -26,7 +27,6 @@ use crate::consistency::{Contradiction, contradictions};
 use crate::counters::{CounterMismatch, PortalCounters, RequestCounters};
 use crate::evaluation::Evaluation;
 use crate::fleet::Fleet;
-use crate::label::labels;
 use crate::micros::Window;
 use crate::recorder::RequestMetrics;
 use crate::samples::{Samples, WindowMetrics};
@@ -146,9 +146,9 @@ pub struct HostInfo {
     pub kernel: String,
 }
 
-labels! {
+string_enum! {
     /// The protocol that a population speaks.
-    pub enum Protocol as "protocol" {
+    pub enum Protocol ("protocol") {
         /// The portal protocol of pbx-agent.
         Pbx = "pbx",
         /// The check-in protocol of opensource-agent.
@@ -893,7 +893,9 @@ pub(crate) mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        // case L23, L24: sixteen shards merged in any order equal the unsharded run.
+        // Sixteen shards merged in any order equal the unsharded run.
+        // See https://github.com/locustio/locust/issues/2708
+        // See https://github.com/artilleryio/artillery/issues/415
         #[test]
         fn shards_merge_exactly_in_any_order(
             rows in prop::collection::vec((any_sample(), 0..16_usize), 0..80),

@@ -325,8 +325,11 @@ pub(crate) mod tests {
             )
     }
 
-    // case L2, L4, L11: lateness is recorded separately, and response time starts at the scheduled
+    // Lateness is recorded separately, and response time starts at the scheduled
     // time.
+    // See https://github.com/hatoo/oha/issues/211
+    // See https://github.com/tsenart/vegeta/issues/223
+    // See https://github.com/scylladb/cql-stress/issues/134
     #[test]
     fn four_durations_are_recorded_separately() {
         let mut samples = Samples::default();
@@ -349,7 +352,8 @@ pub(crate) mod tests {
         assert_eq!(ms(cell.response.max()), 13);
     }
 
-    // case L10: a timeout counts with its full wait, in its own histogram.
+    // A timeout counts with its full wait, in its own histogram.
+    // See https://github.com/grafana/k6/issues/925
     #[test]
     fn timeouts_do_not_affect_success_latency() {
         let mut samples = Samples::default();
@@ -373,7 +377,8 @@ pub(crate) mod tests {
         assert_eq!((cell.count, cell.response.count()), (1, 0));
     }
 
-    // case L34: full and resumed handshakes are counted separately.
+    // Full and resumed handshakes are counted separately.
+    // See https://github.com/oxidezap/whatsapp-rust/issues/1245
     #[test]
     fn resumed_and_full_handshakes_are_separate() {
         let mut samples = Samples::default();
@@ -410,7 +415,9 @@ pub(crate) mod tests {
         );
     }
 
-    // case L28, L29: memory does not grow with the number of requests, and IDs are not labels.
+    // Memory does not grow with the number of requests, and IDs are not labels.
+    // See https://github.com/grafana/k6/issues/3618
+    // See https://github.com/grafana/k6/issues/2762
     #[test]
     fn cell_count_does_not_grow_with_requests() {
         let mut samples = Samples::default();
@@ -429,7 +436,9 @@ pub(crate) mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
-        // case L23, L24: merging separately recorded shards equals recording everything in one.
+        // Merging separately recorded shards equals recording everything in one.
+        // See https://github.com/locustio/locust/issues/2708
+        // See https://github.com/artilleryio/artillery/issues/415
         #[test]
         fn shards_merge_exactly(
             rows in prop::collection::vec((any_sample(), 0..3_usize), 0..60),

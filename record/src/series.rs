@@ -9,6 +9,7 @@
 use std::fmt;
 use std::ops::Range;
 
+use protocol::internal::string_enum;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +17,7 @@ use protocol::endpoint::Endpoint;
 
 use crate::bucket::Bucket;
 use crate::counters::{EndpointCounters, RequestCounters};
-use crate::label::{ByLabel, labels};
+use crate::label::ByLabel;
 use crate::latencies::Latencies;
 use crate::micros::{Micros, Window};
 use crate::outcome::Outcome;
@@ -30,9 +31,9 @@ pub const FULL_RESOLUTION_MAX: Micros = Micros::from_seconds(7_200);
 /// arrive after the end of a two-hour run.
 pub const BUCKETS_MAX: usize = 7_200 + 60;
 
-labels! {
+string_enum! {
     /// A count of agents. Each agent is in exactly one of [`Gauge::STATES`].
-    pub enum Gauge as "gauge" {
+    pub enum Gauge ("gauge") {
         /// Not started yet.
         Waiting = "waiting",
         /// Started, not yet enrolled.

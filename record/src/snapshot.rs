@@ -488,7 +488,8 @@ mod tests {
         );
     }
 
-    // case L42: the line contains nothing that could garble a log.
+    // The line contains nothing that could garble a log.
+    // See https://github.com/grafana/k6/issues/1580
     #[test]
     fn progress_line_is_short_and_printable_for_any_fleet() {
         let mut huge = snapshot();

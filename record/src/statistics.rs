@@ -303,8 +303,10 @@ mod tests {
         Statistics::of(WINDOW, &metrics.series, &metrics.samples, fleet)
     }
 
-    // case L26, L27: failures do not count as throughput, shares are relative to finished requests,
+    // Failures do not count as throughput, shares are relative to finished requests,
     // and many failures make the run suspect.
+    // See https://github.com/cognizant-ai-lab/neuro-san/pull/1250
+    // See https://github.com/Apicurio/apicurio-registry/issues/10078
     #[test]
     fn only_successes_count_as_throughput() {
         let rows = [
@@ -366,7 +368,8 @@ mod tests {
         assert_eq!(Peak::of(window(20, 21), window(0, 9), &series), None);
     }
 
-    // case L13: a portal that slows the fleet down causes a sync deficit.
+    // A portal that slows the fleet down causes a sync deficit.
+    // See https://github.com/puppetlabs/puppetdb/issues/3862
     #[test]
     fn missing_syncs_are_a_deficit() {
         let fleet = |expected_millionths, missing_millionths| Fleet {
@@ -385,7 +388,8 @@ mod tests {
         assert_eq!(deficit(0, 0), None);
     }
 
-    // case L5: with zero requests or one, each statistic is valid or absent.
+    // With zero requests or one, each statistic is valid or absent.
+    // See https://github.com/giltene/wrk2/issues/138
     #[test]
     fn empty_run_has_no_statistics() {
         let empty = statistics_of(&run(&[]), &Fleet::default());

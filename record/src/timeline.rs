@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::evaluation::grouped;
-use crate::label::labels;
 use crate::micros::Micros;
 
 pub use crate::deprecated::in_timeline::*;
@@ -15,9 +15,9 @@ pub use crate::deprecated::in_timeline::*;
 /// Maximum number of rejection reasons stored per step. All rejections are counted.
 pub const REASONS_KEPT: usize = 20;
 
-labels! {
+string_enum! {
     /// A state change that needs the target's cooperation. Faults need none.
-    pub enum Capability as "capability" {
+    pub enum Capability ("capability") {
         /// Setting the desired state of a cluster.
         Document = "document",
         /// Queuing an operation and reading its state.

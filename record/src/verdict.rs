@@ -3,11 +3,11 @@
 //! [`decide`] is the only function that assigns a run's verdict. It ranks the findings that other
 //! crates collect.
 
-use crate::label::labels;
+use protocol::internal::string_enum;
 
-labels! {
+string_enum! {
     /// The result of a run or of one expectation.
-    pub enum Verdict as "verdict" {
+    pub enum Verdict ("verdict") {
         /// The expectations were met.
         Pass = "pass",
         /// An expectation failed, or an invariant was violated.
@@ -25,9 +25,9 @@ labels! {
     }
 }
 
-labels! {
+string_enum! {
     /// The exit status of a command that runs a scenario.
-    pub enum Exit as "exit" {
+    pub enum Exit ("exit") {
         /// 0: all expectations were met.
         Held = "held",
         /// 1: an expectation failed.
@@ -235,7 +235,8 @@ mod tests {
         }
     }
 
-    // case L18: all 128 combinations of findings give the documented exit code.
+    // All 128 combinations of findings give the documented exit code.
+    // See https://github.com/grafana/k6/issues/1346
     #[test]
     fn exit_code_follows_precedence() {
         let table = [
@@ -303,7 +304,8 @@ mod tests {
         assert_eq!(one.line().unwrap(), "PASS 1 expectation passed");
     }
 
-    // case L19: the serialized verdict matches the printed one, and round-trips.
+    // The serialized verdict matches the printed one, and round-trips.
+    // See https://github.com/grafana/k6-docs/issues/30
     #[test]
     fn serialized_verdict_matches_printed_verdict() {
         for verdict in Verdict::ALL {

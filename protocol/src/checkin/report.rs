@@ -8,12 +8,11 @@ use serde::Serialize;
 use crate::checkin::{
     self, Group, Seconds, Service, ServiceReport, SiteId, VolumeId, VolumeResult,
 };
-use crate::string_enum::closed_enum;
 
 /// The `mailStatus` of a claim holder from which the Manager withholds the `mail` section, because it is remote and uses no TLS.
 pub const INSECURE_TRANSPORT: &str = "insecure_transport";
 
-closed_enum! {
+crate::string_enum! {
     /// A daemon in a report, in the order of the original agent. One that is no [`Service`] is managed together with one.
     pub enum Daemon ("service") {
         Nginx = "nginx",

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{SiteId, VolumeId};
-use crate::string_enum::closed_enum;
 
 pub use crate::deprecated::in_checkin_snapshot::*;
 
@@ -178,7 +177,7 @@ pub struct Domain {
     pub name: String,
 }
 
-closed_enum! {
+crate::string_enum! {
     /// The result of a host's claim to run the mail server (MAIL-2).
     pub enum MailStatus ("mail status") {
         /// This host holds the claim.

@@ -9,42 +9,32 @@ use serde_json::Value;
 
 use crate::hash::{ascii, read_hex, write_hex};
 use crate::seal::OVERHEAD_BYTES;
-use crate::string_enum::closed_enum;
 use crate::time::Timestamp;
 
-pub(super) use self::names::{Encoding, FieldNaming, TimeFormat};
-
-#[expect(
-    unreachable_pub,
-    dead_code,
-    reason = "the macro is written for public enums"
-)]
-mod names {
-    super::closed_enum! {
-        /// How bytes are written as text.
-        pub enum Encoding ("encoding") {
-            Base64 = "base64",
-            Base64Url = "base64url",
-            Base64UrlPadded = "base64url_padded",
-            Hex = "hex",
-        }
+crate::string_enum! {
+    /// How bytes are written as text.
+    pub(super) enum Encoding ("encoding") {
+        Base64 = "base64",
+        Base64Url = "base64url",
+        Base64UrlPadded = "base64url_padded",
+        Hex = "hex",
     }
+}
 
-    super::closed_enum! {
-        /// How a time is written.
-        pub enum TimeFormat ("time format") {
-            Rfc3339 = "rfc3339",
-            UnixSeconds = "unix_seconds",
-            UnixMilliseconds = "unix_milliseconds",
-        }
+crate::string_enum! {
+    /// How a time is written.
+    pub(super) enum TimeFormat ("time format") {
+        Rfc3339 = "rfc3339",
+        UnixSeconds = "unix_seconds",
+        UnixMilliseconds = "unix_milliseconds",
     }
+}
 
-    super::closed_enum! {
-        /// How the words of a field name are joined.
-        pub enum FieldNaming ("field naming") {
-            Snake = "snake_case",
-            Camel = "camelCase",
-        }
+crate::string_enum! {
+    /// How the words of a field name are joined.
+    pub(super) enum FieldNaming ("field naming") {
+        Snake = "snake_case",
+        Camel = "camelCase",
     }
 }
 

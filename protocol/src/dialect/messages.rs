@@ -309,12 +309,7 @@ mod tests {
                 Some("Signature") => "Signature",
                 Some("Sha256Hex") => "Hash",
                 Some("Bundle") => "Bundle",
-                _ if schema["description"]
-                    .as_str()
-                    .is_some_and(|it| it.starts_with("A word")) =>
-                {
-                    &values.unwrap().to_string()
-                }
+                _ if values.is_some() => &values.unwrap().to_string(),
                 _ if schema["pattern"] == crate::string_enum::BASE64_PATTERN => "Envelope",
                 _ if schema.pointer("/additionalProperties/$ref").is_some() => "SealedMap",
                 _ => {

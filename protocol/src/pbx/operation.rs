@@ -23,7 +23,7 @@ use crate::limits::{
     LOG_TAIL_LINES_MAX,
 };
 use crate::seal::{Kubeconfig, Sealed, SealingPublicKey};
-use crate::string_enum::{closed_enum, open_enum, schema};
+use crate::string_enum::schema;
 use crate::time::Timestamp;
 use crate::verified::base64_text;
 
@@ -31,7 +31,7 @@ pub use crate::deprecated::in_pbx_operation::*;
 #[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::operation::{OperationResult, Params};
 
-open_enum! {
+crate::string_enum! {
     /// The type of an operation. An unknown kind is reported as `unsupported` (OPS-5, WIRE-5).
     pub enum OperationKind ("operation kind") {
         /// Takes a snapshot and confirms that it reached the bucket (OP-1).
@@ -56,10 +56,11 @@ open_enum! {
         NodeDrain = "node.drain",
         /// Removes a node that no longer exists from the cluster (OP-12).
         NodeForget = "node.forget",
+        ..
     }
 }
 
-closed_enum! {
+crate::string_enum! {
     /// A step of an operation. Some steps occur in several kinds.
     pub enum Step ("step") {
         /// Takes the snapshot.
@@ -216,7 +217,7 @@ pub struct ClusterRestoreParams {
     pub token_hash: Option<String>,
 }
 
-closed_enum! {
+crate::string_enum! {
     /// The location of a snapshot (OP-3).
     pub enum SnapshotSource ("snapshot source") {
         /// k3s's copy on the node.
@@ -246,7 +247,7 @@ pub struct AccessIssueParams {
     pub lifetime_seconds: u64,
 }
 
-closed_enum! {
+crate::string_enum! {
     /// A user's level of access to a cluster.
     pub enum Role ("role") {
         /// Full access.
@@ -628,7 +629,7 @@ impl OperationEvent {
     }
 }
 
-closed_enum! {
+crate::string_enum! {
     /// The state that an event reports for a step or an operation.
     pub enum EventState ("event state") {
         Started = "started",
@@ -642,7 +643,7 @@ closed_enum! {
     }
 }
 
-open_enum! {
+crate::string_enum! {
     /// The reason that an operation failed or was refused. Unknown reasons are accepted.
     pub enum Reason ("reason") {
         /// The Kubernetes API is down (OPS-6).
@@ -670,6 +671,7 @@ open_enum! {
         ReturnedMinorChanged = "returned_minor_changed",
         /// The machine does not persist EFI variables.
         NoPersistentEfiVariables = "no_persistent_efi_variables",
+        ..
     }
 }
 

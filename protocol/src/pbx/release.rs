@@ -8,7 +8,6 @@ use serde_json::{Map, Value};
 
 use crate::hash::Sha256Hex;
 use crate::id::{AddonName, AgentVersion, Arch, EntryName, ReleaseVersion, is_name};
-use crate::string_enum::open_enum;
 use crate::time::Timestamp;
 
 /// The payload of a signed manifest.
@@ -30,10 +29,11 @@ pub struct Manifest {
     pub addons: Vec<AddonTemplate>,
 }
 
-open_enum! {
+crate::string_enum! {
     /// The engine that renders add-on templates (ADD-17).
     pub enum TemplateEngine ("template engine") {
         Minijinja = "minijinja",
+        ..
     }
 }
 

@@ -25,7 +25,7 @@ use crate::id::{
 };
 use crate::json::{self, JsonError, RawJson};
 use crate::seal::{Sealed, SecretPaths, find_unsealed_secret};
-use crate::string_enum::{closed_enum, open_enum, schema, serde_as_string};
+use crate::string_enum::{schema, serde_as_string};
 use crate::time::Timestamp;
 
 pub use crate::deprecated::in_pbx_sync::*;
@@ -89,7 +89,7 @@ pub struct K3sReport {
     pub api: ApiState,
 }
 
-closed_enum! {
+crate::string_enum! {
     /// A systemd unit's `ActiveState` (org.freedesktop.systemd1).
     pub enum UnitState ("unit state") {
         /// Running.
@@ -111,7 +111,7 @@ closed_enum! {
     }
 }
 
-closed_enum! {
+crate::string_enum! {
     /// Whether the Kubernetes API responds (FAIL-2).
     pub enum ApiState ("API state") {
         Up = "up",
@@ -132,7 +132,7 @@ pub struct DocumentReport {
     pub message: Option<String>,
 }
 
-closed_enum! {
+crate::string_enum! {
     /// The result of applying a document.
     pub enum DocumentResult ("document result") {
         Applied = "applied",
@@ -162,7 +162,7 @@ pub struct AddonReport {
     pub message: Option<String>,
 }
 
-open_enum! {
+crate::string_enum! {
     /// The state of an add-on (ADD-7). An unknown state fails only that add-on (WIRE-5).
     pub enum AddonState ("add-on state") {
         /// Applied and healthy (ADD-13).
@@ -173,6 +173,7 @@ open_enum! {
         Failed = "failed",
         /// Disabled, and its objects are deleted (ADD-5).
         Removed = "removed",
+        ..
     }
 }
 
@@ -189,7 +190,7 @@ pub struct OperationReport {
     pub state: OperationState,
 }
 
-closed_enum! {
+crate::string_enum! {
     /// The state of an operation in a sync report.
     pub enum OperationState ("operation state") {
         Running = "running",
@@ -266,13 +267,14 @@ pub struct HostConfig {
     pub ingress_mode: IngressMode,
 }
 
-open_enum! {
+crate::string_enum! {
     /// The ingress provider (FILE-16). An unknown value fails only this setting (WIRE-5).
     pub enum IngressMode ("ingress mode") {
         /// The ingress controller bundled with k3s.
         Bundled = "bundled",
         /// An add-on. The bundled controller is disabled.
         Addon = "addon",
+        ..
     }
 }
 
@@ -289,7 +291,7 @@ pub struct MaintenanceWindow {
     pub time_zone: String,
 }
 
-closed_enum! {
+crate::string_enum! {
     /// A day of the week.
     pub enum Weekday ("weekday") {
         Monday = "mon",

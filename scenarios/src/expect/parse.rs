@@ -5,17 +5,14 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use record::outcome::Outcome;
 use record::series::FULL_RESOLUTION_MAX;
-use serde_json::{Value, json};
 
 use super::expectation::{Expectation, Expected};
 use super::parse_limit::{Bounded, check_can_fail, check_nonzero_share, exactly_one, parse_limit};
 use super::time_range::report_after_end;
 use super::written::WrittenExpectation;
 use super::{PeakLimit, Time, TimeRange};
-use crate::form::leaf::{
-    Count, Keyword, Percentile, Positive, Span, duration_text, impl_keyword, read_keyword,
-};
-use crate::form::{FromToml, Located, Node, Reader, Slot};
+use crate::form::leaf::{Count, Percentile, Positive, Span, duration_text, impl_keyword};
+use crate::form::{Located, Reader, Slot};
 use crate::population::AgentCounts;
 use crate::raw;
 use crate::share::Share;

@@ -293,7 +293,8 @@ fn each_kind_passes_and_fails_at_its_limit() {
     );
 }
 
-// case L18: an expectation without data never passes.
+// An expectation without data never passes.
+// See https://github.com/grafana/k6/issues/1346
 #[test]
 fn missing_data_never_passes() {
     let run = Run::empty();
@@ -308,7 +309,8 @@ fn missing_data_never_passes() {
     }
 }
 
-// case L10: timeouts count in the failure share, but not in the percentiles of successes.
+// Timeouts count in the failure share, but not in the percentiles of successes.
+// See https://github.com/grafana/k6/issues/925
 #[test]
 fn timeouts_count_as_failures_not_as_latency() {
     let mut run = Run::typical();

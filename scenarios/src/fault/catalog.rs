@@ -6,10 +6,11 @@ use std::time::Duration;
 use toml::de::DeValue;
 
 use protocol::id::ReleaseVersion;
+use protocol::internal::string_enum;
 use protocol::problem::ProblemCode;
 use serde_json::{Value, json};
 
-use crate::form::leaf::{self, Count, HeaderLine, Positive, Span, keyword_enum, read_duration};
+use crate::form::leaf::{self, Count, HeaderLine, Positive, Span, impl_keyword, read_duration};
 use crate::form::{FromToml, Located, Node, Reader, choice, table};
 use crate::node::Cost;
 use crate::share::Share;
@@ -201,52 +202,55 @@ table! {
     }
 }
 
-keyword_enum! {
+string_enum! {
     /// A part of a response.
     pub enum ResponsePart ("response part") {
         /// The whole response, from the first byte of the status line.
-        All = "all";
+        All = "all",
         /// Status line and headers.
-        Head = "head";
+        Head = "head",
         /// The body.
-        Body = "body";
+        Body = "body",
     }
 }
+impl_keyword!(ResponsePart);
 
-keyword_enum! {
+string_enum! {
     /// A kind of invalid HTTP response.
     pub enum Framing ("framing") {
         /// Chunked, with an invalid size for the second chunk.
-        MalformedChunk = "malformed_chunk";
+        MalformedChunk = "malformed_chunk",
         /// Two `Content-Length` that differ.
-        TwoLengths = "two_lengths";
+        TwoLengths = "two_lengths",
         /// 304 with a body.
-        NotModifiedWithBody = "not_modified_with_body";
+        NotModifiedWithBody = "not_modified_with_body",
         /// A body of 300 KiB, which is more than an agent reads (WIRE-2).
-        OversizedBody = "oversized_body";
+        OversizedBody = "oversized_body",
         /// A body that never ends.
-        EndlessBody = "endless_body";
+        EndlessBody = "endless_body",
         /// A `Content-Encoding: gzip` of 200 KB that unpacks to 200 MB.
-        GzipBomb = "gzip_bomb";
+        GzipBomb = "gzip_bomb",
         /// The response is sent twice.
-        Twice = "twice";
+        Twice = "twice",
     }
 }
+impl_keyword!(Framing);
 
-keyword_enum! {
+string_enum! {
     /// A valid but unusual form of HTTP response.
     pub enum Http ("HTTP variation") {
         /// Upper-case header names in another order, with an unknown 4 KiB header.
-        OtherHead = "other_head";
+        OtherHead = "other_head",
         /// The `Date` header is missing.
-        NoDate = "no_date";
+        NoDate = "no_date",
         /// The body is sent in two to five chunks. If possible, one of them ends inside a
         /// character.
-        Chunked = "chunked";
+        Chunked = "chunked",
         /// The body is sent in two to five writes, split like `chunked`.
-        Writes = "writes";
+        Writes = "writes",
     }
 }
+impl_keyword!(Http);
 
 table! {
     /// A redirect response.
@@ -259,23 +263,24 @@ table! {
     }
 }
 
-keyword_enum! {
+string_enum! {
     /// A TLS error.
     pub enum Tls ("TLS fault") {
         /// The certificate has expired.
-        Expired = "expired";
+        Expired = "expired",
         /// The certificate is not valid yet.
-        NotYetValid = "not_yet_valid";
+        NotYetValid = "not_yet_valid",
         /// The certificate is for another name.
-        OtherName = "other_name";
+        OtherName = "other_name",
         /// The certificate is signed by an unknown CA.
-        UnknownAuthority = "unknown_authority";
+        UnknownAuthority = "unknown_authority",
         /// The connection is closed in the middle of the handshake.
-        Closed = "closed";
+        Closed = "closed",
         /// Plain HTTP on the TLS port.
-        Plain = "plain";
+        Plain = "plain",
     }
 }
+impl_keyword!(Tls);
 
 table! {
     /// A protocol error response.
@@ -307,17 +312,18 @@ pub enum RetryAfter {
     Date(DateForm, Duration),
 }
 
-keyword_enum! {
+string_enum! {
     /// An HTTP date format (RFC 9110, 5.6.7).
     pub enum DateForm ("date format") {
         /// `Sun, 06 Nov 1994 08:49:37 GMT`
-        Imf = "imf_date";
+        Imf = "imf_date",
         /// `Sunday, 06-Nov-94 08:49:37 GMT`
-        Rfc850 = "rfc850_date";
+        Rfc850 = "rfc850_date",
         /// `Sun Nov  6 08:49:37 1994`
-        Asctime = "asctime_date";
+        Asctime = "asctime_date",
     }
 }
+impl_keyword!(DateForm);
 
 impl FromToml for RetryAfter {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
@@ -370,37 +376,38 @@ impl FromToml for RetryAfter {
     }
 }
 
-keyword_enum! {
+string_enum! {
     /// An alteration of a response's JSON.
     pub enum Json ("JSON fault") {
         /// The body begins with a byte order mark.
-        ByteOrderMark = "byte_order_mark";
+        ByteOrderMark = "byte_order_mark",
         /// The first field is repeated with another value.
-        DoubledMember = "doubled_member";
+        DoubledMember = "doubled_member",
         /// The object is replaced by an array of its values.
-        Array = "array";
+        Array = "array",
         /// Adds unknown fields, which agents must ignore (WIRE-5).
-        UnknownMembers = "unknown_members";
+        UnknownMembers = "unknown_members",
         /// An unknown field contains a 40-digit integer.
-        LargeNumber = "large_number";
+        LargeNumber = "large_number",
         /// An unknown field contains a string with NUL.
-        Nul = "nul";
+        Nul = "nul",
         /// An unknown field contains 200 nested arrays.
-        Deep = "deep";
+        Deep = "deep",
         /// Reorders the fields and adds whitespace, which agents must accept.
-        Shuffled = "shuffled";
+        Shuffled = "shuffled",
         /// Every string and field name starts with a `\u` escape, which agents must accept.
-        Escaped = "escaped";
+        Escaped = "escaped",
         /// Rewords error messages. Agents must rely on the code (WIRE-4).
-        OtherTexts = "other_texts";
+        OtherTexts = "other_texts",
         /// Only the first half is sent, with a matching `Content-Length`.
-        Half = "half";
+        Half = "half",
         /// The body is empty.
-        Empty = "empty";
+        Empty = "empty",
         /// The portal's time is a number of milliseconds.
-        Milliseconds = "milliseconds";
+        Milliseconds = "milliseconds",
     }
 }
+impl_keyword!(Json);
 
 table! {
     /// A clock's offset and drift.
@@ -430,95 +437,101 @@ impl Clock {
     }
 }
 
-keyword_enum! {
+string_enum! {
     /// An alteration of the document in a sync response.
     pub enum Document ("document fault") {
         /// The generation is one too low (SYNC-7).
-        Stale = "stale";
+        Stale = "stale",
         /// The generation is one too high; with `every = 2` it flaps.
-        Ahead = "ahead";
+        Ahead = "ahead",
         /// Another cluster's document, sealed for another agent.
-        Foreign = "foreign";
+        Foreign = "foreign",
         /// A secret is sent as plain text (SEAL-2).
-        ClearSecret = "clear_secret";
+        ClearSecret = "clear_secret",
         /// A secret is sealed to another key (SEAL-4).
-        OtherKey = "other_key";
+        OtherKey = "other_key",
         /// The document lists an add-on that its release does not have.
-        UnknownAddon = "unknown_addon";
+        UnknownAddon = "unknown_addon",
     }
 }
+impl_keyword!(Document);
 
-keyword_enum! {
+string_enum! {
     /// An alteration of the operation in a sync response.
     pub enum Operation ("operation fault") {
         /// Repeats the agent's last finished operation (OPS-7).
-        Again = "again";
+        Again = "again",
         /// Assigns the next operation while one is running (OPS-9).
-        Second = "second";
+        Second = "second",
         /// Omits the running operation.
-        Withdrawn = "withdrawn";
+        Withdrawn = "withdrawn",
         /// Queues an operation of an unknown kind for this node (OPS-5).
-        Unknown = "unknown";
+        Unknown = "unknown",
         /// Queues an access request with a weak recipient key (KEY-1).
-        WeakKey = "weak_key";
+        WeakKey = "weak_key",
     }
 }
+impl_keyword!(Operation);
 
-keyword_enum! {
+string_enum! {
     /// An alteration of a release manifest.
     pub enum Manifest ("manifest fault") {
         /// Signed by a key that no agent knows.
-        OtherKey = "other_key";
+        OtherKey = "other_key",
         /// Changed after it was signed.
-        Tampered = "tampered";
+        Tampered = "tampered",
         /// Validly signed, but for another release (UPD-6).
-        OtherVersion = "other_version";
+        OtherVersion = "other_version",
     }
 }
+impl_keyword!(Manifest);
 
-keyword_enum! {
+string_enum! {
     /// An alteration of a site snapshot.
     pub enum Snapshot ("snapshot fault") {
         /// The ETag changes on every request although the content does not (CHK-5).
-        FlappingTag = "flapping_tag";
+        FlappingTag = "flapping_tag",
         /// The ETag contains `,` and `/`. Agents must return it unchanged.
-        OddTag = "odd_tag";
+        OddTag = "odd_tag",
         /// The ETag is weak (`W/"…"`). Agents must return it unchanged.
-        WeakTag = "weak_tag";
+        WeakTag = "weak_tag",
         /// The nginx section is missing (CHK-8).
-        NoNginx = "no_nginx";
+        NoNginx = "no_nginx",
         /// The snapshot belongs to another site.
-        OtherSite = "other_site";
+        OtherSite = "other_site",
     }
 }
+impl_keyword!(Snapshot);
 
-keyword_enum! {
+string_enum! {
     /// A fault in a node task.
     pub enum Task ("task fault") {
         /// The task fails without any effect.
-        Fails = "fails";
+        Fails = "fails",
         /// The task runs twice.
-        Repeats = "repeats";
+        Repeats = "repeats",
     }
 }
+impl_keyword!(Task);
 
-keyword_enum! {
+string_enum! {
     /// A fault of k3s around a restore or a rejoin.
     pub enum K3s ("k3s fault") {
         /// At every start with the new datastore, k3s exits soon after its API is ready.
-        ExitsAfterReady = "exits_after_ready";
+        ExitsAfterReady = "exits_after_ready",
         /// The first start with the new datastore works, and all later ones fail.
-        FailsAtNextStart = "fails_at_next_start";
+        FailsAtNextStart = "fails_at_next_start",
         /// k3s works with the new datastore, but its Node and its workloads never become ready.
-        WorkloadsNeverReady = "workloads_never_ready";
+        WorkloadsNeverReady = "workloads_never_ready",
         /// The operation finds the datastore corrupt, and k3s failing. The server is repaired when the rule ends.
-        CorruptDatastore = "corrupt_datastore";
+        CorruptDatastore = "corrupt_datastore",
         /// A rejoin finds the server with an etcd cluster of its own. The server is repaired when the rule ends.
-        SeparateCluster = "separate_cluster";
+        SeparateCluster = "separate_cluster",
         /// Before a restore, the operator stops k3s on the cluster's other servers. Those that have not rejoined are repaired when the rule ends.
-        OthersStopped = "others_stopped";
+        OthersStopped = "others_stopped",
     }
 }
+impl_keyword!(K3s);
 
 impl K3s {
     /// Whether the fault is one of the previous datastore.
@@ -530,32 +543,35 @@ impl K3s {
     }
 }
 
-keyword_enum! {
+string_enum! {
     /// The phase of a task.
     pub enum TaskPhase ("task phase") {
         /// Before the task has any effect.
-        Before = "before";
+        Before = "before",
         /// Partway through the task.
-        Inside = "inside";
+        Inside = "inside",
         /// After the task, before the agent learns the result.
-        After = "after";
+        After = "after",
     }
 }
+impl_keyword!(TaskPhase);
 
-keyword_enum! {
+string_enum! {
     /// A fault in a download.
     pub enum Fetch ("download fault") {
         /// A binary or image does not match its manifest's SHA-256 (UPD-1, OP-5).
-        OtherHash = "other_hash";
+        OtherHash = "other_hash",
     }
 }
+impl_keyword!(Fetch);
 
-keyword_enum! {
+string_enum! {
     /// The reason why writes fail.
     pub enum Disk ("disk fault") {
         /// The disk is full.
-        Full = "full";
+        Full = "full",
         /// The disk is mounted read-only, as after an error.
-        ReadOnly = "read_only";
+        ReadOnly = "read_only",
     }
 }
+impl_keyword!(Disk);

@@ -3,30 +3,32 @@
 //! `strict`, `friendly` and `faithful` have no rules. The others are TOML files in `profile/`. They
 //! use the public rule format, so users can copy and adapt them.
 
+use protocol::internal::string_enum;
 use serde_json::Value;
 
 use super::rule::Injection;
-use crate::form::leaf::keyword_enum;
+use crate::form::leaf::impl_keyword;
 use crate::form::{FromToml as _, Located, form, syntax};
 
 pub use crate::deprecated::in_fault_profile::*;
 
-keyword_enum! {
+string_enum! {
     /// A portal's behaviour profile.
     pub enum Profile ("profile") {
         /// Rejects everything that a portal or proxy might reject. No random faults.
-        Strict = "strict";
+        Strict = "strict",
         /// Accepts any valid HTTP/1.1. Protocol rules still apply.
-        Friendly = "friendly";
+        Friendly = "friendly",
         /// Strict, with late, lost, broken and misdirected responses, clock skew and TLS errors. A correct agent still
         /// converges.
-        Hostile = "hostile";
+        Hostile = "hostile",
         /// Strict, and each agent's first requests get 429, 503 and broken connections.
-        Storm = "storm";
+        Storm = "storm",
         /// Strict, and closes connections after 5 s of idle time as Node.js does, so every sync needs a new connection.
-        Faithful = "faithful";
+        Faithful = "faithful",
     }
 }
+impl_keyword!(Profile);
 
 #[expect(
     clippy::derivable_impls,

@@ -9,6 +9,7 @@ use toml::de::DeValue;
 
 use protocol::endpoint::Endpoint;
 use protocol::id::{AddonName, AgentId, AgentVersion, ReleaseVersion};
+use protocol::internal::StringEnum;
 use protocol::pbx::operation::{OperationKind, Step};
 use protocol::pbx::sync::{IngressMode, TimeOfDay, Weekday};
 use protocol::problem::ProblemCode;
@@ -454,10 +455,38 @@ impl<V: FromToml> FromToml for ByName<V> {
     }
 }
 
-/// Implements [`Keyword`] and [`FromToml`] for an existing enum.
+/// Implements [`Keyword`] and [`FromToml`] for an enum. The documentation of one of this crate's string enums becomes its help.
 macro_rules! impl_keyword {
+    ($Type:ty) => {
+        impl $Type {
+            /// The keyword in a scenario file.
+            pub const fn word(self) -> &'static str {
+                self.as_str()
+            }
+
+            /// The help text.
+            pub fn help(self) -> &'static str {
+                <Self as protocol::internal::StringEnum>::DESCRIPTIONS[self as usize]
+            }
+        }
+
+        impl_keyword!(
+            $Type,
+            <Self as protocol::internal::StringEnum>::WHAT,
+            $crate::form::leaf::labels(),
+            $crate::form::leaf::documented_keywords_schema::<Self>
+        );
+    };
     ($Type:ty, $description:expr, $keywords:expr) => {
-        impl Keyword for $Type {
+        impl_keyword!(
+            $Type,
+            $description,
+            $keywords,
+            $crate::form::leaf::keywords_schema::<Self>
+        );
+    };
+    ($Type:ty, $description:expr, $keywords:expr, $schema:expr) => {
+        impl $crate::form::leaf::Keyword for $Type {
             const DESCRIPTION: &'static str = $description;
 
             fn keywords() -> Vec<(&'static str, Self)> {
@@ -465,77 +494,21 @@ macro_rules! impl_keyword {
             }
         }
 
-        impl FromToml for $Type {
-            fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-                read_keyword(node, reader)
+        impl $crate::form::FromToml for $Type {
+            fn read(
+                node: &$crate::form::Node<'_>,
+                reader: &mut $crate::form::Reader,
+            ) -> Option<Self> {
+                $crate::form::leaf::read_keyword(node, reader)
             }
 
-            fn schema() -> Value {
-                let keywords: Vec<&str> = <$Type as Keyword>::keywords().iter().map(|(w, _)| *w).collect();
-                json!({ "enum": keywords })
+            fn schema() -> serde_json::Value {
+                $schema()
             }
         }
     };
 }
 pub(crate) use impl_keyword;
-
-/// Declares an enum of keywords, each with its help text.
-macro_rules! keyword_enum {
-    (
-        $(#[doc = $about:literal])+
-        $vis:vis enum $Name:ident ($description:literal) { $( $(#[doc = $help:literal])+ $Word:ident = $word:literal; )* }
-    ) => {
-        $(#[doc = $about])+
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
-        $vis enum $Name {
-            $( $(#[doc = $help])+ #[serde(rename = $word)] $Word, )*
-        }
-
-        impl $Name {
-            /// All variants, in declaration order.
-            pub const ALL: &[Self] = &[$(Self::$Word),*];
-
-            /// The keyword in a scenario file.
-            pub const fn word(self) -> &'static str {
-                match self {
-                    $( Self::$Word => $word, )*
-                }
-            }
-
-            /// The help text.
-            pub fn help(self) -> &'static str {
-                match self {
-                    $( Self::$Word => concat!($($help, "\n"),+).trim(), )*
-                }
-            }
-        }
-
-        impl $crate::form::leaf::Keyword for $Name {
-            const DESCRIPTION: &'static str = $description;
-
-            fn keywords() -> Vec<(&'static str, Self)> {
-                Self::ALL.iter().map(|it| (it.word(), *it)).collect()
-            }
-        }
-
-        impl $crate::form::FromToml for $Name {
-            fn read(node: &$crate::form::Node<'_>, reader: &mut $crate::form::Reader) -> Option<Self> {
-                $crate::form::leaf::read_keyword(node, reader)
-            }
-
-            fn schema() -> serde_json::Value {
-                serde_json::json!({
-                    "description": concat!($($about, "\n"),+).trim(),
-                    "oneOf": [$({
-                        "const": $word,
-                        "description": concat!($($help, "\n"),+).trim(),
-                    }),*],
-                })
-            }
-        }
-    };
-}
-pub(crate) use keyword_enum;
 
 impl_keyword!(Endpoint, <Endpoint as Label>::WHAT, labels());
 impl_keyword!(
@@ -575,7 +548,18 @@ impl_keyword!(
         .collect()
 );
 
-fn labels<L: Label>() -> Vec<(&'static str, L)> {
+pub(crate) fn keywords_schema<K: Keyword>() -> Value {
+    let keywords = Vec::from_iter(K::keywords().into_iter().map(|(keyword, _)| keyword));
+    json!({ "enum": keywords })
+}
+
+pub(crate) fn documented_keywords_schema<K: StringEnum>() -> Value {
+    let keywords = K::NAMES.iter().zip(K::DESCRIPTIONS);
+    let keywords = keywords.map(|(keyword, help)| json!({"const": keyword, "description": help}));
+    json!({"description": K::ABOUT, "oneOf": Vec::from_iter(keywords)})
+}
+
+pub(crate) fn labels<L: Label>() -> Vec<(&'static str, L)> {
     L::all().iter().map(|l| (l.label(), *l)).collect()
 }
 

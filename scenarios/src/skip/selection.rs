@@ -8,12 +8,10 @@ use record::evaluation::Evaluation;
 use record::label::Label as _;
 use record::timeline::{Capability, Unavailable};
 use record::verdict::Verdict;
-use serde_json::{Value, json};
 
 use crate::PortalKind;
 use crate::expect::expectation::{Expectation, Expected};
-use crate::form::leaf::{Keyword, duration_text, impl_keyword, read_keyword};
-use crate::form::{FromToml, Node, Reader};
+use crate::form::leaf::{duration_text, impl_keyword};
 use crate::invariants::InvariantId;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;

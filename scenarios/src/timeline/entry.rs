@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use protocol::internal::string_enum;
 use protocol::internal::{Kind, Params};
 use serde_json::{Map, Value, json};
 
@@ -18,7 +19,7 @@ use record::series::Gauge;
 use record::{Outcome, RequestCounters};
 
 use crate::fault::rule::Injection;
-use crate::form::leaf::{Count, Name, Span, duration_text, keyword_enum};
+use crate::form::leaf::{Count, Name, Span, duration_text, impl_keyword};
 use crate::form::{Located, Reader, Slot, choice, table};
 use crate::population::{Population, PopulationIndex};
 use crate::portal::{DocumentSpec, SiteSpec};
@@ -235,19 +236,20 @@ pub struct ReleaseSpec {
     pub defect: Option<Defect>,
 }
 
-keyword_enum! {
+string_enum! {
     /// A defect of an agent binary.
     pub enum Defect ("binary defect") {
         /// The download does not match the manifest.
-        OtherHash = "other_hash";
+        OtherHash = "other_hash",
         /// The binary does not run.
-        DoesNotRun = "does_not_run";
+        DoesNotRun = "does_not_run",
         /// The binary prints its version, but crashes at every start.
-        DiesAtStart = "dies_at_start";
+        DiesAtStart = "dies_at_start",
         /// The binary runs, but never reaches the portal.
-        NeverSyncs = "never_syncs";
+        NeverSyncs = "never_syncs",
     }
 }
+impl_keyword!(Defect);
 
 impl TimelineEntry {
     /// Builds a step for each of `times`.

@@ -209,7 +209,8 @@ fn healthy_run_passes() {
     assert_eq!(result, before);
 }
 
-// case L21: errors that no expectation covers are reported, but do not fail the run.
+// Errors that no expectation covers are reported, but do not fail the run.
+// See https://github.com/SvenskaSpel/locust-plugins/issues/113
 #[test]
 fn errors_without_expectation_do_not_fail_run() {
     let mut result = run(|second| match second {
@@ -222,7 +223,8 @@ fn errors_without_expectation_do_not_fail_run() {
     assert_eq!(result.account.total().ended[Outcome::Reset], 2);
 }
 
-// case L37: a fleet that is smaller than planned does not pass.
+// A fleet that is smaller than planned does not pass.
+// See https://github.com/giltene/wrk2/issues/134
 #[test]
 fn failed_expectation_fails_run() {
     let mut result = run(on_time);
@@ -268,7 +270,9 @@ fn overloaded_generator_overrides_expectations() {
         "OVERLOADED the generator could not keep up: it dropped 1 of 101 requests, 0.1 % is allowed; try fewer `--agents` or an idle machine",
     );
 
-    // case L30, L31: the generator's own limits are never attributed to the portal.
+    // The generator's own limits are never attributed to the portal.
+    // See https://github.com/gorilla/websocket/issues/678
+    // See https://github.com/nghttp2/nghttp2/issues/932
     for (outcome, resource) in [
         (Outcome::ClientPorts, "source ports"),
         (Outcome::ClientFiles, "file descriptors"),
@@ -467,8 +471,9 @@ const OUTAGE_CASES: &[(&str, &str, &str)] = &[
     ),
 ];
 
-// case L38: which agents recover, when, and how many at once, is evaluated separately from the
+// Which agents recover, when, and how many at once, is evaluated separately from the
 // outage itself.
+// See https://github.com/fleetdm/fleet/issues/42848
 #[test]
 fn outage_is_evaluated_by_time_range() {
     for (passing, failing, message) in OUTAGE_CASES {
@@ -535,8 +540,9 @@ fn peak_limit_allows_for_random_variation() {
     }
 }
 
-// case L18: a time range that an older result did not record, or that had no requests, does not
+// A time range that an older result did not record, or that had no requests, does not
 // pass.
+// See https://github.com/grafana/k6/issues/1346
 #[test]
 fn unrecorded_time_range_does_not_pass() {
     let mut file: serde_json::Value =
@@ -734,7 +740,8 @@ fn late_warm_up_is_a_note() {
     }
 }
 
-// case L46: an interrupted run has a report that is marked as interrupted.
+// An interrupted run has a report that is marked as interrupted.
+// See https://github.com/artilleryio/artillery/issues/3406
 #[test]
 fn interrupted_run_is_evaluated_but_never_passes() {
     let mut result = run(on_time);
@@ -815,7 +822,8 @@ fn early_end_does_not_fail_pending_expectations() {
     assert_eq!(result.expectations[0].to_string(), enrolled);
 }
 
-// case L26: a merged result is evaluated again, using the scenario that it contains.
+// A merged result is evaluated again, using the scenario that it contains.
+// See https://github.com/cognizant-ai-lab/neuro-san/pull/1250
 #[test]
 fn result_can_be_evaluated_with_embedded_scenario() {
     let mut result = run(on_time);
@@ -824,7 +832,8 @@ fn result_can_be_evaluated_with_embedded_scenario() {
     assert_eq!(embedded.evaluate(&mut result).exit.code(), 0);
 }
 
-// case L20: the order of expectations affects neither the verdict nor their messages.
+// The order of expectations affects neither the verdict nor their messages.
+// See https://github.com/goss-org/goss/issues/1109
 #[test]
 fn expectation_order_does_not_affect_verdict() {
     let (head, expected) = TEXT.split_once("[[expect]]").unwrap_or_else(|| panic!());

@@ -160,7 +160,8 @@ fn overrides_take_precedence_and_are_stored() {
     assert_eq!(steady().overrides.to_map().len(), 0);
 }
 
-// case L15: `--agents` is the total over all populations.
+// `--agents` is the total over all populations.
+// See https://github.com/rakyll/hey/issues/72
 #[test]
 fn agents_override_keeps_population_proportions() {
     let text = r#"
@@ -340,8 +341,9 @@ fn schema_describes_every_key() {
     walk(&schema(), "");
 }
 
-// case L15: the description of each quantity names its unit, so that a total is not mistaken for a
+// The description of each quantity names its unit, so that a total is not mistaken for a
 // per-agent value.
+// See https://github.com/rakyll/hey/issues/72
 #[test]
 fn schema_names_unit_of_every_number() {
     const UNITS: [&str; 20] = [

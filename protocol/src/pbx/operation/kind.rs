@@ -16,9 +16,8 @@ use crate::pbx::operation::{
     Step,
 };
 use crate::seal::{Sealed, SecretPaths, find_unsealed_secret};
-use crate::string_enum::closed_enum;
 
-closed_enum! {
+crate::string_enum! {
     /// An implemented kind. Messages carry an [`OperationKind`], which can hold any name.
     pub enum Kind ("operation kind") {
         SnapshotSave = "snapshot.save",
