@@ -22,12 +22,12 @@ pub mod verify;
 pub mod wait;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use http::Method;
-use percent_encoding::percent_decode_str;
 use portal_core::{Explanation, KnownSecrets};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
@@ -596,15 +596,16 @@ const REDACTED: &str = "(redacted)";
 /// The prefix of the portal's enrollment tokens.
 const TOKEN_PREFIX: &str = "pbxe_";
 
-/// Redacts enrollment tokens, including those issued by another portal.
-fn redact_tokens(text: &str) -> String {
-    let mut parts = text.split(TOKEN_PREFIX);
-    let mut redacted = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        redacted.push_str(REDACTED);
-        redacted.push_str(part.trim_start_matches(|c: char| c.is_ascii_alphanumeric()));
-    }
-    redacted
+/// The places of enrollment tokens, including those issued by another portal.
+fn find_tokens(text: &[u8]) -> Vec<Range<usize>> {
+    let token = |start: usize| {
+        let rest = text[start + TOKEN_PREFIX.len()..].iter();
+        let length = rest.take_while(|byte| byte.is_ascii_alphanumeric()).count();
+        start..start + TOKEN_PREFIX.len() + length
+    };
+    memchr::memmem::find_iter(text, TOKEN_PREFIX)
+        .map(token)
+        .collect()
 }
 
 impl Journal {
@@ -635,7 +636,7 @@ impl Journal {
             lost: entry.lost,
             latency_us: entry.latency_us,
             body_sha256: entry.body.hash(),
-            body: body.map(|body| self.redact_body(body)),
+            body: body.map(|body| self.redact(&String::from_utf8_lossy(body))),
             explanation,
             faults: entry.faults,
             flags: entry.flags,
@@ -643,26 +644,11 @@ impl Journal {
         }
     }
 
-    /// Redacts tokens and secrets anywhere in a path, message or name.
+    /// Redacts tokens and secrets anywhere in a path, message, name or body.
     fn redact(&self, text: &str) -> String {
-        let redact_all = |text: &str| self.secrets.redact(&redact_tokens(text));
-        // A path may percent-encode a secret, for example `p` as `%70`.
-        let decoded = percent_decode_str(text).decode_utf8_lossy();
-        match redact_all(&decoded) {
-            redacted if redacted != *decoded => redacted,
-            _ => redact_all(text),
-        }
-    }
-
-    /// Redacts a body. JSON may escape a secret, for example `p` as `\u0070`.
-    fn redact_body(&self, body: &[u8]) -> String {
-        let text = String::from_utf8_lossy(body);
-        let normalized = serde_json::from_str(&text).map(|json: Value| json.to_string());
-        let redacted = normalized.map(|normalized| (self.redact(&normalized), normalized));
-        match redacted {
-            Ok((redacted, normalized)) if redacted != normalized => redacted,
-            _ => self.redact(&text),
-        }
+        let text = self.secrets.redact(text);
+        let tokens = redaction::find_unescaped(&text, find_tokens);
+        redaction::replace_ranges(&text, tokens, REDACTED)
     }
 }
 

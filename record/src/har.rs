@@ -65,19 +65,84 @@ impl RecordedMessage {
         }
     }
 
-    fn header(&self, name: &str) -> &str {
-        let header = self.headers.iter().find(|it| it.0 == name);
-        header.map_or("", |it| &it.1)
+    fn as_har(&self) -> HarMessage<'_> {
+        let content_type = header(&self.headers, "content-type");
+        HarMessage {
+            headers: &self.headers,
+            content_type,
+            text: Some(&self.body),
+            bytes: Some(self.bytes),
+        }
     }
+}
 
-    /// The fields that a HAR request and response have in common.
-    fn to_har(&self) -> Value {
+/// The standard fields of an entry in a HAR file.
+#[derive(Debug)]
+pub struct HarEntry<'a> {
+    pub started_at: Timestamp,
+    pub duration: Micros,
+    pub method: &'a str,
+    pub url: &'a str,
+    pub request: HarMessage<'a>,
+    /// 0 if no response arrived, as browsers write it.
+    pub status: u16,
+    pub status_text: &'a str,
+    pub response: HarMessage<'a>,
+    pub comment: &'a str,
+}
+
+/// What is known of a request or response.
+#[derive(Debug, Default)]
+pub struct HarMessage<'a> {
+    pub headers: &'a [(String, String)],
+    pub content_type: &'a str,
+    pub text: Option<&'a str>,
+    /// The size of the original body.
+    pub bytes: Option<u64>,
+}
+
+impl HarMessage<'_> {
+    /// The fields that a request and a response have in common. An unknown size is -1.
+    fn to_json(&self) -> Value {
         let headers = self.headers.iter();
         let headers: Value = headers
             .map(|(name, value)| json!({"name": name, "value": value}))
             .collect();
-        json!({"httpVersion": "HTTP/1.1", "cookies": [], "headers": headers, "headersSize": -1, "bodySize": self.bytes})
+        let size = self.bytes.map_or(json!(-1), Value::from);
+        json!({"httpVersion": "HTTP/1.1", "cookies": [], "headers": headers, "headersSize": -1, "bodySize": size})
     }
+}
+
+impl HarEntry<'_> {
+    /// The entry, to which the caller can add fields of its own.
+    pub fn to_json(&self) -> Value {
+        let mut request = self.request.to_json();
+        request["method"] = json!(self.method);
+        request["url"] = json!(self.url);
+        request["queryString"] = json!([]);
+        if let Some(text) = self.request.text.filter(|text| !text.is_empty()) {
+            request["postData"] = json!({"mimeType": self.request.content_type, "text": text});
+        }
+        let mut response = self.response.to_json();
+        response["status"] = json!(self.status);
+        response["statusText"] = json!(self.status_text);
+        response["redirectURL"] = json!(header(self.response.headers, "location"));
+        response["content"] =
+            json!({"size": response["bodySize"], "mimeType": self.response.content_type});
+        if let Some(text) = self.response.text {
+            response["content"]["text"] = json!(text);
+        }
+        let time = self.duration.0 as f64 / 1e3;
+        json!({
+            "startedDateTime": self.started_at, "time": time, "request": request, "response": response, "cache": {},
+            "timings": {"send": 0, "wait": time, "receive": 0}, "comment": self.comment,
+        })
+    }
+}
+
+fn header<'a>(headers: &'a [(String, String)], name: &str) -> &'a str {
+    let header = headers.iter().find(|it| it.0 == name);
+    header.map_or("", |it| &it.1)
 }
 
 fn truncate(text: &str, bytes_max: usize) -> String {
@@ -89,32 +154,24 @@ fn truncate(text: &str, bytes_max: usize) -> String {
 
 impl RecordedExchange {
     fn to_har(&self, page: &str) -> Value {
-        let mut request = self.request.to_har();
-        request["method"] = json!(self.method);
-        request["url"] = json!(self.url);
-        request["queryString"] = json!([]);
-        if self.request.bytes > 0 {
-            request["postData"] =
-                json!({"mimeType": self.request.header("content-type"), "text": self.request.body});
-        }
-        let mut response = self.response.to_har();
-        // Browsers also write status 0 and `_error` for a request without a response.
-        response["status"] = json!(self.status.unwrap_or(0));
-        response["statusText"] = json!("");
-        response["redirectURL"] = json!(self.response.header("location"));
-        response["content"] = json!({
-            "size": self.response.bytes, "mimeType": self.response.header("content-type"), "text": self.response.body,
-        });
+        let entry = HarEntry {
+            started_at: self.at,
+            duration: self.duration_us,
+            method: &self.method,
+            url: &self.url,
+            request: self.request.as_har(),
+            status: self.status.unwrap_or(0),
+            status_text: "",
+            response: self.response.as_har(),
+            comment: self.problem.as_ref().unwrap_or(&self.sender),
+        };
+        let mut entry = entry.to_json();
+        entry["pageref"] = json!(page);
+        entry["_sender"] = json!(self.sender);
+        entry["_offending"] = json!(self.problem.is_some());
         if let Some(error) = &self.error {
-            response["_error"] = json!(error);
+            entry["response"]["_error"] = json!(error);
         }
-        let time = self.duration_us.0 as f64 / 1e3;
-        let mut entry = json!({
-            "pageref": page, "startedDateTime": self.at, "time": time, "request": request, "response": response, "cache": {},
-            "timings": {"send": 0, "wait": time, "receive": 0},
-            "comment": self.problem.as_ref().unwrap_or(&self.sender),
-            "_sender": self.sender, "_offending": self.problem.is_some(),
-        });
         for (name, id) in [
             ("_requestId", &self.request_id),
             ("_portalRequestId", &self.portal_request_id),

@@ -15,7 +15,8 @@ pub use crate::failed_checks::{
 };
 pub use crate::generator_status::GeneratorStatus;
 pub use crate::har::{
-    HAR_ENTRIES_MAX, RECORDED_BODY_BYTES_MAX, RecordedExchange, RecordedMessage, har,
+    HAR_ENTRIES_MAX, HarEntry, HarMessage, RECORDED_BODY_BYTES_MAX, RecordedExchange,
+    RecordedMessage, har,
 };
 pub use crate::history_store::{Event, Histories};
 pub use crate::invariant::table::{Definition, Invariant, Precondition, Scope};

@@ -3,24 +3,17 @@
 //! A secret is registered where it is read. Text from another program passes through [`redact`] before it is shortened or stored, or
 //! through [`redact_start`] if it can be long. Finished output passes through [`scrub`]. The state is global, because every thread prints and a header file can change at any time.
 
-mod decode;
-mod patterns;
 mod recognize;
-mod set;
 mod shapes;
 
 use std::sync::{LazyLock, PoisonError, RwLock, RwLockReadGuard};
 
 use protocol::text::printable;
+pub use redaction::{Patterns, REDACTED, SecretSet};
+use redaction::{VALUE_BYTES_MIN, replace_ranges};
 
-pub use self::patterns::Patterns;
 pub use self::recognize::is_sensitive_name;
-pub use self::set::SecretSet;
 
-pub const REDACTED: &str = "[redacted]";
-
-/// A shorter value that may not be a credential at all, such as the `1` of a debug header, would match ordinary text.
-const VALUE_BYTES_MIN: usize = 6;
 const CREDENTIAL_BYTES_MIN: usize = 4;
 /// Bounds the memory for the secrets that a portal chooses. The user's credentials are always added.
 const HASHES_MAX: usize = 1 << 22;
@@ -123,7 +116,7 @@ pub fn mask_command(command: &str) -> String {
 pub fn redact(text: &str) -> String {
     let mut ranges = registry().all.find(text);
     ranges.extend(shapes::find(text));
-    printable(&set::replace_ranges(text, ranges, REDACTED))
+    printable(&replace_ranges(text, ranges, REDACTED))
 }
 
 /// Like [`redact`] for the first `bytes_max` bytes, so that the work is bounded. It also removes the secrets in `own`.
@@ -143,7 +136,7 @@ pub fn redact_start(text: &str, bytes_max: usize, own: &SecretSet) -> String {
         .into_iter()
         .map(|it| it.start..it.end.min(shown.len()))
         .filter(|it| !it.is_empty());
-    let redacted = printable(&set::replace_ranges(shown, ranges.collect(), REDACTED));
+    let redacted = printable(&replace_ranges(shown, ranges.collect(), REDACTED));
     if is_cut { redacted + "…" } else { redacted }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Agents authenticate with signatures. A client certificate is only for a gateway in front of the
 //! portal. Sessions are not shared between connections, so two agents in one process look as
-//! unrelated to the portal as agents on two nodes (case L34).
+//! unrelated to the portal as agents on two nodes.
 
 mod chain_cache;
 mod self_signed;

@@ -589,7 +589,7 @@ mod tests {
 
     // rule FILE-13: a corrupt file is preserved, and the previous generation is used if there is
     // one.
-    // case T48
+    // Damaged state caused a boot loop: https://github.com/aws-greengrass/aws-greengrass-nucleus/issues/1497
     #[test]
     fn file_13_corrupt_record_is_preserved_as_evidence() {
         let intact = fs::read_to_string(node_with_writes(2).path("state.json")).unwrap();

@@ -5,49 +5,34 @@
 //! replaced. Secrets are therefore tracked for the lifetime of the portal. Only their hashes are
 //! stored.
 
-use std::collections::{BTreeMap, HashSet};
-use std::hash::BuildHasher as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use foldhash::fast::FixedState;
 use protocol::pbx::operation::OperationKind;
 use protocol::seal::{OVERHEAD_BYTES, Sealed};
-use serde_json::Value;
+use redaction::SecretSet;
 
 use crate::documents::Document;
 use crate::operations::ClearParams;
 use crate::secret::{ClearOrSealed, REDACTED};
 use crate::state::{Change, ClusterSecrets, ShardState};
 
-/// The hashes of all secrets that agents may have received, grouped by the secret's length.
-#[derive(Debug, Default)]
-pub struct KnownSecrets(Mutex<HashesByLength>);
-
-type HashesByLength = BTreeMap<usize, HashSet<u64, FixedState>>;
+/// The hashes of all secrets that agents may have received.
+#[derive(Debug)]
+pub struct KnownSecrets(Mutex<SecretSet>);
 
 /// Shorter secrets are not redacted, because they could match ordinary words.
 const BYTES_MIN: usize = 8;
 
+impl Default for KnownSecrets {
+    fn default() -> Self {
+        Self(Mutex::new(SecretSet::new(BYTES_MIN)))
+    }
+}
+
 impl KnownSecrets {
-    /// Replaces each known secret in `text` with a placeholder.
+    /// Replaces each known secret in `text` with a placeholder, also where it is escaped or encoded.
     pub fn redact(&self, text: &str) -> String {
-        let secrets = self.lock();
-        let mut output = String::with_capacity(text.len());
-        let mut rest = text;
-        while let Some(next) = rest.chars().next() {
-            let is_prefix = |(length, hashes): &(&usize, &HashSet<u64, _>)| {
-                let prefix = rest.get(..**length);
-                prefix.is_some_and(|prefix| hashes.contains(&hash(prefix)))
-            };
-            // Try the longest first, because one secret may be a prefix of another.
-            let (replacement, length) = match secrets.iter().rev().find(is_prefix) {
-                Some((length, _)) => (REDACTED, *length),
-                None => (&rest[..next.len_utf8()], next.len_utf8()),
-            };
-            output.push_str(replacement);
-            rest = &rest[length..];
-        }
-        output
+        self.lock().replace(text, REDACTED)
     }
 
     /// Records the secrets in a change.
@@ -106,22 +91,11 @@ impl KnownSecrets {
         Sealed::from_bytes([0; OVERHEAD_BYTES])
     }
 
-    /// Records a secret in both its raw and its JSON-escaped form.
     pub(crate) fn record_text(&self, secret: &str) {
-        let json = Value::from(secret).to_string();
-        for form in [secret, &json[1..json.len() - 1]] {
-            if form.len() >= BYTES_MIN {
-                let mut hashes = self.lock();
-                hashes.entry(form.len()).or_default().insert(hash(form));
-            }
-        }
+        self.lock().extend([secret]);
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashesByLength> {
+    fn lock(&self) -> MutexGuard<'_, SecretSet> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn hash(text: &str) -> u64 {
-    FixedState::default().hash_one(text)
 }

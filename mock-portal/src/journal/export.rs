@@ -12,6 +12,8 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use protocol::time::Timestamp;
+use record::Micros;
+use record::internal::{HarEntry, HarMessage};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -189,10 +191,8 @@ fn redact_secrets(value: &mut Value) {
     }
 }
 
-/// Builds a HAR entry. Values that the journal does not store are -1 or empty, as the format
-/// specifies. Data without a HAR equivalent goes in `_journal`.
+/// Builds a HAR entry. Data without a HAR equivalent goes in `_journal`.
 fn har_entry(mut line: Line) -> Value {
-    let ms = line.latency_us as f64 / 1000.0;
     let started_at = match line.is_in_flight() {
         true => line.at,
         false => Timestamp::from_unix_ms(line.at.unix_ms() - line.latency_us.div_ceil(1000) as i64),
@@ -212,23 +212,28 @@ fn har_entry(mut line: Line) -> Value {
         (None, false) => "application/json",
         (None, true) => "", // no response, an injected page, or the Manager's response
     };
-    let mut entry = json!({
-        "startedDateTime": started_at, "time": ms,
-        "request": {
-            "method": line.method, "url": format!("http://mock-portal{}", line.target), "httpVersion": "HTTP/1.1",
-            "cookies": [], "headers": [], "queryString": [], "headersSize": -1, "bodySize": -1,
+    let body = line.body.take();
+    let entry = HarEntry {
+        started_at,
+        duration: Micros(line.latency_us),
+        method: &line.method,
+        url: &format!("http://mock-portal{}", line.target),
+        request: HarMessage {
+            content_type: "application/json",
+            text: body.as_deref(),
+            ..HarMessage::default()
         },
-        "response": {
-            "status": line.status, "statusText": status.and_then(|status| status.canonical_reason()).unwrap_or_default(),
-            "httpVersion": "HTTP/1.1", "cookies": [], "headers": [], "content": {"size": -1, "mimeType": content_type},
-            "redirectURL": "", "headersSize": -1, "bodySize": -1,
+        status: line.status,
+        status_text: status
+            .and_then(|it| it.canonical_reason())
+            .unwrap_or_default(),
+        response: HarMessage {
+            content_type,
+            ..HarMessage::default()
         },
-        "cache": {}, "timings": {"send": 0, "wait": ms, "receive": 0},
-        "comment": explanation.unwrap_or_default(),
-    });
-    if let Some(body) = line.body.take() {
-        entry["request"]["postData"] = json!({"mimeType": "application/json", "text": body});
-    }
+        comment: &explanation.unwrap_or_default(),
+    };
+    let mut entry = entry.to_json();
     entry["_journal"] = json!(line);
     entry
 }

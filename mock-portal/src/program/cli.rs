@@ -232,7 +232,12 @@ pub(super) struct Serve {
     )]
     pub seed: Option<u64>,
     /// Private release key from `keys make` or `pbx-release keygen` [default: the data file's, or a new one].
-    #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_RELEASE_KEY")]
+    #[arg(
+        long,
+        visible_alias = "signing-key",
+        value_name = "FILE",
+        env = "MOCK_PORTAL_RELEASE_KEY"
+    )]
     pub release_key: Option<PathBuf>,
 }
 
@@ -305,7 +310,7 @@ fn address(text: &str) -> Result<SocketAddr, String> {
 pub(super) enum Keys {
     /// Write a release key and TLS files into a directory, without overwriting any.
     ///
-    /// The files are release.key (secret, for `serve --release-key`), release.json and ca.pem (for agents), and tls-cert.pem
+    /// The files are release.key (secret, for `serve --signing-key`), release.json and ca.pem (for agents), and tls-cert.pem
     /// and tls-key.pem (for `serve --tls`).
     Make {
         /// The directory; created if missing.
@@ -423,6 +428,7 @@ pub(super) struct LabOptions {
     /// The control API of a running portal: the ready line's lab_url.
     #[arg(
         long,
+        visible_alias = "control",
         value_name = "URL",
         default_value = "http://127.0.0.1:8471/_lab/v1",
         env = "MOCK_PORTAL_LAB_URL"

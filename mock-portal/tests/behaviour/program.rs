@@ -618,7 +618,8 @@ fn raises_soft_open_file_limit() {
     assert_eq!(numbers[0], numbers[1], "{line}");
 }
 
-// case L31: a portal without free descriptors must not spin either.
+// A portal without free descriptors must not spin either.
+// See https://github.com/nghttp2/nghttp2/issues/932
 #[tokio::test]
 async fn recovers_from_descriptor_exhaustion() {
     let mut shell = Command::new("sh");

@@ -141,7 +141,7 @@ fn forged(manifest: &Manifest) -> Arc<SignedManifest> {
 
 // rules SYNC-4, FAIL-4, UPD-6: an invalid manifest is rejected and reported, and changes nothing. A
 // valid one is then accepted.
-// case T13
+// An expired signature stopped every start: https://github.com/fleetdm/fleet/issues/22740
 #[test]
 fn upd_6_invalid_manifest_changes_nothing() {
     let valid = manifest("2026.11.1", 5, "1.4.0");

@@ -350,7 +350,7 @@ fn malformed_parameters_fail_operation() {
 
 // rule OPS-7: in every later sync and after a restart, the agent resends the recorded result
 // instead of running the operation again.
-// case T17
+// A one-time job ran at every start: https://github.com/rancher/elemental-operator/issues/526
 #[test]
 fn ops_7_finished_operation_is_reported_again_without_rerun() {
     let mut world = World::enrolled();
@@ -589,7 +589,7 @@ fn ops_2_resumed_step_waits_for_api() {
 }
 
 // The eleventh restart during an operation fails it.
-// case T18
+// Restarts reset a retry limit: https://github.com/rancher/system-agent/issues/211
 #[test]
 fn ops_2_operation_resumes_at_most_ten_times() {
     let mut world = World::enrolled();

@@ -366,7 +366,7 @@ fn assert_converges(world: &mut World) {
 }
 
 // rules ANS-2, ANS-10, OPS-2, OPS-8
-// case T6
+// A bad binary was downloaded in a loop: https://github.com/elastic/elastic-agent/issues/3914
 #[test]
 fn ans_10_random_faults_cause_no_tight_loop_or_stall() {
     for seed in 0..2_000 {

@@ -224,7 +224,7 @@ fn op_9_generate_register_confirm() {
 }
 
 // rule OP-9: a document sealed to the new keys is stored before the old keys are deleted.
-// case T56
+// A key was revoked before its successor was known: https://github.com/KKloudTarus/synapse-ce/issues/787
 #[test]
 fn op_9_deletes_old_keys_only_after_document_is_resealed() {
     let mut world = World::enrolled();

@@ -150,7 +150,7 @@ fn upd_1_installs_binary_named_by_document() {
 
 // rules UPD-2, ANS-6: only a successful sync commits a binary on trial, and a 426 starts no other
 // update.
-// case T49
+// A failed report rolled back a committed update: https://github.com/mendersoftware/mender/issues/823
 #[test]
 fn upd_2_only_successful_sync_commits_trial() {
     let mut world = World::enrolled();
@@ -329,7 +329,7 @@ fn failed_download_blocks_nothing() {
     assert!(world.has_exited);
 }
 
-// case T14
+// A broken binary was downloaded every 30 s: https://github.com/fleetdm/fleet/issues/14176
 #[test]
 fn binary_that_does_not_run_is_never_installed() {
     let mut world = World::enrolled();
@@ -482,7 +482,7 @@ fn upd_1_repeatedly_failing_swap_is_left_to_timer() {
 }
 
 // A trial starts only after a recent response from the portal.
-// case T11
+// An outage rolled back a good update: https://github.com/elastic/elastic-agent/issues/1927
 #[test]
 fn no_swap_while_portal_is_unreachable() {
     let mut world = World::enrolled();

@@ -127,7 +127,8 @@ async fn base_url_prefix_precedes_path() {
     );
 }
 
-// case L34: only the connection that created a session resumes it.
+// Only the connection that created a session resumes it.
+// See https://github.com/oxidezap/whatsapp-rust/issues/1245
 #[tokio::test]
 async fn distinguishes_full_and_resumed_handshakes() {
     let close = || ServerAction::SendAndClose(http_response("200 OK", "1"));
@@ -157,8 +158,9 @@ async fn distinguishes_full_and_resumed_handshakes() {
     );
 }
 
-// case L35: a close while idle is not a failure, and a close during a request has its own outcome.
+// A close while idle is not a failure, and a close during a request has its own outcome.
 // Neither causes a resend.
+// See https://github.com/hyperium/hyper/issues/2136
 #[tokio::test]
 async fn request_is_never_sent_twice() {
     let rows = [

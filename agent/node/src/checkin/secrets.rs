@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use protocol::checkin::RawSnapshot;
+use redaction::SecretSet;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -30,14 +31,18 @@ const SECRET_WORDS: [&str; 9] = [
 const OPAQUE_BYTES_MIN: usize = 32;
 
 /// The secrets that are known by value.
-#[derive(Clone, Default)]
-pub(super) struct Secrets(Vec<String>);
+#[derive(Clone)]
+pub(super) struct Secrets(SecretSet);
+
+impl Default for Secrets {
+    fn default() -> Self {
+        Self(SecretSet::new(SECRET_BYTES_MIN))
+    }
+}
 
 impl Secrets {
     pub(super) fn add(&mut self, secret: &str) {
-        let lines = secret.lines().map(str::trim);
-        let lines = lines.filter(|line| line.len() >= SECRET_BYTES_MIN);
-        self.0.extend(lines.map(str::to_owned));
+        self.0.extend(secret.lines());
     }
 
     pub(super) fn add_snapshot(&mut self, snapshot: &RawSnapshot) {
@@ -63,11 +68,7 @@ impl Secrets {
     }
 
     pub(super) fn redact(&self, text: &str) -> String {
-        let mut secrets: Vec<_> = self.0.iter().collect();
-        // One secret may contain another.
-        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        let replace = |text: String, secret: &String| text.replace(secret, HIDDEN);
-        secrets.into_iter().fold(text.to_owned(), replace)
+        self.0.replace(text, HIDDEN)
     }
 
     /// The old side of a diff, with one placeholder for each run of lines that may have a secret.
@@ -107,7 +108,7 @@ impl Secrets {
             word.len() >= OPAQUE_BYTES_MIN && word.contains(|c: char| c.is_ascii_digit())
         };
         let mut words = line.split(|c: char| !c.is_ascii_alphanumeric() && !"+/_-".contains(c));
-        self.0.iter().any(|secret| line.contains(secret))
+        !self.0.find(line).is_empty()
             || SECRET_WORDS.iter().any(|word| plain.contains(word))
             || line.split_whitespace().any(has_login)
             || words.any(is_opaque)

@@ -121,7 +121,7 @@ fn begin_request(host: &Host, port: u16) -> TcpStream {
 }
 
 // rules SVC-4, SVC-13
-// case P2
+// In 0.2.0, a DHCP server that the operator had disabled was started again.
 #[test]
 fn operator_decisions_and_open_connections_last() {
     let host = Host::new(&IMAGE, "");

@@ -121,7 +121,9 @@ impl Node {
 }
 
 // rules ANS-1 to ANS-8, WIRE-2, WIRE-5, WIRE-7, SYNC-7, SEAL-2, SEAL-3, KEY-1
-// case T9, T12, T53
+// Spurious 401s unenrolled fleets: https://github.com/elastic/elastic-agent/issues/5428
+// Stale metadata blocked the agent: https://github.com/fleetdm/fleet/issues/14178
+// A request hung forever: https://github.com/forgekeep/nebula-mesh/issues/193
 #[test]
 fn agent_survives_every_malformed_response() {
     let lab = Lab::secured(Ipv4Addr::LOCALHOST.into());

@@ -287,7 +287,15 @@ fn collect_crash_points(dir: &Path, points: &mut BTreeSet<String>) {
 }
 
 // rules ENR-11, FILE-4, FILE-5, FILE-8, FILE-10, FILE-12, OPS-2, OPS-8, UPD-1, UPD-2, UPD-3, RM-1
-// case T1, T2, T5, T7, T10, T19, T36, T37, T43
+// Cleanup removed the rolled-back binary: https://github.com/elastic/elastic-agent/issues/14699
+// A half-written marker prevented startup: https://github.com/elastic/elastic-agent/issues/14194
+// Cleanup could remove every binary: https://github.com/elastic/elastic-agent/issues/4283
+// A truncated download was trusted: https://github.com/elastic/elastic-agent/issues/693
+// A key was deleted before its replacement existed: https://github.com/fleetdm/fleet/issues/47650
+// A lock path depended on the working directory: https://github.com/rancher/system-agent
+// A stale lock file blocked updates: https://github.com/balena-os/balena-supervisor/issues/1758
+// A power cut damaged a boot file: https://github.com/balena-os/meta-balena/issues/1983
+// An unknown boot entry prevented startup: https://github.com/coreos/zincati/issues/859
 #[test]
 fn lifecycle_survives_crash_at_every_point() {
     let mut points = BTreeSet::new();
@@ -321,7 +329,7 @@ fn lifecycle_survives_disk_failure_at_every_step() {
 }
 
 // rules OP-5, OP-6, OP-10
-// case T44
+// An old timer ended the next update: https://github.com/coreos/bugs/issues/2334
 #[test]
 fn unhealthy_image_is_rolled_back() {
     let mut node = converged_node();

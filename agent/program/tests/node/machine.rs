@@ -1,7 +1,7 @@
 //! Fakes for the rest of a node: a k3s shell script, an S3 bucket backed by a directory, and a boot
 //! loader.
 
-#[path = "../../../../loadgen/fleet/src/process/host/etcd_snapshot.rs"]
+#[path = "../../../../loadgen/base/src/process/host/etcd_snapshot.rs"]
 mod etcd_snapshot;
 
 use std::fs;

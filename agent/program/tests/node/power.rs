@@ -93,7 +93,7 @@ fn cuts() -> usize {
 }
 
 // rules ENR-5, FILE-12, OPS-2
-// case T4
+// A reboot left files full of zeros: https://github.com/elastic/elastic-agent/issues/9099
 #[test]
 fn node_survives_power_loss() {
     let lab = Lab::new();

@@ -468,7 +468,8 @@ mod tests {
     }
 
     // rule OP-5: each precondition is checked before anything changes.
-    // case T42, T46
+    // A full boot partition caused a reboot loop: https://github.com/coreos/zincati/issues/1314
+    // The loader kept booting a bad entry: https://github.com/systemd/systemd/issues/33504
     #[test]
     fn op_5_upgrade_requires_a_node_that_can_roll_back() {
         type Row = (fn(&mut NodeFacts), Option<&'static str>);

@@ -1,6 +1,6 @@
 //! Restores, rejoins and their undo, on a node in a directory. Each test plays the part of the local k3s.
 
-#[path = "../../../../../loadgen/fleet/src/process/host/etcd_snapshot.rs"]
+#[path = "../../../../../loadgen/base/src/process/host/etcd_snapshot.rs"]
 pub(in crate::host) mod etcd_snapshot;
 mod fence;
 #[path = "../../../../../e2e/k3s_server.rs"]

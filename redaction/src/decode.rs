@@ -7,7 +7,7 @@ use std::ops::Range;
 /// For example, a URL in a JSON string in an HTML page.
 const NESTING_MAX: usize = 3;
 
-const NAMED: [(&[u8], char); 10] = [
+const NAMED: [(&[u8], char); 15] = [
     (b"&amp;", '&'),
     (b"&lt;", '<'),
     (b"&gt;", '>'),
@@ -15,10 +15,25 @@ const NAMED: [(&[u8], char); 10] = [
     (b"&apos;", '\''),
     (br"'\''", '\''),
     (br#"'"'"'"#, '\''),
+    (b"''", '\''),
+    (br"\a", '\x07'),
+    (br"\b", '\x08'),
+    (br"\f", '\x0c'),
+    (br"\v", '\x0b'),
     (br"\n", '\n'),
     (br"\r", '\r'),
     (br"\t", '\t'),
 ];
+
+/// The places in `text` at which `find` matches, before or after escapes are removed.
+pub fn find_unescaped(text: &str, find: impl Fn(&[u8]) -> Vec<Range<usize>>) -> Vec<Range<usize>> {
+    let mut found = Vec::new();
+    for layer in Decoded::layers(text.as_bytes()) {
+        let places = find(&layer.bytes).into_iter();
+        found.extend(places.map(|place| layer.origin(place)));
+    }
+    found
+}
 
 #[derive(Default)]
 pub(super) struct Decoded {
@@ -29,7 +44,7 @@ pub(super) struct Decoded {
 
 impl Decoded {
     /// The text itself, and the text after each round of removing escapes.
-    pub(super) fn layers(text: &str) -> impl Iterator<Item = Self> {
+    pub(super) fn layers(text: &[u8]) -> impl Iterator<Item = Self> + use<> {
         let plain = Self {
             bytes: text.into(),
             positions: Vec::new(),
@@ -81,6 +96,29 @@ impl Decoded {
         })
     }
 
+    /// Each list of at least `bytes_min` bytes that is written as numbers, such as Go's `104 105` and `0x68, 0x69`.
+    pub(super) fn byte_lists(&self, bytes_min: usize) -> Vec<Self> {
+        let mut lists = Vec::new();
+        let mut at = 0;
+        while at < self.bytes.len() {
+            let mut list = Self::default();
+            let mut end = at;
+            while let Some((byte, length)) = byte_literal(&self.bytes[at..]) {
+                list.bytes.push(byte);
+                list.positions.push(self.position(at));
+                end = at + length;
+                let separator = self.bytes[end..].iter().take(2);
+                at = end + separator.take_while(|byte| b", ".contains(byte)).count();
+            }
+            at += word_length(&self.bytes[at..]).max(1);
+            if list.bytes.len() >= bytes_min {
+                list.positions.push(self.position(end));
+                lists.push(list);
+            }
+        }
+        lists
+    }
+
     fn decode_digits(
         &self,
         range: Range<usize>,
@@ -102,6 +140,22 @@ impl Decoded {
     }
 }
 
+fn word_length(text: &[u8]) -> usize {
+    let word = text.iter().take_while(|byte| byte.is_ascii_alphanumeric());
+    word.count()
+}
+
+/// The value and the length of the word at the start of `text`, if it is a byte in decimal or hexadecimal.
+fn byte_literal(text: &[u8]) -> Option<(u8, usize)> {
+    text.first().filter(|byte| byte.is_ascii_digit())?;
+    let word = str::from_utf8(&text[..word_length(text)]).ok()?;
+    let byte = match word.strip_prefix("0x") {
+        Some(digits) => u8::from_str_radix(digits, 16),
+        None => word.parse(),
+    };
+    Some((byte.ok()?, word.len()))
+}
+
 /// Accepts the standard and the URL alphabet.
 fn base64_digit(byte: u8) -> Option<u32> {
     Some(u32::from(match byte {
@@ -114,7 +168,7 @@ fn base64_digit(byte: u8) -> Option<u32> {
     }))
 }
 
-/// The meaning and the length of the URL, string, HTML or shell escape at the start of `text`.
+/// The meaning and the length of the URL, string, HTML, YAML or shell escape at the start of `text`.
 fn escape(text: &[u8]) -> Option<(Vec<u8>, usize)> {
     let number = |digits: Range<usize>, radix| {
         u32::from_str_radix(str::from_utf8(text.get(digits)?).ok()?, radix).ok()
