@@ -243,8 +243,12 @@ fn build(program: Command) -> Command {
 /// Renders `clap_mangen`'s page, followed by the after-help text as sections with its line breaks
 /// preserved.
 fn render_page(command: &Command) -> Vec<u8> {
-    let after_help = command.get_after_help().map(ToString::to_string);
-    let bare = command.clone().after_help(Resettable::Reset);
+    let after_help = command.get_after_long_help().or(command.get_after_help());
+    let after_help = after_help.map(ToString::to_string);
+    let bare = command
+        .clone()
+        .after_help(Resettable::Reset)
+        .after_long_help(Resettable::Reset);
     let mut page = Vec::new();
     let result = Man::new(bare)
         .render(&mut page)

@@ -9,9 +9,11 @@ use command_line::LogFormat;
 use console::options::{EXIT_CODES, LOG, PaceOptions, ScenarioOptions, WorkerOptions, yes_or_no};
 use fleet::virtual_time::DIFFERENCES_FROM_LIVE;
 
+use crate::help::ArrangeHelp as _;
+
 /// Load-test a portal with a fleet of real agent engines and get a verdict.
 #[derive(Debug, Parser)]
-#[command(name = "loadgen", version = env!("BUILD_VERSION"), after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+#[command(name = "loadgen", version = env!("BUILD_VERSION"), after_help = EXAMPLES, arrange_help())]
 pub(crate) struct Cli<C: Subcommand> {
     /// The command to run.
     #[command(subcommand)]
@@ -102,8 +104,18 @@ Examples:
   loadgen sim steady --seed 17 --agents 10 --trace trace.jsonl
   loadgen sim steady --seeds 1..50 --json | jq -c 'select(.exit_code != 0)'
 
-A seed always gives the same run; compare the digest in the notes on stderr.
-With several seeds, the worst exit code is returned.";
+A seed always gives the same run; compare the digest in the notes on stderr.";
+
+const SIM_EXIT_CODES: &str = "\
+Exit codes:
+  0    all expectations passed
+  1    an expectation failed
+  2    usage or scenario error
+  4    the run could not start, or its output cannot be written
+  5    no data to evaluate, or part of the scenario was skipped
+  6    an invariant was violated
+  130  interrupted
+With several seeds, the worst one is returned.";
 
 const CHECK_EXAMPLES: &str = "\
 Examples:
@@ -179,7 +191,7 @@ pub(crate) enum Command {
     /// Run a scenario and print its verdict.
     #[command(after_help = format!("{RUN_EXAMPLES}\n\n{EXIT_CODES}"))]
     Run(LiveRunOptions),
-    /// Find the largest fleet that a portal serves within a scenario's expectations.
+    /// Find the largest fleet that meets a scenario's expectations.
     #[command(after_help = format!("{}\n\n{}", crate::capacity::EXAMPLES, crate::capacity::EXIT_CODES))]
     Capacity(crate::capacity::Options),
     /// Run a scenario from the pods of a Kubernetes cluster.
@@ -188,14 +200,14 @@ pub(crate) enum Command {
     /// Merge the results of shards into one verdict and one report.
     #[command(after_help = format!("{}\n\n{EXIT_CODES}", crate::merge::EXAMPLES))]
     Merge(crate::merge::Options),
-    /// Run a scenario in virtual time: fast, without a network, and repeatable by seed.
-    #[command(after_help = format!("{SIM_EXAMPLES}\n\nUnlike in a live run, {DIFFERENCES_FROM_LIVE}.\n\n{EXIT_CODES}"))]
+    /// Run a scenario in virtual time: fast, and repeatable by seed.
+    #[command(after_help = format!("{SIM_EXAMPLES}\n\nUnlike in a live run, {DIFFERENCES_FROM_LIVE}.\n\n{SIM_EXIT_CODES}"))]
     Sim(SimOptions),
-    /// Search random schedules of faults and operations for a failure, and shrink it.
-    #[command(after_help = format!("{}\n\n{EXIT_CODES}", crate::explore::EXPLORE_EXAMPLES))]
+    /// Search random faults and operations for a failure.
+    #[command(after_help = crate::explore::EXPLORE_EXAMPLES)]
     Explore(crate::explore::ExploreOptions),
-    /// Reduce a failing scenario to the fewest agents and steps that fail in the same way.
-    #[command(after_help = format!("{}\n\n{EXIT_CODES}", crate::explore::SHRINK_EXAMPLES))]
+    /// Reduce a failing scenario to the fewest agents and steps.
+    #[command(after_help = crate::explore::SHRINK_EXAMPLES)]
     Shrink(crate::explore::ShrinkOptions),
     /// Validate a scenario and list all errors.
     #[command(after_help = CHECK_EXAMPLES)]
@@ -224,7 +236,7 @@ pub(crate) enum Command {
     /// Check that a portal or an agent follows the protocol.
     #[command(after_help = format!("{}\n\n{}", crate::conformance::EXAMPLES, crate::conformance::EXIT_CODES))]
     Conformance(crate::conformance::Options),
-    /// Show one agent's exchanges with a portal, and propose its dialect.
+    /// Show an agent's exchanges with a portal, and propose a dialect.
     #[command(after_help = crate::probe::EXAMPLES)]
     Probe(crate::probe::Options),
     /// Print the JSON Schema of scenarios, results or dialect files.
@@ -233,7 +245,7 @@ pub(crate) enum Command {
     /// Print a shell completion script.
     #[command(after_help = COMPLETIONS_EXAMPLES)]
     Completions(CompletionsOptions),
-    /// Print the manual page, or write one per command into a directory.
+    /// Print the manual page, or write one for each command.
     #[command(after_help = MAN_EXAMPLES)]
     Man(ManOptions),
 }

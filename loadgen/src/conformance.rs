@@ -23,9 +23,13 @@ use crate::target::TargetArgs;
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   loadgen conformance portal --list
+  loadgen conformance agent --list";
+
+const PORTAL_EXAMPLES: &str = "\
+Examples:
+  loadgen conformance portal --list
   loadgen conformance portal --portal http://127.0.0.1:8470 \\
-    --control http://127.0.0.1:8471/_lab/v1 --release-key ready.json
-  loadgen conformance agent --help";
+    --control http://127.0.0.1:8471/_lab/v1 --release-key ready.json";
 
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
@@ -36,13 +40,26 @@ Exit codes:
   5    a case could not be tested";
 
 #[derive(Debug, Args)]
-#[command(subcommand_negates_reqs = true, args_conflicts_with_subcommands = true, disable_help_subcommand = true, mut_arg("portal", |it| it.required_unless_present("list")))]
+#[command(
+    subcommand_negates_reqs = true,
+    args_conflicts_with_subcommands = true,
+    disable_help_subcommand = true,
+    override_usage = "loadgen conformance <COMMAND>",
+    mut_args = |option| option.hide(true)
+)]
 pub(crate) struct Options {
-    /// Check a portal.
-    #[arg(value_parser = ["portal"], required = true)]
-    subject: Option<String>,
     #[command(subcommand)]
-    other: Option<Subject>,
+    command: Option<Subject>,
+    /// Options may also precede the word `portal`, which then is no subcommand.
+    #[arg(value_name = "COMMAND", value_parser = ["portal"], required = true)]
+    subject: Option<String>,
+    #[command(flatten)]
+    portal: PortalOptions,
+}
+
+#[derive(Debug, Args)]
+#[command(mut_arg("portal", |it| it.required_unless_present("list")))]
+struct PortalOptions {
     #[command(flatten)]
     target: TargetArgs,
     /// Run only these cases, separated by commas. `model` selects all that compare the portal with the model.
@@ -77,6 +94,9 @@ pub(crate) struct Options {
 
 #[derive(Debug, clap::Subcommand)]
 enum Subject {
+    /// Check a portal by its responses.
+    #[command(after_help = format!("{PORTAL_EXAMPLES}\n\n{EXIT_CODES}"))]
+    Portal(Box<PortalOptions>),
     /// Check an agent by its requests to a mock portal or Manager.
     #[command(after_help = format!("{}\n\n{EXIT_CODES}", agent::EXAMPLES))]
     Agent(Box<agent::Options>),
@@ -104,9 +124,14 @@ fn case_ids() -> impl Iterator<Item = &'static str> {
 }
 
 pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
-    if let Some(Subject::Agent(options)) = options.other {
-        return agent::check(*options);
+    match options.command {
+        Some(Subject::Agent(options)) => agent::check(*options),
+        Some(Subject::Portal(options)) => check_portal(*options),
+        None => check_portal(options.portal),
     }
+}
+
+fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
     let (mut cases, mut ids, json) = (cases(), options.case, options.output.json);
     if ids.iter().any(|it| it == MODEL) {
         ids.extend(

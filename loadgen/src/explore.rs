@@ -32,18 +32,31 @@ use crate::text::{pluralize, quoted};
 pub(crate) const EXPLORE_EXAMPLES: &str = "\
 Examples:
   loadgen explore two-servers
-  loadgen explore my.toml --runs 100000 --time 10m --keep-going
+  loadgen explore my.toml --runs 100000 --time-limit 10m --keep-going
   loadgen explore my.toml --seed 17 --runs 1    repeat one schedule
 
-Only the scenario's populations and initial document are used. A finding is a
-violated invariant, a panic, or a fleet that does not recover (exit code 1).";
+Only the scenario's populations and initial document are used.
+
+Exit codes:
+  0    no schedule failed
+  1    a fleet did not recover
+  2    usage or scenario error
+  4    the output cannot be written
+  6    an invariant was violated, or an agent or the portal panicked
+  130  interrupted";
 
 pub(crate) const SHRINK_EXAMPLES: &str = "\
 Examples:
   loadgen shrink my.toml
   loadgen shrink my.toml --seed 17 --out small
 
-The exit code is that of the failure, or 5 if the scenario does not fail.";
+Exit codes:
+  1    an expectation fails
+  2    usage or scenario error
+  4    the output cannot be written
+  5    nothing fails, so there is nothing to shrink
+  6    an invariant is violated, or an agent or the portal panics
+  130  interrupted";
 
 /// The size to which a larger fleet is scaled by default. Many small runs find more than a few
 /// large ones.
@@ -66,7 +79,7 @@ pub(crate) struct ExploreOptions {
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..), env = "LOADGEN_RUNS")]
     runs: u64,
     /// Start no schedule after this much real time, such as 10m. Shrinking is not limited.
-    #[arg(long, value_name = "D", value_parser = read_duration, env = "LOADGEN_TIME")]
+    #[arg(long, visible_alias = "time-limit", value_name = "D", value_parser = read_duration, env = "LOADGEN_TIME")]
     time: Option<Duration>,
     /// Continue after a failure, and shrink the first failure of each check.
     #[arg(long, env = "LOADGEN_KEEP_GOING", value_parser = yes_or_no())]

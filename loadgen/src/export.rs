@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use console::Usage;
+use console::reports::Format;
 use record::Exit;
 
 pub(crate) const EXAMPLES: &str = "\
@@ -23,30 +24,8 @@ pub(crate) struct Options {
     format: Format,
 }
 
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum Format {
-    Html,
-    Junit,
-    #[value(alias = "md")]
-    Markdown,
-    Csv,
-    Har,
-}
-
 pub(crate) fn report(options: &Options) -> Result<Exit, Usage> {
     let result = crate::result_file::read(&options.result)?;
-    let text = match options.format {
-        Format::Html => console::reports::html_with_details(&result, &result.details),
-        Format::Junit => report::junit::of_run_with_details(&result, &result.details),
-        Format::Markdown => report::markdown_with_details(&result, &result.details),
-        Format::Csv => report::csv_with_details(&result, &result.details),
-        Format::Har => {
-            // A file keeps its last exchanges, and the first failure matters most.
-            let failures = result.details.failures.iter().rev();
-            let exchanges = Vec::from_iter(failures.flat_map(|it| it.exchanges.iter().cloned()));
-            record::internal::har(&result.reason, &exchanges)
-        }
-    };
-    console::output::print_bytes(text.as_bytes());
+    console::output::print_bytes(options.format.render(&result).as_bytes());
     Ok(Exit::Held)
 }

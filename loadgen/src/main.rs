@@ -12,6 +12,7 @@ mod explain;
 mod explore;
 mod export;
 mod faults;
+mod help;
 mod kubernetes;
 mod list;
 mod merge;

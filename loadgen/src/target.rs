@@ -1,19 +1,20 @@
 //! The target options that `conformance` and `probe` share.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
-use console::options::{ExternalArgs, yes_or_no};
+use console::options::{ExternalArgs, in_process_options, yes_or_no};
 use fleet::credentials::{TokenCommand, TokenSource};
 use fleet::run::{ExternalOptions, ExternalPortal, Options};
+
+use crate::version::VERSION;
 
 #[derive(Debug, Args)]
 pub(crate) struct TargetArgs {
     /// Base URL of the portal.
     #[arg(long, value_name = "URL", group = "target", env = "LOADGEN_PORTAL")]
     portal: Option<String>,
-    /// About 50 unused enrollment tokens, in the formats of `run` [default: create them with --control].
+    /// 80 unused enrollment tokens, in the formats of `run` [default: create them with --control].
     #[arg(
         long,
         value_name = "FILE|cmd:…|http:…",
@@ -47,12 +48,9 @@ impl TargetArgs {
         let options = Options {
             portal,
             owns_target: self.i_own_this_target,
-            reach_within: Duration::from_secs(10),
-            versions: [].into(),
-            commit: None,
-            shards: None,
+            ..in_process_options(VERSION)
         };
-        let (name, version) = crate::version::VERSION;
+        let (name, version) = VERSION;
         (options, external.into_options(format!("{name}/{version}")))
     }
 }

@@ -18,7 +18,12 @@ pub(crate) struct Options {
     /// The manifest, signed or not.
     file: PathBuf,
     /// Private key in PKCS#8 PEM, or - for stdin. Repeatable.
-    #[arg(long, value_name = "FILE", group = "signer")]
+    #[arg(
+        long,
+        visible_alias = "signing-key",
+        value_name = "FILE",
+        group = "signer"
+    )]
     key: Vec<PathBuf>,
     /// Print the bytes that an HSM or KMS must sign with Ed25519, without hashing them first.
     #[arg(long, group = "signer")]

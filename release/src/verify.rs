@@ -30,7 +30,13 @@ pub(crate) struct Options {
     /// The signed manifest.
     file: PathBuf,
     /// The one or two keys that the running agents trust, each in base64 or as a PEM file.
-    #[arg(long, value_name = "KEY[,KEY]", required = true, value_delimiter = ',')]
+    #[arg(
+        long,
+        visible_alias = "release-key",
+        value_name = "KEY[,KEY]",
+        required = true,
+        value_delimiter = ','
+    )]
     key: Vec<PathBuf>,
     /// Directory with the binaries and images, to check them too. Repeatable.
     #[arg(long, value_name = "DIR")]

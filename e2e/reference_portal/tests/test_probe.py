@@ -162,7 +162,7 @@ def test_no_secret_is_printed(lab, options):
     done = probe(lab, *portal.target, "--tokens=tokens", "--header=X-Key: hunter22", *options, exits=1)
     output = done.stdout + done.stderr
     assert secret not in output and "hunter22" not in output
-    assert "k3s.token is a secret that is not sealed" in output and r'"[redacted] [redacted] \u001b[2J\u009b"' in output
+    assert "k3s.token is a secret that is not sealed" in output and r'"[redacted] [redacted] \\u001b[2J\\u009b"' in output
 
 
 def test_sealed_values_are_masked(lab):

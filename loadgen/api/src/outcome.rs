@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use agent_drive::secrets::scrub;
 use console::output::one_line;
+use console::reports::Format;
 use console::run::{SavedResult, create_result_directory, summary_lines};
 use record::internal::RunResult;
 use record::label::Label as _;
@@ -153,13 +154,13 @@ impl Outcome {
     /// # Ok::<(), load_test::Error>(())
     /// ```
     pub fn report(&self, format: ReportFormat) -> String {
-        let result = &*self.result;
-        scrub(&match format {
-            ReportFormat::Html => console::reports::html_with_details(result, &result.details),
-            ReportFormat::Junit => report::junit::of_run_with_details(result, &result.details),
-            ReportFormat::Markdown => report::markdown_with_details(result, &result.details),
-            ReportFormat::Csv => report::csv_with_details(result, &result.details),
-        })
+        let format = match format {
+            ReportFormat::Html => Format::Html,
+            ReportFormat::Junit => Format::Junit,
+            ReportFormat::Markdown => Format::Markdown,
+            ReportFormat::Csv => Format::Csv,
+        };
+        format.render(&self.result)
     }
 
     /// Writes the files of `loadgen run --out` into a directory, which it creates. Returns the path of `result.json`, which

@@ -1,11 +1,11 @@
 //! A scenario with its adjustments, and its runs.
 
-use std::collections::BTreeMap;
 use std::panic::resume_unwind;
 use std::path::Path;
 use std::time::Duration;
 use std::{fmt, thread};
 
+use console::options::in_process_options;
 use fleet::run::{Options, PreparedRun, prepare_run};
 use fleet::virtual_time::{self, Processors, Progress, Wire, simulate_scenario};
 use scenario::internal::{Adjustments, Ramp, Scenario, Tempo};
@@ -15,8 +15,6 @@ use crate::{Error, ErrorKind, Outcome, Target};
 
 const NAME: &str = env!("CARGO_PKG_NAME");
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// How long a run waits for the target's first response.
-const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Parser = fn(&str, &str, Adjustments) -> Result<Scenario, ValidationErrors>;
 
@@ -176,7 +174,7 @@ impl LoadTest {
             wire: Wire::Typed,
             processors: Processors::default(),
             trace: None,
-            versions: versions(),
+            versions: [(NAME.to_owned(), VERSION.to_owned())].into(),
             commit: None,
         };
         let simulated = simulate_scenario(&scenario, &options, &Progress::default())
@@ -221,11 +219,8 @@ impl LoadTest {
         let options = Options {
             portal,
             owns_target: target.is_owned(),
-            reach_within: REACHABILITY_TIMEOUT,
-            versions: versions(),
-            commit: None,
             // The calling program cannot be started again as a worker.
-            shards: None,
+            ..in_process_options((NAME, VERSION))
         };
         let prepared = prepare_run(scenario, options, &external).map_err(Error::not_started)?;
         Ok(if self.aborts_on_failure {
@@ -254,8 +249,4 @@ impl fmt::Debug for LoadTest {
             .field("source", &self.source)
             .finish_non_exhaustive()
     }
-}
-
-fn versions() -> BTreeMap<String, String> {
-    [(NAME.to_owned(), VERSION.to_owned())].into()
 }

@@ -128,7 +128,7 @@ pub struct RunOptions {
         env = "LOADGEN_API_KEY_FILE"
     )]
     pub api_key_file: Option<PathBuf>,
-    /// Enrollment tokens as JSON Lines, a JSON array or CSV, from a file, cmd:COMMAND or a URL. A command gets no stdin or
+    /// Enrollment tokens: JSON Lines, a JSON array or CSV, from a file, cmd:COMMAND or a URL. A command gets no stdin or
     /// terminal and is stopped with the run.
     #[arg(
         long,
@@ -188,21 +188,27 @@ pub struct RunOptions {
 const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The options of a run that starts `program` as its workers, and records this version and commit.
-pub fn fleet_options(
-    (name, version): (&str, &str),
-    commit: Option<&str>,
-    program: Program,
-) -> Options {
+pub fn fleet_options(version: (&str, &str), commit: Option<&str>, program: Program) -> Options {
     Options {
-        portal: None,
-        owns_target: false,
-        reach_within: REACHABILITY_TIMEOUT,
-        versions: [(name.to_owned(), version.to_owned())].into(),
         commit: commit.map(str::to_owned),
         shards: Some(Sharding {
             count: None,
             program,
         }),
+        ..in_process_options(version)
+    }
+}
+
+/// The options of a run that starts no workers, and records this version.
+#[doc(hidden)]
+pub fn in_process_options((name, version): (&str, &str)) -> Options {
+    Options {
+        portal: None,
+        owns_target: false,
+        reach_within: REACHABILITY_TIMEOUT,
+        versions: [(name.to_owned(), version.to_owned())].into(),
+        commit: None,
+        shards: None,
     }
 }
 
@@ -241,8 +247,8 @@ const EXTERNAL: &str = "External target";
 /// Options for `--portal` and `--manager`.
 #[derive(Debug, Default, Args)]
 pub struct ExternalArgs {
-    /// Adapter that creates tokens, sets documents, queues operations, publishes releases and revokes agents: a URL such as
-    /// a mock portal's lab_url, or cmd:COMMAND. Without it, such steps are skipped.
+    /// Adapter that changes the portal's state: a URL such as a mock portal's lab_url, or cmd:COMMAND. It creates tokens, sets
+    /// documents, queues operations, publishes releases and revokes agents. Without it, such steps are skipped.
     #[arg(long, value_name = "URL|cmd:…", requires = "target", env = "LOADGEN_CONTROL", help_heading = EXTERNAL, hide_env_values = true)]
     control: Option<ControlSource>,
     /// Header for requests to --control, or @FILE with one header per line, reread when it changes. Repeatable.

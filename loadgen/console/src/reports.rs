@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use agent_drive::files::{Durability, replace};
 use agent_drive::secrets::scrub;
+use clap::ValueEnum;
 use record::RunResult;
 use record::internal::{Details, har};
 use report::FaultBand;
@@ -15,6 +16,37 @@ use scenario::internal::Scenario;
 pub const HTML: &str = "report.html";
 /// The JUnit report's file name.
 pub const JUNIT: &str = "junit.xml";
+
+/// A form in which a result can be shown.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum Format {
+    Html,
+    Junit,
+    #[value(alias = "md")]
+    Markdown,
+    Csv,
+    Har,
+}
+
+impl Format {
+    /// The report, without the user's credentials.
+    pub fn render(self, result: &record::internal::RunResult) -> String {
+        let details = &result.details;
+        scrub(&match self {
+            Self::Html => html_with_details(result, details),
+            Self::Junit => report::junit::of_run_with_details(result, details),
+            Self::Markdown => report::markdown_with_details(result, details),
+            Self::Csv => report::csv_with_details(result, details),
+            Self::Har => {
+                // A file keeps its last exchanges, and the first failure matters most.
+                let failures = details.failures.iter().rev();
+                let exchanges = failures.flat_map(|failure| failure.exchanges.iter().cloned());
+                har(&result.reason, &Vec::from_iter(exchanges))
+            }
+        })
+    }
+}
 
 /// The HTML report, with the scenario's faults as bands.
 pub fn html(result: &RunResult) -> String {
@@ -37,26 +69,18 @@ pub(crate) fn write(
 ) -> io::Result<()> {
     let write = |name: &str, text: String| {
         let file = directory.join(name);
-        match replace(
-            &file,
-            0o666,
-            scrub(&text).as_bytes(),
-            Durability::ProgramEnd,
-        ) {
+        match replace(&file, 0o666, text.as_bytes(), Durability::ProgramEnd) {
             Ok(()) => Ok(file),
             Err(error) => Err(io::Error::new(error.kind(), format!("{name}: {error}"))),
         }
     };
-    write(
-        JUNIT,
-        report::junit::of_run_with_details(result, &result.details),
-    )?;
-    write(HTML, html_with_details(result, &result.details))?;
+    write(JUNIT, Format::Junit.render(result))?;
+    write(HTML, Format::Html.render(result))?;
     for (index, check) in result.details.failures.iter().enumerate() {
         if !check.exchanges.is_empty() {
             har_files.push(write(
                 &check.file_name(index),
-                har(&check.message, &check.exchanges),
+                scrub(&har(&check.message, &check.exchanges)),
             )?);
         }
     }

@@ -3,22 +3,15 @@
 //! Not offered to other programs: anything here may change in any release.
 
 #[cfg(feature = "fast-signing")]
-pub use crate::acceleration::accelerate_cryptography;
-pub use crate::conformance::model::{Coverage, ModelOptions, Steps};
-pub use crate::conformance::outcome::{CaseOutcome, Reproduction};
-pub use crate::conformance::session::MAX_LAG;
-pub use crate::explore::SearchError;
-pub use crate::live::calibration::measure_resources;
-pub use crate::live::capacity::PlanError;
-pub use crate::live::distributed::merge::MergeError;
-pub use crate::panics::PanicLog;
-pub use crate::virtual_time::outcome::SimulationOutcome;
-pub use crate::virtual_time::trace::UnknownAgent;
+pub use fleet_base::acceleration::accelerate_cryptography;
+pub use fleet_base::explore::SearchError;
+pub use fleet_base::panics::PanicLog;
 #[cfg(feature = "portal")]
-pub use crate::{
-    conformance::agent::{
-        AgentCase, AgentSuite, SuiteEvent, SuiteOptions, agent_cases, not_covered,
-    },
-    process::command::{BuildOptions, quoted},
-    process_run::prepare_processes,
-};
+pub use fleet_base::process::command::{BuildOptions, quoted};
+pub use fleet_base::virtual_time::outcome::SimulationOutcome;
+pub use fleet_base::virtual_time::trace::UnknownAgent;
+pub use fleet_conformance::internal::*;
+pub use fleet_live::internal::{MergeError, PlanError, measure_resources};
+
+#[cfg(feature = "portal")]
+pub use crate::process_run::prepare_processes;

@@ -4,16 +4,16 @@ mod adaptation;
 
 use std::sync::Arc;
 
+use fleet_base::plan::NotStarted;
+use fleet_base::process::command::BuildOptions;
+use fleet_base::setup::options::Options;
+use fleet_live::internal::prepare_with_build;
+use fleet_live::run::PreparedRun;
 use record::result::Protocol;
 use scenario::internal::Scenario;
 use scenario::{Population, Share};
 
 use self::adaptation::adapt;
-use crate::live::processes;
-use crate::live::run::PreparedRun;
-use crate::plan::NotStarted;
-use crate::process::command::BuildOptions;
-use crate::setup::options::Options;
 
 /// Keeps a scenario that was written for engines from starting thousands of processes.
 const PROCESSES_MAX: u64 = 100;
@@ -33,7 +33,7 @@ pub fn prepare_processes(
     scenario.processes.populations = populations.iter().map(|it| it.name.clone()).collect();
     scenario.processes.with_peers = with_peers;
     scenario.processes.is_installed = build.is_installed();
-    scenario.processes.has_faketime = crate::process::clock::library().is_some();
+    scenario.processes.has_faketime = fleet_base::process::clock::library().is_some();
     scenario.processes.has_bucket = scenario.portal.document.is_some();
     let messages = match protocol {
         Protocol::Pbx => adapt(&mut scenario, &build)?,
@@ -42,7 +42,7 @@ pub fn prepare_processes(
     };
     let first_version = scenario.portal.document.iter().map(|it| &it.agent_version);
     scenario.processes.versions = build.updates.keys().chain(first_version).cloned().collect();
-    processes::prepare(scenario, options, build, messages)
+    prepare_with_build(scenario, options, build, messages)
 }
 
 fn select<'a>(scenario: &'a Scenario, names: &[String]) -> Result<Vec<&'a Population>, String> {

@@ -93,7 +93,9 @@ fn run_time(now: Now) -> Micros {
     Micros::from_ms(now.monotonic.as_ms())
 }
 
-// case L28, L32: 200,000 requests over seven days do not increase memory use.
+// 200,000 requests over seven days do not increase memory use.
+// See https://github.com/grafana/k6/issues/3618
+// See https://github.com/kubernetes-sigs/kwok/issues/1252
 #[test]
 fn memory_does_not_grow_over_a_week() {
     let settings = Settings::new(1);

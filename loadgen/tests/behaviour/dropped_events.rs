@@ -2,7 +2,8 @@
 
 use super::program::TestDir;
 
-// case P1, rule OPS-8
+// In 0.2.0, one 404 on events blocked all later operations of a cluster.
+// rule OPS-8
 #[test]
 fn rejected_events_do_not_block_the_next_operation() {
     for (code, times) in [

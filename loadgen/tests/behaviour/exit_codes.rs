@@ -161,8 +161,9 @@ fn failing_expectations_exit_1() {
     }
 }
 
-// case L13: agents should sync every 300 ms, but the portal takes a second per sync. The missing
+// Agents should sync every 300 ms, but the portal takes a second per sync. The missing
 // syncs are measured.
+// See https://github.com/puppetlabs/puppetdb/issues/3862
 #[test]
 fn sync_deficit_fails_run_1() {
     let portal = Portal::plain();
@@ -207,8 +208,9 @@ share = { endpoint = "synk", outcome = "ok", at_least = 1.5 }
     assert_eq!(dir.entries(), ["s.toml".to_owned()].into());
 }
 
-// case L12: a generator that was suspended does not catch up in a burst, and does not evaluate the
+// A generator that was suspended does not catch up in a burst, and does not evaluate the
 // portal.
+// See https://github.com/tokio-rs/tokio/issues/2301
 #[test]
 fn overloaded_generator_exits_3() {
     const STOPPED: Duration = Duration::from_secs(2);
@@ -271,8 +273,9 @@ fn unreachable_portal_aborts_run_4() {
     }
 }
 
-// case L31: a low open file limit is reported before the run, with a remedy, and never silently
+// A low open file limit is reported before the run, with a remedy, and never silently
 // caps the fleet.
+// See https://github.com/nghttp2/nghttp2/issues/932
 #[test]
 fn low_open_file_limit_aborts_before_run_4() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
@@ -309,7 +312,8 @@ fn portal_that_responds_only_to_preflight_aborts_run_4() {
     assert_counters_consistent(&dir.result());
 }
 
-// case L18: an expectation without samples does not pass.
+// An expectation without samples does not pass.
+// See https://github.com/grafana/k6/issues/1346
 #[test]
 fn expectation_without_samples_exits_5() {
     let cases = [
@@ -360,7 +364,8 @@ fn expectation_without_samples_exits_5() {
     }
 }
 
-// case L5: a one-second run with one request or none reports the observed rate, or no rate.
+// A one-second run with one request or none reports the observed rate, or no rate.
+// See https://github.com/giltene/wrk2/issues/138
 #[test]
 fn one_second_run_has_valid_statistics() {
     // The node either enrolls but is too late to sync within the second, or does not boot at all.
@@ -394,7 +399,8 @@ fn one_second_run_has_valid_statistics() {
     }
 }
 
-// case L6: a request that no agent sent makes the portal's counters disagree with the generator's.
+// A request that no agent sent makes the portal's counters disagree with the generator's.
+// See https://github.com/giltene/wrk2/issues/56
 #[test]
 fn request_counter_mismatch_exits_6() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));

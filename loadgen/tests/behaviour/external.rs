@@ -262,8 +262,10 @@ pub(crate) fn clusters(tokens: &str) -> BTreeSet<String> {
         .collect()
 }
 
-// case L33, L40: each agent enrolls once, with its own keys and connection, and gets the same
+// Each agent enrolls once, with its own keys and connection, and gets the same
 // identity in a repeated run.
+// See https://github.com/tag1consulting/goose/issues/571
+// See https://github.com/puppetlabs/puppetdb/issues/2367
 #[test]
 fn agents_have_distinct_and_reproducible_identities() {
     let portal = Portal::plain();
@@ -428,8 +430,9 @@ fn request_spec(request_line: &str) -> (Option<serde_json::Value>, Vec<String>) 
     (body, headers.collect())
 }
 
-// case L41: simulated nodes send only valid agent requests, according to the OpenAPI document and a
+// Simulated nodes send only valid agent requests, according to the OpenAPI document and a
 // third-party validator.
+// See https://github.com/fleetdm/fleet/issues/30992
 #[test]
 fn agent_requests_match_openapi_document() {
     let portal = Portal::plain();
@@ -498,7 +501,8 @@ fn agent_requests_match_openapi_document() {
     assert_eq!(endpoints, all.map(str::to_owned).into());
 }
 
-// case L47: preparation time is not part of any measurement.
+// Preparation time is not part of any measurement.
+// See https://github.com/wfxr/rlt/issues/20
 #[test]
 fn run_clock_starts_after_preparation() {
     let portal = Portal::plain();

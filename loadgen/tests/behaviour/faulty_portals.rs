@@ -17,8 +17,10 @@ use super::program::{
     ENROLLED, TestDir, assert_counters_consistent, scenario_expecting, small_scenario,
 };
 
-// case L39: an agent whose response was lost retries and keeps its identity.
-// case L21: the lost responses do not fail the run, because no expectation covers them.
+// An agent whose response was lost retries and keeps its identity.
+// See https://github.com/elastic/fleet-server/issues/2254
+// The lost responses do not fail the run, because no expectation covers them.
+// See https://github.com/SvenskaSpel/locust-plugins/issues/113
 #[test]
 fn recovers_from_lost_response_on_each_endpoint() {
     let portal = Portal::plain();
@@ -283,7 +285,8 @@ fn data_loss_scenario(action: &str) -> String {
     .replace("\"2s\"\nreferees", "\"4s\"\nreferees")
 }
 
-// case L34: each agent's first TLS handshake is a full one, because agents share no sessions.
+// Each agent's first TLS handshake is a full one, because agents share no sessions.
+// See https://github.com/oxidezap/whatsapp-rust/issues/1245
 #[test]
 fn embedded_portal_restart_with_data_keeps_agents() {
     let scenario = small_scenario(&format!(

@@ -56,7 +56,8 @@ fn assert_interrupted(dir: &TestDir, output: &ProcessOutput) -> RunResult {
     result
 }
 
-// case L46: Ctrl-C keeps the measurements so far and evaluates the expectations on them.
+// Ctrl-C keeps the measurements so far and evaluates the expectations on them.
+// See https://github.com/artilleryio/artillery/issues/3406
 #[test]
 fn interrupted_run_writes_partial_report_130() {
     let runs = ["-INT", "-TERM"].map(|signal| {
@@ -85,8 +86,9 @@ fn interrupted_run_writes_partial_report_130() {
     }
 }
 
-// case L46: if a response never arrives, the first Ctrl-C waits briefly and the second does not
+// If a response never arrives, the first Ctrl-C waits briefly and the second does not
 // wait.
+// See https://github.com/artilleryio/artillery/issues/3406
 #[test]
 fn second_interrupt_reports_immediately_130() {
     let (dir, portal) = (TestDir::new(), Portal::plain());
@@ -164,7 +166,8 @@ fn failed_start_leaves_no_stale_result_4() {
     }
 }
 
-// case L46: the first Ctrl-C does not wait forever either.
+// The first Ctrl-C does not wait forever either.
+// See https://github.com/artilleryio/artillery/issues/3406
 #[test]
 fn single_interrupt_ends_hanging_run_130() {
     let (dir, portal) = (TestDir::new(), Portal::plain());
@@ -223,7 +226,8 @@ fn interrupt_stops_token_command_130() {
     }
 }
 
-// case L42: progress is printed every five seconds, as plain text that fits common terminal widths.
+// Progress is printed every five seconds, as plain text that fits common terminal widths.
+// See https://github.com/grafana/k6/issues/1580
 #[test]
 fn embedded_portal_run_prints_progress_and_handles_interrupt_130() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"10m\""));

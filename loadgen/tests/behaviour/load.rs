@@ -52,8 +52,10 @@ fn shipped_enrollment_storm_passes() {
     output.assert_verdict(0, "PASS");
 }
 
-// case L4, L8: if the generator is suspended while agents are due to start, the delay counts as
+// If the generator is suspended while agents are due to start, the delay counts as
 // lateness and not as the portal's service time.
+// See https://github.com/tsenart/vegeta/issues/223
+// See https://github.com/gatling/gatling/issues/3736
 #[test]
 fn delayed_starts_count_as_lateness() {
     repeat_after_pauses(suspend_after_the_first_start);
@@ -90,7 +92,8 @@ fn suspend_after_the_first_start() {
     );
 }
 
-// case L14: the number of threads does not affect the measurements.
+// The number of threads does not affect the measurements.
+// See https://github.com/puppetlabs/puppetdb/issues/3740
 #[test]
 fn request_rate_is_independent_of_thread_count() {
     const AGENTS: u64 = 5;
@@ -114,8 +117,9 @@ fn request_rate_is_independent_of_thread_count() {
     }
 }
 
-// case L16: agents that try to sync ten times faster than the portal responds still get as many
+// Agents that try to sync ten times faster than the portal responds still get as many
 // responses.
+// See https://github.com/envoyproxy/nighthawk/issues/576
 #[test]
 fn overload_does_not_reduce_sync_throughput() {
     // A sync takes most of an interval at the first tempo, and eight intervals at the second. The

@@ -19,7 +19,6 @@
 //! | [`conformance`] | conformance checks, and agents as processes |
 //! | [`screen`] | the live screen: terminal restoration, the report and hang-ups |
 //! | [`sim`] | virtual time, with one seed and with many |
-//! | [`tutorial`] | the commands and the output in `docs/first-scenario.md` |
 //! | [`versions`] | faults, expectations and charts by agent version |
 //! | [`obstacles`] | runs that cannot pass, or that did not test what they say |
 //! | [`dropped_events`] | operations that end although the portal rejected some events |
@@ -70,7 +69,6 @@ mod slow_steps;
 mod statistics;
 mod tempo;
 mod trace;
-mod tutorial;
 mod verdicts;
 mod versions;
 mod wrong_verdicts;

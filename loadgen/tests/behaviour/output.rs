@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use super::portal::{Portal, Proxy};
 use super::program::{ENROLLED, RunningProcess, TestDir, scenario_expecting};
 
-// case L19: the verdict in the file, the exit code and the last line agree.
+// The verdict in the file, the exit code and the last line agree.
+// See https://github.com/grafana/k6-docs/issues/30
 #[test]
 fn last_line_matches_result_file() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
@@ -251,7 +252,8 @@ fn terminal_output(dir: &TestDir, arguments: &[&str], no_color: Option<&str>) ->
     text
 }
 
-// case L43: any non-empty value of `NO_COLOR` disables colour, and an empty one is ignored.
+// Any non-empty value of `NO_COLOR` disables colour, and an empty one is ignored.
+// See https://github.com/hatoo/oha/pull/886
 #[test]
 fn terminal_output_respects_no_color() {
     let cases = [

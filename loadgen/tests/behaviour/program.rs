@@ -274,7 +274,8 @@ impl RunningProcess {
             elapsed,
         };
         assert_no_panic(&output.stderr);
-        // case L42: without a terminal, the output never contains escape sequences.
+        // Without a terminal, the output never contains escape sequences.
+        // See https://github.com/grafana/k6/issues/1580
         assert!(
             !output.stdout.contains('\u{1b}') && !output.stderr.contains('\u{1b}'),
             "{output:#?}"

@@ -268,8 +268,9 @@ fn start_long_run() -> (TestDir, Pty, Running) {
 const RUN: [&str; 6] = ["run", "s.toml", "--out", "out", "--screen", "on"];
 const INTERRUPTED: &str = "ABORTED interrupted; the report is partial";
 
-// case L44: after a key press, a signal or a hang-up, all terminal modes are restored and no output
+// After a key press, a signal or a hang-up, all terminal modes are restored and no output
 // is lost.
+// See https://github.com/vfarcic/dot-agent-deck/issues/1162
 #[test]
 fn interrupt_restores_terminal_and_prints_report_130() {
     let check = |trigger: &str| {
@@ -298,7 +299,8 @@ fn interrupt_restores_terminal_and_prints_report_130() {
     });
 }
 
-// case L44: suspending the process releases the terminal, and resuming it redraws the whole screen.
+// Suspending the process releases the terminal, and resuming it redraws the whole screen.
+// See https://github.com/vfarcic/dot-agent-deck/issues/1162
 #[test]
 fn suspend_restores_terminal_and_resume_redraws() {
     let check = |signal: &str, is_catchable: bool| {
@@ -334,7 +336,8 @@ fn suspend_restores_terminal_and_resume_redraws() {
     });
 }
 
-// case L44: signals that kill the process without a report also restore the terminal.
+// Signals that kill the process without a report also restore the terminal.
+// See https://github.com/vfarcic/dot-agent-deck/issues/1162
 #[test]
 fn fatal_signals_restore_terminal() {
     for (name, signal) in [("-QUIT", Signal::QUIT), ("-ABRT", Signal::ABORT)] {
@@ -346,8 +349,9 @@ fn fatal_signals_restore_terminal() {
     }
 }
 
-// case L44: pasted text is not treated as key presses, and none of it is left for the next program
+// Pasted text is not treated as key presses, and none of it is left for the next program
 // to read.
+// See https://github.com/vfarcic/dot-agent-deck/issues/1162
 #[test]
 fn pasted_text_is_discarded() {
     let (_dir, mut pty, running) = start_long_run();
@@ -367,8 +371,9 @@ fn pasted_text_is_discarded() {
     pty.finish();
 }
 
-// case L44: a panic in the screen does not end the run, but prevents a PASS. Only debug builds have the
+// A panic in the screen does not end the run, but prevents a PASS. Only debug builds have the
 // option that triggers one.
+// See https://github.com/vfarcic/dot-agent-deck/issues/1162
 #[cfg(debug_assertions)]
 #[test]
 fn screen_panic_restores_terminal_and_run_continues_3() {
@@ -394,7 +399,8 @@ fn screen_panic_restores_terminal_and_run_continues_3() {
     assert!(after.contains("result: out/result.json"), "{after:?}");
 }
 
-// case L44: a closed terminal, which cannot be restored, does not affect the run.
+// A closed terminal, which cannot be restored, does not affect the run.
+// See https://github.com/vfarcic/dot-agent-deck/issues/1162
 #[test]
 fn closed_terminal_does_not_end_run_0() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"4s\""));
@@ -623,8 +629,13 @@ fn run_scripted(mode: DisplayMode) -> (Option<i32>, Option<String>, RunResult) {
 
 const SYNC_DELAY: Duration = Duration::from_millis(3_500);
 
-// case L1, L20: the display mode does not affect the samples, the verdict or the exit code.
-// case L3, L7, L24: each request is exactly one sample, even if it spans three progress updates.
+// The display mode does not affect the samples, the verdict or the exit code.
+// See https://github.com/hatoo/oha/issues/857
+// See https://github.com/goss-org/goss/issues/1109
+// Each request is exactly one sample, even if it spans three progress updates.
+// See https://github.com/scylladb/scylla-bench/issues/46
+// See https://github.com/wg/wrk/issues/438
+// See https://github.com/artilleryio/artillery/issues/415
 #[test]
 fn display_mode_does_not_affect_result() {
     let modes = [
@@ -717,7 +728,8 @@ fn screen_is_default_on_capable_terminals() {
     });
 }
 
-// case L46: without a screen too, a hang-up ends the run with a report.
+// Without a screen too, a hang-up ends the run with a report.
+// See https://github.com/artilleryio/artillery/issues/3406
 #[test]
 fn hangup_ends_run_with_report_130() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"10m\""));

@@ -52,8 +52,10 @@ fn counts(result: &RunResult) -> impl PartialEq + std::fmt::Debug + use<> {
     )
 }
 
-// case L14: the number of agents and their request rate do not depend on the number of processes.
-// case L23: shards merge exactly, and the sum matches the counters of all portals.
+// The number of agents and their request rate do not depend on the number of processes.
+// See https://github.com/puppetlabs/puppetdb/issues/3740
+// Shards merge exactly, and the sum matches the counters of all portals.
+// See https://github.com/locustio/locust/issues/2708
 #[test]
 fn sharding_does_not_change_results() {
     let run = |shards: &[&str]| {
@@ -123,7 +125,8 @@ fn rejects_more_shards_than_clusters_4() {
     assert!(!dir.path("out").exists());
 }
 
-// case L31: connections beyond one process's open file limit are spread over several processes.
+// Connections beyond one process's open file limit are spread over several processes.
+// See https://github.com/nghttp2/nghttp2/issues/932
 #[test]
 fn shards_automatically_under_open_file_limit_0() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"6s\""));

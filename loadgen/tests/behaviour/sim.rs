@@ -188,7 +188,8 @@ fn fault_scenario(steps_and_expectations: &str) -> String {
     )
 }
 
-// case L27: every summary of a run explains a high share of failed connections.
+// Every summary of a run explains a high share of failed connections.
+// See https://github.com/Apicurio/apicurio-registry/issues/10078
 #[test]
 fn notes_attribute_injected_failures_to_their_fault() {
     let inject =

@@ -194,8 +194,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                  over 30 connections, without pauses. A stage includes the functions that it calls, unless they belong to another; \
                  inlined code counts for its caller. Valgrind's CPU has no SHA or AVX-512 instructions, so hashes count far more \
                  than on a real CPU. Look here for a regression: other programs hardly change the counts, as long as the agents \
-                 keep their pace. The limit for an enrollment is two thirds of the 11.42 million that this method counts for \
-                 release 56b8330.",
+                 keep their pace. The limit for an enrollment is two thirds of its cost in version 0.2.0.",
         metrics: &[
             metric(
                 "virtual_instructions",

@@ -155,7 +155,12 @@ pub(super) const EXTENDED_TESTS: &[ExtendedTest] = &[
         name: "live-herds",
         description: "1,000 live agents meet the same peak limits, allowing for random variation",
         workload: Workload::Live,
-        paths: &["agent/core", "loadgen/fleet"],
+        paths: &[
+            "agent/core",
+            "loadgen/base",
+            "loadgen/live",
+            "loadgen/fleet",
+        ],
         cases: Some(Cases {
             total: HERDS.len() as u64,
             per_part: 1,
@@ -206,7 +211,7 @@ pub(super) const EXTENDED_TESTS: &[ExtendedTest] = &[
     },
     ExtendedTest {
         name: "mutants",
-        description: "each one-line defect is detected by the intended check, and by no unrelated one",
+        description: "each one-line defect that ran is detected by the intended check, and by no unrelated one",
         workload: Workload::Mutants,
         paths: PRODUCT_PATHS,
         cases: Some(Cases {

@@ -1,5 +1,5 @@
 //! `cargo xtask prove`: runs the tests that are too slow for `cargo xtask test`, and generates
-//! `docs/proofs.md`.
+//! `docs/testing.md`.
 //!
 //! Most extended tests are workspace tests with more seeds or cases, or the full mutant matrix.
 //! They are split into parts of under nine minutes, which run in parallel, one per CPU. Live fleets
@@ -30,14 +30,14 @@ use crate::project::{Project, Stopwatch, parallel_map};
 use crate::report::Provenance;
 use catalog::{CargoTest, EXTENDED_TESTS, ExtendedTest, HERDS, Part, Profile, Workload};
 
-const PAGE: &str = "docs/proofs.md";
+const PAGE: &str = "docs/testing.md";
 /// The `timeout` for one part.
 const PART_SECONDS_MAX: &str = "540";
 
 /// Options of `cargo xtask prove`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Run only these extended tests, and keep the other rows of docs/proofs.md.
+    /// Run only these extended tests, and keep the other rows of docs/testing.md.
     #[arg(value_name = "TEST", value_parser = names())]
     tests: Vec<String>,
     /// Rerun parts that already passed at this commit.
@@ -109,13 +109,14 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
             prepared.extended_test.name,
             report::format_counts(&sums)
         )?;
-        let previous = fs::read_to_string(&path).unwrap_or_default();
+        if matches!(prepared.extended_test.workload, Workload::Mutants) {
+            sums.insert("mutants in all".to_owned(), MUTANTS.len() as u64);
+        }
+        let page = fs::read_to_string(&path).with_context(|| format!("read {PAGE}"))?;
         let row = report::row(prepared.extended_test, &prepared.provenance, &sums);
-        fs::write(
-            &path,
-            report::with_row(&previous, prepared.extended_test, &row),
-        )
-        .with_context(|| format!("write {}", path.display()))?;
+        let page = report::with_row(&page, prepared.extended_test, &row)
+            .with_context(|| format!("{PAGE} has no table of extended tests"))?;
+        fs::write(&path, page).with_context(|| format!("write {PAGE}"))?;
         eprintln!("xtask: updated {PAGE}");
     }
     Ok(())

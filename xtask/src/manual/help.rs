@@ -74,7 +74,9 @@ impl Help {
             lines.chunk_by(|previous, line| !previous.is_empty() || line.starts_with(' '))
         {
             match section {
-                ["Commands:", body @ ..] => help.subcommands = entries(body),
+                [heading, body @ ..] if heading.starts_with("Commands") => {
+                    help.subcommands.extend(entries(body));
+                }
                 [_, first, ..] if first.trim_start().starts_with(['-', '<', '[']) => {
                     help.arguments.extend(entries(&section[1..]));
                 }

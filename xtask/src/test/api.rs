@@ -3,12 +3,15 @@
 //! It reads rustdoc's JSON from this workspace's build directory. By default it would rebuild the
 //! dependencies for each crate.
 
+mod inline;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use cargo_metadata::MetadataCommand;
+use serde_json::Value;
 
 use super::Outcome;
 use super::count::Count;
@@ -16,9 +19,12 @@ use crate::project::{Project, parallel_map};
 use crate::tools;
 
 /// The commits of the releases whose Rust API is kept, oldest first.
-pub(super) const RELEASES: [&str; 4] = ["56cd946", "bf4ae28", "0d5f136", "56b8330"];
+pub(super) const RELEASES: [&str; 5] = ["56cd946", "bf4ae28", "0d5f136", "56b8330", "f1e9cfa"];
 /// The commit of the latest release.
 const RELEASE: &str = RELEASES[RELEASES.len() - 1];
+
+/// The crates that are offered only through `fleet`, and compared as part of it.
+const PARTS_OF_FLEET: [&str; 3] = ["fleet_base", "fleet_live", "fleet_conformance"];
 
 pub(super) fn check(project: &Project) -> Result<Outcome> {
     let mut find = Command::new("git");
@@ -138,7 +144,22 @@ fn document(project: &Project, root: &Path, output: &Path) -> Result<()> {
         fs::rename(&generated, output.join(&file))
             .with_context(|| format!("move {}", generated.display()))?;
     }
-    Ok(())
+    inline_parts_of_fleet(output)
+}
+
+fn inline_parts_of_fleet(directory: &Path) -> Result<()> {
+    let take = |file: &Path| -> Result<Value> {
+        let json = serde_json::from_slice(&fs::read(file)?)?;
+        fs::remove_file(file)?;
+        Ok(json)
+    };
+    let files = PARTS_OF_FLEET.map(|name| directory.join(format!("{name}.json")));
+    // Releases up to 0.3.0 have none.
+    let files = files.iter().filter(|file| file.exists());
+    let parts = files.map(|file| take(file)).collect::<Result<_>>()?;
+    let fleet = directory.join("fleet.json");
+    let merged = inline::inline(take(&fleet)?, parts)?;
+    Ok(fs::write(fleet, merged.to_string())?)
 }
 
 pub(super) fn recreate(directory: &Path) -> Result<()> {

@@ -5,7 +5,7 @@ use anyhow::Result;
 use self::Selection::{Always, ByName, WhenDue};
 use super::inputs::Input::{self, External, Files, Program};
 use super::schedule::Group::{self, Alone, Background, Clusters, Exclusive, Nodes};
-use super::{Outcome, api, dist, main_job, pytest, released, tiers};
+use super::{Outcome, api, dist, git_dependency, main_job, pytest, released, tiers};
 use crate::project::Project;
 
 /// One tier of tests.
@@ -180,8 +180,22 @@ pub(super) const TIERS: &[Tier] = &[
         group: Background,
         minutes: 4,
         selection: WhenDue,
-        min_count: 4,
+        min_count: 5,
         run: released::check,
+    },
+    Tier {
+        name: "git-dependency",
+        description: "a package outside the workspace runs a load test through a git dependency",
+        inputs: &[
+            Program("loadgen/api"),
+            Files("e2e/git-dependency"),
+            Files("xtask/src/test/git_dependency.rs"),
+        ],
+        group: Exclusive,
+        minutes: 8,
+        selection: WhenDue,
+        min_count: 2,
+        run: git_dependency::check,
     },
     Tier {
         name: "macos",
@@ -287,6 +301,27 @@ pub(super) const TIERS: &[Tier] = &[
         selection: Always,
         min_count: 290,
         run: pytest::own_portal,
+    },
+    Tier {
+        name: "tutorials",
+        description: "the commands of the tutorials and of `status` print what the manual shows",
+        inputs: &[
+            PYTEST,
+            LOADGEN,
+            PBX_AGENT,
+            SITE_AGENT,
+            Files("e2e/reference_portal"),
+            Files("README.md"),
+            Files("docs/first-scenario.md"),
+            Files("docs/slow-portal.md"),
+            Files("docs/verdicts.md"),
+            Files("docs/monitoring.md"),
+        ],
+        group: Exclusive,
+        minutes: 4,
+        selection: Always,
+        min_count: 6,
+        run: pytest::tutorials,
     },
     Tier {
         name: "findings",

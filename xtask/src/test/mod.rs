@@ -8,6 +8,7 @@ mod catalog;
 pub(crate) mod count;
 mod dist;
 mod features;
+mod git_dependency;
 mod inputs;
 mod main_job;
 mod passes;

@@ -73,6 +73,20 @@ pub(super) fn own_portal(project: &Project) -> Result<Outcome> {
     with_reference_portal(project, "own-portal", &arguments)
 }
 
+pub(super) fn tutorials(project: &Project) -> Result<Outcome> {
+    Build::Plain.binary(project, "pbx-agent")?;
+    Build::Plain.binary(project, "opensource-agent")?;
+    let tests = format!("{REFERENCE_PORTAL}/tests/tutorials.py");
+    let arguments = ["--numprocesses=2", "--dist=worksteal", &tests];
+    with_loadgen(
+        project,
+        "tutorials",
+        &["bash"],
+        &tools::REFERENCE_PORTAL,
+        &arguments,
+    )
+}
+
 pub(super) fn findings(project: &Project) -> Result<Outcome> {
     let (postgres, _temporary) = match tools::postgresql(project) {
         Ok(installation) => installation,

@@ -19,6 +19,7 @@ pub(crate) const PRODUCT_PATHS: &[&str] = &[
     "agent",
     "mock-portal",
     "loadgen",
+    "redaction",
     "scenarios",
     "record",
     "Cargo.lock",

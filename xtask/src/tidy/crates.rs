@@ -5,6 +5,7 @@ use super::{Findings, Tree};
 /// The layer of each crate. Add a new crate here and to `ARCHITECTURE.md`.
 const LAYERS: &[(&str, u8)] = &[
     ("protocol", 0),
+    ("redaction", 0),
     ("record", 1),
     ("scenario", 1),
     ("agent-core", 2),
@@ -18,6 +19,9 @@ const LAYERS: &[(&str, u8)] = &[
     ("agent-node", 4),
     ("pbx-agent", 5),
     ("opensource-agent", 5),
+    ("fleet-base", 4),
+    ("fleet-live", 4),
+    ("fleet-conformance", 4),
     ("fleet", 4),
     ("console", 4),
     ("fleet-kubernetes", 4),
@@ -37,6 +41,11 @@ const SAME_LAYER_ALLOWED: &[(&str, &str)] = &[
     ("mock-portal", "build-id"),
     ("mock-portal", "command-line"),
     ("mock-portal", "agent-drive"),
+    ("fleet-live", "fleet-base"),
+    ("fleet-conformance", "fleet-base"),
+    ("fleet", "fleet-base"),
+    ("fleet", "fleet-live"),
+    ("fleet", "fleet-conformance"),
     ("console", "fleet"),
     ("fleet-kubernetes", "fleet"),
 ];

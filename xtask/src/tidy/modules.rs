@@ -8,18 +8,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::code::SourcePath;
 use super::{Findings, Tree};
 
-const PARENTS: &[Parent] = &[
-    Parent {
-        krate: "fleet",
-        module: &[],
-        independent: &["live", "conformance", "virtual_time"],
-    },
-    Parent {
-        krate: "agent-node",
-        module: &["host"],
-        independent: &[],
-    },
-];
+const PARENTS: &[Parent] = &[Parent {
+    krate: "agent-node",
+    module: &["host"],
+}];
 
 /// Facades wrap a module, which re-exports them at their released paths.
 const FACADES: &str = "deprecated";
@@ -30,10 +22,7 @@ const STEPS_MAX: usize = 64;
 /// A module whose children must form no cycle.
 struct Parent {
     krate: &'static str,
-    /// Empty for the crate's root.
     module: &'static [&'static str],
-    /// Children that must not import each other at all, even indirectly.
-    independent: &'static [&'static str],
 }
 
 impl Parent {
@@ -122,7 +111,7 @@ pub(super) fn check(tree: &Tree) -> Findings {
 fn check_parent(tree: &Tree, parent: &Parent, findings: &mut Findings) {
     let sources = sources(tree, parent.krate);
     let children = BTreeSet::from_iter(sources.iter().filter_map(|it| parent.child(&it.module)));
-    if children.is_empty() || parent.independent.iter().any(|it| !children.contains(it)) {
+    if children.is_empty() {
         let message = format!(
             "PARENTS names a module that `{}` does not have",
             parent.krate
@@ -132,16 +121,9 @@ fn check_parent(tree: &Tree, parent: &Parent, findings: &mut Findings) {
     let imports = imports(&sources, parent, findings);
     findings.inspected += imports.len();
     for (&(from, to), &(file, line)) in &imports {
-        for (end, route) in routes(&imports, to) {
-            let problem = if end == from {
-                "import cycle"
-            } else if [from, end].iter().all(|it| parent.independent.contains(it)) {
-                "import between independent modules"
-            } else {
-                continue;
-            };
+        if let Some(route) = routes(&imports, to).get(from) {
             let message = format!(
-                "{problem}: {from} -> {route}; move the shared code into a module below them"
+                "import cycle: {from} -> {route}; move the shared code into a module below them"
             );
             findings.report(file, line, message);
         }
@@ -224,7 +206,6 @@ mod tests {
     const PARENT: Parent = Parent {
         krate: "k",
         module: &["host"],
-        independent: &["top", "other"],
     };
 
     /// The violations, without their remedies, after `text` is added at `path` to a crate with `top -> middle -> low`.
@@ -268,14 +249,7 @@ mod tests {
             "fn f() -> impl Sized + use<> { crate::host::top::f() }",
         ] {
             assert_eq!(
-                violations(
-                    &Parent {
-                        independent: &[],
-                        ..PARENT
-                    },
-                    "k/src/host/low/part.rs",
-                    text
-                ),
+                violations(&PARENT, "k/src/host/low/part.rs", text),
                 [
                     "k/src/host/low/part.rs:1: import cycle: low -> top -> middle -> low",
                     "k/src/host/middle/mod.rs:1: import cycle: middle -> low -> top -> middle",
@@ -302,18 +276,6 @@ mod tests {
     }
 
     #[test]
-    fn reports_indirect_import_between_independent_modules() {
-        assert_eq!(
-            violations(
-                &PARENT,
-                "k/src/host/middle/part.rs",
-                "use crate::host::other;"
-            ),
-            ["k/src/host/top.rs:1: import between independent modules: top -> middle -> other"]
-        );
-    }
-
-    #[test]
     fn reports_globs_through_the_parent() {
         for (path, text) in [
             ("k/src/host/new.rs", "use super::*;"),
@@ -330,18 +292,10 @@ mod tests {
 
     #[test]
     fn renamed_module_does_not_escape_the_check() {
-        for parent in [
-            Parent {
-                module: &["gone"],
-                independent: &[],
-                ..PARENT
-            },
-            Parent {
-                independent: &["top", "gone"],
-                ..PARENT
-            },
-        ] {
-            assert!(violations(&parent, "", "")[0].ends_with("that `k` does not have"));
-        }
+        let parent = Parent {
+            module: &["gone"],
+            ..PARENT
+        };
+        assert!(violations(&parent, "", "")[0].ends_with("that `k` does not have"));
     }
 }

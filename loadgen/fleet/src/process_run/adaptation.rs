@@ -3,16 +3,15 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use fleet_base::plan::{NotStarted, preflight_failed};
+use fleet_base::process::clock;
+use fleet_base::process::command::Build;
+use fleet_conformance::internal::{Probe, SuiteOptions};
 use protocol::dialect::Dialect;
 use record::Micros;
 use record::result::Protocol;
 use scenario::internal::{Scenario, TEST_BUILDS};
 use tokio::runtime::Runtime;
-
-use crate::conformance::agent::{Probe, SuiteOptions};
-use crate::plan::{NotStarted, preflight_failed};
-use crate::process::clock;
-use crate::process::command::Build;
 
 /// Probes the agent, changes the scenario, and describes the changes.
 pub(super) fn adapt(

@@ -56,7 +56,8 @@ fn herds(agents: Option<u64>) -> Vec<Scenario> {
     files.iter().map(read).collect()
 }
 
-// case L38: neither an outage nor waits that end at the same time cause a significant load spike.
+// Neither an outage nor waits that end at the same time cause a significant load spike.
+// See https://github.com/fleetdm/fleet/issues/42848
 #[test]
 fn agents_spread_their_retries_after_outage() {
     let herds = match full_size_scenario() {

@@ -128,8 +128,9 @@ impl Fleet {
     }
 }
 
-// case L38: an outage causes no herd. The longer it lasts, the wider the backoffs spread the
+// An outage causes no herd. The longer it lasts, the wider the backoffs spread the
 // returning agents.
+// See https://github.com/fleetdm/fleet/issues/42848
 #[test]
 fn outage_causes_no_thundering_herd() {
     // Rows: the outage length, the peak limit for the next minute, and the backoff reached (10 s,
@@ -155,7 +156,8 @@ fn outage_causes_no_thundering_herd() {
     });
 }
 
-// case L38: a power cut causes no herd, although all agents start within one second.
+// A power cut causes no herd, although all agents start within one second.
+// See https://github.com/fleetdm/fleet/issues/42848
 #[test]
 fn power_cut_causes_no_thundering_herd() {
     let mut fleet = Fleet::settled();

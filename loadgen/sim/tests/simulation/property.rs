@@ -283,7 +283,8 @@ struct SeedResult {
     checks: BTreeMap<u8, u64>,
 }
 
-// case L50: rerunning a seed gives the same digest.
+// Rerunning a seed gives the same digest.
+// See https://github.com/tokio-rs/turmoil/issues/123
 #[test]
 fn agents_recover_from_random_faults_reproducibly() {
     let seeds = seeds(500);

@@ -1,0 +1,115 @@
+//! Chooses and redacts the exchanges that go into a shard's result.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use record::agents::AgentName;
+use record::internal::{ExchangeGroup, ExchangePool, GROUPS_PER_TOPIC, RecordedExchange, Topic};
+use record::offenders::Period;
+
+use super::{Capture, Offences, StoredCapture};
+
+/// The number of exchanges of one agent in a group.
+const GROUP_LENGTH: usize = 6;
+
+/// Groups `captures` by the `offences`, by the `agents` that an expectation may name, and as samples of failed and slow requests.
+/// `slowest` has the candidates for the period of each latency expectation.
+pub fn build_pool(
+    mut captures: Vec<Arc<StoredCapture>>,
+    slowest: &[(Period, Arc<StoredCapture>)],
+    offences: &Offences,
+    agents: &[AgentName],
+    redact: impl Fn(&Capture, &str) -> RecordedExchange,
+) -> ExchangePool {
+    captures.sort_by_key(|it| (it.number, Arc::as_ptr(&it.spec)));
+    captures.dedup_by_key(|it| (it.number, Arc::as_ptr(&it.spec)));
+    let record = |stored: &StoredCapture, problem: Option<String>| RecordedExchange {
+        problem,
+        ..redact(&stored.capture, &stored.agent().to_string())
+    };
+    let of_agent = |agent: &AgentName, offence: Option<(u64, &str)>| {
+        let until = offence.map_or(u64::MAX, |it| it.0);
+        let own = captures
+            .iter()
+            .rev()
+            .filter(|it| it.number <= until && it.is_of(agent));
+        let problem = |number| {
+            offence
+                .filter(|it| it.0 == number)
+                .map(|it| it.1.trim().to_owned())
+        };
+        let records = own
+            .take(GROUP_LENGTH)
+            .map(|it| record(it, problem(it.number)));
+        Vec::from_iter(records)
+    };
+    let mut groups = Vec::new();
+    for offences in &offences.0 {
+        let severity = offences.kind.map_or(0, |kind| kind as u64);
+        for (position, (message, source)) in offences.by_message.iter().enumerate() {
+            // The first violation of each kind ranks before any second one.
+            let is_repeat = offences.kind.is_some() && position > 0;
+            groups.push(ExchangeGroup {
+                topic: Topic::Check(offences.check.clone()),
+                rank: ((u64::from(is_repeat) << 8) | severity, message.clone()),
+                exchanges: of_agent(
+                    &source.agent,
+                    source.number.map(|it| (it, message.as_str())),
+                ),
+            });
+        }
+    }
+    groups.extend((0..).zip(agents).map(|(position, agent)| ExchangeGroup {
+        topic: Topic::Agent(agent.clone()),
+        rank: (position, String::new()),
+        exchanges: of_agent(agent, None),
+    }));
+    let mut samples = BTreeMap::<Topic, Vec<&StoredCapture>>::new();
+    for stored in &captures {
+        let topic = match stored.has_failed() {
+            true => Topic::Failed(stored.endpoint, stored.status()),
+            false => Topic::Slow(stored.endpoint),
+        };
+        samples.entry(topic).or_default().push(stored);
+    }
+    for (period, stored) in slowest {
+        let topic = Topic::SlowDuring(stored.endpoint, *period);
+        samples.entry(topic).or_default().push(stored);
+    }
+    for (topic, mut samples) in samples {
+        match topic {
+            Topic::Slow(_) | Topic::SlowDuring(..) => {
+                samples.sort_by_key(|it| Reverse(it.capture.duration));
+            }
+            _ => samples.sort_by_key(|it| it.capture.at),
+        }
+        groups.extend(
+            (0..)
+                .zip(samples)
+                .take(GROUPS_PER_TOPIC)
+                .map(|(position, stored)| {
+                    let (endpoint, duration) = (stored.endpoint, stored.capture.duration);
+                    // The first failure of each kind ranks before any second one.
+                    let (rank, problem) = match (&topic, stored.status()) {
+                        (Topic::Slow(_) | Topic::SlowDuring(..), _) => (
+                            u64::from(u32::MAX).saturating_sub(duration.0),
+                            format!("took {duration}"),
+                        ),
+                        (_, Some(status)) => (position, format!("failed with HTTP {status}")),
+                        (_, None) => (position, "got no response".to_owned()),
+                    };
+                    ExchangeGroup {
+                        topic: topic.clone(),
+                        rank: (rank, stored.capture.at.to_string()),
+                        exchanges: vec![record(
+                            stored,
+                            Some(format!("the {endpoint} request {problem}")),
+                        )],
+                    }
+                }),
+        );
+    }
+    groups.retain(|it| !it.exchanges.is_empty());
+    ExchangePool::new(groups)
+}

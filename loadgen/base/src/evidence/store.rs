@@ -1,0 +1,245 @@
+//! The captures of one metrics collector, in bounded memory.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
+
+use http::HeaderValue;
+use protocol::endpoint::Endpoint;
+use record::Micros;
+use record::agents::AgentName;
+use record::internal::{CheckCounts, GROUPS_PER_KIND, GROUPS_PER_TOPIC};
+use record::offenders::Period;
+use scenario::internal::CompiledChecks;
+
+use super::{Capture, Offences, Redactor, Source};
+use crate::plan::population::AgentSpec;
+
+/// A routine sync is needed only until the content checks have seen it.
+const RECENT_BYTES_MAX: usize = 512 << 10;
+/// About a thousand enrollments, new documents, operations, events and errors.
+const NOTABLE_BYTES_MAX: usize = 4 << 20;
+/// The approximate size of a capture without its bodies and the values of its response headers.
+const OVERHEAD_BYTES: usize = 2 << 10;
+
+/// The settings that the agents of a shard share.
+#[derive(Debug)]
+pub struct Recording {
+    pub redactor: Redactor,
+    pub checks: CompiledChecks,
+}
+
+/// A capture with its agent.
+#[derive(Debug)]
+pub struct StoredCapture {
+    pub(super) spec: Arc<AgentSpec>,
+    /// Increases with each capture of a store, from 1.
+    pub(super) number: u64,
+    pub(super) endpoint: Endpoint,
+    pub(super) capture: Capture,
+}
+
+impl StoredCapture {
+    pub(super) fn agent(&self) -> AgentName {
+        AgentName {
+            cluster: self.spec.cluster.to_string(),
+            node: self.spec.node.to_string(),
+        }
+    }
+
+    pub(super) fn is_of(&self, agent: &AgentName) -> bool {
+        self.spec.node.as_str() == agent.node && self.spec.cluster.as_str() == agent.cluster
+    }
+
+    pub(super) fn status(&self) -> Option<u16> {
+        self.capture.response.as_ref().ok().map(|it| it.status)
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        !matches!(self.status(), Some(200..=299 | 304))
+    }
+
+    fn bytes(&self) -> usize {
+        let response = self.capture.response.as_ref();
+        let received = response.map_or(0, |it| {
+            it.body.len() + it.headers.values().map(HeaderValue::len).sum::<usize>()
+        });
+        OVERHEAD_BYTES + self.capture.body.len() + received
+    }
+
+    fn compacted(&self) -> Arc<Self> {
+        Arc::new(Self {
+            spec: Arc::clone(&self.spec),
+            capture: self.capture.compacted(),
+            ..*self
+        })
+    }
+}
+
+/// The latest captures that fit a size. It always has room for one.
+#[derive(Debug, Clone, Default)]
+struct Ring {
+    captures: VecDeque<Arc<StoredCapture>>,
+    bytes: usize,
+}
+
+impl Ring {
+    fn push(&mut self, capture: Arc<StoredCapture>, bytes_max: usize) {
+        self.bytes += capture.bytes();
+        while self.bytes > bytes_max
+            && let Some(oldest) = self.captures.pop_front()
+        {
+            self.bytes -= oldest.bytes();
+        }
+        self.captures.push_back(capture);
+    }
+}
+
+/// Recent exchanges, and those that a failure is likely to need. It is empty in virtual time.
+#[derive(Debug, Clone, Default)]
+pub struct Store {
+    pub recording: Option<Arc<Recording>>,
+    count: u64,
+    /// By agent, the number of its latest capture.
+    latest: Vec<u64>,
+    recent: Ring,
+    notable: Ring,
+    failed: BTreeMap<(Endpoint, Option<u16>), Vec<Arc<StoredCapture>>>,
+    /// In the whole run, and in the period of each latency expectation.
+    slowest: BTreeMap<(Endpoint, Period), Vec<Arc<StoredCapture>>>,
+    /// Protocol violations and failures of user-defined checks.
+    pub offences: Offences,
+    pub checks: BTreeMap<String, CheckCounts>,
+}
+
+// The released `MetricsCollector` has these traits. `recording` lacks them, but a panic cannot leave it half changed.
+impl UnwindSafe for Store {}
+impl RefUnwindSafe for Store {}
+
+impl Store {
+    /// `periods` are those of the latency expectations that evaluate the request.
+    pub(crate) fn push(
+        &mut self,
+        agent: usize,
+        spec: &Arc<AgentSpec>,
+        endpoint: Endpoint,
+        capture: Capture,
+        periods: impl Iterator<Item = Period>,
+    ) {
+        self.count += 1;
+        self.latest.resize(self.latest.len().max(agent + 1), 0);
+        self.latest[agent] = self.count;
+        let mut stored = Arc::new(StoredCapture {
+            spec: Arc::clone(spec),
+            number: self.count,
+            endpoint,
+            capture,
+        });
+        if stored.has_failed() || !matches!(endpoint, Endpoint::Sync | Endpoint::CheckIn) {
+            stored = stored.compacted();
+            self.notable.push(Arc::clone(&stored), NOTABLE_BYTES_MAX);
+        } else {
+            self.recent.push(Arc::clone(&stored), RECENT_BYTES_MAX);
+        }
+        if stored.has_failed() {
+            let kind = (endpoint, stored.status());
+            if self.failed.len() < GROUPS_PER_KIND || self.failed.contains_key(&kind) {
+                let first = self.failed.entry(kind).or_default();
+                first.extend((first.len() < GROUPS_PER_TOPIC).then_some(stored));
+            }
+            return;
+        }
+        for period in periods.chain([Period::Run]) {
+            let slowest = self.slowest.entry((endpoint, period)).or_default();
+            let last = slowest.get(GROUPS_PER_TOPIC - 1);
+            // Several expectations may have the same period.
+            if last.is_none_or(|it| it.capture.duration < stored.capture.duration)
+                && slowest.iter().all(|it| it.number != stored.number)
+            {
+                slowest.push(Arc::clone(&stored));
+                slowest.sort_by_key(|it| Reverse(it.capture.duration));
+                slowest.truncate(GROUPS_PER_TOPIC);
+            }
+        }
+    }
+
+    /// The agent's latest exchange, which is then kept as a notable one.
+    pub(crate) fn keep_latest(&mut self, agent: usize) -> Option<Source> {
+        let number = self.latest.get(agent).copied().filter(|it| *it > 0)?;
+        let is_latest = |it: &Arc<StoredCapture>| it.number == number;
+        if let Some(position) = self.recent.captures.iter().rposition(is_latest) {
+            let stored = self.recent.captures.remove(position)?;
+            self.recent.bytes -= stored.bytes();
+            self.notable.push(stored.compacted(), NOTABLE_BYTES_MAX);
+        }
+        self.source(self.notable.captures.iter().rfind(|it| is_latest(it))?)
+    }
+
+    /// The latest notable exchange in which the agent can have received sealed secrets.
+    pub(crate) fn latest_with_secrets(&self, agent: &AgentName) -> Option<Source> {
+        self.source(self.notable.captures.iter().rfind(|it| {
+            matches!(it.endpoint, Endpoint::Enroll | Endpoint::Sync)
+                && !it.has_failed()
+                && it.is_of(agent)
+        })?)
+    }
+
+    fn source(&self, stored: &Arc<StoredCapture>) -> Option<Source> {
+        self.recording.as_ref()?;
+        Some(Source {
+            agent: stored.agent(),
+            number: Some(stored.number),
+            request_id: stored.capture.describe_id(),
+            capture: Some(Arc::clone(stored)),
+        })
+    }
+
+    /// Counts the outcome of a user-defined check on the agent's latest exchange.
+    pub(crate) fn count_check(
+        &mut self,
+        agent: usize,
+        at: Micros,
+        name: &str,
+        outcome: Result<(), String>,
+    ) {
+        let mut counts = CheckCounts {
+            passed: outcome.is_ok().into(),
+            failed: outcome.is_err().into(),
+            first_failure: None,
+        };
+        let known = self.checks.get(name).map_or(0, |it| it.failed);
+        if let Err(cause) = outcome
+            && known < GROUPS_PER_TOPIC as u64
+            && let Some(source) = self.keep_latest(agent)
+        {
+            let cause = source.cite(cause);
+            // The padded time makes the first failure sort first.
+            let message = format!("{:>9.3} s: {}: {cause}", at.as_seconds(), source.agent);
+            self.offences.record(name, None, &message, &source);
+            counts.first_failure = Some((at, source.agent, cause));
+        }
+        match self.checks.get_mut(name) {
+            Some(known) => known.add(counts),
+            None => drop(self.checks.insert(name.to_owned(), counts)),
+        }
+    }
+
+    /// The slowest successes in the periods of the latency expectations.
+    pub fn slowest_by_period(&self) -> impl Iterator<Item = (Period, Arc<StoredCapture>)> {
+        self.slowest
+            .iter()
+            .filter(|((_, period), _)| *period != Period::Run)
+            .flat_map(|((_, period), slowest)| slowest.iter().map(|it| (*period, Arc::clone(it))))
+    }
+
+    /// Every capture that is still in memory, some more than once.
+    pub fn captures(&self) -> impl Iterator<Item = Arc<StoredCapture>> {
+        let samples = self.failed.values().chain(self.slowest.values()).flatten();
+        let rings = self.recent.captures.iter().chain(&self.notable.captures);
+        rings
+            .chain(samples)
+            .cloned()
+            .chain(self.offences.captures())
+    }
+}

@@ -1,0 +1,114 @@
+//! Events of agents that check in with a Manager.
+
+use agent_core::checkin;
+use agent_core::checkin::log_event::RunOutcome;
+use agent_core::internal;
+use agent_core::log_event::LogEvent;
+use agent_core::machine::{Action, Input};
+use protocol::checkin::{CheckInErrorResponse, EntityTag, Reply};
+use record::responses::{ErrorKind, Occurrences};
+use record::series::Gauge;
+use record::{Micros, Outcome};
+
+use super::MetricsCollector;
+
+impl MetricsCollector {
+    /// Records the start of a check-in run or an agent process. A host that has never synced counts as enrolling.
+    #[doc(hidden)]
+    pub fn process_started(&mut self, index: usize, at: Micros) {
+        if matches!(self.agents[index].state, Gauge::Waiting | Gauge::Down) {
+            let to = match self.agents[index].set_up {
+                true => Gauge::Healthy,
+                false => Gauge::Enrolling,
+            };
+            self.set_state(index, to, at);
+        }
+    }
+
+    /// Records an input of a check-in agent.
+    pub(crate) fn check_in_input(&mut self, index: usize, input: &Input<internal::checkin::Agent>) {
+        if let Input::Reply(_, reply) = input {
+            self.list_manager_error(index, reply);
+            if let Ok(Reply::Snapshot { snapshot, .. }) = reply {
+                self.agents[index].site_is_unknown = matches!(snapshot.site(), Ok(None));
+            }
+        }
+    }
+
+    /// Records an action of a check-in agent.
+    pub(crate) fn check_in_action(
+        &mut self,
+        index: usize,
+        action: &Action<internal::checkin::Agent>,
+        at: Micros,
+    ) {
+        match action {
+            Action::Store(_, durable) => self.snapshot_applied(index, durable.applied.as_ref()),
+            Action::Note(LogEvent::CheckIn(event)) => self.handle_check_in_event(index, event, at),
+            _ => {}
+        }
+    }
+
+    /// Records the end of a check-in run. A finished run counts as a sync.
+    pub(super) fn check_in_ended(&mut self, index: usize, ending: &RunOutcome, at: Micros) {
+        if let RunOutcome::Refused(rejection) = ending {
+            self.list_rejected_snapshot(index, rejection);
+        }
+        if *ending != RunOutcome::Finished {
+            self.set_state(index, Gauge::BackingOff, at);
+            return;
+        }
+        let agent = &mut self.agents[index];
+        agent.set_up = true;
+        agent.enrolled_at.get_or_insert(at);
+        self.set_state(index, Gauge::Healthy, at);
+        self.record_sync(index, at);
+    }
+
+    /// Lists a valid response whose snapshot the host rejected among the errors. A Manager responds
+    /// to an unknown site with HTTP 200 and an empty snapshot.
+    fn list_rejected_snapshot(&mut self, index: usize, rejection: &CheckInErrorResponse) {
+        let (Some((endpoint, outcome @ Outcome::Ok)), Some(message)) =
+            (self.agents[index].last_call, &rejection.message)
+        else {
+            return;
+        };
+        let code = match self.agents[index].site_is_unknown {
+            true => "unknown_site",
+            false => "other_site",
+        };
+        let kind = ErrorKind {
+            injected: self.agents[index]
+                .interference
+                .caused(Outcome::BrokenAnswer),
+            endpoint,
+            outcome,
+            status: Some(rejection.status),
+            code: Some(code.to_owned()),
+        };
+        (self.fleet.responses).error(kind, &Occurrences::one(Some(message)));
+    }
+
+    /// Records that a snapshot is fully applied. Only the end of the tag is compared, because a
+    /// proxy may change its prefix.
+    pub(super) fn snapshot_applied(&mut self, index: usize, tag: Option<&EntityTag>) {
+        let agent = &mut self.agents[index];
+        if let Some((newest, generation)) = &agent.site
+            && tag.is_some_and(|tag| tag.as_str().ends_with(&newest.as_str()[1..]))
+        {
+            agent.reported_generation = *generation;
+        }
+    }
+
+    pub(super) fn handle_check_in_event(
+        &mut self,
+        index: usize,
+        event: &checkin::log_event::LogEvent,
+        at: Micros,
+    ) {
+        self.remember_check_in(index, event, at);
+        if let checkin::log_event::LogEvent::Leaves(ending) = event {
+            self.check_in_ended(index, ending, at);
+        }
+    }
+}

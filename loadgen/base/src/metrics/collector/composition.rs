@@ -1,0 +1,64 @@
+//! Follows the version and the clock correction that each agent reports.
+
+use std::sync::Arc;
+
+use protocol::id::AgentVersion;
+use record::Micros;
+use record::internal::{ClockOffset, Details};
+
+use super::MetricsCollector;
+
+/// The number of points in time to which the changes of a long run are rounded.
+const POINTS_MAX: u64 = 2_000;
+
+impl MetricsCollector {
+    /// Notes the version in a request, if it has changed.
+    pub(super) fn note_version(&mut self, index: usize, version: &AgentVersion, at: Micros) {
+        let second = self.rounded_second(at);
+        let previous = self.histories.version(index);
+        if previous == Some(version) {
+            return;
+        }
+        self.composition.change_version(
+            second,
+            previous.map(AgentVersion::as_str),
+            version.as_str(),
+        );
+        self.assign_cohorts(index, version);
+        Arc::make_mut(&mut self.histories).set_version(index, version);
+        self.remember_milestone(index, &format!("runs agent {version}"), at);
+    }
+
+    /// Notes the `clock_offset_ms` in a report.
+    pub(super) fn note_clock_correction(&mut self, index: usize, offset_ms: i64, at: Micros) {
+        let seconds = (offset_ms / 1_000).clamp(i32::MIN.into(), i32::MAX.into()) as i32;
+        let previous = self.agents[index]
+            .clock_correction
+            .replace(seconds)
+            .map(ClockOffset::of);
+        if previous != Some(ClockOffset::of(seconds)) {
+            self.composition.change_clock(
+                self.rounded_second(at),
+                previous,
+                ClockOffset::of(seconds),
+            );
+        }
+    }
+
+    fn rounded_second(&self, at: Micros) -> u64 {
+        let width = (self.window.until.0 / 1_000_000)
+            .div_ceil(POINTS_MAX)
+            .clamp(1, 3_600);
+        at.0 / 1_000_000 / width * width
+    }
+
+    /// The collector's part of the metrics by version and clock offset.
+    #[doc(hidden)]
+    pub fn version_details(&self) -> Details {
+        Details {
+            cohorts: self.cohort_metrics(),
+            composition: self.composition.clone(),
+            ..Details::default()
+        }
+    }
+}

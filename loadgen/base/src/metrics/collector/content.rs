@@ -1,0 +1,96 @@
+//! Passes responses to the content checks and to the store of evidence.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use protocol::endpoint::Endpoint;
+use protocol::id::AgentId;
+use protocol::pbx::call::ResponseBody;
+use record::Micros;
+
+use super::{MetricsCollector, Origin};
+use crate::content::{Checker, DecryptedContent, NewContent, SentReports};
+use crate::evidence::Capture;
+use crate::plan::population::AgentSpec;
+
+impl MetricsCollector {
+    /// Stores the agent's exchange that ended at `at`.
+    pub(crate) fn keep_exchange(
+        &mut self,
+        index: usize,
+        spec: &Arc<AgentSpec>,
+        endpoint: Endpoint,
+        capture: Capture,
+        at: Micros,
+    ) {
+        let started = self.agents[index].request_started;
+        let rules = self.fleet.unwanted.iter().map(|it| it.of);
+        let periods = rules
+            .filter(|it| it.is_about_latency() && it.covers(endpoint, started, at, self.window))
+            .map(|it| it.during);
+        self.evidence.push(index, spec, endpoint, capture, periods);
+    }
+
+    /// Returns the parts of a successful response that must be decrypted and passed to [`Self::check_content`].
+    #[doc(hidden)]
+    pub fn new_content(&mut self, index: usize, body: &ResponseBody) -> Option<NewContent> {
+        if self.agents[index].interference.origin != Origin::Target {
+            self.content.skip_response(index);
+            self.content.search(index);
+            return None;
+        }
+        self.content.now = self.agents[index].request_started;
+        let new = match body {
+            ResponseBody::Events(_) => self.check_latest(index, |it| it.response(index, body)),
+            _ => self.content.response(index, body),
+        };
+        if new.is_none() {
+            self.content.search(index);
+        }
+        new
+    }
+
+    /// Runs content checks on the agent's latest exchange, which any violation then cites.
+    pub(crate) fn check_latest<T>(
+        &mut self,
+        index: usize,
+        check: impl FnOnce(&mut Checker) -> T,
+    ) -> T {
+        self.content.set_source(self.evidence.keep_latest(index));
+        let outcome = check(&mut self.content);
+        self.content.set_source(None);
+        outcome
+    }
+
+    #[doc(hidden)]
+    pub fn check_content(&mut self, index: usize, decrypted: DecryptedContent) {
+        // With release keys the agent opens its document itself, and reports the same secret.
+        if let Some(field) = decrypted.unopenable().filter(|_| !self.has_release_keys) {
+            self.record_unopenable_secret(index, field);
+        }
+        self.content.now = self.agents[index].request_ended;
+        self.check_latest(index, |it| it.check(index, decrypted));
+    }
+
+    /// Records that the portal has confirmed the revocation of these agents, which may belong to other collectors.
+    #[doc(hidden)]
+    pub fn revoked(&mut self, identities: &BTreeSet<AgentId>, at: Micros) {
+        for (index, agent) in self.agents.iter().enumerate() {
+            if agent
+                .identity
+                .as_ref()
+                .is_some_and(|it| identities.contains(it))
+            {
+                self.content.revoked(index, at);
+            }
+        }
+    }
+
+    /// A portal may delete the report of an agent that it has revoked.
+    #[doc(hidden)]
+    pub fn sent_reports(&self) -> impl Iterator<Item = SentReports> {
+        self.indexed_identities()
+            .filter(|(_, index)| !self.agents[*index].rejection_expected)
+            .filter_map(|(id, index)| self.content.sent_reports(index, id))
+    }
+}

@@ -1,0 +1,189 @@
+//! Describes agents' events for their histories, and exports the histories of named agents.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use agent_core::checkin::log_event::{LogEvent as CheckInEvent, RunOutcome};
+use agent_core::log_event::{LogEvent, Severity};
+use record::agents::AgentName;
+use record::history::HistoryEventKind::{Problem, Routine, State};
+use record::history::{AgentHistory, HistoryEventKind, visit_rankings};
+use record::internal::Event;
+use record::series::Gauge;
+use record::{Fleet, Micros};
+
+use super::MetricsCollector;
+
+/// A single event that other agents are likely to have too.
+fn event(at: Micros, kind: HistoryEventKind, text: &str) -> Event<'_> {
+    Event {
+        at,
+        kind,
+        text,
+        duration: Micros::ZERO,
+        is_common: true,
+    }
+}
+
+fn kind_of(severity: Severity) -> HistoryEventKind {
+    match severity {
+        Severity::Warn | Severity::Error => Problem,
+        _ => Routine,
+    }
+}
+
+impl MetricsCollector {
+    /// The only way for text to enter a history. It removes secrets and escapes control characters.
+    fn remember(&mut self, index: usize, event: Event<'_>) {
+        let redacted =
+            (!self.histories.is_shared(event.text)).then(|| self.redact_secrets(index, event.text));
+        let text = redacted.as_deref().unwrap_or(event.text);
+        Arc::make_mut(&mut self.histories).event(index, Event { text, ..event });
+        self.refresh_followed(index);
+    }
+
+    /// Adds the agent's latest request, which has no error details.
+    pub(super) fn remember_request(&mut self, index: usize) {
+        let agent = &self.agents[index];
+        if let Some(request) = agent.last_call {
+            let (at, duration) = (agent.request_ended, agent.request_duration());
+            Arc::make_mut(&mut self.histories).request(index, at, request, duration);
+            self.refresh_followed(index);
+        }
+    }
+
+    /// Adds the agent's latest request, which failed.
+    pub(super) fn remember_error(
+        &mut self,
+        index: usize,
+        status: Option<u16>,
+        code: Option<&str>,
+        detail: Option<&str>,
+    ) {
+        let agent = &self.agents[index];
+        let Some((endpoint, outcome)) = agent.last_call else {
+            return;
+        };
+        let status = status.map_or_else(String::new, |status| format!("HTTP {status} "));
+        let code = code.map_or_else(|| outcome.to_string(), str::to_owned);
+        let injected = match agent.interference.caused(outcome) {
+            true => " (injected)",
+            false => "",
+        };
+        let detail = detail.filter(|it| *it != code);
+        let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
+        let text = format!("{endpoint}: {status}{code}{injected}{detail}");
+        let failure = Event {
+            duration: agent.request_duration(),
+            ..event(agent.request_ended, Problem, &text)
+        };
+        self.remember(index, failure);
+    }
+
+    pub(super) fn remember_state(&mut self, index: usize, state: Gauge, at: Micros) {
+        // The log event that causes one of these states describes it, with the length of the wait.
+        if !matches!(state, Gauge::BackingOff | Gauge::ToldToWait) {
+            self.remember(index, event(at, State, &format!("state: {state}")));
+        }
+    }
+
+    /// Adds an event that a full history keeps longer than its requests.
+    pub(super) fn remember_milestone(&mut self, index: usize, text: &str, at: Micros) {
+        self.remember(index, event(at, State, text));
+    }
+
+    /// Adds a log event, without the counters and IDs that would keep repeats from collapsing.
+    pub(super) fn remember_log_event(&mut self, index: usize, logged: &LogEvent, at: Micros) {
+        let last_call = self.agents[index].last_call;
+        let has_failed = last_call.is_some_and(|(_, outcome)| !outcome.is_success());
+        let mut kind = kind_of(logged.severity());
+        let (text, wait_ms) = match logged {
+            LogEvent::BackedOff { wait_ms, .. } if has_failed => {
+                ("backing off".to_owned(), *wait_ms)
+            }
+            LogEvent::BackedOff { why, wait_ms, .. } => (format!("backing off: {why}"), *wait_ms),
+            LogEvent::PortalWait { wait_ms, .. } => {
+                ("waiting for Retry-After".to_owned(), *wait_ms)
+            }
+            LogEvent::StoreFailed { message, .. } => {
+                (format!("cannot save the state: {message}"), 0)
+            }
+            LogEvent::Enrolled { .. } => ("enrolled".to_owned(), 0),
+            LogEvent::KeysRotated { .. } => ("keys rotated".to_owned(), 0),
+            LogEvent::StepEnded {
+                step, succeeded, ..
+            } => {
+                kind = if *succeeded { Routine } else { Problem };
+                let outcome = if *succeeded { "succeeded" } else { "failed" };
+                (format!("operation step {step} {outcome}"), 0)
+            }
+            LogEvent::ClockCorrected { .. } if kind == Routine => {
+                kind = State;
+                (logged.to_string(), 0)
+            }
+            LogEvent::UpdateBegun { .. } | LogEvent::Updated { .. } => {
+                kind = State;
+                (logged.to_string(), 0)
+            }
+            _ => (logged.to_string(), 0),
+        };
+        let described = Event {
+            duration: Micros::from_ms(wait_ms),
+            is_common: !matches!(
+                logged,
+                LogEvent::OperationAccepted { .. }
+                    | LogEvent::OperationEnded { .. }
+                    | LogEvent::ClockCorrected { .. }
+            ),
+            ..event(at, kind, &text)
+        };
+        self.remember(index, described);
+    }
+
+    pub(super) fn remember_check_in(&mut self, index: usize, logged: &CheckInEvent, at: Micros) {
+        let text = match logged {
+            CheckInEvent::Leaves(RunOutcome::Finished) => return,
+            CheckInEvent::NewSnapshot { .. } => "new snapshot".to_owned(),
+            _ => logged.to_string(),
+        };
+        self.remember(index, event(at, kind_of(logged.severity()), &text));
+    }
+
+    pub(super) fn history(&self, index: usize) -> Option<AgentHistory> {
+        let (events, omitted) = self.histories.events(index)?;
+        Some(AgentHistory::new(self.name(index), events, omitted))
+    }
+
+    /// The history of an agent, if it belongs to this collector.
+    pub(crate) fn history_of(&self, name: &AgentName) -> Option<AgentHistory> {
+        if self.histories.is_empty() {
+            return None;
+        }
+        let index = self.agents.iter().position(|agent| {
+            agent.node.as_str() == name.node && agent.cluster.as_str() == name.cluster
+        })?;
+        self.history(index)
+    }
+
+    /// Attaches the histories of this collector's agents to rankings that were made elsewhere.
+    #[doc(hidden)]
+    pub fn attach_histories_to(&self, fleet: &mut Fleet) {
+        visit_rankings(fleet, &mut [], &mut |it| {
+            it.attach_histories(&mut |name| self.history_of(name));
+        });
+    }
+
+    /// Attaches histories to the first agents of every ranking, after [`Self::close`].
+    pub(crate) fn attach_histories(&mut self) {
+        let mut wanted = BTreeMap::new();
+        visit_rankings(&mut self.fleet, self.recorder.windows_mut(), &mut |it| {
+            it.attach_histories(&mut |name| wanted.insert(name.clone(), None).flatten());
+        });
+        for (name, history) in &mut wanted {
+            *history = self.history_of(name);
+        }
+        visit_rankings(&mut self.fleet, self.recorder.windows_mut(), &mut |it| {
+            it.attach_histories(&mut |name| wanted.get(name).cloned().flatten());
+        });
+    }
+}

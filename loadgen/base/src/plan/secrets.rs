@@ -1,0 +1,39 @@
+//! The secrets of a run.
+
+use fleet_sim::host::TOKEN_MARK;
+use scenario::internal::{Action, Scenario};
+
+/// The strings that the secret-leak invariant searches for: every secret that the scenario gives
+/// the portal as plain text, and the prefix of simulated nodes' tokens.
+pub fn canaries(scenario: &Scenario) -> Vec<String> {
+    let later_documents = scenario
+        .timeline
+        .iter()
+        .filter_map(|entry| match &entry.action {
+            Action::SetDocument { document, .. } => Some(&**document),
+            _ => None,
+        });
+    let mut canaries: Vec<String> = scenario
+        .portal
+        .document
+        .iter()
+        .chain(later_documents)
+        .flat_map(|document| document.plaintext_secrets())
+        .map(|secret| secret.expose().to_owned())
+        .collect();
+    // k3s sometimes prints node tokens in logs that users collect. Without a document the list
+    // stays empty, and the run reports that there was nothing to check.
+    if !canaries.is_empty() {
+        canaries.push(TOKEN_MARK.to_owned());
+    }
+    canaries.sort_unstable();
+    canaries.dedup();
+    canaries
+}
+
+/// Has these secrets removed from the text of other programs.
+pub(crate) fn register(secrets: &[String]) {
+    for secret in secrets {
+        agent_drive::secrets::add(secret);
+    }
+}

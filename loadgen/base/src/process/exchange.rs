@@ -1,0 +1,260 @@
+//! A request and its response, decoded into the canonical dialect.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mock_portal::internal::check_in::CheckInReport;
+use mock_portal::internal::tap::{Capture, Messages};
+use mock_portal::journal::Entry;
+use portal_core::Explanation;
+use protocol::checkin;
+use protocol::dialect::Dialect;
+use protocol::endpoint::{self, Endpoint, Route};
+use protocol::hash::Sha256Hex;
+use protocol::internal::HeaderField;
+use protocol::json::{self, JsonError};
+use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody, read_reply};
+use protocol::pbx::sync::SyncReport;
+use protocol::problem::ProblemCode;
+use record::Outcome;
+use scenario::internal::Fault;
+use tokio::time::Instant;
+
+pub struct Exchange {
+    #[doc(hidden)]
+    pub began: Duration,
+    #[doc(hidden)]
+    pub ended: Duration,
+    #[doc(hidden)]
+    pub entry: Entry,
+    #[doc(hidden)]
+    pub messages: Messages,
+    /// `None` for a check-in or an invalid request.
+    #[doc(hidden)]
+    pub request: Option<Request>,
+    /// Equal for requests with the same path and body.
+    #[doc(hidden)]
+    pub digest: Sha256Hex,
+    /// The time in the signature, in Unix seconds.
+    #[doc(hidden)]
+    pub signed_at: Option<u64>,
+    pub(super) signature: Option<String>,
+    #[doc(hidden)]
+    pub outcome: Outcome,
+    /// `None` unless the response certainly reached the agent.
+    pub(crate) reply: Option<Reply>,
+    #[doc(hidden)]
+    pub manager_reply: Option<checkin::Reply>,
+}
+
+impl Exchange {
+    pub(super) fn read(capture: Capture, dialect: &Dialect, origin: Instant) -> Self {
+        let Capture {
+            began,
+            ended,
+            entry,
+            messages,
+        } = capture;
+        let header = |name: &str| messages.headers.get(name)?.to_str().ok();
+        let route = endpoint::route(dialect, entry.method.as_str(), &entry.target).ok();
+        let mut exchange = Self {
+            began: began - origin,
+            ended: ended - origin,
+            request: route.and_then(|route| read_request(route, &messages.body, dialect)),
+            digest: Sha256Hex::of(&[entry.target.as_bytes(), &messages.body].concat()),
+            signed_at: dialect
+                .header_field(HeaderField::Timestamp, header)
+                .and_then(|it| Some(dialect.parse_timestamp(it)?.0)),
+            signature: dialect
+                .header_field(HeaderField::Signature, header)
+                .map(str::to_owned),
+            outcome: Outcome::Aborted,
+            reply: None,
+            manager_reply: None,
+            entry,
+            messages,
+        };
+        exchange.read_response(dialect);
+        exchange
+    }
+
+    fn read_response(&mut self, dialect: &Dialect) {
+        if self.messages.faults.contains(&Fault::Refuse) {
+            self.outcome = Outcome::ConnectRefused;
+        }
+        let (Some(endpoint), Some(response)) = (self.entry.endpoint, &self.messages.response)
+        else {
+            return;
+        };
+        if let Some(outcome) = self.messages.faults.iter().find_map(loss) {
+            self.outcome = outcome;
+            return;
+        }
+        let names: Vec<_> = response
+            .headers
+            .iter()
+            .map(|(name, _)| name.to_lowercase())
+            .collect();
+        let values = response.headers.iter().map(|(_, value)| value.as_bytes());
+        let headers: Vec<_> = names.iter().map(String::as_str).zip(values).collect();
+        // The agent may give up on a slow response.
+        let arrives = !self
+            .messages
+            .faults
+            .iter()
+            .any(|it| matches!(it, Fault::Slow(_)));
+        if endpoint == Endpoint::CheckIn {
+            let reply = checkin::read_reply(response.status, &headers, &response.body);
+            (self.outcome, self.manager_reply) =
+                (Outcome::of_check_in(&reply), arrives.then_some(reply));
+        } else {
+            let reply = read_reply(dialect, endpoint, response.status, &headers, &response.body);
+            (self.outcome, self.reply) = (Outcome::of(&reply), arrives.then_some(reply));
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn is(&self, endpoint: Endpoint) -> bool {
+        self.entry.endpoint == Some(endpoint)
+    }
+
+    /// Whether the response is missing, or a fault destroys it on its way.
+    #[doc(hidden)]
+    pub fn is_lost(&self) -> bool {
+        self.messages.response.is_none() || self.messages.faults.iter().any(|it| loss(it).is_some())
+    }
+
+    #[doc(hidden)]
+    pub fn is_injected(&self) -> bool {
+        !self.entry.faults.is_empty() || self.messages.is_rewritten
+    }
+
+    /// The content of a successful response, even if it may not have arrived.
+    pub(crate) fn content(&self) -> Option<&ResponseBody> {
+        match (&self.reply, self.messages.is_rewritten) {
+            (Some(Reply::Done(content)), true) => Some(content),
+            (_, true) => None,
+            (_, false) => self.messages.content.as_ref(),
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn error(&self) -> Option<&ErrorResponse> {
+        match &self.reply {
+            Some(Reply::Refused(error)) => Some(error),
+            _ => None,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn code(&self) -> Option<ProblemCode> {
+        self.error()?.code
+    }
+
+    /// Why the portal rejected the request on its merits.
+    pub(super) fn rejection(&self) -> Option<&Explanation> {
+        let is_injected = self
+            .messages
+            .faults
+            .iter()
+            .any(|it| matches!(it, Fault::Problem(_)));
+        self.entry
+            .explanation
+            .as_deref()
+            .filter(|_| !is_injected && self.entry.code.is_some())
+    }
+
+    #[doc(hidden)]
+    pub fn report(&self) -> Option<&SyncReport> {
+        match &self.request {
+            Some(Request::Sync(report)) => Some(report),
+            _ => None,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn check_in(&self) -> Result<CheckInReport, JsonError> {
+        json::parse(&self.messages.body)
+    }
+
+    #[doc(hidden)]
+    pub fn sent_tag(&self) -> Option<&str> {
+        self.messages.headers.get("if-none-match")?.to_str().ok()
+    }
+
+    #[doc(hidden)]
+    pub fn received_tag(&self) -> Option<&str> {
+        let response = self
+            .messages
+            .response
+            .as_ref()
+            .filter(|it| it.status == 200)?;
+        response
+            .headers
+            .iter()
+            .find(|(name, _)| *name == "ETag")
+            .map(|(_, tag)| tag.as_str())
+    }
+
+    /// The endpoint, for messages.
+    pub(super) fn name(&self) -> &str {
+        self.entry
+            .endpoint
+            .map_or(&self.entry.target, |it| it.label())
+    }
+}
+
+impl fmt::Display for Exchange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} at {:.1} s, ended `{}`",
+            self.name(),
+            self.began.as_secs_f64(),
+            self.outcome
+        )?;
+        if let Some(SyncReport {
+            document,
+            agent_version,
+            ..
+        }) = self.report()
+        {
+            write!(
+                f,
+                ", with version {agent_version} and generation {} `{}`",
+                document.seen_generation, document.result
+            )?;
+            if let Some(message) = &document.message {
+                write!(f, ": {:.200}", agent_drive::secrets::redact(message))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The outcome at the agent, if the fault destroys the response.
+fn loss(fault: &Fault) -> Option<Outcome> {
+    match fault {
+        Fault::Reset(_) => Some(Outcome::Reset),
+        Fault::Close(_) => Some(Outcome::ClosedEarly),
+        Fault::Hang(_) => Some(Outcome::TimedOutAnswer),
+        Fault::FlipBit(_) | Fault::Framing(_) => Some(Outcome::BrokenAnswer),
+        _ => None,
+    }
+}
+
+fn read_request(route: Route, body: &[u8], dialect: &Dialect) -> Option<Request> {
+    let body = dialect.request_to_canonical(route.endpoint, body).ok()?;
+    Some(match route.endpoint {
+        Endpoint::Enroll => Request::Enroll(Arc::new(json::parse(&body).ok()?)),
+        Endpoint::Sync => Request::Sync(Arc::new(json::parse(&body).ok()?)),
+        Endpoint::Events => Request::Events {
+            operation: route.operation?,
+            body: Arc::new(json::parse(&body).ok()?),
+        },
+        Endpoint::Manifest => Request::Manifest(route.release?),
+        Endpoint::RotateKey => Request::RotateKey(Arc::new(json::parse(&body).ok()?)),
+        Endpoint::CheckIn => return None,
+    })
+}

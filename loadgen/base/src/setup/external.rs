@@ -1,0 +1,512 @@
+//! Preflight checks for an external target: address, credentials, reachability and capabilities.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent_core::port::Clock as _;
+use agent_core::time::Monotonic;
+use agent_drive::client::{Client, ControlHeaders};
+use agent_drive::{BaseUrl, Exchange, Failure, SystemClock, TimeoutMode, Transport};
+use portal_core::control::TokenLine;
+use protocol::hash::Sha256Hex;
+use record::label::Label as _;
+use record::result::{IndexRange, Protocol};
+use record::timeline::{Capability, Unavailable};
+use scenario::internal::{Action, Scenario};
+use serde::{Deserialize, Serialize};
+
+use super::options::{ExternalOptions, ExternalPortal, Options};
+use crate::plan::credentials::read_release_keys;
+use crate::plan::identities::Identities;
+use crate::plan::population::AgentSeed;
+use crate::plan::secrets::{canaries, register};
+use crate::plan::{NotStarted, preflight_failed};
+use crate::targets::address::TargetAddress;
+use crate::targets::external::adapter::{Adapter, ControlSource};
+use crate::targets::external::calls::ControlClient;
+
+/// An external target whose options and files are valid.
+pub struct ValidatedTarget {
+    pub address: TargetAddress,
+    pub is_loopback: bool,
+    pub client: Client,
+    control: Option<(ControlSource, ControlHeaders)>,
+    /// Empty without `--tokens`.
+    pub tokens: Vec<TokenLine>,
+    identities: Option<Identities>,
+    pub identities_dir: Option<PathBuf>,
+    /// The lock on `identities_dir`.
+    pub directory_lock: Option<File>,
+}
+
+/// An external target that responds.
+pub struct ConnectedTarget {
+    pub control: Option<Arc<ControlClient>>,
+    pub unavailable: Unavailable,
+    /// By population and agent; none for an agent that needs no token.
+    pub tokens: Vec<Vec<Option<TokenLine>>>,
+}
+
+/// The part of a [`ValidatedTarget`] that a shard on another machine needs. It contains
+/// credentials.
+#[derive(Serialize, Deserialize)]
+pub struct PortableTarget {
+    pub way: TargetAddress,
+    pub is_loopback: bool,
+    client: Client,
+    /// The value of `--control`, and its header lines.
+    control: Option<(String, Vec<String>)>,
+    tokens: Vec<TokenLine>,
+}
+
+impl PortableTarget {
+    pub fn unpack(self) -> Result<ValidatedTarget, String> {
+        let control = match self.control {
+            None => None,
+            Some((source, lines)) => Some((source.parse()?, ControlHeaders::read(&lines)?)),
+        };
+        Ok(ValidatedTarget {
+            address: self.way,
+            is_loopback: self.is_loopback,
+            client: self.client,
+            control,
+            tokens: self.tokens,
+            identities: None,
+            identities_dir: None,
+            directory_lock: None,
+        })
+    }
+}
+
+impl ValidatedTarget {
+    /// Validates the external target, if the options name one.
+    pub fn from_options(
+        options: &Options,
+        external: &ExternalOptions,
+        scenario: &Scenario,
+    ) -> Result<Option<Self>, NotStarted> {
+        let portal = options.portal.as_ref();
+        let target = portal.map(|it| Self::validate(it, options, external, scenario));
+        let target = target.transpose()?;
+        if let Some(target) = &target {
+            // An adapter may lack any capability, so `probe` checks again.
+            check_duration(scenario, &unavailable(&target.address, None, scenario))?;
+        }
+        Ok(target)
+    }
+
+    /// A copy for a shard that enrolls with `tokens`.
+    pub fn pack(&self, tokens: Vec<TokenLine>) -> PortableTarget {
+        let control = self.control.as_ref().map(|(source, headers)| {
+            let source = match source {
+                ControlSource::Url(url) => url.to_string(),
+                ControlSource::Command(command) => format!("cmd:{command}"),
+            };
+            let lines = headers.initial.iter().map(|(name, value)| {
+                format!("{name}: {}", String::from_utf8_lossy(value.as_bytes()))
+            });
+            (source, lines.collect())
+        });
+        PortableTarget {
+            way: self.address.clone(),
+            is_loopback: self.is_loopback,
+            client: self.client.with_fixed_headers(),
+            control,
+            tokens,
+        }
+    }
+
+    pub fn validate(
+        portal: &ExternalPortal,
+        options: &Options,
+        external: &ExternalOptions,
+        scenario: &Scenario,
+    ) -> Result<Self, NotStarted> {
+        let usage = |error: String| NotStarted::Usage(vec![error]);
+        let agents = scenario.agents();
+        let mut client = external.client.load().map_err(usage)?;
+        let control_headers = ControlHeaders::read(&external.control_headers).map_err(usage)?;
+        let (option, protocol, base) = match portal.is_manager {
+            true => (
+                "--manager",
+                Protocol::CheckIn,
+                BaseUrl::parse_manager(&portal.url),
+            ),
+            false => (
+                "--portal",
+                Protocol::Pbx,
+                BaseUrl::parse(&portal.url, client.dialect()),
+            ),
+        };
+        let base = base.map_err(|error| usage(format!("{option}: {error}")))?;
+        client.locate_dialect(&base);
+        let mut populations = scenario.populations.iter();
+        if let Some(other) = populations.find(|it| it.protocol != protocol) {
+            return Err(usage(format!(
+                "{option}: population `{}` uses `{}`, which this target does not serve; run it separately, or against the \
+                 embedded portal",
+                other.name,
+                other.protocol.label()
+            )));
+        }
+        if !base.is_loopback() && !options.owns_target {
+            return Err(usage(format!(
+                "{option}: {base} is not a loopback address. If you are authorized to load-test it, add --i-own-this-target"
+            )));
+        }
+        let control_url = match &external.control {
+            Some(ControlSource::Url(url)) => Some(url.clone()),
+            Some(ControlSource::Command(_)) if !external.control_headers.is_empty() => {
+                return Err(usage("--control-header: a `cmd:` adapter gets no headers; pass the value in its environment".to_owned()));
+            }
+            _ => None,
+        };
+        for (option, url) in [
+            ("--control", control_url),
+            ("--proxy", client.proxy().map_err(usage)?),
+        ] {
+            if let Some(url) = url.filter(|url| !url.is_loopback() && !options.owns_target) {
+                return Err(usage(format!(
+                    "{option}: {url} is not on this machine; if you are authorized to load-test it, add --i-own-this-target"
+                )));
+            }
+        }
+        if !portal.is_manager
+            && portal.tokens.is_none()
+            && external.control.is_none()
+            && portal.identities.is_none()
+        {
+            return Err(usage(
+                "--portal: an external portal needs tokens to enroll with (--tokens or --control), or agents that are enrolled \
+                 (--identities)"
+                    .to_owned(),
+            ));
+        }
+        let identities = match &portal.identities {
+            None => Ok(None),
+            Some(identities_dir) => Identities::open(identities_dir)
+                .and_then(|identities| Ok(Some((identities, Identities::lock(identities_dir)?))))
+                .map_err(|error| format!("--identities: {error}")),
+        };
+        let api_key = match &portal.api_key {
+            None => None,
+            Some(file) => {
+                let text = std::fs::read_to_string(file).map_err(|error| {
+                    preflight_failed(format!("--api-key-file: {}: {error}", file.display()))
+                })?;
+                let key = text.trim().to_owned();
+                if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
+                    let error = format!(
+                        "--api-key-file: {}: the file contains no key",
+                        file.display()
+                    );
+                    return Err(preflight_failed(error));
+                }
+                agent_drive::secrets::add_credential(&key);
+                Some(key)
+            }
+        };
+        let tokens = match &portal.tokens {
+            None => Ok(Vec::new()),
+            Some(tokens) => tokens
+                .read_with(agents, &portal.token_command, &client)
+                .map_err(|error| format!("--tokens: {error}")),
+        };
+        let release_keys = match &portal.release_key {
+            None => Ok(Vec::new()),
+            Some(file) => {
+                read_release_keys(file).map_err(|error| format!("--release-key: {error}"))
+            }
+        };
+        match (tokens, identities, release_keys) {
+            (Ok(tokens), Ok(identities), Ok(release_keys)) => {
+                let (identities, directory_lock) = identities.unzip();
+                Ok(Self {
+                    directory_lock,
+                    address: TargetAddress {
+                        url: base.to_string(),
+                        is_manager: portal.is_manager,
+                        ca_pem: client.ca_pem().map(str::to_owned),
+                        release_keys,
+                        api_key,
+                    },
+                    is_loopback: base.is_loopback(),
+                    client,
+                    control: external
+                        .control
+                        .clone()
+                        .map(|source| (source, control_headers)),
+                    tokens,
+                    identities,
+                    identities_dir: portal.identities.clone(),
+                })
+            }
+            (tokens, identities, release_keys) => {
+                let missing = [tokens.err(), identities.err(), release_keys.err()];
+                Err(NotStarted::Preflight(
+                    missing.into_iter().flatten().collect(),
+                ))
+            }
+        }
+    }
+}
+
+impl ValidatedTarget {
+    /// Reaches the target and its adapter.
+    pub async fn probe(
+        &mut self,
+        scenario: &Scenario,
+        within: Duration,
+    ) -> Result<(Option<ControlClient>, Unavailable), NotStarted> {
+        register(&canaries(scenario));
+        wait_until_reachable(
+            &self
+                .address
+                .transport_with(&self.client)
+                .map_err(preflight_failed)?,
+            within,
+        )
+        .await?;
+        let control = self.open_control().await?;
+        let unavailable = unavailable(&self.address, control.as_ref(), scenario);
+        check_duration(scenario, &unavailable)?;
+        Ok((control, unavailable))
+    }
+
+    /// Reaches the target, and gets the release that the run starts with and the tokens of the agents in `ranges`.
+    pub async fn connect(
+        &mut self,
+        scenario: &Scenario,
+        ranges: &[IndexRange],
+        within: Duration,
+    ) -> Result<ConnectedTarget, NotStarted> {
+        let (control, unavailable) = self.probe(scenario, within).await?;
+        let issuer = control.as_ref().filter(|_| self.tokens.is_empty());
+        let tokens = assign_tokens(
+            scenario,
+            ranges,
+            std::mem::take(&mut self.tokens),
+            self.identities.as_ref(),
+            issuer,
+        )
+        .await?;
+        // Scenarios rely on the sample release that a mock portal starts with.
+        let sample = portal_core::first_release();
+        let later_documents = scenario
+            .timeline
+            .iter()
+            .filter_map(|step| match &step.action {
+                Action::SetDocument { document, .. } => Some(&**document),
+                _ => None,
+            });
+        if let Some(control) = &control
+            && !unavailable.contains_key(&Capability::Release)
+            && scenario
+                .portal
+                .document
+                .iter()
+                .chain(later_documents)
+                .any(|document| document.release == sample.version)
+        {
+            control.publish(&sample).await.map_err(preflight_failed)?;
+        }
+        Ok(ConnectedTarget {
+            control: control.map(Arc::new),
+            unavailable,
+            tokens,
+        })
+    }
+
+    async fn open_control(&mut self) -> Result<Option<ControlClient>, NotStarted> {
+        let Some((source, headers)) = self.control.take() else {
+            return Ok(None);
+        };
+        let adapter = Adapter::open(&source, &headers, &self.client)
+            .map_err(|error| preflight_failed(format!("--control: {error}")))?;
+        ControlClient::connect(adapter)
+            .await
+            .map(Some)
+            .map_err(preflight_failed)
+    }
+}
+
+/// Rejects a `--duration` that is too short for a step or an expectation that is not skipped.
+fn check_duration(scenario: &Scenario, unavailable: &Unavailable) -> Result<(), NotStarted> {
+    let checked = scenario.skips(unavailable).check_duration();
+    checked.map_err(|errors| NotStarted::Usage(vec![errors.to_string()]))
+}
+
+/// The capabilities that the target lacks.
+fn unavailable(
+    address: &TargetAddress,
+    control: Option<&ControlClient>,
+    scenario: &Scenario,
+) -> Unavailable {
+    const NO_RESET: &str = "only the embedded portal can be reset or restarted without its data";
+    let loses_data = scenario.timeline.iter().any(|it| {
+        matches!(
+            it.action,
+            Action::ResetPortal | Action::RestartPortal { with_data: false }
+        )
+    });
+    let remedy = |capability: Capability| match (capability, control) {
+        (Capability::Restart, _) if loses_data => Some(NO_RESET.to_owned()),
+        (Capability::ReleaseKey, _) => (!address.is_manager && address.release_keys.is_empty())
+            .then(|| "needs --release-key".to_owned()),
+        (_, None) => Some("needs --control".to_owned()),
+        (_, Some(control)) => (!control.has(capability))
+            .then(|| format!("needs the `{capability}` capability in the control adapter")),
+    };
+    Capability::all()
+        .iter()
+        .filter_map(|it| Some((*it, remedy(*it)?)))
+        .collect()
+}
+
+/// A short ID that differs between runs, even if they have the same seed.
+pub fn run_id() -> String {
+    let unique = format!(
+        "{} {}",
+        SystemClock::start().now().wall.unix_ms(),
+        std::process::id()
+    );
+    Sha256Hex::of(unique.as_bytes()).to_string()[..8].to_owned()
+}
+
+/// Describes a failure, with a hint if it is a TLS error.
+fn describe_failure(failure: &Failure) -> String {
+    match failure {
+        Failure::Tls(error) if error.kind() != std::io::ErrorKind::Unsupported => format!(
+            "{failure}; it must speak TLS with a trusted certificate; name a private CA or a self-signed certificate with \
+             --ca-file (SSL_CERT_FILE also takes a CA), and a client certificate with --client-cert"
+        ),
+        _ => failure.to_string(),
+    }
+}
+
+/// Retries `GET /` until the portal sends any response, or `within` has elapsed.
+async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result<(), NotStarted> {
+    let clock = SystemClock::start();
+    let deadline = Monotonic::from_ms(u64::try_from(within.as_millis()).unwrap_or(u64::MAX));
+    let mut last_error = String::new();
+    let attempts = async {
+        loop {
+            let request = Exchange {
+                method: http::Method::GET,
+                path: "/",
+                headers: http::HeaderMap::new(),
+                body: Default::default(),
+                patience: TimeoutMode::Whole,
+            };
+            // If the deadline interrupts this attempt, report that instead of an earlier error.
+            last_error = "it did not respond".to_owned();
+            match transport.connection().exchange(request, &mut ()).await {
+                Ok(_) => return,
+                Err(failure) => last_error = describe_failure(&failure),
+            }
+            clock.sleep_until(clock.now().monotonic.plus_ms(500)).await;
+        }
+    };
+    let reached = tokio::select! {
+        biased;
+        () = attempts => true,
+        () = clock.sleep_until(deadline) => false,
+    };
+    match reached {
+        true => Ok(()),
+        false => Err(preflight_failed(format!(
+            "the portal at {} did not respond within {} s: {last_error}",
+            transport.base(),
+            within.as_secs()
+        ))),
+    }
+}
+
+/// The tokens by population and index: one for each agent in `ranges` that has no stored identity.
+async fn assign_tokens(
+    scenario: &Scenario,
+    ranges: &[IndexRange],
+    mut tokens: Vec<TokenLine>,
+    identities: Option<&Identities>,
+    issuer: Option<&ControlClient>,
+) -> Result<Vec<Vec<Option<TokenLine>>>, NotStarted> {
+    let mut stored_agents = Vec::new();
+    for (population, range) in scenario.populations.iter().zip(ranges) {
+        let load = |index| match identities {
+            Some(identities) if population.protocol == Protocol::Pbx => {
+                let loaded = identities.load(scenario.seed, population, index);
+                loaded.map_err(|error| preflight_failed(format!("--identities: {error}")))
+            }
+            _ => Ok(None),
+        };
+        let specs = (range.first..range.end()).map(load);
+        stored_agents.push(specs.collect::<Result<Vec<_>, _>>()?);
+    }
+    if let Some(issuer) = issuer {
+        let mut new = Vec::new();
+        for ((population, range), stored_agents) in scenario
+            .populations
+            .iter()
+            .zip(ranges)
+            .zip(&stored_agents)
+            .filter(|((it, _), _)| it.protocol == Protocol::Pbx)
+        {
+            new.extend(
+                (range.first..)
+                    .zip(stored_agents)
+                    .filter(|(_, stored)| stored.is_none())
+                    .map(|(index, _)| (population, index)),
+            );
+        }
+        tokens = issuer
+            .make_tokens(&new, &run_id())
+            .await
+            .map_err(preflight_failed)?;
+    }
+    // Like the keys, an unspecified server ID follows the token, so that it is new exactly when the token is.
+    for line in &mut tokens {
+        line.server_id
+            .get_or_insert_with(|| AgentSeed::from_token(scenario.seed, &line.token).server_id());
+    }
+    let stored_nodes = stored_agents.iter().flatten().flatten();
+    let stored_nodes: BTreeSet<_> = stored_nodes
+        .map(|spec| (&spec.cluster, &spec.node))
+        .collect();
+    // Agents with a stored identity have already used their tokens.
+    let is_unused =
+        |token: &TokenLine| !stored_nodes.contains(&(&token.cluster_id, &token.node_name));
+    let tokens: Vec<TokenLine> = tokens.into_iter().filter(is_unused).collect();
+    let available = tokens.len();
+    let (mut tokens, mut shortfall) = (tokens.into_iter(), 0);
+    let mut populations = Vec::new();
+    for ((population, range), stored_agents) in
+        scenario.populations.iter().zip(ranges).zip(&stored_agents)
+    {
+        let mut agent_tokens = vec![None; range.first as usize];
+        for spec in stored_agents {
+            if spec.is_some() || population.protocol == Protocol::CheckIn {
+                agent_tokens.push(None);
+            } else if let Some(token) = tokens.next() {
+                agent_tokens.push(Some(token));
+            } else {
+                shortfall += 1;
+            }
+        }
+        populations.push(agent_tokens);
+    }
+    if shortfall == 0 {
+        return Ok(populations);
+    }
+    let agents: u64 = ranges.iter().map(|it| it.count).sum();
+    let max_agents = scenario.agents() - shortfall;
+    Err(preflight_failed(format!(
+        "{available} tokens{} for {agents} agents: make more, or run fewer (--agents {max_agents})",
+        match identities {
+            None => String::new(),
+            Some(_) => format!(" and {} identities", stored_nodes.len()),
+        },
+    )))
+}

@@ -1,0 +1,7 @@
+//! The portal or Manager that a fleet runs against.
+
+pub mod address;
+pub mod control;
+pub mod embedded;
+pub mod external;
+pub mod tap;

@@ -1,0 +1,11 @@
+//! A portal or Manager that the user runs.
+//!
+//! Faults need no support from the target: `interceptor` injects them between each agent and its
+//! connection. State changes use the user's control adapter.
+
+pub mod adapter;
+pub mod calls;
+pub mod cancellation;
+mod inspector;
+pub mod interceptor;
+pub mod request_ids;

@@ -1,0 +1,374 @@
+//! The one implementation of every timeline action.
+//!
+//! A backend implements [`PortalControl`] and [`FleetControl`]. The futures of the virtual backend are always ready.
+
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol::checkin::EntityTag;
+use protocol::id::{AgentId, Generation};
+use protocol::time::Timestamp;
+use record::Micros;
+use record::result::Protocol;
+use record::timeline::StepOutcome;
+use scenario::OperationSpec;
+use scenario::internal::{Action, Injection, Scenario};
+
+pub use super::ledger::{AgentView, OperationSummary};
+use super::ledger::{Ledger, QueuedOperation, save_for};
+use super::selection::Selection;
+use crate::content::Template;
+use crate::plan::names::resolve_names;
+use crate::targets::control::{
+    ControlError, ControlResult, DescribeSites, Lookup, PortalControl, Publish, SetClusterDocuments,
+};
+use crate::worker::WorkerLost;
+
+/// Controls the agents and nodes of one part of a fleet. Nested lists are indexed by population first.
+#[expect(
+    async_fn_in_trait,
+    reason = "only this workspace uses it, with concrete types"
+)]
+pub trait FleetControl {
+    /// The time since the start of the run, and the wall time.
+    fn now(&self) -> (Micros, Timestamp);
+    /// Starts measuring convergence on these generations of `template`, one per cluster.
+    async fn expect_documents(
+        &mut self,
+        template: Arc<Template>,
+        generations: Vec<Vec<Option<Generation>>>,
+    ) -> Result<(), WorkerLost>;
+    /// Starts measuring convergence on these snapshots, one per agent.
+    async fn expect_snapshots(
+        &mut self,
+        tags: Vec<Vec<Option<EntityTag>>>,
+    ) -> Result<(), WorkerLost>;
+    /// Counts a document or snapshot that these agents do not get, so that a later step has the same number for all agents.
+    async fn skip_document(&mut self, agents: Vec<Vec<u64>>) -> Result<(), WorkerLost>;
+    /// Marks the enrolled ones among these agents as meant to stop, and returns their identities.
+    async fn expect_revocation(
+        &mut self,
+        agents: Vec<Vec<u64>>,
+    ) -> Result<Vec<AgentId>, WorkerLost>;
+    /// From now on, the portal must reject these agents.
+    async fn confirm_revocation(&mut self, identities: Vec<AgentId>) -> Result<(), WorkerLost>;
+
+    /// Returns how many of the agents had started.
+    async fn cut_power(
+        &mut self,
+        agents: Vec<Vec<u64>>,
+        duration: Duration,
+    ) -> Result<u64, WorkerLost>;
+    async fn inject_at_nodes(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost>;
+    /// Clears the named fault rule, or all rules, and returns how many there were.
+    async fn clear_at_nodes(&mut self, name: Option<&str>) -> Result<usize, WorkerLost>;
+}
+
+/// Performs steps for one part of a fleet.
+#[derive(Default)]
+pub struct Interpreter {
+    selection: Selection,
+    ledger: Ledger,
+    /// See [`record::internal::Details::counts_at_repeats`].
+    pub counts_at_repeats: BTreeMap<String, Vec<u64>>,
+    documents_set: u64,
+    /// Whether this part counts the steps that all parts perform alike, such as adding a fault rule.
+    is_first_part: bool,
+}
+
+/// The result of a step in one part of a fleet.
+#[derive(Default)]
+pub struct StepResult {
+    targets: u64,
+    failures: Vec<ControlError>,
+}
+
+impl StepResult {
+    /// Records that only `count` targets were in the state that the step needs.
+    fn reached(&mut self, count: u64, state: &str) {
+        self.failures
+            .extend((count..self.targets).map(|_| ControlError::too_early(state)));
+    }
+
+    /// The result in a part whose worker was lost during the step.
+    pub fn lost(error: WorkerLost) -> Self {
+        Self {
+            targets: 1,
+            failures: vec![ControlError::lost(&error)],
+        }
+    }
+
+    /// Combines the results of several parts.
+    pub fn combine(at: Micros, parts: &[Self]) -> StepOutcome {
+        let failures = parts.iter().flat_map(|part| &part.failures);
+        StepOutcome::new(
+            at,
+            parts.iter().map(|part| part.targets).sum(),
+            failures.map(ToString::to_string),
+        )
+    }
+
+    fn count<T>(&mut self, result: ControlResult<T>) -> Option<T> {
+        self.targets += 1;
+        result.map_err(|error| self.failures.push(error)).ok()
+    }
+
+    /// Counts `results`, and groups their values like the items that they are for.
+    fn count_grouped<T, U>(
+        &mut self,
+        results: Vec<ControlResult<T>>,
+        items: &[Vec<U>],
+    ) -> Vec<Vec<Option<T>>> {
+        let mut values = results.into_iter().map(|result| self.count(result));
+        items
+            .iter()
+            .map(|group| values.by_ref().take(group.len()).collect())
+            .collect()
+    }
+}
+
+/// The actions that set the state which a scenario starts with.
+pub fn initial_actions(scenario: &Scenario) -> impl Iterator<Item = Action> + use<> {
+    let document = scenario
+        .portal
+        .document
+        .clone()
+        .map(|document| Action::SetDocument {
+            document: Box::new(document),
+            population: None,
+        });
+    document.into_iter().chain([Action::SetSite {
+        site: scenario.portal.site,
+        population: None,
+    }])
+}
+
+impl Interpreter {
+    pub fn new(selection: Selection, part: usize) -> Self {
+        Self {
+            selection,
+            ledger: Ledger::default(),
+            documents_set: 0,
+            counts_at_repeats: BTreeMap::new(),
+            is_first_part: part == 0,
+        }
+    }
+
+    pub fn has_queued_operations(&self) -> bool {
+        !self.ledger.queued.is_empty()
+    }
+
+    /// Performs an action.
+    pub async fn perform(
+        &mut self,
+        scenario: &Scenario,
+        action: &Action,
+        backend: &mut (impl PortalControl + FleetControl),
+    ) -> Result<StepResult, WorkerLost> {
+        let populations = &scenario.populations;
+        let mut step = StepResult::default();
+        let mut count_once = |result: ControlResult| {
+            if self.is_first_part || result.is_err() {
+                step.count(result);
+            }
+        };
+        match action {
+            Action::SetDocument {
+                document,
+                population,
+            } => {
+                self.documents_set += 1;
+                let template = Arc::new(Template::new(document, self.documents_set));
+                let only = *population;
+                let clusters = self.selection.cluster_ids(only);
+                let request = SetClusterDocuments {
+                    clusters: clusters.concat(),
+                    template: Arc::clone(&template),
+                };
+                let results = backend.set_documents(request).await?;
+                let generations = step.count_grouped(results, &clusters);
+                backend.expect_documents(template, generations).await?;
+                if let Some(only) = only {
+                    backend
+                        .skip_document(self.selection.others(populations, only))
+                        .await?;
+                }
+            }
+            Action::SetSite {
+                site: spec,
+                population,
+            } => {
+                let only = *population;
+                let mut sites = self.selection.sites(populations);
+                for (index, sites) in sites.iter_mut().enumerate() {
+                    sites.retain(|_| only.is_none_or(|only| only == index));
+                }
+                let results = backend
+                    .describe_sites(DescribeSites {
+                        sites: sites.concat(),
+                        spec: *spec,
+                    })
+                    .await?;
+                backend
+                    .expect_snapshots(step.count_grouped(results, &sites))
+                    .await?;
+                if let Some(only) = only {
+                    backend
+                        .skip_document(self.selection.others(populations, only))
+                        .await?;
+                }
+            }
+            Action::Operation(operation) => step = self.queue(scenario, operation, backend).await?,
+            Action::Revoke { share } => {
+                let agents = self.selection.next_share(populations, *share);
+                let pbx = populations
+                    .iter()
+                    .zip(&agents)
+                    .filter(|(it, _)| it.protocol == Protocol::Pbx);
+                step.targets = pbx.map(|(_, it)| it.len() as u64).sum();
+                let identities = backend.expect_revocation(agents).await?;
+                step.reached(identities.len() as u64, "enrolled");
+                let failures = backend.revoke(identities.clone()).await?;
+                if failures.is_empty() {
+                    backend.confirm_revocation(identities).await?;
+                }
+                step.failures.extend(failures);
+            }
+            Action::Crash {
+                share,
+                lasts: duration,
+            } => {
+                let agents = self.selection.next_share(populations, *share);
+                step.targets = agents.iter().map(|it| it.len() as u64).sum();
+                step.reached(backend.cut_power(agents, *duration).await?, "started");
+            }
+            Action::ResetPortal => {
+                self.ledger.expect_loss();
+                count_once(backend.reset().await?);
+            }
+            Action::RestartPortal { with_data } => {
+                if !with_data {
+                    self.ledger.expect_loss();
+                }
+                count_once(backend.restart(*with_data).await?);
+            }
+            Action::Release(release) => count_once(
+                backend
+                    .publish(Publish::of(release, backend.now().1))
+                    .await?,
+            ),
+            Action::Inject(injection) => {
+                let injection = resolve_names(injection, populations);
+                // A rule replaces any rule of its name, including one on the other side.
+                match self.counts_at_repeats.entry(injection.rule.name.clone()) {
+                    Entry::Vacant(first) => _ = first.insert(Vec::new()),
+                    Entry::Occupied(counts) => counts
+                        .into_mut()
+                        .push(backend.injection_count(&injection.rule.name).await?),
+                }
+                let name = Some(injection.rule.name.as_str());
+                count_once(if injection.rule.fault.site().is_at_node() {
+                    let _unknown_name = backend.clear(name).await?;
+                    backend.inject_at_nodes(injection).await?
+                } else {
+                    backend.clear_at_nodes(name).await?;
+                    backend.inject(injection).await?
+                });
+            }
+            Action::Clear(name) => {
+                let at_nodes = backend.clear_at_nodes(name.as_deref()).await?;
+                let at_portal = backend.clear(name.as_deref()).await?;
+                count_once(if at_nodes > 0 { Ok(()) } else { at_portal });
+            }
+        }
+        Ok(step)
+    }
+
+    async fn queue(
+        &mut self,
+        scenario: &Scenario,
+        operation: &OperationSpec,
+        backend: &mut (impl PortalControl + FleetControl),
+    ) -> Result<StepResult, WorkerLost> {
+        let mut step = StepResult::default();
+        let mut requests = self
+            .selection
+            .operations(scenario, operation, backend.now().1);
+        // k3s appends the node and the time to a snapshot's name, so a restore takes the name from the result of the save.
+        let (saves, restores): (Vec<_>, Vec<_>) = requests
+            .iter_mut()
+            .filter_map(|request| Some((save_for(&self.ledger.queued, request)?.clone(), request)))
+            .unzip();
+        for (restore, save) in restores
+            .into_iter()
+            .zip(backend.look_up_operations(saves).await?)
+        {
+            let save = save
+                .map_err(|error| step.failures.push(error))
+                .ok()
+                .and_then(Lookup::found);
+            if let Some(name) = save.and_then(|save| save.result?.get("name").cloned()) {
+                restore.params.insert("snapshot".to_owned(), name);
+            }
+        }
+        let results = backend.post_operations(requests.clone()).await?;
+        let (at, _) = backend.now();
+        for (request, result) in requests.into_iter().zip(results) {
+            let queued = step
+                .count(result)
+                .map(|id| QueuedOperation { id, request, at });
+            self.ledger.queued.extend(queued);
+        }
+        if let Some(latest) = self.ledger.queued.last()
+            && !self.ledger.has_lookups
+        {
+            let lookups = backend.look_up_operations(vec![latest.id.clone()]).await?;
+            self.ledger.has_lookups = matches!(lookups[..], [Ok(Lookup::Found(..))]);
+        }
+        Ok(step)
+    }
+
+    /// Looks up every queued operation at the end of the run. `wait_for_replicas` waits a moment and returns true, unless the given
+    /// time has passed.
+    pub async fn settle(
+        &self,
+        scenario: &Scenario,
+        agents: AgentView,
+        portal: &mut impl PortalControl,
+        wait_for_replicas: impl AsyncFn(Micros) -> bool,
+    ) -> Result<OperationSummary, WorkerLost> {
+        let id = |index: usize| self.ledger.queued[index].id.clone();
+        let mut at_portal = match self.has_queued_operations() {
+            true => {
+                portal
+                    .look_up_operations((0..self.ledger.queued.len()).map(id).collect())
+                    .await?
+            }
+            false => Vec::new(),
+        };
+        let acknowledged = agents.content.acknowledged_operations();
+        loop {
+            let deadlines = at_portal.iter().enumerate().filter_map(|(index, lookup)| {
+                let deadline = self
+                    .ledger
+                    .lag_deadline(index, lookup, &acknowledged, agents.at)?;
+                (deadline > agents.at).then_some((index, deadline))
+            });
+            let (lagging, deadlines): (Vec<_>, Vec<_>) = deadlines.unzip();
+            match deadlines.into_iter().max() {
+                Some(deadline) if wait_for_replicas(deadline).await => {}
+                _ => break,
+            }
+            let lookups = portal
+                .look_up_operations(lagging.iter().copied().map(id).collect())
+                .await?;
+            for (index, lookup) in lagging.into_iter().zip(lookups) {
+                at_portal[index] = lookup;
+            }
+        }
+        Ok(self
+            .ledger
+            .settle(scenario, &self.selection, at_portal, agents))
+    }
+}

@@ -1,0 +1,161 @@
+//! Reads the kernel's counters of what competes with the generator for CPU time.
+
+use std::fs;
+use std::path::Path;
+
+/// Counters since the boot, for the cores on which this process may run. Without procfs, all are zero.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Contention {
+    pub(crate) cores: u32,
+    /// The CPU time of all programs. Interrupts do not count, because most of them handle the generator's own traffic.
+    pub(crate) programs_us: u64,
+    pub(crate) stolen_us: u64,
+    pub(crate) throttling: Option<Throttling>,
+}
+
+/// The CPU limit of a cgroup, and its counters so far.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(crate) struct Throttling {
+    pub(crate) cores: f64,
+    pub(crate) periods: u64,
+    pub(crate) throttled: u64,
+}
+
+impl Contention {
+    pub fn read() -> Self {
+        Self::from_files(|path| fs::read_to_string(path).ok())
+    }
+
+    fn from_files(read: impl Fn(&str) -> Option<String>) -> Self {
+        let tick_us = 1_000_000 / rustix::param::clock_ticks_per_second().max(1);
+        let status = read("/proc/self/status").unwrap_or_default();
+        let allowed = field(&status, "Cpus_allowed_list:").unwrap_or_default();
+        let mut sum = Self {
+            throttling: Throttling::tightest(&read),
+            ..Self::default()
+        };
+        for line in read("/proc/stat").unwrap_or_default().lines() {
+            if let Some(line) = line.strip_prefix("cpu").filter(|it| !it.starts_with(' '))
+                && let [core, user, nice, system, _, _, _, _, steal, ..] = numbers(line, ' ')[..]
+                && allowed
+                    .split(',')
+                    .any(|range| match numbers(range, '-')[..] {
+                        [first, last] => (first..=last).contains(&core),
+                        ref single => single == [core],
+                    })
+            {
+                sum.cores += 1;
+                sum.programs_us += (user + nice + system) * tick_us;
+                sum.stolen_us += steal * tick_us;
+            }
+        }
+        sum
+    }
+}
+
+impl Throttling {
+    /// The lowest limit of this process's cgroup and its ancestors. A container may see its own cgroup as the root.
+    fn tightest(read: &impl Fn(&str) -> Option<String>) -> Option<Self> {
+        let memberships = read("/proc/self/cgroup")?;
+        let groups = memberships.lines().filter_map(|line| {
+            let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+            let has_cpu = controllers
+                .split(',')
+                .any(|it| it.is_empty() || it == "cpu");
+            has_cpu.then(|| {
+                Path::new(group)
+                    .ancestors()
+                    .map(move |it| (controllers, it))
+            })
+        });
+        let limits = groups.flatten().filter_map(|(controllers, group)| {
+            let mount = if controllers.is_empty() { "" } else { "/cpu" };
+            let read = |file| {
+                read(&format!(
+                    "/sys/fs/cgroup{mount}{}",
+                    group.join(file).display()
+                ))
+            };
+            let limit = read("cpu.max")
+                .or_else(|| Some(read("cpu.cfs_quota_us")? + " " + &read("cpu.cfs_period_us")?))?;
+            // Without a limit, the quota is `max` in cgroup v2 and -1 in v1.
+            let [quota, period] = numbers(&limit, ' ')[..] else {
+                return None;
+            };
+            let stat = read("cpu.stat")?;
+            Some(Self {
+                cores: quota as f64 / period as f64,
+                periods: field(&stat, "nr_periods ")?.parse().ok()?,
+                throttled: field(&stat, "nr_throttled ")?.parse().ok()?,
+            })
+        });
+        limits.min_by(|one, other| one.cores.total_cmp(&other.cores))
+    }
+}
+
+fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    text.lines()
+        .find_map(|it| Some(it.strip_prefix(name)?.trim()))
+}
+
+fn numbers(text: &str, separator: char) -> Vec<u64> {
+    text.split(separator)
+        .map_while(|it| it.trim().parse().ok())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(files: &[(&str, &str)]) -> Contention {
+        Contention::from_files(|path| Some(files.iter().find(|it| it.0 == path)?.1.to_owned()))
+    }
+
+    #[test]
+    fn counts_only_the_allowed_cores() {
+        let stat = String::from_iter(
+            [" ", "0", "1", "2", "3", "4"].map(|it| format!("cpu{it} 70 10 20 900 5 6 7 50 0 0\n")),
+        );
+        let sum = with(&[
+            ("/proc/stat", &stat),
+            ("/proc/self/status", "Cpus_allowed_list:\t0,2-3\n"),
+        ]);
+        assert_eq!(
+            (sum.cores, sum.programs_us, sum.stolen_us),
+            (3, 3_000_000, 1_500_000)
+        );
+        assert_eq!(with(&[]), Contention::default());
+    }
+
+    #[test]
+    fn finds_the_limit_of_a_slice_and_of_a_container() {
+        let stat = "usage_usec 9\nnr_periods 100\nnr_throttled 90\n";
+        let expected = Some(Throttling {
+            cores: 0.5,
+            periods: 100,
+            throttled: 90,
+        });
+        let slice = with(&[
+            ("/proc/self/cgroup", "0::/a.slice/b.scope\n"),
+            ("/sys/fs/cgroup/a.slice/b.scope/cpu.max", "max 100000\n"),
+            ("/sys/fs/cgroup/a.slice/cpu.max", "50000 100000\n"),
+            ("/sys/fs/cgroup/a.slice/cpu.stat", stat),
+            ("/sys/fs/cgroup/cpu.max", "400000 100000\n"),
+            ("/sys/fs/cgroup/cpu.stat", stat),
+        ]);
+        assert_eq!(slice.throttling, expected);
+        for (quota, expected) in [("50000\n", expected), ("-1\n", None)] {
+            let container = with(&[
+                (
+                    "/proc/self/cgroup",
+                    "3:cpuset:/\n2:cpu,cpuacct:/docker/1f\n0::/\n",
+                ),
+                ("/sys/fs/cgroup/cpu/cpu.cfs_quota_us", quota),
+                ("/sys/fs/cgroup/cpu/cpu.cfs_period_us", "100000\n"),
+                ("/sys/fs/cgroup/cpu/cpu.stat", stat),
+            ]);
+            assert_eq!(container.throttling, expected);
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Watches the sync cycles after a case, for what a single sync cannot show: a burst, a slow pace, repeated work and growth.
+
+use std::time::Duration;
+
+use protocol::endpoint::Endpoint::Sync;
+use protocol::pbx::sync::{DocumentResult, SyncReport};
+use record::Micros;
+use record::result::Protocol;
+
+use super::bench::Bench;
+use crate::{Check, ensure};
+
+pub(super) const CYCLES: usize = 7;
+/// Fewer unusual cycles can be the end of the agent's work, such as an early report of its result.
+const UNUSUAL_MIN: usize = 3;
+/// Half of the shortest interval, and almost twice the longest (SYNC-1).
+const SHORT_SECONDS: f64 = 12.5;
+const LONG_SECONDS: f64 = 60.0;
+/// More than further digits add to a report.
+const GROWTH_BYTES_MIN: usize = 8;
+
+/// What happened from one successful sync to the next.
+#[derive(Debug, Clone, Default)]
+struct Cycle {
+    length: Duration,
+    /// How much of the length, or of the previous one, this machine may have caused.
+    error: Duration,
+    /// Whether the two reports show the same document, operation and version.
+    is_quiet: bool,
+    /// Whether the agent has applied the latest document that it saw.
+    is_converged: bool,
+    /// The endpoint of a successful request other than a sync.
+    other_request: Option<&'static str>,
+    has_failure: bool,
+    downloads: u64,
+    growth_bytes: usize,
+}
+
+impl Bench {
+    /// Checks that an agent which a case has disturbed returns to its routine.
+    pub(super) async fn settle(&mut self) -> Check {
+        if self.needs_own_agent().is_err() || !self.was_disturbed() {
+            return Ok(());
+        }
+        self.clear();
+        match self.agent.node.spec.protocol {
+            // The monitor checks each run.
+            Protocol::CheckIn => self.watch(100.0).await,
+            Protocol::Pbx if self.is_syncing => self.watch_cycles().await,
+            Protocol::Pbx => Ok(()),
+        }
+    }
+
+    /// Checks the next cycles, with the faults that are active.
+    pub(super) async fn watch_cycles(&mut self) -> Check {
+        let mut previous = self.synced().await?;
+        let mut previous_delay = self.lap();
+        let mut cycles = Vec::new();
+        while cycles.len() < CYCLES {
+            let mut cycle = Cycle::default();
+            let downloads = self.downloads.count();
+            let sync = self.expect("further successful syncs", |_, exchange| {
+                let is_success = exchange.outcome.is_success();
+                cycle.has_failure |= !is_success;
+                if is_success && !exchange.is(Sync) {
+                    cycle.other_request = exchange.entry.endpoint.map(|endpoint| endpoint.label());
+                }
+                is_success && exchange.is(Sync)
+            });
+            let sync = sync.await?;
+            let delay = self.lap();
+            let reports = previous.report().zip(sync.report());
+            cycles.push(Cycle {
+                length: sync.began.saturating_sub(previous.began),
+                error: delay + previous_delay,
+                is_quiet: reports.is_some_and(|(before, after)| have_same_state(before, after)),
+                is_converged: sync.report().is_some_and(is_converged),
+                downloads: self.downloads.count() - downloads,
+                growth_bytes: sync
+                    .messages
+                    .body
+                    .len()
+                    .saturating_sub(previous.messages.body.len()),
+                ..cycle
+            });
+            (previous, previous_delay) = (sync, delay);
+        }
+        check(&cycles, self.agent.node.spec.tempo)
+    }
+}
+
+fn have_same_state(before: &SyncReport, after: &SyncReport) -> bool {
+    (&before.document, &before.operation, &before.agent_version)
+        == (&after.document, &after.operation, &after.agent_version)
+}
+
+fn is_converged(report: &SyncReport) -> bool {
+    let document = &report.document;
+    document.result == DocumentResult::Applied
+        && document.applied_generation == document.seen_generation
+}
+
+fn check(cycles: &[Cycle], tempo: f64) -> Check {
+    let scaled = |seconds: f64| Duration::from_secs_f64(seconds * tempo);
+    let quiet = || {
+        cycles
+            .iter()
+            .filter(|cycle| cycle.is_quiet && !cycle.has_failure)
+    };
+    let is_rare = |is_unusual: &dyn Fn(&Cycle) -> bool| {
+        quiet().filter(|cycle| is_unusual(cycle)).count() < UNUSUAL_MIN
+    };
+    let lengths = Vec::from_iter(
+        cycles
+            .iter()
+            .map(|cycle| Micros::from(cycle.length).to_string()),
+    );
+    ensure(
+        is_rare(&|cycle| cycle.length + cycle.error < scaled(SHORT_SECONDS))
+            && is_rare(&|cycle| cycle.length > scaled(LONG_SECONDS) + cycle.error),
+        format!(
+            "a return to one sync about every {} (SYNC-1)",
+            Micros::from(scaled(30.0))
+        ),
+        format!("syncs after {}", lengths.join(", ")),
+    )?;
+    // An agent may try a rejected document again in each cycle.
+    let repeats_work = |cycle: &Cycle| {
+        cycle.is_converged && (cycle.other_request.is_some() || cycle.downloads > 0)
+    };
+    let repeated = quiet().filter_map(|cycle| cycle.other_request).next_back();
+    ensure(
+        is_rare(&repeats_work),
+        "no further work while nothing changes (ANS-1)",
+        format!(
+            "{} in cycle after cycle",
+            repeated.map_or("a download".to_owned(), |endpoint| format!(
+                "a request to {endpoint}"
+            ))
+        ),
+    )?;
+    let downloads: u64 = cycles.iter().map(|cycle| cycle.downloads).sum();
+    ensure(
+        downloads <= 2 * cycles.len() as u64,
+        "pauses between the attempts of a download (ANS-10)",
+        format!("{downloads} downloads in {} sync cycles", cycles.len()),
+    )?;
+    let growth: usize = cycles.iter().map(|cycle| cycle.growth_bytes).sum();
+    ensure(
+        !cycles
+            .iter()
+            .all(|cycle| cycle.growth_bytes >= GROWTH_BYTES_MIN),
+        "reports that stay below the size limit for good (WIRE-2)",
+        format!(
+            "{} reports in a row that each grew, by {growth} bytes in all",
+            cycles.len()
+        ),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The finding for routine cycles, of which the first `count` are changed.
+    fn finding(count: usize, change: impl Fn(&mut Cycle)) -> String {
+        let routine = Cycle {
+            length: Duration::from_secs(30),
+            is_quiet: true,
+            is_converged: true,
+            ..Cycle::default()
+        };
+        let mut cycles = vec![routine; CYCLES];
+        cycles[..count].iter_mut().for_each(change);
+        check(&cycles, 1.0)
+            .err()
+            .map(|finding| format!("{finding:?}"))
+            .unwrap_or_default()
+    }
+
+    #[test]
+    fn repeated_anomalies_fail() {
+        assert!(finding(3, |cycle| cycle.length = Duration::ZERO).contains("SYNC-1"));
+        assert!(finding(3, |cycle| cycle.length = Duration::from_mins(5)).contains("SYNC-1"));
+        assert!(
+            finding(3, |cycle| cycle.other_request = Some("manifest"))
+                .contains("a request to manifest")
+        );
+        assert!(finding(3, |cycle| cycle.downloads = 1).contains("a download in cycle"));
+        assert!(
+            finding(CYCLES, |cycle| (cycle.is_converged, cycle.downloads) =
+                (false, 3))
+            .contains("21 downloads")
+        );
+        assert!(finding(CYCLES, |cycle| cycle.growth_bytes = 40).contains("280 bytes"));
+    }
+
+    #[test]
+    fn work_and_delays_explain_anomalies() {
+        let short = Duration::from_secs(1);
+        assert_eq!(finding(2, |cycle| cycle.length = short), "");
+        assert_eq!(
+            finding(CYCLES, |cycle| (cycle.length, cycle.is_quiet) =
+                (short, false)),
+            ""
+        );
+        assert_eq!(
+            finding(CYCLES, |cycle| (cycle.length, cycle.error) =
+                (short, 20 * short)),
+            ""
+        );
+        assert_eq!(
+            finding(CYCLES, |cycle| (cycle.length, cycle.error) =
+                (90 * short, 40 * short)),
+            ""
+        );
+        assert_eq!(
+            finding(CYCLES, |cycle| (cycle.is_converged, cycle.downloads) =
+                (false, 1)),
+            ""
+        );
+        assert_eq!(finding(CYCLES - 1, |cycle| cycle.growth_bytes = 40), "");
+    }
+}

@@ -1,0 +1,77 @@
+//! The latest exchanges of a case, as HAR entries without secrets.
+
+use agent_drive::{RawResponse, TimeoutMode};
+use fleet_base::evidence::{Capture, Redactor};
+use fleet_base::process::exchange::Exchange;
+use fleet_base::process::node::Node;
+use fleet_base::targets::address::TargetAddress;
+use http::HeaderMap;
+use protocol::dialect::Dialect;
+use record::internal::RecordedExchange;
+
+use crate::exchanges::ExchangeLog;
+
+pub(super) struct Evidence {
+    log: ExchangeLog,
+    sender: String,
+    address: TargetAddress,
+    dialect: Dialect,
+}
+
+impl Evidence {
+    pub(super) fn new(node: &Node, ca_pem: Option<String>) -> Self {
+        Self {
+            log: ExchangeLog::default(),
+            sender: node.spec.name.to_string(),
+            address: TargetAddress {
+                url: node.url().to_owned(),
+                // The captured paths are complete, as a Manager's are.
+                is_manager: true,
+                ca_pem,
+                release_keys: Vec::new(),
+                api_key: None,
+            },
+            dialect: node.dialect.clone(),
+        }
+    }
+
+    pub(super) fn push(&mut self, exchange: &Exchange) {
+        let (entry, messages) = (&exchange.entry, &exchange.messages);
+        let request = agent_drive::Exchange {
+            method: entry.method.clone(),
+            path: &entry.target,
+            headers: messages.headers.clone(),
+            body: messages.body.clone(),
+            patience: TimeoutMode::Whole,
+        };
+        let response = (messages.response.as_ref())
+            .filter(|_| !exchange.is_lost())
+            .map(|it| {
+                let mut headers = HeaderMap::new();
+                it.append_headers(&mut headers);
+                RawResponse {
+                    status: it.status,
+                    headers,
+                    body: it.body.clone().into(),
+                }
+            });
+        let capture = Capture::of_request(&request, entry.at).finish(
+            exchange.ended.saturating_sub(exchange.began).into(),
+            response.ok_or_else(|| format!("ended `{}`", exchange.outcome)),
+        );
+        self.log.push(self.sender.clone(), capture);
+    }
+
+    /// Returns the exchanges since the last call if there is a `problem`, with which the last one is marked.
+    pub(super) fn take(&mut self, problem: Option<String>) -> Vec<RecordedExchange> {
+        let log = std::mem::take(&mut self.log);
+        let Some(transport) = problem.as_ref().and_then(|_| self.address.transport().ok()) else {
+            return Vec::new();
+        };
+        let mut exchanges = log.redacted(&Redactor::new(&transport, &self.dialect));
+        if let Some(last) = exchanges.last_mut() {
+            last.problem = problem;
+        }
+        exchanges
+    }
+}

@@ -1,0 +1,133 @@
+//! Starts an agent against a portal of its own, to learn what a scenario or a case has to take into account.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fleet_base::process::clock::FakeClock;
+use fleet_base::process::command::Build;
+use fleet_base::process::host::has_started_k3s;
+use protocol::endpoint::Endpoint::Sync;
+use protocol::id::AgentVersion;
+use protocol::pbx::call::Request;
+use protocol::pbx::sync::DocumentResult::ManifestRejected;
+use tokio::sync::mpsc::unbounded_channel;
+use tokio::time::{Instant, timeout};
+
+use super::SuiteOptions;
+use super::bench::Bench;
+use crate::{Check, untested};
+
+/// A sync interval in real time is longer than this, and shorter than the second value.
+const REAL_INTERVAL: (Duration, Duration) = (Duration::from_secs(23), Duration::from_secs(40));
+/// Up to this tempo, an agent that obeys it never has a real interval.
+pub(super) const DISTINCT_TEMPO: f64 = 0.5;
+
+/// Each question starts a new agent. The answer is `None` if that agent does not work well enough.
+pub struct Probe {
+    pub build: Arc<Build>,
+    pub options: SuiteOptions,
+}
+
+impl Probe {
+    async fn ask<T>(
+        &self,
+        limit: Duration,
+        question: impl AsyncFnOnce(&mut Bench) -> Check<T>,
+    ) -> Option<T> {
+        let build = Arc::clone(&self.build);
+        let mut bench = Bench::new(
+            Some("probe"),
+            true,
+            build,
+            &self.options,
+            unbounded_channel().0,
+        )
+        .await
+        .ok()?;
+        bench.extra_timeout = limit;
+        let answer = timeout(limit, question(&mut bench)).await;
+        bench.agent.kill(Instant::now());
+        answer.ok()?.ok()
+    }
+
+    pub async fn version(&self) -> Option<AgentVersion> {
+        self.ask(Duration::from_mins(1), async |bench| {
+            match bench.expect("a request", |_, _| true).await?.request {
+                Some(Request::Enroll(request)) => Ok(request.agent_version.clone()),
+                _ => Err(untested("the first request is not an enrollment")),
+            }
+        })
+        .await
+    }
+
+    /// Whether the agent syncs in real time.
+    pub async fn ignores_tempo(&self) -> Option<bool> {
+        self.ask(Duration::from_mins(2), async |bench| {
+            let mut previous = bench.synced().await?.began;
+            // An agent may send its second sync early.
+            for _ in 0..2 {
+                let next = bench
+                    .wait_until(Instant::now() + REAL_INTERVAL.1, |_, it| it.is(Sync))
+                    .await?;
+                let began = next.ok_or_else(|| untested("no further sync"))?.began;
+                if began.saturating_sub(std::mem::replace(&mut previous, began)) > REAL_INTERVAL.0 {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+        .await
+    }
+
+    /// Whether the agent treats its directory as its node. No other may be asked to restore a cluster.
+    pub async fn uses_node(&self) -> Option<bool> {
+        self.ask(Duration::from_mins(2), async |bench| {
+            for _ in 0..2 {
+                bench.synced().await?;
+                if has_started_k3s(bench.agent.node.directory()) {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+        .await
+    }
+
+    /// Whether the agent works under libfaketime, and its signatures show a jump of its clock.
+    pub async fn follows_fake_clock(&self) -> Option<bool> {
+        const JUMP_SECONDS: i64 = 600;
+        self.ask(Duration::from_mins(3), async |bench| {
+            let unusable = |error: std::io::Error| untested(error.to_string());
+            let node = &mut bench.agent.node;
+            node.clock = Some(FakeClock::create(node.directory()).map_err(unusable)?);
+            bench.synced().await?;
+            // An agent that takes the time from every response would hide a jump that comes before it has read this one.
+            bench.watch(10.0).await?;
+            if let Some(clock) = &mut bench.agent.node.clock {
+                clock.set(JUMP_SECONDS * 1000).map_err(unusable)?;
+            }
+            // The first may have been signed before the jump.
+            for _ in 0..2 {
+                let request = bench.expect("a request", |_, _| true).await?;
+                let expected = (request.entry.at.unix_seconds() + JUMP_SECONDS).unsigned_abs();
+                if request
+                    .signed_at
+                    .is_some_and(|it| it.abs_diff(expected) < 60)
+                {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+        .await
+    }
+
+    /// Whether the agent distrusts the key that signs the portal's manifests.
+    pub async fn rejects_manifests(&self, version: &AgentVersion) -> Option<bool> {
+        self.ask(Duration::from_mins(2), async |bench| {
+            let generation = bench.roll_out(&bench.new_release(version)?)?;
+            Ok(bench.decided(generation).await?.document.result == ManifestRejected)
+        })
+        .await
+    }
+}

@@ -1,4 +1,0 @@
-//! The first steps of both a live run and a portal check: validating the options and reaching an external target.
-
-pub(crate) mod external;
-pub(crate) mod options;

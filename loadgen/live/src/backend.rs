@@ -1,0 +1,375 @@
+//! The two live backends of the timeline interpreter: embedded and external.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use agent_core::port::Clock as _;
+use agent_drive::SystemClock;
+use fleet_base::content::{
+    CheckResults, Invariant, Template, Unchecked, difference, release_summary,
+};
+use fleet_base::evidence::Source;
+use fleet_base::targets::control::{
+    ControlError, ControlResult, DescribeSites, Lookup, NewOperation, PortalControl, Publish,
+    SetClusterDocuments,
+};
+use fleet_base::targets::embedded::{
+    Clear, Count, EmbeddedPortal, Inject, InspectOperations, PostOperations, Reset, Restart, Revoke,
+};
+use fleet_base::targets::external::calls::ControlClient;
+use fleet_base::targets::external::cancellation::Cancellation;
+use fleet_base::timeline::interpreter::FleetControl;
+use fleet_base::worker::WorkerLost;
+use protocol::checkin::EntityTag;
+use protocol::id::{AgentId, Generation, OperationId};
+use protocol::pbx::release::Manifest;
+use protocol::time::Timestamp;
+use record::Micros;
+use scenario::internal::Injection;
+
+use super::shard::{
+    ClearAtNodes, ConfirmRevocation, CountInjections, CutPower, DocumentsSet, ExpectContent,
+    ExpectRevocation, Identify, InjectAtNodes, Shard, SitesDescribed, SkipDocument, UpdateRelay,
+};
+use super::shared_worker::SharedWorker;
+
+/// A shard's agents and their portal.
+pub(super) struct Backend<'a, P> {
+    pub(super) agents: &'a SharedWorker<Shard>,
+    pub(super) portal: &'a P,
+    pub(super) clock: SystemClock,
+}
+
+/// One shard's access to an external target.
+#[derive(Clone)]
+pub(super) struct External {
+    control: Option<Arc<ControlClient>>,
+    /// All shards share the target, so only the first one publishes releases and restarts it.
+    is_first: bool,
+    releases: Arc<Mutex<Releases>>,
+}
+
+/// The releases that one shard has published to an external target.
+struct Releases {
+    /// The highest release floor that this run has published.
+    floor: u64,
+    /// The releases of which the portal kept its own version.
+    not_replaced: Vec<Manifest>,
+}
+
+impl External {
+    pub(super) fn new(control: Option<Arc<ControlClient>>, shard: usize) -> Self {
+        Self {
+            control,
+            is_first: shard == 0,
+            releases: Arc::new(Mutex::new(Releases {
+                floor: portal_core::first_release().floor,
+                not_replaced: Vec::new(),
+            })),
+        }
+    }
+
+    /// The same access, with control calls that obey `cancellation`.
+    pub(super) fn cancellable(&self, cancellation: &Cancellation) -> Self {
+        let control = self.control.as_ref();
+        Self {
+            control: control.map(|it| Arc::new(it.cancellable(cancellation))),
+            ..self.clone()
+        }
+    }
+
+    fn releases(&self) -> MutexGuard<'_, Releases> {
+        self.releases.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Describes each release that agents received in place of the scenario's.
+    pub(super) fn release_conflicts(&self, results: &CheckResults) -> Vec<String> {
+        let conflict = |wanted: &Manifest| {
+            let change = difference(
+                &release_summary(wanted),
+                results.releases.get(&wanted.version)?,
+            )?;
+            Some(format!(
+                "the portal already has a different release {} ({change}); delete it, or use another version",
+                wanted.version
+            ))
+        };
+        let releases = self.releases();
+        releases.not_replaced.iter().filter_map(conflict).collect()
+    }
+
+    /// Compares the stored reports with the sent ones. A wrong one is read again for as long as `wait_for_replicas` returns true.
+    pub(super) async fn check_reports(
+        &self,
+        results: &mut CheckResults,
+        wait_for_replicas: impl AsyncFn() -> bool,
+    ) {
+        let Some(control) = &self.control else {
+            return;
+        };
+        let (mut pending, findings) = (Vec::from_iter(&results.reports), &mut results.findings);
+        while !pending.is_empty() {
+            let stored = control.last_reports(pending.iter().map(|it| &it.id)).await;
+            let mut wrong = Vec::new();
+            for (sent, stored) in std::mem::take(&mut pending).into_iter().zip(stored) {
+                match stored.map(|it| it.map(|stored| sent.violation(&stored))) {
+                    Ok(Some(Some(violation))) => wrong.push((sent, violation)),
+                    Ok(Some(None)) => findings.check(Invariant::AcknowledgedStored, None),
+                    Ok(None) => {}
+                    Err(_) => findings.unchecked(Unchecked::ReportsNotShown),
+                }
+            }
+            if !wrong.is_empty() && wait_for_replicas().await {
+                pending.extend(wrong.drain(..).map(|it| it.0));
+            }
+            for (sent, violation) in wrong {
+                let source = Source::of_agent(sent.agent.name());
+                findings.check_at(
+                    Invariant::AcknowledgedStored,
+                    Some(violation),
+                    Some(&source),
+                );
+            }
+        }
+    }
+
+    pub(super) async fn clean_up(&self) -> Option<String> {
+        self.control.as_ref()?.clean_up().await
+    }
+
+    fn control(&self) -> &ControlClient {
+        self.control
+            .as_ref()
+            .expect("steps that need --control are skipped without it")
+    }
+}
+
+impl<P> FleetControl for Backend<'_, P> {
+    fn now(&self) -> (Micros, Timestamp) {
+        let now = self.clock.now();
+        (
+            Micros::from_ms(now.monotonic.as_ms()),
+            Timestamp::from_unix_ms(now.wall.unix_ms()),
+        )
+    }
+
+    async fn expect_documents(
+        &mut self,
+        template: Arc<Template>,
+        generations: Vec<Vec<Option<Generation>>>,
+    ) -> Result<(), WorkerLost> {
+        let (at, _) = self.now();
+        let content = ExpectContent {
+            template,
+            generations: generations.clone(),
+        };
+        self.agents.send(content).await?;
+        self.agents.send(DocumentsSet { generations, at }).await
+    }
+
+    async fn expect_snapshots(
+        &mut self,
+        tags: Vec<Vec<Option<EntityTag>>>,
+    ) -> Result<(), WorkerLost> {
+        let (at, _) = self.now();
+        self.agents.send(SitesDescribed { tags, at }).await
+    }
+
+    async fn skip_document(&mut self, agents: Vec<Vec<u64>>) -> Result<(), WorkerLost> {
+        self.agents.send(SkipDocument(agents)).await
+    }
+
+    async fn expect_revocation(
+        &mut self,
+        agents: Vec<Vec<u64>>,
+    ) -> Result<Vec<AgentId>, WorkerLost> {
+        self.agents
+            .send(ExpectRevocation(Identify { agents }))
+            .await
+    }
+
+    async fn confirm_revocation(&mut self, identities: Vec<AgentId>) -> Result<(), WorkerLost> {
+        let (at, _) = self.now();
+        self.agents
+            .send(ConfirmRevocation(identities.into_iter().collect(), at))
+            .await
+    }
+
+    async fn cut_power(
+        &mut self,
+        agents: Vec<Vec<u64>>,
+        duration: Duration,
+    ) -> Result<u64, WorkerLost> {
+        self.agents
+            .send(CutPower {
+                agents,
+                lasts: duration,
+            })
+            .await
+    }
+
+    async fn inject_at_nodes(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
+        let added = self.agents.send(InjectAtNodes(injection.written)).await?;
+        Ok(added.map_err(ControlError::embedded))
+    }
+
+    async fn clear_at_nodes(&mut self, name: Option<&str>) -> Result<usize, WorkerLost> {
+        self.agents
+            .send(ClearAtNodes(name.map(str::to_owned)))
+            .await
+    }
+}
+
+impl PortalControl for Backend<'_, SharedWorker<EmbeddedPortal>> {
+    async fn injection_count(&mut self, name: &str) -> Result<u64, WorkerLost> {
+        let at_portal = self
+            .portal
+            .send(Count)
+            .await?
+            .struck
+            .remove(name)
+            .unwrap_or(0);
+        Ok(at_portal + self.agents.send(CountInjections(name.to_owned())).await?)
+    }
+
+    async fn set_documents(
+        &mut self,
+        request: SetClusterDocuments,
+    ) -> Result<Vec<ControlResult<Generation>>, WorkerLost> {
+        self.portal.send(request).await
+    }
+
+    async fn describe_sites(
+        &mut self,
+        request: DescribeSites,
+    ) -> Result<Vec<ControlResult<EntityTag>>, WorkerLost> {
+        self.portal.send(request).await
+    }
+
+    async fn post_operations(
+        &mut self,
+        operations: Vec<NewOperation>,
+    ) -> Result<Vec<ControlResult<OperationId>>, WorkerLost> {
+        self.portal.send(PostOperations(operations)).await
+    }
+
+    async fn look_up_operations(
+        &mut self,
+        ids: Vec<OperationId>,
+    ) -> Result<Vec<ControlResult<Lookup>>, WorkerLost> {
+        let lookups = self.portal.send(InspectOperations(ids)).await?;
+        Ok(lookups.into_iter().map(Ok).collect())
+    }
+
+    async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<ControlError>, WorkerLost> {
+        self.portal.send(Revoke(agents)).await
+    }
+
+    async fn publish(&mut self, release: Publish) -> Result<ControlResult, WorkerLost> {
+        self.portal.send(release).await
+    }
+
+    async fn reset(&mut self) -> Result<ControlResult, WorkerLost> {
+        self.portal.send(Reset).await.map(Ok)
+    }
+
+    async fn restart(&mut self, with_data: bool) -> Result<ControlResult, WorkerLost> {
+        self.portal.send(Restart { with_data }).await
+    }
+
+    async fn inject(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
+        self.portal.send(Inject(injection.written)).await
+    }
+
+    async fn clear(&mut self, name: Option<&str>) -> Result<ControlResult, WorkerLost> {
+        self.portal.send(Clear(name.map(str::to_owned))).await
+    }
+}
+
+impl PortalControl for Backend<'_, External> {
+    async fn injection_count(&mut self, name: &str) -> Result<u64, WorkerLost> {
+        self.agents.send(CountInjections(name.to_owned())).await
+    }
+
+    async fn set_documents(
+        &mut self,
+        request: SetClusterDocuments,
+    ) -> Result<Vec<ControlResult<Generation>>, WorkerLost> {
+        Ok(self.portal.control().set_documents(request).await)
+    }
+
+    async fn describe_sites(
+        &mut self,
+        request: DescribeSites,
+    ) -> Result<Vec<ControlResult<EntityTag>>, WorkerLost> {
+        Ok(self.portal.control().describe_sites(request).await)
+    }
+
+    async fn post_operations(
+        &mut self,
+        operations: Vec<NewOperation>,
+    ) -> Result<Vec<ControlResult<OperationId>>, WorkerLost> {
+        Ok(self.portal.control().post_operations(operations).await)
+    }
+
+    async fn look_up_operations(
+        &mut self,
+        ids: Vec<OperationId>,
+    ) -> Result<Vec<ControlResult<Lookup>>, WorkerLost> {
+        Ok(self.portal.control().look_up_operations(ids).await)
+    }
+
+    async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<ControlError>, WorkerLost> {
+        Ok(self.portal.control().revoke(agents).await)
+    }
+
+    async fn publish(&mut self, release: Publish) -> Result<ControlResult, WorkerLost> {
+        let mut manifest = release.manifest.clone();
+        let floor = self.portal.releases().floor;
+        if release.keeps_floor {
+            manifest.floor = floor;
+        }
+        self.portal.releases().floor = floor.max(manifest.floor);
+        let at_relay = self
+            .agents
+            .send(UpdateRelay::Publish(Box::new(release)))
+            .await?;
+        Ok(match self.portal.is_first {
+            true => {
+                let is_new = self.portal.control().publish(&manifest).await;
+                is_new.map(|is_new| {
+                    self.portal
+                        .releases()
+                        .not_replaced
+                        .extend((!is_new).then_some(manifest));
+                })
+            }
+            false => at_relay,
+        })
+    }
+
+    async fn reset(&mut self) -> Result<ControlResult, WorkerLost> {
+        Ok(Err(ControlError::external(
+            "an external target cannot be reset",
+        )))
+    }
+
+    async fn restart(&mut self, _: bool) -> Result<ControlResult, WorkerLost> {
+        Ok(match self.portal.is_first {
+            true => self.portal.control().restart().await,
+            false => Ok(()),
+        })
+    }
+
+    async fn inject(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
+        self.agents
+            .send(UpdateRelay::Inject(Inject(injection.written)))
+            .await
+    }
+
+    async fn clear(&mut self, name: Option<&str>) -> Result<ControlResult, WorkerLost> {
+        self.agents
+            .send(UpdateRelay::Clear(Clear(name.map(str::to_owned))))
+            .await
+    }
+}

@@ -1,0 +1,370 @@
+//! Coordinates a live run: one clock, the timeline, a sample each second, and the merged result.
+//!
+//! The agents run in shards. If a shard is lost, so are its metrics: the run ends, and its result is not evaluated.
+
+mod abort;
+mod capacity;
+mod end;
+mod progress;
+mod result;
+mod steps;
+
+use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent_core::port::Clock as _;
+use agent_core::time::Monotonic;
+use agent_drive::SystemClock;
+use fleet_base::metrics::GRACE;
+use fleet_base::metrics::headroom::Headroom;
+use fleet_base::metrics::pressure::PressureMeter;
+use fleet_base::metrics::report::timeline;
+use fleet_base::panics::PanicLog;
+use fleet_base::plan::forecast::arrival_duration;
+use fleet_base::setup::options::Options;
+use fleet_base::timeline::agenda::Agenda;
+use fleet_base::timeline::interpreter::{StepResult, initial_actions};
+use fleet_base::usage;
+use fleet_base::worker::WorkerLost;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use protocol::time::Timestamp;
+use record::exposition::Exposition;
+use record::internal::{Dashboard, GeneratorStatus, ProgressPeriod, RunResult, StepSpan};
+use record::timeline::{Step, StepOutcome, Unavailable};
+use record::{Decision, Micros, Snapshot};
+use scenario::internal::{Action, Scenario};
+use tokio::sync::watch;
+
+use self::abort::Interim;
+use self::steps::StepQueue;
+use super::distributed::{Membership, ReportSum, unevaluated};
+use super::shard::{Begin, SharedInstant};
+use super::shard_handle::ShardHandle;
+use super::user_requests::{DashboardRequest, Interrupt};
+
+/// How long a shard may take to respond after an immediate interrupt.
+const INTERRUPT_TIMEOUT_MS: u64 = 5_000;
+/// How far ahead the start is scheduled, so that worker processes learn of it in time.
+const START_AHEAD: Duration = Duration::from_millis(200);
+
+/// Drives a live run.
+pub(super) struct Coordinator {
+    scenario: Arc<Scenario>,
+    options: Options,
+    clock: SystemClock,
+    window: record::micros::Window,
+    shards: Vec<ShardHandle>,
+    is_split: bool,
+    /// How often a shard was lost or missing from a sum. The first time ends the run.
+    lost_shards: usize,
+    notes: Vec<String>,
+    /// The highest number of open files among the processes, at the last count.
+    files: u64,
+    headroom: Headroom,
+    pressure: PressureMeter,
+    generator: GeneratorStatus,
+    dashboard_request: DashboardRequest,
+    interrupted: watch::Receiver<Interrupt>,
+    /// The start of the current pause in arrivals.
+    paused_since: Option<Micros>,
+    /// The time at which the last agent arrives, unless arrivals are paused again.
+    last_arrival_at: Micros,
+    timeline: Arc<[Step]>,
+    step_spans: Vec<StepSpan>,
+    cancelled_steps: BTreeSet<usize>,
+    unavailable: Unavailable,
+    pub(super) panics: PanicLog,
+    /// The requests that no progress line has covered yet.
+    pub(super) progress_period: watch::Sender<ProgressPeriod>,
+    /// The time of the previous CPU sample, and the CPU time in microseconds at that point.
+    last_cpu_sample: (Micros, u64),
+    /// Updated every second while it has a subscriber.
+    pub(super) metrics: watch::Sender<Exposition>,
+    pub(super) dashboard: watch::Sender<Dashboard>,
+    /// Present if this is one shard of a distributed run.
+    pub(super) membership: Option<Membership>,
+    /// Whether to stop once the run can no longer pass.
+    aborts_on_failure: bool,
+    /// On shard 0, the other shards' metrics for `aborts_on_failure`.
+    interim: ReportSum<Interim>,
+    /// Whether this is a capacity search.
+    is_searching: bool,
+    /// The reason for stopping the run early.
+    stop_reason: Option<String>,
+}
+
+impl Coordinator {
+    pub(super) fn new(
+        scenario: Arc<Scenario>,
+        options: Options,
+        unavailable: Unavailable,
+        shards: Vec<ShardHandle>,
+        interrupted: watch::Receiver<Interrupt>,
+        panics: PanicLog,
+    ) -> Self {
+        Self {
+            window: scenario.window(),
+            clock: SystemClock::start(),
+            is_split: shards.iter().any(|shard| shard.agents.is_process()),
+            shards,
+            lost_shards: 0,
+            metrics: watch::Sender::default(),
+            dashboard: watch::Sender::default(),
+            membership: None,
+            aborts_on_failure: false,
+            interim: ReportSum::default(),
+            is_searching: false,
+            stop_reason: None,
+            notes: Vec::new(),
+            files: 0,
+            headroom: headroom(&scenario),
+            pressure: PressureMeter::default(),
+            generator: GeneratorStatus::default(),
+            dashboard_request: DashboardRequest::default(),
+            interrupted,
+            paused_since: None,
+            last_arrival_at: arrival_duration(&scenario).into(),
+            timeline: timeline(&scenario, &unavailable).into(),
+            step_spans: Vec::new(),
+            cancelled_steps: BTreeSet::new(),
+            unavailable,
+            panics,
+            progress_period: watch::Sender::default(),
+            last_cpu_sample: (Micros::ZERO, 0),
+            scenario,
+            options,
+        }
+    }
+
+    /// Sets the scenario's first document and sites, where the target can. Returns the first error.
+    pub(super) async fn set_up(&mut self) -> Option<String> {
+        let mut error = None;
+        for action in initial_actions(&self.scenario) {
+            if action
+                .capability()
+                .is_some_and(|it| !self.unavailable.contains_key(&it))
+            {
+                error = error.or(self.perform(&action).await.why.pop_first());
+            }
+        }
+        error
+    }
+
+    pub(super) async fn run(
+        mut self,
+        snapshot: &watch::Sender<Snapshot>,
+        dashboard_requests: watch::Receiver<DashboardRequest>,
+    ) -> (RunResult, Decision) {
+        let started_at = self.begin().await;
+        snapshot.send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
+
+        let scenario = Arc::clone(&self.scenario);
+        let steps = self.follow_timeline(&scenario, snapshot, dashboard_requests);
+        let mut steps = steps.await;
+
+        steps.cancel();
+        let ended_at = self.now();
+        self.window = self.window_so_far(ended_at);
+        steps.beside(self.end()).await;
+        self.end_steps(steps, ended_at + GRACE.into(), snapshot)
+            .await;
+        let mut result = self.result(started_at).await;
+        let decision = match &result.shard {
+            None => scenario.evaluate(&mut result),
+            Some(_) => unevaluated(&result),
+        };
+        (result, decision)
+    }
+
+    /// Samples the fleet and performs the steps until the run must end. Returns the steps that are due and unfinished.
+    async fn follow_timeline<'a>(
+        &mut self,
+        scenario: &'a Scenario,
+        snapshot: &watch::Sender<Snapshot>,
+        mut dashboard_requests: watch::Receiver<DashboardRequest>,
+    ) -> StepQueue<'a> {
+        let duration = scenario.duration;
+        let mut interrupted = self.interrupted.clone();
+        let mut agenda = Agenda::new(scenario);
+        let mut steps = StepQueue::default();
+        let mut second = 1;
+        while self.lost_shards == 0 && self.stop_reason.is_none() && !self.is_interrupted() {
+            self.start_next_step(&mut steps);
+            let next_step = agenda.next_at().unwrap_or(duration);
+            let next = Duration::from_secs(second).min(next_step).min(duration);
+            let wake_at = next.max(steps.head_start_until());
+            tokio::select! {
+                biased;
+                _ = interrupted.wait_for(|interrupt| *interrupt != Interrupt::No) => break,
+                () = steps.finished() => {
+                    self.record_step(&mut steps, snapshot);
+                    continue;
+                }
+                () = self.sleep_until(wake_at) => {}
+                Ok(()) = dashboard_requests.changed() => {
+                    let request = dashboard_requests.borrow_and_update().clone();
+                    steps.beside(self.apply_dashboard_request(request, snapshot)).await;
+                    continue;
+                }
+            }
+            if next >= duration {
+                break;
+            }
+            if next == next_step {
+                steps.push(agenda.take_due(next), self.now());
+                continue;
+            }
+            steps.beside(self.publish_snapshot(second, snapshot)).await;
+            second += 1;
+            let satisfied = match self.membership.as_ref().and_then(Membership::peers) {
+                None => {
+                    let latest = snapshot.borrow();
+                    let unfinished = steps.first_unfinished();
+                    agenda.take_satisfied_before(unfinished, &latest.gauges, &latest.account)
+                }
+                Some(peers) => {
+                    self.stop_reason = self.stop_reason.take().or(peers.stop);
+                    agenda.take_selected(&peers.met)
+                }
+            };
+            steps.push(satisfied, self.now());
+        }
+        steps
+    }
+
+    fn is_interrupted(&self) -> bool {
+        *self.interrupted.borrow() != Interrupt::No
+    }
+
+    /// Starts all shards at the same instant.
+    async fn begin(&mut self) -> Timestamp {
+        let ahead = match (&self.membership, self.is_split) {
+            (Some(membership), _) => membership.time_to_start().unwrap_or_default(),
+            (None, true) => START_AHEAD,
+            (None, false) => Duration::ZERO,
+        };
+        let at = SharedInstant::after(ahead);
+        self.clock = SystemClock::starting_at(at.instant());
+        self.broadcast(async |shard| shard.agents.send(Begin { at }).await)
+            .await;
+        let started_at = wall_time(self.clock);
+        self.start_cpu_samples().await;
+        started_at
+    }
+
+    /// Sends a request to all shards concurrently, and removes the shards that are lost.
+    async fn broadcast<T>(
+        &mut self,
+        request: impl AsyncFn(&mut ShardHandle) -> Result<T, WorkerLost>,
+    ) -> Vec<T> {
+        let mut responses = Vec::new();
+        let results = self.shards.iter_mut().map(|shard| {
+            let number = shard.number;
+            let (mut interrupted, clock) = (self.interrupted.clone(), self.clock);
+            let deadline = async move {
+                match interrupted.wait_for(|interrupt| *interrupt == Interrupt::AtOnce).await {
+                    Ok(_) => {
+                        let until = clock.now().monotonic.plus_ms(INTERRUPT_TIMEOUT_MS);
+                        clock.sleep_until(until).await;
+                    }
+                    Err(_) => std::future::pending().await,
+                }
+            };
+            let pending = AssertUnwindSafe(request(shard)).catch_unwind();
+            async move {
+                tokio::select! {
+                    biased;
+                    response = pending => {
+                        response.unwrap_or_else(|_| Err(WorkerLost::in_shard(number, "it panicked")))
+                    }
+                    () = deadline => Err(WorkerLost::in_shard(number, "it did not respond immediately")),
+                }
+            }
+        });
+        let results = join_all(results).await;
+        let mut results = results.into_iter();
+        self.shards.retain(|_| match results.next() {
+            Some(Ok(response)) => {
+                responses.push(response);
+                true
+            }
+            Some(Err(lost)) => {
+                self.notes.push(lost.to_string());
+                self.lost_shards += 1;
+                false
+            }
+            None => true,
+        });
+        responses
+    }
+
+    /// The number of agents on this machine.
+    fn own_agents(&self) -> u64 {
+        let membership = self.membership.as_ref();
+        membership.map_or(self.scenario.agents(), |it| it.agents)
+    }
+
+    /// The measurement window, cut off at `at`, so that rates exclude time in which no request was
+    /// due.
+    fn window_so_far(&self, at: Micros) -> record::micros::Window {
+        record::micros::Window {
+            until: at.max(self.window.from).min(self.window.until),
+            ..self.window
+        }
+    }
+
+    async fn sleep_until(&self, offset: Duration) {
+        let ms = u64::try_from(offset.as_millis()).unwrap_or(u64::MAX);
+        self.clock.sleep_until(Monotonic::from_ms(ms)).await;
+    }
+
+    fn now(&self) -> Micros {
+        elapsed(self.clock)
+    }
+
+    /// Performs an action that is not part of the timeline in every shard, and waits for it.
+    async fn perform(&mut self, action: &Action) -> StepOutcome {
+        let (scenario, clock) = (Arc::clone(&self.scenario), self.clock);
+        let results = self
+            .broadcast(async |shard| shard.perform(&scenario, action, clock).await)
+            .await;
+        let outcome = StepResult::combine(self.now(), &results);
+        self.note_rejection(&outcome);
+        outcome
+    }
+
+    fn note_rejection(&mut self, outcome: &StepOutcome) {
+        let reason = outcome.why.first();
+        self.notes
+            .extend(reason.map(|reason| format!("timeline: {reason}")));
+    }
+
+    /// Ends the run, because a sum lacks a shard that is not lost. That shard may still deliver its final report.
+    fn stop_for_incomplete_sum(&mut self, reason: String) {
+        self.lost_shards += 1;
+        self.notes.push(reason.clone());
+        self.stop_reason.get_or_insert(reason);
+    }
+}
+
+/// The generator's resource limits, with no usage recorded yet.
+fn headroom(scenario: &Scenario) -> Headroom {
+    let host = usage::host_info();
+    let mut headroom = Headroom::default();
+    headroom.cores.limit = host.cpus.into();
+    headroom.files.limit = usage::files_limit();
+    headroom.memory_bytes.limit = host.memory_bytes;
+    headroom.lateness.limit = Some(scenario.generator.lateness_p99_at_most.into());
+    headroom
+}
+
+fn elapsed(clock: SystemClock) -> Micros {
+    Micros::from_ms(clock.now().monotonic.as_ms())
+}
+
+fn wall_time(clock: SystemClock) -> Timestamp {
+    Timestamp::from_unix_ms(clock.now().wall.unix_ms())
+}

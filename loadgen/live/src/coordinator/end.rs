@@ -1,0 +1,81 @@
+//! Ends a run: first the requests in flight finish, then the agents stop.
+
+use std::time::Duration;
+
+use fleet_base::metrics::GRACE;
+use fleet_base::metrics::report::{STOP_POLL_INTERVAL_MS, no_response_note};
+use record::Micros;
+use record::internal::Panic;
+
+use super::Coordinator;
+use crate::shard::{Drain, End, Living, Stop};
+use crate::user_requests::Interrupt;
+
+/// How long agents get to store their state after an immediate interrupt.
+const INTERRUPTED_STOP: Duration = Duration::from_millis(500);
+
+impl Coordinator {
+    /// Stops the agents, after a grace period for the requests in flight.
+    pub(super) async fn end(&mut self) {
+        let deadline = self.now() + GRACE.into();
+        while self.drain().await > 0 && self.now() < deadline && !self.must_end_at_once() {
+            self.wait_poll_interval().await;
+        }
+        self.broadcast(async |shard| shard.agents.send(End).await)
+            .await;
+        let stopping_since = self.now();
+        loop {
+            let running = self.running_agents().await;
+            let unanswered = self.drain().await;
+            let (now, at_once) = (self.now(), self.must_end_at_once());
+            let abandoned = if at_once || now >= deadline {
+                unanswered
+            } else {
+                0
+            };
+            let limit = if at_once { INTERRUPTED_STOP } else { GRACE };
+            if running <= abandoned || now.since(stopping_since) >= limit.into() {
+                if unanswered > 0 && now >= deadline {
+                    self.notes.push(no_response_note(unanswered));
+                }
+                break;
+            }
+            self.wait_poll_interval().await;
+        }
+        self.broadcast(async |shard| shard.agents.send(Stop).await)
+            .await;
+    }
+
+    /// Keeps agents from starting requests, and returns the number in flight.
+    async fn drain(&mut self) -> u64 {
+        let counts = self.broadcast(async |shard| shard.agents.send(Drain).await);
+        counts.await.into_iter().sum()
+    }
+
+    /// Counts the agents that have not stopped.
+    async fn running_agents(&mut self) -> u64 {
+        let statuses = self
+            .broadcast(async |shard| shard.agents.send(Living).await)
+            .await;
+        let running = statuses.iter().map(|(running, _)| running).sum();
+        // The log misses panics if the calling program has replaced the panic hook.
+        if let Some(message) = statuses.into_iter().flat_map(|(_, panics)| panics).next()
+            && self.panics.is_empty()
+        {
+            self.panics.record(Panic {
+                message,
+                ..Panic::default()
+            });
+        }
+        running
+    }
+
+    fn must_end_at_once(&self) -> bool {
+        *self.interrupted.borrow() == Interrupt::AtOnce
+    }
+
+    async fn wait_poll_interval(&self) {
+        self.sleep_until((self.now() + Micros::from_ms(STOP_POLL_INTERVAL_MS)).into())
+            .await;
+    }
+}

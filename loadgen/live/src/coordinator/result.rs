@@ -1,0 +1,167 @@
+//! Builds the result of a live run from its shards' final metrics.
+
+use std::sync::Arc;
+
+use fleet_base::metrics::report::{ResultMerger, run_info};
+use fleet_base::usage::{self, ThreadGroup};
+use futures_util::future::join_all;
+use protocol::time::Timestamp;
+use record::internal::{Details, RunResult};
+use record::result::{Generator, PopulationPart, RunInfo};
+use record::shard::ShardInfo;
+use record::timeline::{Capability, StepStatus};
+
+use super::{Coordinator, wall_time};
+use crate::shard_handle::{ShardHandle, Target};
+use crate::user_requests::Interrupt;
+
+impl Coordinator {
+    /// Marks the last step that used a capability as failed, so that the expectations which depend on it neither pass nor fail.
+    fn note_late_errors(&mut self, capability: Capability, errors: &[(Capability, String)]) {
+        let errors: Vec<_> = errors.iter().filter(|it| it.0 == capability).collect();
+        let steps = self
+            .scenario
+            .timeline
+            .iter()
+            .zip(Arc::make_mut(&mut self.timeline));
+        let last = steps
+            .rev()
+            .find_map(|(entry, step)| match &mut step.became {
+                StepStatus::Done(outcome) if entry.action.capability() == Some(capability) => {
+                    Some(outcome)
+                }
+                _ => None,
+            });
+        if let (Some(outcome), Some((_, error))) = (last, errors.first()) {
+            outcome.refused = (outcome.refused + errors.len() as u64).min(outcome.meant.max(1));
+            outcome.why.insert(error.clone());
+        }
+    }
+
+    /// Removes the run's clusters from an external portal, unless `--identities` keeps their agents for another run.
+    async fn clean_up(&mut self) {
+        if self
+            .options
+            .portal
+            .as_ref()
+            .is_some_and(|it| it.identities.is_none())
+            && let Some(ShardHandle {
+                target: Target::External(portal),
+                ..
+            }) = self.shards.first()
+        {
+            self.notes.extend(tokio::select! {
+                biased;
+                Ok(_) = self.interrupted.wait_for(|it| *it == Interrupt::AtOnce) => None,
+                note = portal.clean_up() => note,
+            });
+        }
+    }
+
+    /// Collects and merges the shards' metrics, without evaluating them.
+    pub(super) async fn result(mut self, started_at: Timestamp) -> RunResult {
+        let (elapsed, ended_at) = (self.now(), wall_time(self.clock));
+        self.record_pause(elapsed);
+        let clock = self.clock;
+        // No sync is expected during the final wait for responses.
+        let until = elapsed.min(self.window.until);
+        let scenario = Arc::clone(&self.scenario);
+        let is_interrupted = self.is_interrupted();
+        let reports = self
+            .broadcast(async |shard| shard.report(&scenario, until, clock, is_interrupted).await)
+            .await;
+        let (parts, errors): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
+        for capability in [Capability::Operation, Capability::Release] {
+            self.note_late_errors(capability, &errors.concat());
+        }
+        let mut result = RunResult::new(
+            self.run_info(started_at, ended_at),
+            self.empty_populations(),
+        );
+        result.interrupted = self.is_interrupted();
+        result.stopped = self.stop_reason.take();
+        result.timeline = self.timeline.to_vec();
+        result.unavailable.clone_from(&self.unavailable);
+        if self.is_split {
+            result.generator = Generator {
+                processes: 1,
+                cpu_us: usage::cpu_us(ThreadGroup::Agents),
+                rss_bytes_peak: usage::rss_bytes_peak(),
+                files_peak: usage::open_files(),
+            };
+        }
+        let portal_us = parts.iter().filter_map(|part| part.portal_cpu_us);
+        if let Some(cpu_us) = portal_us
+            .reduce(|sum, cpu_us| sum + cpu_us)
+            .filter(|it| *it > 0)
+        {
+            let seconds = cpu_us as f64 / 1e6;
+            self.notes.push(format!(
+                "the embedded portal used {seconds:.1} s of CPU time"
+            ));
+        }
+        for name in &self.scenario.processes.populations {
+            self.notes.push(format!("population `{name}` ran as real processes; its requests were counted and timed at the portal"));
+        }
+        self.notes.extend(self.scenario.substitutions());
+        if cfg!(debug_assertions) {
+            let warning = "this is a debug build; --release uses less CPU time";
+            self.notes.push(warning.to_owned());
+        }
+        self.clean_up().await;
+        join_all(self.shards.drain(..).map(ShardHandle::end)).await;
+        let shard = self.membership.as_ref().map(|membership| ShardInfo {
+            id: membership.id,
+            identities: parts
+                .iter()
+                .flat_map(|it| it.shard.identities.clone())
+                .collect(),
+        });
+        let mut merged = ResultMerger::new(result);
+        parts.into_iter().for_each(|part| merged.add(part));
+        let mut result = merged.finish();
+        if let Some(lateness) = result.samples.lateness.quantile(0.99) {
+            self.headroom.lateness.observe(Some(lateness));
+        }
+        self.notes.push(self.headroom.to_string());
+        result.notes.extend(self.notes);
+        let panics = self.panics.redacted();
+        result.notes.extend(panics.iter().map(ToString::to_string));
+        result.details.add(Details {
+            step_spans: self.step_spans,
+            cancelled_steps: self.cancelled_steps,
+            panics,
+            ..Details::default()
+        });
+        if let Some(pressure) = self.pressure.finish(shard.as_ref().map(|it| it.id.index)) {
+            result.notes.extend(pressure.usage.throttling());
+            result.details.cpu_pressure.push(pressure);
+        }
+        result.shard = shard;
+        result.details.declarations = scenario.declarations.clone();
+        result
+    }
+
+    fn run_info(&self, started_at: Timestamp, ended_at: Timestamp) -> RunInfo {
+        let portal = self.options.portal.as_ref();
+        RunInfo {
+            portal: portal.map(|portal| portal.url.clone()),
+            versions: self.options.versions.clone(),
+            commit: self.options.commit.clone(),
+            ..run_info(&self.scenario, self.window, started_at, ended_at)
+        }
+    }
+
+    /// The populations, without any agents yet.
+    fn empty_populations(&self) -> Vec<PopulationPart> {
+        let populations = self.scenario.populations.iter();
+        populations
+            .map(|population| PopulationPart {
+                name: population.name.clone(),
+                protocol: population.protocol,
+                count: population.count,
+                ranges: Vec::new(),
+            })
+            .collect()
+    }
+}

@@ -1,0 +1,165 @@
+//! Prepares a run in which populations are real processes. They use the embedded portal, each on a port of its own.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use agent_core::port::Clock as _;
+use agent_drive::SystemClock;
+use fleet_base::plan::secrets::canaries;
+use fleet_base::plan::{NotStarted, preflight_failed};
+use fleet_base::process::clock::FakeClock;
+use fleet_base::process::command::Build;
+use fleet_base::process::host::Host;
+use fleet_base::process::node::{Node, NodeSpec};
+use fleet_base::process::releases::Downloads;
+use fleet_base::process::stalls::Stalls;
+use fleet_base::process::storage::Storage;
+use fleet_base::setup::options::Options;
+use fleet_base::targets::embedded::EmbeddedPortal;
+use mock_portal::internal::kubernetes::Kubernetes;
+use portal_core::Settings;
+use protocol::id::EnrollmentToken;
+use record::result::Protocol;
+use record::shard::ShardId;
+use scenario::internal::Scenario;
+
+use super::agent::process::ProcessAgent;
+use super::assembly::ProcessSetup;
+use super::run::{PreparedRun, prepare_part};
+use super::shard::Shard;
+
+/// Prepares a run in which the populations in `scenario.processes` run `build`. Its preflight messages begin with `messages`.
+pub fn prepare(
+    mut scenario: Scenario,
+    mut options: Options,
+    build: Arc<Build>,
+    messages: Vec<String>,
+) -> Result<PreparedRun, NotStarted> {
+    options.shards = None;
+    let storage = Storage::redirect(&mut scenario).map_err(preflight_failed)?;
+    let setup = Setup { build, storage };
+    let mut run = prepare_part(scenario, options, None, ShardId::WHOLE, Some(&setup))?;
+    run.prepend_messages(messages);
+    Ok(run)
+}
+
+struct Setup {
+    build: Arc<Build>,
+    storage: Storage,
+}
+
+impl ProcessSetup for Setup {
+    fn configure(&self, settings: &mut Settings) {
+        self.build.sign_releases(settings);
+    }
+
+    fn attach(
+        &self,
+        scenario: &Scenario,
+        shard: &mut Shard,
+        portal: &mut EmbeddedPortal,
+    ) -> Result<(), NotStarted> {
+        let mut server = portal.running.try_lock().map_err(preflight_failed)?;
+        let mut downloads = Downloads::serve(
+            &mut server,
+            Ipv4Addr::LOCALHOST.into(),
+            Arc::clone(&self.build),
+        )
+        .map_err(preflight_failed)?;
+        downloads
+            .publish_first_release(&server, scenario.processes.agent_version.as_ref())
+            .map_err(preflight_failed)?;
+        downloads.defects.extend(
+            scenario
+                .releases()
+                .filter_map(|it| Some((it.version.clone(), it.defect?))),
+        );
+        portal.before_publish = Some(Box::new(move |manifest| downloads.attach(manifest)));
+
+        let (contexts, secrets) = (shard.population_contexts(), canaries(scenario));
+        let mut clusters = BTreeMap::<_, Kubernetes>::new();
+        let mut roots = Vec::new();
+        let stalls = Stalls::default();
+        for pending in &mut shard.pending {
+            let (context, spec) = (&contexts[pending.population], Arc::clone(&pending.spec));
+            let population = &context.kind.population;
+            if !scenario.processes.populations.contains(&population.name) {
+                continue;
+            }
+            let credential = match population.protocol {
+                Protocol::Pbx => spec.token.as_ref().map(EnrollmentToken::expose),
+                Protocol::CheckIn => context.kind.api_key(spec.index, context.api_key.as_deref()),
+            };
+            let node = NodeSpec {
+                protocol: population.protocol,
+                name: spec.node.clone(),
+                cluster: spec.cluster.clone(),
+                server_id: spec.server_id,
+                site: pending.site,
+                credential: credential
+                    .expect("the embedded portal issues a credential for every agent")
+                    .to_owned(),
+                tempo: population.tempo,
+                may_update: scenario.releases().next().is_some()
+                    || scenario.processes.agent_version.is_none(),
+                port_stays_open: true,
+                listen: (Ipv4Addr::LOCALHOST, 0).into(),
+                kubernetes: clusters.entry(spec.cluster.clone()).or_default().clone(),
+            };
+            // The run's clock starts later.
+            let clock = Arc::new(OnceLock::<SystemClock>::new());
+            let clock_offset_ms = {
+                let (clock, spec, faults) =
+                    (Arc::clone(&clock), Arc::clone(&spec), shard.faults.clone());
+                let (offset_ms, drift_ppm) = context.kind.clock(&spec.lineage);
+                move || {
+                    let now = clock.get().map(|it| it.now().monotonic).unwrap_or_default();
+                    let drift_ms = drift_ppm.saturating_mul(now.as_ms().cast_signed()) / 1_000_000;
+                    faults
+                        .clock_offset_ms(&spec.node, &spec.cluster, now)
+                        .saturating_add(offset_ms)
+                        .saturating_add(drift_ms)
+                }
+            };
+            let has_own_clock = scenario.processes.has_own_clock;
+            let at_portal: Box<dyn Fn() -> i64 + Send + Sync> = match has_own_clock {
+                true => Box::new(|| 0),
+                false => Box::new(clock_offset_ms.clone()),
+            };
+            let mut node = Node::create(node, &self.build, &mut server, at_portal)
+                .map_err(preflight_failed)?;
+            let own_clock = has_own_clock.then(|| FakeClock::create(node.directory()));
+            node.clock = own_clock.transpose().map_err(preflight_failed)?;
+            let host = scenario.processes.uses_node.then(|| Host::install(&node));
+            let host = host.transpose().map_err(preflight_failed)?;
+            roots.push(node.directory().to_owned());
+            let (build, secrets, faults) = (
+                Arc::clone(&self.build),
+                secrets.clone(),
+                shard.faults.clone(),
+            );
+            let stalls = stalls.clone();
+            pending.process = Some(Box::new(move |context, recorder| {
+                clock.get_or_init(|| context.clock);
+                Box::pin(
+                    ProcessAgent {
+                        context,
+                        spec,
+                        build,
+                        recorder,
+                        host,
+                        faults,
+                        clock_offset_ms: Box::new(clock_offset_ms),
+                        stalls,
+                        latest: Mutex::default(),
+                    }
+                    .run(node, secrets),
+                )
+            }));
+        }
+        self.storage
+            .serve(&mut server, roots, clusters.keys())
+            .map_err(preflight_failed)
+    }
+}

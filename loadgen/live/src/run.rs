@@ -1,0 +1,342 @@
+//! A live run, from its preflight checks to its result.
+//!
+//! [`prepare`] checks that the run can start, reports the resources that it needs, and starts its
+//! workers. [`PreparedRun::start`] runs it on its own threads. A front end observes and interrupts
+//! it through [`Run`]. A run always ends: after its duration or an interrupt, plus a grace period
+//! for the requests in flight.
+
+use std::fs::File;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use fleet_base::panics::{self, PanicLog};
+use fleet_base::plan::population::split;
+use fleet_base::plan::preflight::{self, Requirements, Split, fit_scenario, fit_with_cpu};
+use fleet_base::plan::preflight_failed;
+use fleet_base::plan::secrets::canaries;
+use fleet_base::setup::external::ValidatedTarget;
+use fleet_base::usage::{ThreadGroup, check_thread_capacity, has_loopback_range, runtime_threads};
+use record::exposition::Exposition;
+use record::internal::{Dashboard, ProgressPeriod, RunResult};
+use record::shard::ShardId;
+use record::timeline::{Capability, Unavailable};
+use record::{Decision, Snapshot};
+use scenario::PortalKind;
+use scenario::internal::{Obstacles, Scenario};
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+
+use super::assembly::{Assembly, ProcessSetup};
+use super::calibration::forecast_cpu;
+use super::capacity::{Event, Plan};
+use super::coordinator::Coordinator;
+use super::distributed::Membership;
+pub use super::user_requests::{DashboardRequest, Interrupt};
+pub use fleet_base::plan::NotStarted;
+pub use fleet_base::setup::options::{ExternalOptions, ExternalPortal, Options, Sharding};
+pub use fleet_base::targets::external::adapter::ControlSource;
+
+pub use crate::deprecated::in_run::*;
+pub use crate::deprecated::scenario::{prepare, prepare_with};
+
+/// A run that passed its preflight checks and is ready to start.
+pub struct PreparedRun {
+    /// Present if this is a capacity search.
+    search: Option<(Plan, fn(Event<'_>))>,
+    runtime: Runtime,
+    scenario: Arc<Scenario>,
+    coordinator: Coordinator,
+    interrupt: watch::Sender<Interrupt>,
+    /// The preflight messages, which start with the obstacles.
+    messages: Vec<String>,
+    /// Those of the messages that assume the scenario's own arrivals.
+    cpu_forecast: Vec<String>,
+    obstacles: Obstacles,
+    /// The lock that keeps other runs out of the identities directory.
+    directory_lock: Option<File>,
+}
+
+/// Like [`prepare`], with options for an external target.
+#[doc(hidden)]
+pub fn prepare_run(
+    scenario: Scenario,
+    options: Options,
+    external: &ExternalOptions,
+) -> Result<PreparedRun, NotStarted> {
+    let target = ValidatedTarget::from_options(&options, external, &scenario)?;
+    prepare_part(scenario, options, target, ShardId::WHOLE, None)
+}
+
+/// Prepares the agents that belong to `part` of the fleet.
+pub(super) fn prepare_part(
+    scenario: Scenario,
+    options: Options,
+    target: Option<ValidatedTarget>,
+    part: ShardId,
+    processes: Option<&dyn ProcessSetup>,
+) -> Result<PreparedRun, NotStarted> {
+    let ranges = split(&scenario.populations, part.index, part.count);
+    let is_loopback = target.as_ref().is_none_or(|target| target.is_loopback);
+    let requirements = Requirements {
+        embedded: target.is_none(),
+        loopback: is_loopback && has_loopback_range(),
+        split: match &options.shards {
+            None => Split::Never,
+            Some(Sharding { count, .. }) => count.map_or(Split::AsNeeded, Split::Into),
+        },
+        ..Requirements::for_ranges(&scenario.populations, &ranges)
+    };
+    let available = preflight::available_resources();
+    let missing = fit_scenario(&scenario, requirements, available).missing;
+    if !missing.is_empty() {
+        return Err(NotStarted::Preflight(missing));
+    }
+    let cpu_forecast = forecast_cpu(&scenario, requirements, available);
+    let resources = fit_with_cpu(&scenario, requirements, available, cpu_forecast.clone());
+    check_thread_capacity(runtime_threads()).map_err(preflight_failed)?;
+    let panics = PanicLog::default();
+    let _attachment = panics.attach_temporarily();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .thread_name(ThreadGroup::Agents.thread_name())
+        .on_thread_start(panics::inherit())
+        .enable_all()
+        .build()
+        .map_err(preflight_failed)?;
+    let mut messages = resources.told.clone();
+    if is_loopback && !has_loopback_range() {
+        messages.push("all agents connect from 127.0.0.1, so limits and faults by address apply to them together".to_owned());
+    }
+    let scenario = Arc::new(scenario);
+    let assembly = Assembly {
+        part,
+        scenario: &scenario,
+        program: options.shards.as_ref().map(|shards| &shards.program),
+        canaries: canaries(&scenario),
+        resources,
+    };
+    let mut directory_lock = None;
+    let (shards, unavailable) = match target {
+        Some(mut target) => {
+            directory_lock = target.directory_lock.take();
+            let connected =
+                runtime.block_on(target.connect(&scenario, &ranges, options.reach_within))?;
+            if connected.unavailable.contains_key(&Capability::ReleaseKey) {
+                messages.push("release keys: none given, so every document will be manifest_rejected (--release-key)".to_owned());
+            }
+            messages.extend(scenario.skips(&connected.unavailable).notices());
+            (
+                runtime.block_on(assembly.with_external_target(&target, &connected))?,
+                connected.unavailable,
+            )
+        }
+        None => {
+            messages.extend(scenario.skips(&Unavailable::new()).notices());
+            (
+                runtime.block_on(assembly.with_portals(&mut messages, processes))?,
+                Unavailable::new(),
+            )
+        }
+    };
+    let (interrupt, interrupted) = watch::channel(Interrupt::No);
+    let is_external = options.portal.is_some();
+    let portal = if is_external {
+        PortalKind::Foreign
+    } else {
+        PortalKind::Embedded
+    };
+    let obstacles = scenario.obstacles(portal, &unavailable);
+    messages.splice(..0, obstacles.announcement());
+    let mut coordinator = Coordinator::new(
+        Arc::clone(&scenario),
+        options,
+        unavailable,
+        shards,
+        interrupted,
+        panics,
+    );
+    if let Some(error) = runtime
+        .block_on(coordinator.set_up())
+        .filter(|_| is_external)
+    {
+        return Err(preflight_failed(error));
+    }
+    Ok(PreparedRun {
+        scenario,
+        search: None,
+        coordinator,
+        interrupt,
+        runtime,
+        messages,
+        cpu_forecast,
+        obstacles,
+        directory_lock,
+    })
+}
+
+/// A handle to a run in progress.
+#[derive(Debug)]
+pub struct Run {
+    scenario: Arc<Scenario>,
+    snapshots: watch::Receiver<Snapshot>,
+    metrics: watch::Sender<Exposition>,
+    dashboard: watch::Sender<Dashboard>,
+    progress_period: watch::Sender<ProgressPeriod>,
+    panics: PanicLog,
+    dashboard_requests: watch::Sender<DashboardRequest>,
+    interrupt: watch::Sender<Interrupt>,
+    thread: JoinHandle<(RunResult, Decision)>,
+}
+
+impl Run {
+    /// The scenario that is running.
+    #[doc(hidden)]
+    pub fn running_scenario(&self) -> Arc<Scenario> {
+        Arc::clone(&self.scenario)
+    }
+
+    /// The metrics for Prometheus, updated every second.
+    pub fn metrics(&self) -> watch::Receiver<Exposition> {
+        self.metrics.subscribe()
+    }
+
+    /// What the dashboard shows besides the snapshots.
+    #[doc(hidden)]
+    pub fn dashboard(&self) -> watch::Receiver<Dashboard> {
+        self.dashboard.subscribe()
+    }
+
+    /// The requests since the previous call, for a progress line.
+    #[doc(hidden)]
+    pub fn take_progress_period(&self) -> ProgressPeriod {
+        let mut period = ProgressPeriod::default();
+        self.progress_period.send_modify(|it| period = it.take());
+        period
+    }
+
+    /// The log to which a front end attaches its own threads, so that their panics count too.
+    #[doc(hidden)]
+    pub fn panic_log(&self) -> PanicLog {
+        self.panics.clone()
+    }
+
+    /// The latest snapshot, updated every second.
+    pub fn snapshots(&self) -> watch::Receiver<Snapshot> {
+        self.snapshots.clone()
+    }
+
+    /// The channel for requests from the dashboard or console.
+    pub fn dashboard_requests(&self) -> watch::Sender<DashboardRequest> {
+        self.dashboard_requests.clone()
+    }
+
+    /// The channel for ending the run early.
+    pub fn interrupt(&self) -> watch::Sender<Interrupt> {
+        self.interrupt.clone()
+    }
+
+    /// Blocks until the run has ended.
+    ///
+    /// # Panics
+    /// If the run's thread panicked.
+    #[doc(hidden)]
+    pub fn wait_for_result(self) -> (RunResult, Decision) {
+        match self.thread.join() {
+            Ok(outcome) => outcome,
+            Err(panic) => std::panic::resume_unwind(panic),
+        }
+    }
+}
+
+impl std::fmt::Debug for PreparedRun {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PreparedRun")
+            .field("messages", &self.messages)
+            .finish_non_exhaustive()
+    }
+}
+
+impl PreparedRun {
+    /// The lines to print before the run starts.
+    pub fn preflight_messages(&self) -> &[String] {
+        &self.messages
+    }
+
+    /// Inserts preflight messages before all others, except the obstacles.
+    #[cfg(feature = "portal")]
+    pub(super) fn prepend_messages(&mut self, messages: Vec<String>) {
+        let after = self.obstacles.announcement().len();
+        self.messages.splice(after..after, messages);
+    }
+
+    /// Makes the run stop as soon as it can no longer pass.
+    #[must_use]
+    pub fn abort_on_failure(mut self) -> Self {
+        self.coordinator
+            .abort_on_failure(self.obstacles.reasons().first());
+        self
+    }
+
+    /// Makes the run a capacity search that reports its progress to `notify`. Its scenario must come from [`Plan::new`].
+    #[must_use]
+    pub fn search(mut self, plan: Plan, notify: fn(Event<'_>)) -> Self {
+        self.search = Some((plan, notify));
+        self.messages
+            .retain(|message| !self.cpu_forecast.contains(message));
+        self
+    }
+
+    /// Starts the run as a shard of a distributed run.
+    pub(super) fn start_as(mut self, membership: Membership) -> Result<Run, NotStarted> {
+        membership.time_to_start().map_err(preflight_failed)?;
+        self.coordinator.membership = Some(membership);
+        self.start()
+    }
+
+    /// Starts the run on its own thread.
+    ///
+    /// # Errors
+    /// If the thread cannot be created.
+    pub fn start(self) -> Result<Run, NotStarted> {
+        let (snapshot, snapshots) = watch::channel(Snapshot::default());
+        let (dashboard_requests, request_receiver) = watch::channel(DashboardRequest::default());
+        let Self {
+            scenario,
+            runtime,
+            coordinator,
+            interrupt,
+            directory_lock,
+            search,
+            ..
+        } = self;
+        let (metrics, dashboard) = (coordinator.metrics.clone(), coordinator.dashboard.clone());
+        let progress_period = coordinator.progress_period.clone();
+        let panics = coordinator.panics.clone();
+        let thread = std::thread::Builder::new()
+            .name(ThreadGroup::Agents.thread_name().to_owned())
+            .spawn(move || {
+                coordinator.panics.attach();
+                let _directory_lock = directory_lock;
+                match search {
+                    None => runtime.block_on(coordinator.run(&snapshot, request_receiver)),
+                    Some((plan, notify)) => {
+                        runtime.block_on(coordinator.search(&snapshot, &plan, notify))
+                    }
+                }
+            })
+            .map_err(preflight_failed)?;
+        Ok(Run {
+            scenario,
+            metrics,
+            dashboard,
+            progress_period,
+            panics,
+            snapshots,
+            dashboard_requests,
+            interrupt,
+            thread,
+        })
+    }
+}
+
+#[cfg(all(test, feature = "portal"))]
+mod tests;

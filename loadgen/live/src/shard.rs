@@ -1,0 +1,382 @@
+//! A shard: a part of the fleet that consists of whole clusters, with its metrics collectors.
+//!
+//! A small fleet is one shard in the run's own process. A larger one has several worker processes, because a process can
+//! hold only so many connections. A shard knows neither the other shards nor the timeline; it executes commands.
+
+mod capacity;
+mod content;
+mod evidence;
+mod external;
+mod lifecycle;
+mod progress;
+mod results;
+pub(crate) mod setup;
+mod steps;
+mod tick;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use agent_core::limits::Limits;
+use agent_drive::{SystemClock, Transport};
+use fleet_base::evidence::StoredCapture;
+use fleet_base::metrics::collector::{AgentRecorder, CopyBuffer, MetricsCollector, lock};
+use fleet_base::plan::identities::Identities;
+use fleet_base::plan::population::{AgentSpec, PopulationConfig, expects_rejection, site_of};
+use fleet_base::targets::external::interceptor::Interception;
+use fleet_base::usage::{self, ThreadGroup};
+use fleet_base::worker::{Service, serve_process, worker_commands};
+use fleet_sim::faults::NodeFaults;
+use fleet_sim::invariants::Context;
+use futures_util::future::BoxFuture;
+use portal_core::control::TokenLine;
+use protocol::checkin::SiteId;
+use protocol::dialect::Dialect;
+use protocol::verified::ReleaseKeys;
+use record::result::{IndexRange, Protocol};
+use scenario::Population;
+use scenario::internal::Scenario;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+pub use self::capacity::{CloseWindow, OpenWindow, Resize, StartPaused, UnfinishedRequests};
+pub(super) use self::content::{CollectContent, ConfirmRevocation, ExpectContent};
+pub(super) use self::evidence::{CollectExchanges, FailedChecks, ShareSecrets};
+pub use self::external::{UpdateRelay, UseExternal};
+pub(super) use self::lifecycle::Drain;
+pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
+pub(super) use self::progress::{InterimTotals, ShowWithVersions};
+pub use self::progress::{Look, Scrape, ShardSample, ShardTotals, Show, Violations, Weigh};
+pub use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
+pub(super) use self::results::{AttachHistories, CollectDetails, CountInjections};
+use self::setup::{Setup, SetupError};
+pub(super) use self::steps::SkipDocument;
+pub use self::steps::{
+    ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
+};
+use crate::agent::{Arrivals, Draining, Outage, PopulationContext, Size, Stage};
+use crate::manifest_cache::ManifestCache;
+pub use fleet_base::metrics::sum::{Report, ShardReport};
+pub use fleet_base::plan::roster::{ClusterServers, Roster};
+pub use fleet_base::targets::address::TargetAddress;
+
+pub use crate::deprecated::in_shard::*;
+#[expect(clippy::disallowed_types, reason = "released path")]
+pub use crate::deprecated::shard_setup::ShardSetup;
+#[expect(clippy::disallowed_types, reason = "released path")]
+pub use crate::deprecated::worker::ShardOrder;
+
+/// The agents of a shard.
+pub struct Shard {
+    scenario: Arc<Scenario>,
+    rosters: Vec<IndexRange>,
+    transport: Transport,
+    /// For hosts that check in with the embedded portal. A snapshot may be larger than a portal's response.
+    check_in_transport: Transport,
+    release_keys: Arc<ReleaseKeys>,
+    address: TargetAddress,
+    /// Present if the target is external.
+    external: Option<Arc<Interception>>,
+    /// Its clusters, by population.
+    clusters: Vec<Vec<ClusterServers>>,
+    collectors: Vec<Arc<Mutex<MetricsCollector>>>,
+    /// Indexed by population, then by position in its roster.
+    slots: Vec<Vec<AgentSlot>>,
+    /// The agents that [`Begin`] will spawn.
+    pub(super) pending: Vec<PendingAgent>,
+    agents: JoinSet<()>,
+    stage: watch::Sender<Stage>,
+    draining: Draining,
+    arrivals: watch::Sender<Arrivals>,
+    /// The most recent power cut, by population.
+    outages: Vec<watch::Sender<Outage>>,
+    /// The running part of each population; empty except in a capacity search.
+    sizes: Vec<watch::Sender<Size>>,
+    /// The fault rules that apply to the nodes.
+    pub(super) faults: NodeFaults,
+    clock: SystemClock,
+    files_peak: u64,
+    copy_buffer: CopyBuffer,
+    /// The captures that the content checks cite, once those have ended.
+    offending_captures: Vec<Arc<StoredCapture>>,
+}
+
+/// An agent's collector, and its index in that collector.
+#[derive(Debug, Clone, Copy)]
+struct AgentSlot {
+    collector: usize,
+    index: usize,
+}
+
+/// An agent that has not been spawned yet.
+pub(super) struct PendingAgent {
+    /// Used only by check-in agents.
+    pub(super) site: SiteId,
+    pub(super) population: usize,
+    pub(super) spec: Arc<AgentSpec>,
+    slot: AgentSlot,
+    /// Runs the agent instead of an engine.
+    pub(super) process: Option<Box<RunProcess>>,
+}
+
+type RunProcess =
+    dyn FnOnce(Arc<PopulationContext>, AgentRecorder) -> BoxFuture<'static, ()> + Send + Sync;
+
+impl Service for Shard {
+    const NAME: &'static str = ThreadGroup::Agents.thread_name();
+    type Setup = Setup;
+    /// Its clusters, by population.
+    type Ready = Vec<Vec<ClusterServers>>;
+    type Error = SetupError;
+    type Commands = ShardCommand;
+
+    async fn launch(setup: Setup) -> Result<(Self, Self::Ready), SetupError> {
+        Self::new(setup)
+    }
+
+    async fn execute(&mut self, command: ShardCommand) -> serde_json::Result<String> {
+        command.run(self).await
+    }
+}
+
+impl Shard {
+    /// Runs this process as a shard until its input closes.
+    #[doc(hidden)]
+    pub fn serve_process() -> std::io::Result<()> {
+        serve_process::<Self>()
+    }
+
+    fn new(setup: Setup) -> Result<(Self, Vec<Vec<ClusterServers>>), SetupError> {
+        usage::raise_files_limit();
+        let release_keys = Arc::new(setup.portal.release_keys()?);
+        let context = Context {
+            release_keys: Arc::clone(&release_keys),
+            canaries: setup.canaries.into(),
+        };
+        let identities = setup
+            .identities
+            .as_deref()
+            .map(Identities::open)
+            .transpose()?;
+        let mut shard = Self {
+            rosters: setup.rosters.iter().map(Roster::range).collect(),
+            transport: setup.portal.default_transport()?,
+            check_in_transport: setup
+                .portal
+                .transport_up_to(protocol::checkin::RESPONSE_BYTES_MAX)?,
+            release_keys,
+            collectors: Vec::new(),
+            clusters: Vec::new(),
+            external: None,
+            address: setup.portal.clone(),
+            slots: Vec::new(),
+            pending: Vec::new(),
+            agents: JoinSet::new(),
+            stage: watch::channel(Stage::Running).0,
+            draining: Draining::default(),
+            arrivals: watch::channel(Arrivals::default()).0,
+            outages: (setup.scenario.populations.iter())
+                .map(|_| watch::channel(Outage::default()).0)
+                .collect(),
+            sizes: Vec::new(),
+            faults: NodeFaults::new(setup.scenario.seed),
+            clock: SystemClock::start(),
+            files_peak: 0,
+            copy_buffer: CopyBuffer::default(),
+            offending_captures: Vec::new(),
+            scenario: setup.scenario,
+        };
+        let scenario = Arc::clone(&shard.scenario);
+        let mut collector_by_cluster = BTreeMap::new();
+        // One collector per worker thread and scope: more would cost memory without reducing contention.
+        let workers = tokio::runtime::Handle::current().metrics().num_workers();
+        let mut first_collector_by_scope = BTreeMap::new();
+        for (population_index, (population, roster)) in
+            scenario.populations.iter().zip(setup.rosters).enumerate()
+        {
+            let scope = scenario.metrics_scope(population);
+            let first_collector = *first_collector_by_scope.entry(scope).or_insert_with(|| {
+                let new_collector = |_| {
+                    Arc::new(Mutex::new(
+                        MetricsCollector::for_scenario(&scenario, scope, context.clone())
+                            .with_prometheus_export(),
+                    ))
+                };
+                shard.collectors.extend((0..workers).map(new_collector));
+                shard.collectors.len() - workers
+            });
+            let limits = Arc::new(Limits::REAL.scaled(population.tempo));
+            let (mut slots, mut clusters) = (Vec::new(), Vec::new());
+            for (index, token) in (roster.first..).zip(roster.tokens) {
+                let site = site_of(&scenario.populations, population_index, index);
+                let spec = match population.protocol {
+                    Protocol::Pbx => {
+                        agent_spec(scenario.seed, population, index, token, identities.as_ref())?
+                    }
+                    Protocol::CheckIn => AgentSpec::on_site(scenario.seed, population, index, site)
+                        .map_err(SetupError::Name)?,
+                };
+                // All agents of a cluster share a collector, so that the invariant checkers see the
+                // whole cluster.
+                let number = collector_by_cluster.len();
+                let cluster = spec.cluster.clone();
+                let (collector, cluster) = *collector_by_cluster
+                    .entry((scope, cluster))
+                    .or_insert((first_collector + number % workers, number));
+                ClusterServers::add_agent(&mut clusters, &spec);
+                let slot = shard.register(&limits, &spec, collector, cluster);
+                if expects_rejection(population, index) {
+                    lock(&shard.collectors[collector]).expect_rejection(slot.index);
+                }
+                slots.push(slot);
+                shard.pending.push(PendingAgent {
+                    site,
+                    population: population_index,
+                    spec: Arc::new(spec),
+                    process: None,
+                    slot,
+                });
+            }
+            shard.slots.push(slots);
+            shard.clusters.push(clusters);
+        }
+        shard.start_recording(&Dialect::default());
+        let ready = shard.clusters.clone();
+        Ok((shard, ready))
+    }
+
+    fn register(
+        &self,
+        limits: &Arc<Limits>,
+        spec: &AgentSpec,
+        collector: usize,
+        cluster: usize,
+    ) -> AgentSlot {
+        AgentSlot {
+            collector,
+            index: lock(&self.collectors[collector]).register(
+                spec.cluster.clone(),
+                spec.node.clone(),
+                cluster,
+                limits,
+            ),
+        }
+    }
+
+    /// Builds the shared context of each population.
+    pub(super) fn population_contexts(&self) -> Vec<Arc<PopulationContext>> {
+        let manifest_cache = ManifestCache::default();
+        let build_context =
+            |((population, outages), range): ((_, &watch::Sender<Outage>), &IndexRange)| {
+                PopulationContext {
+                    kind: PopulationConfig::for_population(
+                        &self.scenario,
+                        population,
+                        &self.release_keys,
+                        &self.faults,
+                    )
+                    .for_range(*range),
+                    transport: match (population.protocol, &self.external) {
+                        (Protocol::CheckIn, None) => {
+                            self.check_in_transport.clone().without_stale_connections()
+                        }
+                        (Protocol::Pbx, None) => self.transport.clone().without_stale_connections(),
+                        _ => self.transport.clone(),
+                    },
+                    spoken: self
+                        .external
+                        .as_ref()
+                        .map(|it| it.dialect_headers.clone())
+                        .unwrap_or_default(),
+                    api_key: self.address.api_key.clone(),
+                    clock: self.clock,
+                    shelf: manifest_cache.clone(),
+                    stage: self.stage.subscribe(),
+                    arrivals: self.arrivals.subscribe(),
+                    outages: outages.subscribe(),
+                }
+            };
+        let populations = self.scenario.populations.iter().zip(&self.outages);
+        populations
+            .zip(&self.rosters)
+            .map(build_context)
+            .map(Arc::new)
+            .collect()
+    }
+}
+
+/// Builds an agent's spec from its token, or from the identity that an earlier run stored.
+fn agent_spec(
+    seed: u64,
+    population: &Population,
+    index: u64,
+    token: Option<TokenLine>,
+    identities: Option<&Identities>,
+) -> Result<AgentSpec, SetupError> {
+    match (token, identities) {
+        (Some(token), None) => Ok(AgentSpec::new(seed, population, index, token)),
+        (Some(token), Some(identities)) => {
+            let spec = AgentSpec::new(seed, population, index, token);
+            Ok(identities.persist(spec, population))
+        }
+        (None, identities) => {
+            let stored = match identities {
+                Some(identities) => identities.load(seed, population, index),
+                None => Ok(None),
+            };
+            stored?.ok_or_else(|| SetupError::NoCredentials {
+                index,
+                population: population.name.clone(),
+            })
+        }
+    }
+}
+
+worker_commands! {
+    /// A command for a shard.
+    #[doc(hidden)]
+    pub enum ShardCommand of Shard {
+        Begin,
+        DocumentsSet,
+        SitesDescribed,
+        InjectAtNodes,
+        ClearAtNodes,
+        CutPower,
+        Identify,
+        Look,
+        Show,
+        Hold,
+        Weigh,
+        End,
+        Living,
+        Stop,
+        Taken,
+        OnTheirWay,
+        Report,
+        UseExternal,
+        ShareSecrets,
+        UpdateRelay,
+        ExpectRevocation,
+        ActiveOperations,
+        CountOperations,
+        Scrape,
+        Violations,
+        StartPaused,
+        Resize,
+        OpenWindow,
+        CloseWindow,
+        UnfinishedRequests,
+        ExpectContent,
+        ConfirmRevocation,
+        CollectContent,
+        SkipDocument,
+        AttachHistories,
+        CollectDetails,
+        CountInjections,
+        ShowWithVersions,
+        InterimTotals,
+        Drain,
+        CollectExchanges,
+        FailedChecks,
+    }
+}

@@ -1,0 +1,105 @@
+//! Commands for the captured exchanges and the scenario's own checks.
+
+use std::sync::Arc;
+
+use agent_drive::secrets::{self, SecretSet};
+use fleet_base::evidence::{Offences, Recording, Redactor, build_pool};
+use fleet_base::metrics::collector::lock;
+use fleet_base::worker::Command;
+use protocol::dialect::Dialect;
+use record::agents::AgentName;
+use record::internal::ExchangePool;
+use scenario::internal::CompiledChecks;
+use serde::{Deserialize, Serialize};
+
+use super::Shard;
+
+impl Shard {
+    /// Makes the agents capture their exchanges with the shard's current transport.
+    pub(super) fn start_recording(&self, dialect: &Dialect) {
+        if let Some(key) = &self.address.api_key {
+            secrets::add_credential(key);
+        }
+        let checks = CompiledChecks::new(&self.scenario.checks);
+        let recording = Arc::new(Recording {
+            redactor: Redactor::new(&self.transport, dialect).showing(checks.names()),
+            checks,
+        });
+        for collector in &self.collectors {
+            lock(collector).evidence.recording = Some(Arc::clone(&recording));
+        }
+    }
+}
+
+/// Gives a shard the secrets that only the coordinator has read.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ShareSecrets(pub(crate) SecretSet);
+
+impl Command<Shard> for ShareSecrets {
+    type Response = ();
+
+    async fn run(self, _: &mut Shard) {
+        secrets::import(self.0);
+    }
+}
+
+/// Returns the redacted exchanges that a failed check may need, and why a changed header file was not applied.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CollectExchanges {
+    /// The violations that the content checks found.
+    pub(crate) offences: Offences,
+    /// The agents that a failed expectation may name.
+    pub(crate) agents: Vec<AgentName>,
+}
+
+impl Command<Shard> for CollectExchanges {
+    type Response = (ExchangePool, Option<String>);
+
+    async fn run(mut self, shard: &mut Shard) -> Self::Response {
+        let mut captures = std::mem::take(&mut shard.offending_captures);
+        let mut slowest = Vec::new();
+        let mut shared = None;
+        for collector in &shard.collectors {
+            let collector = lock(collector);
+            captures.extend(collector.evidence.captures());
+            slowest.extend(collector.evidence.slowest_by_period());
+            self.offences.add(&collector.evidence.offences);
+            shared.clone_from(&collector.evidence.recording);
+        }
+        let pool = shared.map(|recording| {
+            build_pool(
+                captures,
+                &slowest,
+                &self.offences,
+                &self.agents,
+                |capture, sender| recording.redactor.record(capture, sender),
+            )
+        });
+        (
+            pool.unwrap_or_default(),
+            shard.transport.header_file_error(),
+        )
+    }
+}
+
+/// Returns the names of the scenario's own checks that have failed at least once.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FailedChecks;
+
+impl Command<Shard> for FailedChecks {
+    type Response = Vec<String>;
+
+    async fn run(self, shard: &mut Shard) -> Vec<String> {
+        let mut names = Vec::new();
+        for collector in &shard.collectors {
+            let collector = lock(collector);
+            let failed = collector
+                .evidence
+                .checks
+                .iter()
+                .filter(|it| it.1.failed > 0);
+            names.extend(failed.map(|it| it.0.clone()));
+        }
+        names
+    }
+}

@@ -1,0 +1,86 @@
+//! The configuration with which a shard starts.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use fleet_base::plan::credentials::CredentialError;
+use fleet_base::plan::roster::Roster;
+use fleet_base::targets::address::{AddressError, TargetAddress};
+use scenario::internal::{Adjustments, Scenario};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// The configuration of a shard.
+#[derive(Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Setup {
+    /// The scenario of the whole fleet.
+    #[serde(with = "as_text")]
+    pub(crate) scenario: Arc<Scenario>,
+    /// The secrets that the portal receives as plain text. They must not appear in any output.
+    pub(crate) canaries: Vec<String>,
+    /// The address of the shard's portal.
+    pub(crate) portal: TargetAddress,
+    /// The shard's agents for each population, in scenario order.
+    pub(crate) rosters: Vec<Roster>,
+    /// The directory of stored identities. With `None`, identities are not saved.
+    pub(crate) identities: Option<PathBuf>,
+}
+
+/// Why a shard did not start.
+#[derive(Debug, thiserror::Error)]
+#[doc(hidden)]
+pub enum SetupError {
+    #[error(transparent)]
+    Target(#[from] AddressError),
+    #[error(transparent)]
+    Identities(#[from] CredentialError),
+    #[error("agent {index} of `{population}` has neither a token nor an identity")]
+    NoCredentials { index: u64, population: String },
+    /// The population yields no valid host name.
+    #[error("{0}")]
+    Name(String),
+}
+
+/// Serializes a scenario for a worker process, as its text (which contains no secrets) and its
+/// command-line overrides.
+pub(crate) mod as_text {
+    use serde::de::Error as _;
+
+    use super::{Adjustments, Arc, Deserialize, Deserializer, Scenario, Serialize, Serializer};
+
+    #[derive(Serialize, Deserialize)]
+    struct SerializedScenario {
+        name: String,
+        text: String,
+        overrides: Adjustments,
+        #[serde(default)]
+        tempo: Option<scenario::internal::Tempo>,
+        #[serde(default)]
+        declarations: record::internal::Declarations,
+    }
+
+    pub(crate) fn serialize<S: Serializer>(
+        scenario: &Arc<Scenario>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        let serialized = SerializedScenario {
+            name: scenario.name.clone(),
+            text: scenario.text.clone(),
+            overrides: scenario.adjustments(),
+            tempo: scenario.tempo_override(),
+            declarations: scenario.declarations.clone(),
+        };
+        serialized.serialize(serializer)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Arc<Scenario>, D::Error> {
+        let serialized = SerializedScenario::deserialize(deserializer)?;
+        let mut scenario =
+            Scenario::parse_redacted(&serialized.name, &serialized.text, serialized.overrides)
+                .map_err(D::Error::custom)?;
+        scenario.declarations = serialized.declarations;
+        Ok(Arc::new(scenario.with_tempo(serialized.tempo)))
+    }
+}

@@ -1,0 +1,85 @@
+//! Chooses the tick at which a shard's timers fire.
+//!
+//! At the real pace, a thread sleeps between two syncs. Waking it, with cold caches, costs more than
+//! the sync itself, so a large fleet's timers fire in small batches.
+
+use fleet_base::plan::forecast::sync_rate;
+use record::result::IndexRange;
+use scenario::Population;
+
+/// Smaller fleets have CPU time to spare, and keep exact timers.
+const SYNCS_PER_SECOND_MIN: f64 = 200.0;
+/// Larger batches save little more, and would reach the portal as bursts.
+const SYNCS_PER_TICK: f64 = 10.0;
+const TICK_MS_MAX: f64 = 20.0;
+/// A tick adds to the duration of each task, so it must stay short in the agents' own time.
+const AGENT_MS_MAX: f64 = 100.0;
+
+/// The tick and its phase in milliseconds, for a shard with these agents of each population.
+pub(super) fn timer_tick(populations: &[Population], ranges: &[IndexRange]) -> (u16, u16) {
+    let parts = || {
+        populations
+            .iter()
+            .zip(ranges)
+            .filter(|(_, range)| range.count > 0)
+    };
+    let rate: f64 = parts()
+        .map(|(population, range)| sync_rate(population, range.count))
+        .sum();
+    if rate < SYNCS_PER_SECOND_MIN {
+        return (1, 0);
+    }
+    let limits = parts().map(|(population, _)| AGENT_MS_MAX * population.tempo);
+    let tick = limits
+        .fold(TICK_MS_MAX.min(1e3 * SYNCS_PER_TICK / rate), f64::min)
+        .max(1.0)
+        .floor();
+    // The golden ratio spreads the batches of any number of shards over the tick.
+    let largest = ranges.iter().max_by_key(|range| range.count);
+    let shard = largest.map_or(0.0, |range| {
+        (range.first as f64 / range.count as f64).round()
+    });
+    (tick as u16, ((shard * 0.618_034).fract() * tick) as u16)
+}
+
+#[cfg(test)]
+mod tests {
+    use scenario::internal::Scenario;
+
+    use super::*;
+
+    fn tick(tempo: f64, first: u64, count: u64) -> (u16, u16) {
+        let text = format!(
+            "name = 's'\nduration = '1m'\npopulation = [{{ name = 'a', count = 1000000, tempo = {tempo:?} }}]\n\
+             expect = [{{ enrolled = {{ exactly = 'all' }} }}]"
+        );
+        timer_tick(
+            &Scenario::parse("s", &text).unwrap().populations,
+            &[IndexRange { first, count }],
+        )
+    }
+
+    #[test]
+    fn only_large_fleets_at_a_slow_pace_have_a_tick() {
+        for (tempo, agents, expected) in [
+            (1.0, 5_000, 1),
+            (0.2, 1_000, 1),
+            (1.0, 9_000, 20),
+            (1.0, 60_000, 5),
+            (0.02, 200, 2),
+            (0.002, 1_000, 1),
+        ] {
+            assert_eq!(
+                tick(tempo, 0, agents),
+                (expected, 0),
+                "{agents} agents at tempo {tempo}"
+            );
+        }
+    }
+
+    #[test]
+    fn shards_have_different_phases() {
+        let phases = [0, 1, 2, 3, 4, 5].map(|shard| tick(1.0, shard * 9_000, 9_000).1);
+        assert_eq!(phases, [0, 12, 4, 17, 9, 1]);
+    }
+}
