@@ -1,0 +1,129 @@
+"""Runs the commands that the manual shows with their output, and compares both.
+
+In a page's output, `…` stands for any text. Line breaks and runs of spaces do not count, and neither do the numbers of a live run.
+"""
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+CHECKOUT = Path(__file__).parents[3]
+NUMBER = re.compile(r"\d[\d,.]*(?: (?:µs|ms|s|min)\b)?")
+SEPARATOR = "--- end of the command ---"
+
+
+def matches(shown, printed, has_exact_numbers=True):
+    def normalize(text):
+        text = " ".join(text.split())
+        return text if has_exact_numbers else NUMBER.sub("0", text)
+
+    parts = [re.escape(part.strip()) for part in normalize(shown).split("…")]
+    return re.fullmatch(".*".join(parts), normalize(printed)) is not None
+
+
+def blocks(page, language):
+    return re.findall(rf"^```{language}\n(.*?)^```$", (CHECKOUT / page).read_text(), re.MULTILINE | re.DOTALL)
+
+
+def steps(block):
+    """Each command with its output. A block without a prompt is one script that prints nothing."""
+    if not block.startswith("$ "):
+        return [(block, "")]
+    return [tuple(step.split("\n", 1)) for step in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]]
+
+
+@pytest.fixture
+def shell(pytestconfig, tmp_path):
+    """Starts a script in an empty directory, and later stops every process that it has left."""
+
+    @contextmanager
+    def start(script, output):
+        path = f"{pytestconfig.getoption('binaries')}:{os.environ['PATH']}"
+        environment = os.environ | {"PATH": path, "CHECKOUT": str(CHECKOUT), "PYTHONDONTWRITEBYTECODE": "1"}
+        with (tmp_path / output).open("w") as file:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file}
+            process = subprocess.Popen(["bash", "-c", script], cwd=tmp_path, env=environment, start_new_session=True, **streams)
+        try:
+            yield process
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGTERM)
+            process.wait()
+
+    return start
+
+
+@pytest.fixture
+def run(shell, tmp_path, panic_watch):
+    """Runs commands in one shell, and returns the output of each."""
+
+    def run_commands(commands, prelude=""):
+        with shell(prelude + "".join(f"\n{command}\necho '{SEPARATOR}'" for command in commands), "output") as process:
+            process.wait(900)
+        output = (tmp_path / "output").read_text()
+        panic_watch.record(output)
+        # A slow machine also prints the progress of a simulation.
+        return re.sub(r".* simulated\n", "", output).split(SEPARATOR)[:-1]
+
+    return run_commands
+
+
+@pytest.fixture
+def check(run):
+    def check_blocks(shown_blocks, has_exact_numbers, prelude=""):
+        commands, outputs = zip(*(step for block in shown_blocks for step in steps(block)), strict=True)
+        for command, shown, printed in zip(commands, outputs, run(commands, prelude), strict=True):
+            assert matches(shown, printed, has_exact_numbers), f"the page is stale for `{command}`, which prints:\n{printed}"
+
+    return check_blocks
+
+
+def test_only_marked_text_may_differ():
+    assert matches("a\n…\nd …", "a\nb\nc\nd e")
+    assert matches("p99 4 ms, 1,000 syncs", "p99  1.2 s, 7 syncs", has_exact_numbers=False)
+    assert not matches("p99 4 ms", "p99 5 ms")
+    assert not matches("a\nc", "a\nb\nc")
+    assert not matches("…\na", "a\nb")
+    assert not matches("PASS …", "FAIL 1", has_exact_numbers=False)
+
+
+def test_slow_portal(check):
+    # The test's own Python has PyNaCl.
+    _installation, *tutorial = blocks("docs/slow-portal.md", "(?:sh|console)")
+    check(tutorial, has_exact_numbers=False, prelude=f'python() {{ exec {shlex.quote(sys.executable)} "$@"; }}')
+
+
+def test_first_scenario(check):
+    check(blocks("docs/first-scenario.md", "(?:sh|console)"), has_exact_numbers=True)
+
+
+def test_passing_run(run):
+    [(command, shown)] = steps(blocks("docs/verdicts.md", "console")[0])
+    [printed] = run([command])
+    for sample in (shown, "…" + blocks("README.md", "text")[0]):
+        assert matches(sample, printed, has_exact_numbers=False), printed
+
+
+def test_failing_run(check):
+    check(blocks("docs/verdicts.md", "console")[1:], has_exact_numbers=True)
+
+
+@pytest.mark.parametrize(("agent", "scenario"), [("pbx-agent", "steady"), ("opensource-agent", "check-in-fleet")])
+def test_status(shell, run, agent, scenario):
+    """The agent runs as a process of a scenario, until its status is the one on the page."""
+    [(command, shown)] = [step for block in blocks("docs/monitoring.md", "console") for step in steps(block) if agent in step[0]]
+    fleet = f"loadgen run {scenario} --agents 1 --keep agents --command '{agent} --root {{dir}} run'"
+    # The stand-in node has the root, and a host's settings are in its own /etc/environment.
+    prelude = f'{agent}() {{ command {agent} --root "$PWD"/agents/*/ "$@"; }}'
+    with shell(fleet, "fleet.log") as process:
+        while not matches(shown, printed := run([command], prelude)[0], has_exact_numbers=False):
+            assert process.poll() is None, printed
+            time.sleep(1)
