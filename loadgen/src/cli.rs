@@ -13,7 +13,7 @@ use crate::help::ArrangeHelp as _;
 
 /// Load-test a portal with a fleet of real agent engines and get a verdict.
 #[derive(Debug, Parser)]
-#[command(name = "loadgen", version = env!("BUILD_VERSION"), after_help = EXAMPLES, arrange_help())]
+#[command(name = "loadgen", version = env!("BUILD_VERSION"), after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"), arrange_help())]
 pub(crate) struct Cli<C: Subcommand> {
     /// The command to run.
     #[command(subcommand)]

@@ -18,6 +18,12 @@ import pytest
 CHECKOUT = Path(__file__).parents[3]
 NUMBER = re.compile(r"\d[\d,.]*(?: (?:µs|ms|s|min)\b)?")
 SEPARATOR = "--- end of the command ---"
+ONE_AGENT = """
+name = "one"
+duration = "3m"
+population = [{ name = "one", protocol = "PROTOCOL", count = 1 }]
+expect = [{ enrolled = { exactly = "all" } }]
+"""
 
 
 def matches(shown, printed, has_exact_numbers=True):
@@ -113,17 +119,19 @@ def test_passing_run(run):
 
 
 def test_failing_run(check):
-    check(blocks("docs/verdicts.md", "console")[1:], has_exact_numbers=True)
+    check(blocks("docs/verdicts.md", "(?:sh|console)")[1:], has_exact_numbers=True)
 
 
-@pytest.mark.parametrize(("agent", "scenario"), [("pbx-agent", "steady"), ("opensource-agent", "check-in-fleet")])
-def test_status(shell, run, agent, scenario):
+@pytest.mark.parametrize(
+    ("agent", "arguments", "protocol"), [("pbx-agent", "run", "pbx"), ("opensource-agent", "", "check-in")]
+)
+def test_status(shell, run, tmp_path, agent, arguments, protocol):
     """The agent runs as a process of a scenario, until its status is the one on the page."""
-    [(command, shown)] = [step for block in blocks("docs/monitoring.md", "console") for step in steps(block) if agent in step[0]]
-    fleet = f"loadgen run {scenario} --agents 1 --keep agents --command '{agent} --root {{dir}} run'"
-    # The stand-in node has the root, and a host's settings are in its own /etc/environment.
-    prelude = f'{agent}() {{ command {agent} --root "$PWD"/agents/*/ "$@"; }}'
+    samples = [step for block in blocks("docs/monitoring.md", "console") for step in steps(block)]
+    [shown] = [output for command, output in samples if command == f"{agent} status"]
+    (tmp_path / "one.toml").write_text(ONE_AGENT.replace("PROTOCOL", protocol))
+    fleet = f"loadgen run one.toml --keep agents --command '{agent} --root {{dir}} {arguments}'"
     with shell(fleet, "fleet.log") as process:
-        while not matches(shown, printed := run([command], prelude)[0], has_exact_numbers=False):
-            assert process.poll() is None, printed
+        while not matches(shown, printed := run([f"{agent} --root $PWD/agents/one-1.* status"])[0], has_exact_numbers=False):
+            assert process.poll() is None, printed + (tmp_path / "fleet.log").read_text()
             time.sleep(1)

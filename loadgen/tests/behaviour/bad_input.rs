@@ -173,8 +173,8 @@ fn invalid_arguments_print_usage() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
     let cases: &[(&[&str], &str)] = &[
         (&[], "Usage: loadgen [OPTIONS] <COMMAND>"),
-        (&[], "List the shipped scenarios"),
-        (&["--no-color"], "List the shipped scenarios"),
+        (&[], "list, show, check"),
+        (&["--no-color"], "list, show, check"),
         (&["sail"], "unrecognized subcommand 'sail'"),
         (&["run"], "<FILE|NAME>"),
         (&["run", "s.toml", "--seed", "-1"], "-1"),

@@ -493,7 +493,7 @@ fn every_command_has_man_page_with_examples() {
         );
         pages += 1;
     }
-    assert_eq!(pages, 25, "{output:#?}");
+    assert_eq!(pages, 26, "{output:#?}");
     let main = stdout_of(&["man"]);
     assert_eq!(
         main,

@@ -120,7 +120,7 @@ mod tests {
             .collect();
         let line = Mask::default().body(json!(fields).to_string().as_bytes());
         assert!(
-            line.starts_with(r#"{"0":[1,2,3,"…"],"#) && line.len() < 3_100,
+            line.starts_with(r#"{"0":[1,2,3,"…"],"#) && line.chars().count() == BODY_CHARS_MAX + 1,
             "{line}"
         );
     }
