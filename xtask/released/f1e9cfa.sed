@@ -1,2 +1,10 @@
 # A private file that its tests include.
 s#loadgen/fleet/src/process/#loadgen/base/src/process/#
+# The hidden `--tempo` of a prepared run.
+s/\(run_prepared_by(.*options\.run,\) frontend)/\1 Default::default(), frontend)/
+# The hidden data of the dashboard.
+s/^\( *\)result\.details\.traffic\.clone(),$/\1\&result.details,/
+# The hidden scenario's parser also takes `--ramp`.
+s/\(parse_redacted("s", &scenario\.text,\) Default::default())/\1 scenario.adjustments())/
+# The hidden health of a node.
+s/health\.is_applied\b/health.unapplied().is_none()/

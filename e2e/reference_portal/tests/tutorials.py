@@ -1,6 +1,7 @@
 """Runs the commands that the manual shows with their output, and compares both.
 
-In a page's output, `…` stands for any text. Line breaks and runs of spaces do not count, and neither do the numbers of a live run.
+In a page's output, `…` stands for any text. Line breaks and runs of spaces do not count, and neither do the
+numbers of a live run.
 """
 
 import os

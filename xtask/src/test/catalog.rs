@@ -320,7 +320,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Exclusive,
         minutes: 4,
         selection: Always,
-        min_count: 6,
+        min_count: 7,
         run: pytest::tutorials,
     },
     Tier {

@@ -28,7 +28,7 @@ const CHECKS: &[Check] = &[
     },
     Check {
         name: "modules",
-        description: "the parts of `fleet` and of `agent-node::host` import each other in one direction",
+        description: "the parts of `agent-node::host` import each other in one direction",
         run: modules::check,
     },
     Check {
