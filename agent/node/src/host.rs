@@ -1,9 +1,8 @@
 //! Performs the engine's tasks on a real node and observes the node's state. Start at [`Node`].
 //! [`Task`](agent_core::internal::pbx::Task) documents each task.
 //!
-//! This module makes no decisions, and retries only single requests within a task.
-//! A task can be repeated after a crash at any
-//! point, so it checks whether each effect has already happened.
+//! This module makes no decisions, and retries only single requests within a task. A task can be repeated after a
+//! crash at any point, so it checks whether each effect has already happened.
 //!
 //! Each module imports only those below it in this list. Only `node` has the whole state, and
 //! `node::parts` lends the others their share.

@@ -2,7 +2,7 @@
 //! portal.
 //!
 //! A [`Checker`] sees the responses to a part of the fleet. It checks documents as they arrive, and keeps a [`Receipt`] for each
-//! operation, which [`audit`] compares with the timeline and the portal at the end of the run. Memory is fixed per agent and per
+//! operation, which `audit` compares with the timeline and the portal at the end of the run. Memory is fixed per agent and per
 //! operation. A portal may add fields and defaults.
 
 pub(crate) mod audit;

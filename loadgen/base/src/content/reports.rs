@@ -24,7 +24,7 @@ pub(super) struct RecentReports {
     has_acknowledged: bool,
 }
 
-/// An agent's [`RecentReports`] at the end of a run.
+/// An agent's recent reports at the end of a run.
 #[derive(Serialize, Deserialize)]
 pub struct SentReports {
     pub id: AgentId,
