@@ -135,7 +135,10 @@ impl Decoded {
                 word.bytes.push((buffer >> filled).to_le_bytes()[0]);
             }
         }
-        word.positions.push(self.position(range.end));
+        // The padding belongs to the last byte. It would reveal a part of the length.
+        let padding = self.bytes[range.end..].iter().take(2);
+        let padding = padding.take_while(|byte| **byte == b'=').count();
+        word.positions.push(self.position(range.end + padding));
         word
     }
 }

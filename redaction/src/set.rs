@@ -203,14 +203,14 @@ mod tests {
     #[test]
     fn finds_a_secret_in_nested_base64_and_in_lists_of_bytes() {
         for encoded in [
-            "U0hWdWRHVnlMVEl3TURBPQ",
+            "SHVudGVyLTIwMDA=",
+            "U0hWdWRHVnlMVEl3TURBPQ==",
             "72 117 110 116 101 114 45 50 48 48 48",
             "72,117,110,116,101,114,45,50,48,48,48",
             "0x48, 0x75, 0x6e, 0x74, 0x65, 0x72, 0x2d, 0x32, 0x30, 0x30, 0x30",
         ] {
             let redacted = redact(SecretSet::default(), &format!("got <{encoded}>"));
-            assert!(redacted.starts_with("got <[redacted]"), "{redacted}");
-            assert!(redacted.len() <= "got <[redacted]..>".len(), "{redacted}");
+            assert_eq!(redacted, "got <[redacted]>");
         }
     }
 

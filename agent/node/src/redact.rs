@@ -9,8 +9,6 @@ use redaction::{REDACTED, SecretSet};
 
 /// A shorter value matches only as a whole word, because it occurs inside ordinary words by chance.
 const SUBSTRING_BYTES_MIN: usize = 4;
-/// Below this length, a value's base64 is a secret of its own.
-const SHORT_BYTES: usize = 8;
 /// Go's YAML parser quotes only this much of a long value, followed by an ellipsis.
 const YAML_EXCERPT_BYTES: usize = 7;
 
@@ -32,8 +30,8 @@ impl Redactor {
             for form in yaml_forms(&String::from_utf8_lossy(value)) {
                 secrets.insert(&form);
             }
-            // The set looks for no value below its minimum in encoded text, and leaves the last bits of others.
-            if value.len() < SHORT_BYTES {
+            // The set looks for no value below its minimum in encoded text.
+            if value.len() < SUBSTRING_BYTES_MIN {
                 secrets.insert(&STANDARD.encode(value));
             }
         }
