@@ -153,7 +153,7 @@ def test_error_of_a_helm_job_outlives_its_pod(server, lab):
     until(lambda: "chart web not found" in str(server.kube.get(f"{CHARTS}/web")["metadata"].get("annotations")))
 
     def pod_is_gone():
-        """The kubelet removes a log before its container, and then responds with its own error and status 200. This prolongs that."""
+        """Prolongs the time in which the log is gone, and the kubelet responds with its own error and status 200."""
         for log in Path("/var/log/pods").glob("kube-system_helm-install-web-*/c/*.log"):
             log.unlink(missing_ok=True)
         return not server.kube.get("/api/v1/namespaces/kube-system/pods")["items"]
