@@ -31,6 +31,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 use crate::tls::{TlsFaultAction, TlsFaults};
 use crate::wire::{ConnectionTimeouts, MonitoredStream, Progress, Reset};
 use listener::Listener;
+pub(crate) use listener::listen_again;
 pub use listener::{BindError, ClosedInterval, ClosedTimes, listen};
 
 pub use crate::deprecated::in_serve::*;

@@ -407,12 +407,12 @@ impl RunningServer {
             // A write failure stops the portal anyway; see `failed`.
             let _ = self.persist(&changes).await;
         }
-        let listener = serve::listen(self.agents_address)?;
+        let listener = serve::listen_again(self.agents_address).await?;
         self.agents = self.agent_service.start(listener, None);
         for (address, tap, task) in &mut self.taps {
             *task = self
                 .agent_service
-                .start(serve::listen(*address)?, Some(Arc::clone(tap)));
+                .start(serve::listen_again(*address).await?, Some(Arc::clone(tap)));
         }
         tracing::info!(address = %self.agents_address, with_data, "restarted");
         Ok(())

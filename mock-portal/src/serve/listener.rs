@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep_until};
 const BACKLOG: i32 = 4096;
 /// The delay before retrying if the port cannot be reopened.
 const REOPEN_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// After this time, the port belongs to another program.
+const REOPEN_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Listening on an address failed. The message names the address and suggests a fix.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +55,20 @@ impl BindError {
 pub fn listen(address: SocketAddr) -> Result<TcpListener, BindError> {
     let opened = bind(address).and_then(open);
     opened.map_err(|error| BindError::new(address, error))
+}
+
+/// Like [`listen`], for an address that this process has just closed. If another thread is starting a program, that child still has a
+/// copy of the old socket until it has been loaded.
+pub(crate) async fn listen_again(address: SocketAddr) -> Result<TcpListener, BindError> {
+    let deadline = Instant::now() + REOPEN_WAIT_MAX;
+    loop {
+        match bind(address).and_then(open) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
+                sleep_until(Instant::now() + REOPEN_RETRY_DELAY).await;
+            }
+            opened => return opened.map_err(|error| BindError::new(address, error)),
+        }
+    }
 }
 
 /// Binds an address without listening. Connections are refused until `open` is called.
@@ -182,6 +198,21 @@ fn state_at(intervals: &[ClosedInterval], now: Instant) -> (bool, Option<Instant
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn restart_waits_for_a_copy_of_the_old_socket_but_not_for_ever() {
+        let copy = listen(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = copy.local_addr().unwrap();
+        let error = listen_again(address).await.unwrap_err();
+        assert!(error.to_string().contains("in use"), "{error}");
+
+        let release = async {
+            sleep_until(Instant::now() + REOPEN_WAIT_MAX / 2).await;
+            drop(copy);
+        };
+        let (reopened, ()) = tokio::join!(listen_again(address), release);
+        assert_eq!(reopened.unwrap().local_addr().unwrap(), address);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn port_follows_closed_intervals() {
