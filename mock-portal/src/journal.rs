@@ -646,9 +646,8 @@ impl Journal {
 
     /// Redacts tokens and secrets anywhere in a path, message, name or body.
     fn redact(&self, text: &str) -> String {
-        let text = self.secrets.redact(text);
-        let tokens = redaction::find_unescaped(&text, find_tokens);
-        redaction::replace_ranges(&text, tokens, REDACTED)
+        let tokens = redaction::find_unescaped(text, find_tokens);
+        self.secrets.redact_with(text, tokens)
     }
 }
 

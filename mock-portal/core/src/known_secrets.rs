@@ -5,6 +5,7 @@
 //! replaced. Secrets are therefore tracked for the lifetime of the portal. Only their hashes are
 //! stored.
 
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use protocol::pbx::operation::OperationKind;
@@ -32,7 +33,14 @@ impl Default for KnownSecrets {
 impl KnownSecrets {
     /// Replaces each known secret in `text` with a placeholder, also where it is escaped or encoded.
     pub fn redact(&self, text: &str) -> String {
-        self.lock().replace(text, REDACTED)
+        self.redact_with(text, Vec::new())
+    }
+
+    /// Like [`Self::redact`], and also replaces `places`, which may overlap a secret.
+    #[doc(hidden)]
+    pub fn redact_with(&self, text: &str, mut places: Vec<Range<usize>>) -> String {
+        places.extend(self.lock().find(text));
+        redaction::replace_ranges(text, places, REDACTED)
     }
 
     /// Records the secrets in a change.
@@ -97,5 +105,21 @@ impl KnownSecrets {
 
     fn lock(&self) -> MutexGuard<'_, SecretSet> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_inside_a_token_leaves_no_part_of_the_token() {
+        let secrets = KnownSecrets::default();
+        secrets.record_text("Hunter2000");
+        let text = "pbxe_headHunter2000tail, pbxe_other, Hunter2000.";
+        assert_eq!(
+            secrets.redact_with(text, vec![0..23, 25..35]),
+            "(redacted), (redacted), (redacted)."
+        );
     }
 }
