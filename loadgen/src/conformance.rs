@@ -51,14 +51,13 @@ pub(crate) struct Options {
     #[command(subcommand)]
     command: Option<Subject>,
     /// Options may also precede the word `portal`, which then is no subcommand.
-    #[arg(value_name = "COMMAND", value_parser = ["portal"], required = true)]
+    #[arg(value_name = "COMMAND", value_parser = ["portal"])]
     subject: Option<String>,
     #[command(flatten)]
     portal: PortalOptions,
 }
 
 #[derive(Debug, Args)]
-#[command(mut_arg("portal", |it| it.required_unless_present("list")))]
 struct PortalOptions {
     #[command(flatten)]
     target: TargetArgs,
@@ -96,6 +95,7 @@ struct PortalOptions {
 enum Subject {
     /// Check a portal by its responses.
     #[command(after_help = format!("{PORTAL_EXAMPLES}\n\n{EXIT_CODES}"))]
+    #[command(mut_arg("portal", |option| option.required_unless_present("list")))]
     Portal(Box<PortalOptions>),
     /// Check an agent by its requests to a mock portal or Manager.
     #[command(after_help = format!("{}\n\n{EXIT_CODES}", agent::EXAMPLES))]
@@ -127,6 +127,13 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
     match options.command {
         Some(Subject::Agent(options)) => agent::check(*options),
         Some(Subject::Portal(options)) => check_portal(*options),
+        None if options.subject.is_none() => Err(Usage(
+            "say what to check: `loadgen conformance portal` or `loadgen conformance agent`"
+                .to_owned(),
+        )),
+        None if options.portal.target.portal.is_none() && !options.portal.output.list => Err(
+            Usage("`loadgen conformance portal` needs --portal URL".to_owned()),
+        ),
         None => check_portal(options.portal),
     }
 }

@@ -13,7 +13,7 @@ use crate::version::VERSION;
 pub(crate) struct TargetArgs {
     /// Base URL of the portal.
     #[arg(long, value_name = "URL", group = "target", env = "LOADGEN_PORTAL")]
-    portal: Option<String>,
+    pub(crate) portal: Option<String>,
     /// 80 unused enrollment tokens, in the formats of `run` [default: create them with --control].
     #[arg(
         long,

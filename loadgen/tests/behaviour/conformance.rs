@@ -23,6 +23,20 @@ fn check_portal(portal: &Portal, url: &str) -> ProcessOutput {
 }
 
 #[test]
+fn missing_subject_or_portal_is_named() {
+    let dir = TestDir::new();
+    dir.call(&["conformance"])
+        .assert_usage_error(&["`loadgen conformance portal` or `loadgen conformance agent`"]);
+    dir.call(&["conformance", "--seed=2", "portal"])
+        .assert_usage_error(&["needs --portal URL"]);
+    let output = dir.call(&["conformance", "portal"]);
+    assert_eq!(output.status.code(), Some(2), "{output:#?}");
+    assert!(output.stderr.contains("--portal <URL>"), "{output:#?}");
+    let output = dir.call(&["conformance", "--list", "portal"]);
+    assert!(output.stdout.contains("signature-body"), "{output:#?}");
+}
+
+#[test]
 fn correct_portal_conforms() {
     let portal = Portal::plain();
     let output = check_portal(&portal, &portal.running.manager_url);
