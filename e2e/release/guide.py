@@ -45,7 +45,9 @@ def command_blocks() -> list[str]:
 
 def debian_image() -> str:
     """Debian 12 with systemd and cloud-init, and without Rust."""
-    return sh(f"sh '{CHECKOUT}/e2e/container/image.sh' pbx-fleet bookworm cloud-init,curl,prometheus-node-exporter").strip()
+    script = CHECKOUT / "e2e/container/image.sh"
+    # Tests that run side by side build it only once.
+    return sh(f"flock '{script}' sh '{script}' pbx-fleet bookworm cloud-init,curl,prometheus-node-exporter").strip()
 
 
 @contextmanager

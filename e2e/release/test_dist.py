@@ -42,6 +42,13 @@ def in_clean_debian(files: Path, script: str) -> str:
     return result.stdout
 
 
+# This is the longest test, so it comes first. A second worker runs the others beside it.
+@pytest.mark.usefixtures("published_tools")
+def test_guide_with_published_builds(binaries: Path) -> None:
+    """The guide compiles four agents, because their versions and keys are part of the binary."""
+    check_whole_guide(binaries, {}, minutes_max=150)
+
+
 def test_checksums_list_every_file(files: Path) -> None:
     listed = {line.split()[1] for line in (files / "SHA256SUMS").read_text().splitlines()}
     assert listed == {file.name for file in files.iterdir()} - {"SHA256SUMS"}
@@ -99,9 +106,3 @@ def test_previous_agent_updates_and_returns(request: pytest.FixtureRequest, file
     with run_blocks(steps, binaries, {"CHECKOUT": str(previous / "source")}, minutes_max=40):
         assert load("status.json")["agent_id"] == load("first.json")["agent_id"]
         assert agent_at_portal()["last_report"]["update"] == {"running": PREVIOUS, "rolled_back_from": version}
-
-
-@pytest.mark.usefixtures("published_tools")
-def test_guide_with_published_builds(binaries: Path) -> None:
-    """The guide compiles four agents, because their versions and keys are part of the binary."""
-    check_whole_guide(binaries, {}, minutes_max=150)

@@ -1,6 +1,7 @@
 //! The `dist` tier: builds a release with the script of the release workflow and a key of its own, and uses the files as their users would.
 
 use std::fs;
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -28,19 +29,12 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
     let key = public_key(project, &key_file)?;
 
     let files = work.join("files");
-    recreate(&files)?;
-    let tag = concat!("v", env!("CARGO_PKG_VERSION"));
-    for step in ["build", "assemble"] {
-        let mut release = Command::new(project.root.join(".github/release"));
-        release
-            .args([step, tag])
-            .arg(&files)
-            .env("PBX_RELEASE_KEYS", &key);
-        project
-            .run(step, &mut release)?
-            .ensure_success(&format!("the release's {step} step failed"))?;
-    }
-    let previous = build_previous(project, &work, &key)?;
+    // Each build ends with minutes of LTO on one core, so both run at once.
+    let previous = std::thread::scope(|scope| {
+        let previous = scope.spawn(|| build_previous(project, &work, &key));
+        build_release(project, &files, &key)?;
+        previous.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })?;
 
     let mut stand_in = Build::Plain.cargo(project, "build");
     project
@@ -48,13 +42,31 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
         .ensure_success("cannot build the k3s example")?;
     let mut tests = Command::new(tools::python(project, &tools::RELEASE)?);
     tests
-        .args(["-m", "pytest", "--quiet", "--tb=short", "--capture=no"])
+        .args(["-m", "pytest", "--quiet", "--tb=short"])
+        .args(["--numprocesses=2", "--dist=worksteal", "--durations=0"])
         .arg("e2e/release/test_dist.py")
         .arg(format!("--binaries={}/debug", project.target.display()))
         .arg(format!("--dist-files={}", files.display()))
         .arg(format!("--previous={}", previous.display()))
         .arg(format!("--release-key={}", key_file.display()));
     pytest::run(project, "dist", &mut tests)
+}
+
+/// Runs the steps of the release workflow, which write to `files`.
+fn build_release(project: &Project, files: &Path, key: &str) -> Result<()> {
+    recreate(files)?;
+    let tag = concat!("v", env!("CARGO_PKG_VERSION"));
+    for step in ["build", "assemble"] {
+        let mut release = Command::new(project.root.join(".github/release"));
+        release
+            .args([step, tag])
+            .arg(files)
+            .env("PBX_RELEASE_KEYS", key);
+        project
+            .run(step, &mut release)?
+            .ensure_success(&format!("the release's {step} step failed"))?;
+    }
+    Ok(())
 }
 
 /// Creates the key unless it exists. A new one would recompile the agents.
@@ -77,7 +89,8 @@ fn build_previous(project: &Project, work: &Path, key: &str) -> Result<PathBuf> 
         return Ok(directory);
     }
     let source = export(project, PREVIOUS, &directory)?;
-    let target = directory.join("target");
+    // It is outside the exported directory, so that an interrupted build continues.
+    let target = work.join(format!("{PREVIOUS}-target"));
     let mut dist = Command::new("env");
     dist.arg("--chdir")
         .arg(&source)
