@@ -78,7 +78,9 @@ fn public_key(project: &Project, key_file: &Path) -> Result<String> {
     let output = project
         .run("key", &mut shell)?
         .ensure_success("cannot create a release key")?;
-    Ok(output.text.trim().to_owned())
+    // The key's ID precedes it, on stderr.
+    let key = output.text.lines().last();
+    Ok(key.context("pbx-release printed no key")?.to_owned())
 }
 
 /// Returns a directory with that release's `source` and its agents' `files`, as its own xtask builds them.
