@@ -28,7 +28,9 @@ QUICK = ["--max-lag=1s", "--no-restart"]
     ],
 )
 def test_a_difference_is_shrunk_and_replayed(lab, defect, case, step, cause):
-    options = ["--case", case, FEW_SEQUENCES, *QUICK, "--header=X-Request-Id: {request_id}", "--json"]
+    # The random order is right throughout the first sequence once in 960 checks.
+    sequences = "--sequences=3" if defect == "RandomQueueOrder" else FEW_SEQUENCES
+    options = ["--case", case, sequences, *QUICK, "--header=X-Request-Id: {request_id}", "--json"]
     [row] = json.loads(check(lab, *variant(lab, defect), *options, exits=1).stdout)["cases"]
     assert cause in row["finding"]["received"]
     assert len(row["steps"]) <= 12 and step in "\n".join(row["steps"])
