@@ -8,3 +8,5 @@ s/^\( *\)result\.details\.traffic\.clone(),$/\1\&result.details,/
 s/\(parse_redacted("s", &scenario\.text,\) Default::default())/\1 scenario.adjustments())/
 # The hidden health of a node.
 s/health\.is_applied\b/health.unapplied().is_none()/
+# Each folder of the hidden S3 stand-in has its own nodes.
+s/s3(vec!\[folder\], vec!\[root\])/s3(vec![(folder, vec![root])])/

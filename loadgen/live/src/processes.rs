@@ -79,7 +79,7 @@ impl ProcessSetup for Setup {
 
         let (contexts, secrets) = (shard.population_contexts(), canaries(scenario));
         let mut clusters = BTreeMap::<_, Kubernetes>::new();
-        let mut roots = Vec::new();
+        let mut roots = BTreeMap::<_, Vec<_>>::new();
         let stalls = Stalls::default();
         for pending in &mut shard.pending {
             let (context, spec) = (&contexts[pending.population], Arc::clone(&pending.spec));
@@ -133,7 +133,8 @@ impl ProcessSetup for Setup {
             node.clock = own_clock.transpose().map_err(preflight_failed)?;
             let host = scenario.processes.uses_node.then(|| Host::install(&node));
             let host = host.transpose().map_err(preflight_failed)?;
-            roots.push(node.directory().to_owned());
+            let cluster_roots = roots.entry(spec.cluster.clone()).or_default();
+            cluster_roots.push(node.directory().to_owned());
             let (build, secrets, faults) = (
                 Arc::clone(&self.build),
                 secrets.clone(),
@@ -159,7 +160,7 @@ impl ProcessSetup for Setup {
             }));
         }
         self.storage
-            .serve(&mut server, roots, clusters.keys())
+            .serve(&mut server, &roots)
             .map_err(preflight_failed)
     }
 }

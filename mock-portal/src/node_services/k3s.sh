@@ -10,7 +10,8 @@ case "$1 $2" in
   [ -e "$root/exact-names" ] && name=$4
   mkdir -p "$snapshots" "$root/bucket/f"
   cp "$root/snapshot" "$snapshots/$name"
-  cp "$root/snapshot" "$root/bucket/f/$name"
+  # S3 shows an object only when its upload is complete.
+  cp "$root/snapshot" "$root/bucket/upload-$$" && mv "$root/bucket/upload-$$" "$root/bucket/f/$name"
   echo "level=info msg=\"Snapshot $name saved.\"" >&2
   ;;
 "server --cluster-reset")

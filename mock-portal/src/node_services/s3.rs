@@ -21,13 +21,13 @@ pub struct Folder {
     pub key_id: String,
 }
 
-/// Every folder has the uploads of the nodes at `roots`. The service checks no signature and deletes nothing. Its clock is an hour
-/// ahead, and it rejects requests that were signed with an earlier time.
-pub fn s3(folders: Vec<Folder>, roots: Vec<PathBuf>) -> Router {
-    Router::new().fallback(move |uri: Uri| async move { respond(&folders, &roots, &uri) })
+/// Each folder comes with the roots of the nodes that upload to it. The service checks no signature and deletes nothing. Its clock is
+/// an hour ahead, and it rejects requests that were signed with an earlier time.
+pub fn s3(folders: Vec<(Folder, Vec<PathBuf>)>) -> Router {
+    Router::new().fallback(move |uri: Uri| async move { respond(&folders, &uri) })
 }
 
-fn respond(folders: &[Folder], roots: &[PathBuf], uri: &Uri) -> Response {
+fn respond(folders: &[(Folder, Vec<PathBuf>)], uri: &Uri) -> Response {
     let parameter = |name: &str| {
         let mut pairs = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
         pairs.find(|it| it.0 == name).unwrap_or_default().1
@@ -35,13 +35,14 @@ fn respond(folders: &[Folder], roots: &[PathBuf], uri: &Uri) -> Response {
     let path = percent_decode_str(uri.path().trim_matches('/')).decode_utf8_lossy();
     let (bucket, key) = path.split_once('/').unwrap_or((&path, ""));
     let credential = parameter("X-Amz-Credential");
-    let is_allowed = |it: &&Folder| {
-        it.bucket == bucket
+    let is_allowed = |(folder, _): &&(Folder, Vec<PathBuf>)| {
+        folder.bucket == bucket
             && credential
-                .strip_prefix(&it.key_id)
+                .strip_prefix(&folder.key_id)
                 .is_some_and(|rest| rest.starts_with(['/', '.']))
     };
-    if !folders.iter().any(|it| is_allowed(&it)) {
+    let allowed = Vec::from_iter(folders.iter().filter(is_allowed));
+    if allowed.is_empty() {
         let body = "<Error><Code>InvalidAccessKeyId</Code></Error>";
         return (StatusCode::FORBIDDEN, body).into_response();
     }
@@ -55,13 +56,11 @@ fn respond(folders: &[Folder], roots: &[PathBuf], uri: &Uri) -> Response {
         return (StatusCode::FORBIDDEN, [("date", date)]).into_response();
     }
     let mut objects = BTreeMap::new();
-    for file in roots
-        .iter()
-        .flat_map(|it| fs::read_dir(it.join(UPLOADS)))
-        .flatten()
-        .flatten()
-    {
-        for folder in folders.iter().filter(is_allowed) {
+    for (folder, roots) in allowed {
+        let directories = roots
+            .iter()
+            .flat_map(|root| fs::read_dir(root.join(UPLOADS)));
+        for file in directories.flatten().flatten() {
             let key = format!(
                 "{}/{}",
                 folder.prefix.trim_matches('/'),
@@ -85,4 +84,34 @@ fn respond(folders: &[Folder], roots: &[PathBuf], uri: &Uri) -> Response {
          {objects}</ListBucketResult>"
     )
     .into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn folder_has_only_the_uploads_of_its_nodes() {
+        let directory = tempfile::tempdir().unwrap();
+        let folders = ["a", "b", "c"].map(|name| {
+            let folder = Folder {
+                bucket: "bucket".to_owned(),
+                prefix: name.to_owned(),
+                key_id: "key".to_owned(),
+            };
+            (folder, vec![directory.path().join(name)])
+        });
+        for name in ["a", "b"] {
+            let uploads = directory.path().join(name).join(UPLOADS);
+            fs::create_dir_all(&uploads).unwrap();
+            fs::write(uploads.join("nightly"), name).unwrap();
+        }
+        for (name, status, content) in [("a", 200, "a"), ("b", 200, "b"), ("c", 404, "")] {
+            let uri = format!("/bucket/{name}/nightly?X-Amz-Credential=key/x&X-Amz-Date=9999");
+            let response = respond(&folders, &uri.parse().unwrap());
+            assert_eq!(response.status(), status);
+            let body = axum::body::to_bytes(response.into_body(), 100).await;
+            assert_eq!(body.unwrap(), content);
+        }
+    }
 }

@@ -31,7 +31,7 @@ pub(crate) fn bucket(root: PathBuf) -> Router {
         prefix: "f".to_owned(),
         key_id: KEY_ID.to_owned(),
     };
-    s3(vec![folder], vec![root])
+    s3(vec![(folder, vec![root])])
 }
 
 impl Lab {

@@ -1,5 +1,6 @@
 //! Replaces the S3 services that a scenario names with a stand-in, so that no agent process contacts them.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
@@ -56,21 +57,26 @@ impl Storage {
         Ok(Self { listener, folders })
     }
 
-    pub fn serve<'a>(
+    /// `roots` has the directories of each cluster's nodes.
+    pub fn serve(
         &self,
         portal: &mut RunningServer,
-        nodes: Vec<PathBuf>,
-        clusters: impl Iterator<Item = &'a ClusterId>,
+        roots: &BTreeMap<ClusterId, Vec<PathBuf>>,
     ) -> io::Result<()> {
-        let mut folders = self.folders.clone();
-        // A document with the default secrets gives each cluster its own folder.
-        for cluster in clusters {
-            folders.extend(self.folders.iter().map(|it| Folder {
-                prefix: cluster.to_string(),
-                ..it.clone()
-            }));
+        let all_roots = Vec::from_iter(roots.values().flatten().cloned());
+        let mut folders = Vec::new();
+        for folder in &self.folders {
+            folders.push((folder.clone(), all_roots.clone()));
+            // A document with the default secrets gives each cluster its own folder.
+            for (cluster, cluster_roots) in roots {
+                let own = Folder {
+                    prefix: cluster.to_string(),
+                    ..folder.clone()
+                };
+                folders.push((own, cluster_roots.clone()));
+            }
         }
-        portal.serve_router_on(self.listener.try_clone()?.try_into()?, s3(folders, nodes));
+        portal.serve_router_on(self.listener.try_clone()?.try_into()?, s3(folders));
         Ok(())
     }
 }
