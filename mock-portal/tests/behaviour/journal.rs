@@ -467,3 +467,32 @@ async fn export_contains_no_leaked_secrets() {
         assert!(leaked.is_empty(), "{format} has {leaked:?}: {text}");
     }
 }
+
+#[tokio::test]
+async fn export_hides_the_whole_of_a_token_that_contains_a_secret() {
+    let harness = new_harness(Profile::Strict);
+    let lab = lab(&harness);
+    token(&harness.portal, "n1");
+    let secrets = json!({
+        "hcloud_token": "Hunter2000", "s3": {
+            "endpoint": "https://s3.example", "region": "r", "bucket": "b", "folder": "c1", "access_key": "canary-access",
+            "secret_key": "canary-secret",
+        },
+    });
+    let desired = desired(&secrets, "canary-addon");
+    let (status, _, text) = call(&lab, "PUT", "/clusters/c1/desired", desired).await;
+    assert_eq!(status, 200, "{text}");
+
+    let path = "/agent/v1/pbxe_headHunter2000tail/kept/Hunter2000";
+    harness.send(&post(path, b"{}")).await;
+
+    for format in ["jsonl", "har"] {
+        let export = format!("/journal/export?format={format}");
+        let (status, _, text) = call(&lab, "GET", &export, Value::Null).await;
+        assert_eq!(status, 200, "{text}");
+        assert!(
+            text.contains("/agent/v1/(redacted)/kept/(redacted)\""),
+            "{format}: {text}"
+        );
+    }
+}
