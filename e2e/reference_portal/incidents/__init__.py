@@ -1,0 +1,1 @@
+"""Portals that misbehave over time, and the check of a run's incidents against the access log of nginx."""

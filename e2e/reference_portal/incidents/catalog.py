@@ -1,0 +1,11 @@
+"""The variants, by set and by name."""
+
+from incidents import cases, development, healthy, held_out
+
+SETS = {
+    "development": development.VARIANTS,
+    "held-out": held_out.VARIANTS,
+    "cases": cases.VARIANTS,
+    "healthy": healthy.VARIANTS,
+}
+VARIANTS = {name: variant for variants in SETS.values() for name, variant in variants.items()}
