@@ -35,6 +35,7 @@ pid nginx.pid;
 events {{ worker_connections 4096; }}
 http {{
     log_format agents '$remote_addr $status $uri "$http_user_agent" $request_id $http_traceparent';
+    log_format timing '$msec $request_time $status $connection_requests $http_pbx_agent_id $uri';
     add_header X-Request-Id $request_id always;
     access_log access.log agents;
     client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; scgi_temp_path tmp; uwsgi_temp_path tmp;
@@ -110,6 +111,9 @@ def serve_json(
                 status, body = respond(self.command, self.path, self.headers, request)
             except Problem as problem:
                 status, body = problem.status, problem.body
+            except ConnectionAbortedError:
+                self.close_connection = True
+                return
             except (KeyError, TypeError, ValueError) as error:
                 status, body = 400, Problem(400, "invalid_request", repr(error)).body
             content_type = "application/json" if status < 300 else "application/problem+json"

@@ -60,7 +60,7 @@ class Application:
 
     @property
     def now(self) -> float:
-        """Seconds since the first request of an agent, times `speed`."""
+        """Seconds since the first enrollment, times `speed`."""
         self.started_at = self.started_at or time.monotonic()
         return (time.monotonic() - self.started_at) * self.speed
 
@@ -69,6 +69,9 @@ class Application:
 
     def serve(self, endpoint: str, agent: str) -> None:
         """Runs on one of the threads, before the reference portal handles the request."""
+        # The generator's preflight check must not start the clock.
+        if self.started_at is None and endpoint != "enroll":
+            return
         self.disturb(endpoint, agent, self.now)
         if endpoint == "sync":
             time.sleep(self.sync_seconds * self.random.uniform(0.8, 1.2))

@@ -1,0 +1,43 @@
+"""The check of an incident against the access log accepts a true one, and notices each wrong field."""
+
+import pytest
+
+from incidents.access_log import Request
+from incidents.witness import Witness
+
+# Five agents sync in turn, one each second.
+LOG = [Request(at + 0.5, 0.02, 502 if 20 <= at < 30 else 200, "sync", f"agt_{at % 5}", False) for at in range(60)]
+TRUE = {
+    "kind": "errors",
+    "origin": "target",
+    "periods": [{"from_s": 20, "until_s": 30}],
+    "endpoints": ["sync"],
+    "sent": 10,
+    "errors": {"502": 10},
+    "slow_ms": 250,
+    "recovery": "recovered",
+    "recovered_s": 35,
+}
+
+
+def test_true_incident_is_accepted():
+    assert Witness(TRUE, LOG, 60, None).contradictions() == []
+
+
+@pytest.mark.parametrize(
+    ("change", "contradiction"),
+    [
+        ({"sent": 11}, "sent is 11"),
+        ({"errors": {}}, "HTTP 502 is 0"),
+        ({"no_response": 1}, "no_response is 1"),
+        ({"slow": 1}, "slow is 1"),
+        ({"periods": [{"from_s": 10, "until_s": 30}], "sent": 20}, "no affected request near 10 s"),
+        ({"every_s": 30}, "every_s is 30"),
+        ({"recovered_s": 31}, "3 agents had no success by 31 s"),
+        ({"recovery": "not_recovered"}, "all 30 requests after 30 s were normal"),
+        ({"origin": "injected"}, "no fault was injected"),
+    ],
+)
+def test_wrong_field_is_noticed(change, contradiction):
+    [found] = Witness(TRUE | change, LOG, 60, None).contradictions()
+    assert contradiction in found
