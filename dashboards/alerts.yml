@@ -1,13 +1,17 @@
 # Prometheus alert rules for both agents; see docs/conditions.md. No rule compares two machines' clocks.
+#
+# The rules do not use `for`, which one good sample would restart. The first line of an expression adds up the time of a failure,
+# in steps that do not depend on the scrape interval. The second ends the alert five minutes after the failure.
 groups:
   - name: pbx-agent
     rules:
       - alert: PbxAgentDown
-        expr: pbx_agent_heartbeat_timestamp_seconds == pbx_agent_heartbeat_timestamp_seconds offset 5m
-        for: 5m
+        expr: >-
+          count_over_time((pbx_agent_heartbeat_timestamp_seconds == pbx_agent_heartbeat_timestamp_seconds offset 3m)[60m:1m]) > 7
+          and count_over_time((pbx_agent_heartbeat_timestamp_seconds == pbx_agent_heartbeat_timestamp_seconds offset 3m)[5m:1m])
         labels: { severity: critical }
         annotations:
-          summary: pbx-agent is stopped or frozen; see systemctl status pbx-agent
+          summary: The metrics of pbx-agent stopped changing. It is stopped or frozen, or cannot write them; see systemctl status pbx-agent
       # Generated from the conditions of pbx-agent.
       - alert: PbxAgentIdle
         expr: pbx_agent_condition{code="idle", severity!="info"} unless ignoring (code, severity, subject) (pbx_agent_heartbeat_timestamp_seconds == pbx_agent_heartbeat_timestamp_seconds offset 5m)
@@ -223,11 +227,12 @@ groups:
   - name: opensource-agent
     rules:
       - alert: OpensourceAgentDown
-        expr: opensource_agent_last_run_timestamp_seconds == opensource_agent_last_run_timestamp_seconds offset 12m
-        for: 8m
+        expr: >-
+          count_over_time((opensource_agent_last_run_timestamp_seconds == opensource_agent_last_run_timestamp_seconds offset 3m)[120m:1m]) > 17
+          and count_over_time((opensource_agent_last_run_timestamp_seconds == opensource_agent_last_run_timestamp_seconds offset 3m)[5m:1m])
         labels: { severity: critical }
         annotations:
-          summary: opensource-agent no longer runs; see systemctl status opensource-agent.timer
+          summary: The metrics of opensource-agent stopped changing. Its runs do not start or finish, or cannot write them; see systemctl status opensource-agent.timer
       # Generated from the conditions of opensource-agent.
       - alert: OpensourceAgentCheckInFails
         expr: opensource_agent_condition{code="check_in_failed", severity!="info"} unless ignoring (code, severity, subject) (opensource_agent_last_run_timestamp_seconds == opensource_agent_last_run_timestamp_seconds offset 12m)
@@ -276,50 +281,58 @@ groups:
   - name: earlier-agents
     rules:
       - alert: PbxAgentIdle
-        expr: pbx_agent_idle == 1 unless pbx_agent_conditions
-        for: 5m
+        expr: >-
+          count_over_time((pbx_agent_idle == 1)[20m:1m]) > 5
+          and count_over_time((pbx_agent_idle == 1)[5m:1m]) unless pbx_agent_conditions
         labels: { severity: critical }
         annotations:
           summary: pbx-agent sends nothing until you act; see idle_reason in pbx-agent status
       - alert: PbxAgentNotReady
-        expr: pbx_agent_ready == 0 unless pbx_agent_idle == 1 unless pbx_agent_conditions
-        for: 15m
+        expr: >-
+          count_over_time((pbx_agent_ready == 0 unless pbx_agent_idle == 1)[60m:1m]) > 15
+          and count_over_time((pbx_agent_ready == 0 unless pbx_agent_idle == 1)[5m:1m]) unless pbx_agent_conditions
         labels: { severity: warning }
         annotations:
           summary: pbx-agent cannot sync, or k3s is down; see problems in pbx-agent status
       - alert: PbxAgentDocumentNotApplied
-        expr: pbx_agent_document_applied == 0 and pbx_agent_ready == 1 unless pbx_agent_conditions
-        for: 30m
+        expr: >-
+          count_over_time((pbx_agent_document_applied == 0 unless pbx_agent_idle == 1)[120m:1m]) > 30
+          and count_over_time((pbx_agent_document_applied == 0 unless pbx_agent_idle == 1)[5m:1m]) unless pbx_agent_conditions
         labels: { severity: warning }
         annotations:
           summary: The desired state is not applied; see document in pbx-agent status
       - alert: PbxAgentUpdateFailed
-        expr: pbx_agent_update_failed == 1 unless pbx_agent_conditions
-        for: 15m
+        expr: >-
+          count_over_time((pbx_agent_update_failed == 1)[60m:1m]) > 15
+          and count_over_time((pbx_agent_update_failed == 1)[5m:1m]) unless pbx_agent_conditions
         labels: { severity: warning }
         annotations:
           summary: pbx-agent cannot update itself; see problems in pbx-agent status
       - alert: PbxAgentProblems
-        expr: pbx_agent_problems > 0 and pbx_agent_ready == 1 unless pbx_agent_conditions
-        for: 1h
+        expr: >-
+          count_over_time((pbx_agent_problems > 0 unless pbx_agent_idle == 1)[120m:1m]) > 45
+          and count_over_time((pbx_agent_problems > 0 unless pbx_agent_idle == 1)[5m:1m]) unless pbx_agent_conditions
         labels: { severity: warning }
         annotations:
           summary: The node has a lasting problem; see problems in pbx-agent status
       - alert: OpensourceAgentCheckInFails
-        expr: opensource_agent_last_run_success == 0 unless opensource_agent_conditions
-        for: 15m
+        expr: >-
+          count_over_time((opensource_agent_last_run_success == 0)[60m:1m]) > 15
+          and count_over_time((opensource_agent_last_run_success == 0)[5m:1m]) unless opensource_agent_conditions
         labels: { severity: warning }
         annotations:
           summary: The check-in fails; see opensource-agent status
       - alert: OpensourceAgentServiceFailed
-        expr: opensource_agent_service_ok == 0 unless ignoring (service) opensource_agent_conditions
-        for: 5m
+        expr: >-
+          count_over_time((opensource_agent_service_ok == 0)[20m:1m]) > 5
+          and count_over_time((opensource_agent_service_ok == 0)[5m:1m]) unless ignoring (service) opensource_agent_conditions
         labels: { severity: critical }
         annotations:
           summary: A service is down or its configuration failed; see opensource-agent status
       - alert: OpensourceAgentOldNginxWorkers
-        expr: opensource_agent_nginx_old_workers > 20 unless opensource_agent_conditions
-        for: 1h
+        expr: >-
+          count_over_time((opensource_agent_nginx_old_workers > 20)[120m:1m]) > 45
+          and count_over_time((opensource_agent_nginx_old_workers > 20)[5m:1m]) unless opensource_agent_conditions
         labels: { severity: warning }
         annotations:
           summary: Long connections keep old nginx workers in memory; see opensource-agent status

@@ -43,7 +43,7 @@ enum Alert {
     None,
     /// The agent writes no metrics then, which a rule of this name notices.
     Silence(&'static str),
-    /// The rule's name, and the minutes for which the condition must last.
+    /// The rule's name, and the minutes for which the condition must be present, with or without interruptions.
     After(&'static str, u32),
 }
 
@@ -62,10 +62,14 @@ pub(crate) struct Kind {
     )]
     meaning: &'static str,
     remedy: &'static str,
-    /// Its possible causes. While one of them is present, it is only information.
-    follows: &'static [&'static Kind],
-    /// It explains every other condition.
-    explains_all: bool,
+    /// Its alert lists the add-ons, services or volumes.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "only the generator of the rules reads it")
+    )]
+    has_subjects: bool,
+    /// The agent does not observe the host then, so its other conditions are outdated.
+    stops_observing: bool,
     /// Its message appears in the `problems` of `status`.
     is_problem: bool,
 }
@@ -77,8 +81,8 @@ impl Kind {
         alert: Alert::None,
         meaning: "",
         remedy: "",
-        follows: &[],
-        explains_all: false,
+        has_subjects: false,
+        stops_observing: false,
         is_problem: true,
     };
 
@@ -121,35 +125,26 @@ impl Condition {
     pub(crate) fn remedy(&self) -> Option<&str> {
         (self.severity > Severity::Info).then_some(&self.remedy)
     }
-
-    fn may_cause(&self, other: &Self, kind: &Kind) -> bool {
-        let has_other_subject =
-            self.subject.is_some() && other.subject.is_some() && self.subject != other.subject;
-        !has_other_subject && kind.follows.iter().any(|cause| self.is(cause))
-    }
 }
 
-/// Removes repeated messages and the credentials in URLs, and lowers each consequence of another condition to information, so that
-/// one cause raises one alert.
+/// Removes repeated messages and the credentials in URLs, and lowers outdated conditions to information.
+///
+/// A possible cause never lowers a condition: one that comes and goes would hide an unrelated failure.
 pub(crate) fn settle(conditions: &mut Vec<Condition>, kinds: &[&Kind]) {
     let mut seen = BTreeSet::new();
     conditions.retain(|condition| seen.insert(condition.message.clone()));
-    let present = conditions.clone();
-    let is_present = |kind: &Kind| present.iter().any(|condition| condition.is(kind));
+    let is_present = |kind: &Kind| conditions.iter().any(|condition| condition.is(kind));
     let overriding = kinds
         .iter()
-        .find(|kind| kind.explains_all && is_present(kind));
+        .find(|kind| kind.stops_observing && is_present(kind));
     for condition in conditions {
         condition.message = mask_urls(&condition.message);
         // A newer agent may have stored it.
         let Some(kind) = kinds.iter().find(|kind| condition.is(kind)) else {
             continue;
         };
-        let is_consequence = match overriding {
-            Some(cause) => !condition.is(cause),
-            None => present.iter().any(|cause| cause.may_cause(condition, kind)),
-        };
-        condition.severity = if is_consequence {
+        let is_outdated = overriding.is_some_and(|cause| !condition.is(cause));
+        condition.severity = if is_outdated {
             Severity::Info
         } else {
             kind.severity
@@ -195,52 +190,17 @@ mod tests {
 
     // rule CMD-13
     #[test]
-    fn conditions_never_hide_each_other() {
+    fn only_an_agent_that_does_not_observe_lowers_its_other_conditions() {
         for kinds in [node::KINDS, site::KINDS] {
-            let alerts = |selected: &[&Kind]| {
-                alerting(selected.iter().map(|it| it.with(it.code)).collect(), kinds)
-            };
-            let serious = Vec::from_iter(
-                kinds
-                    .iter()
-                    .copied()
-                    .filter(|it| it.severity > Severity::Info),
-            );
-            for (index, one) in serious.iter().enumerate() {
-                assert_eq!(alerts(&[one]), [one.code]);
-                for other in &serious[..index] {
-                    let follows = |a: &Kind, b: &Kind| {
-                        b.explains_all || a.follows.iter().any(|it| it.code == b.code)
-                    };
-                    let are_related = follows(one, other) || follows(other, one);
-                    assert_eq!(
-                        alerts(&[one, other]).len(),
-                        if are_related { 1 } else { 2 },
-                        "{one:?} {other:?}"
-                    );
-                }
-            }
-            // Each cause is listed before its consequences, so no chain of them is a cycle.
-            for (index, kind) in kinds.iter().enumerate() {
-                for cause in kind.follows {
-                    assert!(
-                        kinds[..index].iter().any(|it| it.code == cause.code),
-                        "{}",
-                        kind.code
-                    );
-                }
+            let serious = kinds.iter().filter(|it| it.severity > Severity::Info);
+            let (stopping, others): (Vec<&Kind>, Vec<&Kind>) =
+                serious.partition(|it| it.stops_observing);
+            let all = Vec::from_iter(others.iter().map(|it| it.with(it.code)));
+            assert_eq!(alerting(all.clone(), kinds).len(), others.len());
+            for kind in stopping {
+                let conditions = [all.clone(), vec![kind.with(kind.code)]].concat();
+                assert_eq!(alerting(conditions, kinds), [kind.code]);
             }
         }
-    }
-
-    // rule CMD-13
-    #[test]
-    fn outage_explains_only_its_own_service() {
-        let conditions = vec![
-            site::SERVICE_DOWN.about("nginx", "down"),
-            site::CHANGE_NOT_APPLIED.about("nginx", "same service"),
-            site::CHANGE_NOT_APPLIED.about("dnsmasq", "other service"),
-        ];
-        assert_eq!(alerting(conditions, site::KINDS), ["down", "other service"]);
     }
 }

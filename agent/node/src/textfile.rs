@@ -1,15 +1,23 @@
 //! Metrics for node_exporter's textfile collector, in the Prometheus text format.
 
-use std::fs::{File, Permissions};
-use std::io;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::ffi::OsString;
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
+use std::path::{self, Path, PathBuf};
 
 use agent_drive::files::{self, Durability};
 use rustix::fs::{Mode, OFlags, open};
 
 /// node_exporter runs as another user.
 const MODE: u32 = 0o644;
+/// The directory can belong to node_exporter's user, who could substitute a link or a FIFO.
+const OPEN_FLAGS: OFlags = OFlags::NOFOLLOW
+    .union(OFlags::NONBLOCK)
+    .union(OFlags::CLOEXEC);
+/// The file in a state directory that has the path of the metrics. The packages' `prerm` scripts read it too.
+const LOCATION: &str = "metrics-path";
 
 /// The gauges of one file.
 #[derive(Debug, Default)]
@@ -44,25 +52,87 @@ impl Textfile {
         }
     }
 
-    /// Atomically replaces `file`, whose name must end in `.prom`. Everyone can read it, whatever the umask.
+    pub(crate) fn text(&self) -> String {
+        self.families.iter().map(|(_, it)| it.as_str()).collect()
+    }
+
+    /// Replaces `file`, whose name must end in `.prom`, atomically unless the disk is full. Everyone can read it, whatever the umask.
     ///
     /// # Errors
-    /// Fails if the directory is missing or cannot be written. The file is then unchanged.
+    /// Fails if the directory is missing or cannot be written. The file then keeps its samples.
     pub fn write(&self, file: &Path) -> io::Result<()> {
-        let text: String = self.families.iter().map(|(_, it)| it.as_str()).collect();
-        let staged = files::temp_path(file);
-        files::replace(&staged, MODE, text.as_bytes(), Durability::ProgramEnd)?;
-        // The directory can belong to node_exporter's user, who could substitute a link.
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        File::from(open(&staged, flags, Mode::empty())?)
-            .set_permissions(Permissions::from_mode(MODE))?;
-        files::rename(&staged, file, Durability::ProgramEnd)
+        let text = self.text();
+        replace(file, &text).or_else(|error| match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                overwrite(file, &text).or(Err(error))
+            }
+            _ => Err(error),
+        })
     }
+}
+
+fn replace(file: &Path, text: &str) -> io::Result<()> {
+    let staged = files::temp_path(file);
+    files::replace(&staged, MODE, text.as_bytes(), Durability::ProgramEnd)?;
+    File::from(open(&staged, OFlags::RDONLY | OPEN_FLAGS, Mode::empty())?)
+        .set_permissions(Permissions::from_mode(MODE))?;
+    files::rename(&staged, file, Durability::ProgramEnd)
+}
+
+/// Reuses the file's blocks. The format ignores the empty lines with which it is padded.
+fn overwrite(file: &Path, text: &str) -> io::Result<()> {
+    let file = File::from(open(file, OFlags::WRONLY | OPEN_FLAGS, Mode::empty())?);
+    let metadata = file.metadata()?;
+    if !metadata.is_file() || metadata.nlink() != 1 {
+        return Err(ErrorKind::InvalidInput.into());
+    }
+    let length = usize::try_from(metadata.len()).map_err(io::Error::other)?;
+    // Growing can fail, so it comes first.
+    let growth = "\n".repeat(text.len().saturating_sub(length));
+    file.write_all_at(growth.as_bytes(), metadata.len())?;
+    let padding = "\n".repeat(length.saturating_sub(text.len()));
+    file.write_all_at([text, &padding].concat().as_bytes(), 0)
+}
+
+/// Records the path of the metrics for an uninstall, which does not have the unit's environment. Best effort: it is repeated
+/// after each write of the metrics.
+pub(crate) fn record_location(state_directory: &Path, file: &Path) {
+    if let Ok(file) = path::absolute(file)
+        && recorded_location(state_directory).as_ref() != Some(&file)
+    {
+        let record = state_directory.join(LOCATION);
+        let _ = files::replace(
+            &record,
+            0o600,
+            file.as_os_str().as_bytes(),
+            Durability::PowerLoss,
+        );
+    }
+}
+
+pub(crate) fn recorded_location(state_directory: &Path) -> Option<PathBuf> {
+    let bytes = fs::read(state_directory.join(LOCATION)).ok()?;
+    let file = PathBuf::from(OsString::from_vec(bytes));
+    (file.extension()? == "prom").then_some(file)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn overwriting_leaves_no_old_sample_and_follows_no_link() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, soft, hard] = ["file", "soft", "hard"].map(|it| directory.path().join(it));
+        fs::write(&file, "a 1\n").unwrap();
+        overwrite(&file, "a 2\nb 1\n").unwrap();
+        overwrite(&file, "a 3\n").unwrap();
+        std::os::unix::fs::symlink(&file, &soft).unwrap();
+        assert!(overwrite(&soft, "a 4\n").is_err());
+        fs::hard_link(&file, &hard).unwrap();
+        assert!(overwrite(&hard, "a 5\n").is_err());
+        assert_eq!(fs::read_to_string(file).unwrap(), "a 3\n\n\n\n\n");
+    }
 
     #[test]
     fn groups_samples_and_escapes_labels() {
@@ -81,7 +151,7 @@ a{x="",y=""} 3
 # TYPE b gauge
 b -2
 "#;
-        assert_eq!(std::fs::read_to_string(file).unwrap(), expected);
+        assert_eq!(fs::read_to_string(file).unwrap(), expected);
         assert_eq!(directory.path().read_dir().unwrap().count(), 1);
     }
 }

@@ -20,6 +20,7 @@ use crate::records;
 use crate::server_id::Binding;
 use crate::state::{self, StateDir, StateError};
 use crate::status::{FAILURE, HEARTBEAT, PHASE, PROGRESS, REPORT, RESTARTS, WATCHDOG_DROP_IN};
+use crate::textfile;
 
 pub use crate::deprecated::in_uninstall::*;
 
@@ -95,7 +96,16 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
         RUNNING_CONFIG,
     ]
     .map(|path| root.path(path));
-    let report = report.into_iter().filter(|path| path.exists());
+    // Metrics that no longer change would raise an alert.
+    let metrics = textfile::recorded_location(&root.path(state::PATH));
+    // A mounted disk's record names a file of the machine that it came from.
+    let metrics = metrics.filter(|file| {
+        std::path::absolute(root.path("/")).is_ok_and(|root| file.starts_with(root))
+    });
+    let report = report
+        .into_iter()
+        .chain(metrics)
+        .filter(|path| path.exists());
     // The hooks go first, because they would restore the other items.
     let hooks = ETC_BACKUP_FILES.into_iter().map(|path| root.path(path));
     let hooks = hooks.filter(|path| path.symlink_metadata().is_ok());

@@ -41,5 +41,5 @@ pub(crate) async fn monitored<T>(
 }
 
 fn write_metrics(root: &Root, directory: &Path) -> anyhow::Result<()> {
-    Ok(status::read(root)?.write_metrics(directory)?)
+    Ok(status::read(root)?.publish_metrics(root, directory)?)
 }

@@ -1,86 +1,218 @@
-"""Every condition in the manual raises its own alert, and normal work raises none. promtool evaluates the rules."""
+"""promtool evaluates the alert rules on seeded schedules in which conditions come and go.
+
+A Rust test generates the series and the manual's tables from the agents' code, so every kind of condition takes part.
+"""
 
 import json
 import re
-from itertools import combinations
+from itertools import accumulate, combinations
 from pathlib import Path
+from random import Random
 from subprocess import run
+from typing import NamedTuple
 
 import pytest
 
 CHECKOUT = Path(__file__).parents[3]
-CLOCKS = {
-    "pbx-agent": "pbx_agent_heartbeat_timestamp_seconds",
-    "opensource-agent": "opensource_agent_last_run_timestamp_seconds",
-}
-ROW = re.compile(r"^\| `(\w+)` \|.*\| `(\w+)`, (\w+), after (\d+) min \|", re.MULTILINE)
-
-pytestmark = pytest.mark.parametrize("agent", CLOCKS)
-
-
-def alerting_conditions(agent):
-    """The alert, severity and minutes of each code."""
-    section = (CHECKOUT / "docs/conditions.md").read_text().split(f"## {agent}\n")[1].split("\n## ")[0]
-    rows = {code: (alert, severity, int(minutes)) for code, alert, severity, minutes in ROW.findall(section)}
-    assert len(rows) > 5
-    return rows
+ROW = re.compile(r"^\| `(\w+)` \|.*\| `(\w+)`, \w+, after (\d+) of \d+ min \|", re.MULTILINE)
+# A schedule is the set of half minutes in which a condition is present.
+MINUTE = 2
+HOUR = 60 * MINUTE
+Schedule = set[int]
+Labels = dict[str, str]
 
 
-def series(name, values, **labels):
-    return {"series": name + "{" + ",".join(f'{label}="{value}"' for label, value in labels.items()) + "}", "values": values}
+class Rule(NamedTuple):
+    alert: str
+    wait: int
 
 
-def host(agent, instance, clock, conditions, minutes):
-    """Its released gauges are at their worst, so that a rule for earlier agents would fire too."""
-    prefix = agent.replace("-", "_")
-    released = {"pbx-agent": {"ready": 0, "update_failed": 1}, "opensource-agent": {"last_run_success": 0}}[agent]
-    return [
-        series(CLOCKS[agent], clock, instance=instance),
-        *(series(f"{prefix}_{name}", f"{value}x{minutes}", instance=instance) for name, value in released.items()),
-        series(f"{prefix}_conditions", f"1x{minutes}", instance=instance),
-        *(
-            series(f"{prefix}_condition", values, instance=instance, code=code, severity=severity, subject="x")
-            for code, severity, values in conditions
-        ),
-    ]
+class Agent:
+    def __init__(self, name: str, clock: str, down: str) -> None:
+        self.prefix = name.replace("-", "_")
+        self.clock = f"{self.prefix}_{clock}_timestamp_seconds"
+        self.down = down
+        section = (CHECKOUT / "docs/conditions.md").read_text().split(f"## {name}\n")[1].split("\n## ")[0]
+        self.rules = {code: Rule(alert, int(minutes) * MINUTE) for code, alert, minutes in ROW.findall(section)}
+        text = Path(__file__).with_name("condition_series.txt").read_text().split(f" of {name}.\n")[1].split("# End")[0]
+        self.series = {frozenset(codes.split("+")): series for codes, *series in map(str.split, text.splitlines())}
+        self.codes = [code for codes in self.series if len(codes) == 1 for code in codes]
+        assert self.rules.keys() == {code for code in self.codes if '"info"' not in self.exported(frozenset([code]))[0]} != set()
+
+    def exported(self, codes: frozenset[str]) -> list[str]:
+        return self.series.get(codes) or [series for code in codes for series in self.series[frozenset([code])]]
 
 
-def assert_fired(inputs, minutes, expected):
-    """`expected` has the labels of every alert that fires at any time."""
-    fired = f'max by (alertname, instance, code) (max_over_time(ALERTS{{alertstate="firing"}}[{minutes}m]))'
-    samples = [{"labels": series("", "", **labels)["series"], "value": 1} for labels in expected]
-    test = {"input_series": inputs, "promql_expr_test": [{"expr": fired, "eval_time": f"{minutes}m", "exp_samples": samples}]}
-    rules = str(CHECKOUT / "dashboards/alerts.yml")
-    Path("test.json").write_text(json.dumps({"rule_files": [rules], "tests": [test | {"interval": "1m"}]}))
-    run(["promtool", "test", "rules", "test.json"], check=True)
+NODE = Agent("pbx-agent", "heartbeat", "PbxAgentDown")
+SITE = Agent("opensource-agent", "last_run", "OpensourceAgentDown")
+both_agents = pytest.mark.parametrize("agent", [NODE, SITE], ids=["node", "site"])
 
 
-def test_each_condition_fires_alone_and_beside_any_other(agent):
-    rows = alerting_conditions(agent)
-    inputs, expected = [], []
-    for codes in [*combinations(rows, 1), *combinations(rows, 2)]:
-        instance = "+".join(codes)
-        inputs += host(agent, instance, "0+60x65", [(code, rows[code][1], "1x65") for code in codes], 65)
-        expected += [{"alertname": rows[code][0], "instance": instance, "code": code} for code in codes]
-    assert_fired(inputs, 65, expected)
+class Fleet:
+    """The scraped series of several hosts, and what promtool must find."""
+
+    def __init__(self, agent: Agent, length: int, scrape: int = 1) -> None:
+        self.agent = agent
+        self.length = length
+        self.scrape = scrape
+        self.inputs: list[Labels] = []
+        self.checks: list[object] = []
+
+    def add_series(self, series: str, host: str, values: list[object]) -> None:
+        text = " ".join(map(str, values[:: self.scrape]))
+        self.inputs.append({"series": series.replace("{", f'{{instance="{host}",'), "values": text})
+
+    def add_conditions(self, host: str, schedules: dict[str, Schedule]) -> None:
+        present = [frozenset(code for code in schedules if time in schedules[code]) for time in range(self.length + 1)]
+        files = [self.agent.exported(codes) for codes in present]
+        for series in sorted(set().union(*files)):
+            self.add_series(series, host, [1 if series in file else "stale" for file in files])
+
+    def add_clock(self, host: str, stopped: Schedule, offset: int = 0) -> None:
+        written = accumulate(range(self.length + 1), lambda last, time: last if time in stopped else time)
+        self.add_series(self.agent.clock + "{}", host, [offset + 30 * time for time in written])
+
+    def alert(self, host: str, code: str) -> Labels:
+        return {"alertname": self.agent.rules[code].alert, "instance": host, "code": code}
+
+    def expect(self, alerts: list[Labels], query: str = "max_over_time(ALERTS[2d])", at: int | None = None) -> None:
+        """By default, these are all alerts that ever fire. Each must be one alert, however many subjects it has."""
+        selectors = [",".join(f'{name}="{value}"' for name, value in labels.items()) for labels in alerts]
+        self.checks.append(
+            {
+                "expr": f"count by (alertname, instance, code) ({query})",
+                "eval_time": f"{30 * (at or self.length)}s",
+                "exp_samples": [{"labels": f"{{{selector}}}", "value": 1} for selector in selectors],
+            }
+        )
+
+    def evaluate(self, every: str = "1m") -> None:
+        test = {"interval": f"{30 * self.scrape}s", "input_series": self.inputs, "promql_expr_test": self.checks}
+        rules = str(CHECKOUT / "dashboards/alerts.yml")
+        Path("test.json").write_text(json.dumps({"rule_files": [rules], "evaluation_interval": every, "tests": [test]}))
+        run(["promtool", "test", "rules", "test.json"], check=True)
 
 
-def test_a_day_of_normal_work_fires_nothing_whatever_the_clock(agent):
-    rows = alerting_conditions(agent)
-    # Each condition comes and goes, and lasts nearly as long as its rule allows.
-    brief = [
-        (code, severity, f"1x{minutes - 2} stale _x{120 - minutes} " * 12) for code, (_, severity, minutes) in rows.items()
-    ]
-    information = [(code, "info", "1x1440") for code in rows]
-    inputs = host(agent, "busy", "0+60x1440", brief + information, 1440)
-    for instance, clock in {"behind": "-600+60x1440", "ahead": "9000+60x1440", "set-back": "0+60x700 0+60x740"}.items():
-        inputs += host(agent, instance, clock, [], 1440)
-    assert_fired(inputs, 1440, [])
+def span(start: int, length: int) -> Schedule:
+    return set(range(start, start + length))
 
 
-def test_a_stopped_agent_raises_only_one_alert(agent):
-    code = "k3s_down" if agent == "pbx-agent" else "check_in_failed"
-    down = "PbxAgentDown" if agent == "pbx-agent" else "OpensourceAgentDown"
-    # Its clock is ahead, and its last metrics have a condition that had only just begun.
-    inputs = host(agent, "stopped", "9000+60x20 10200x70", [(code, "warning", "_x20 1x70")], 90)
-    assert_fired(inputs, 90, [{"alertname": down, "instance": "stopped"}])
+def periodic(present: int, period: int, length: int = 2 * HOUR) -> Schedule:
+    return {time for time in range(length) if time % period < present}
+
+
+def half_of_two_hours(random: Random, shortest: int = 1) -> Schedule:
+    burst = random.choice([length for length in (1, 2, 4, 6, 10, 20, 40, 60, 120) if length >= shortest])
+    starts = random.sample(range(0, 2 * HOUR, burst), HOUR // burst)
+    return {time for start in starts for time in span(start, burst)}
+
+
+@both_agents
+@pytest.mark.parametrize("scrape", [1, MINUTE, 2 * MINUTE])
+def test_failure_for_half_of_two_hours_alerts(agent: Agent, scrape: int) -> None:
+    fleet = Fleet(agent, 2 * HOUR, scrape)
+    expected = []
+    for code in agent.rules:
+        seeded = [half_of_two_hours(Random(f"{code} {seed}"), scrape) for seed in range(4)]
+        for index, schedule in enumerate([periodic(scrape, 2 * scrape), *seeded]):
+            fleet.add_conditions(f"{code}-{index}", {code: schedule})
+            expected.append(fleet.alert(f"{code}-{index}", code))
+    fleet.expect(expected)
+    fleet.evaluate("4m")
+
+
+@both_agents
+def test_no_condition_hides_another(agent: Agent) -> None:
+    fleet = Fleet(agent, 2 * HOUR)
+    expected = []
+    # An agent stays idle until it is restarted.
+    for pair in combinations([code for code in agent.codes if code != "idle"], 2):
+        host = "+".join(pair)
+        random = Random(host)
+        first = half_of_two_hours(random)
+        second = random.choice([first, half_of_two_hours(random)])
+        fleet.add_conditions(host, {pair[0]: first, pair[1]: second})
+        expected += [fleet.alert(host, code) for code in pair if code in agent.rules]
+    fleet.expect(expected)
+    fleet.evaluate("4m")
+
+
+def test_idle_agent_raises_only_that_alert() -> None:
+    fleet = Fleet(NODE, HOUR)
+    for code in NODE.codes:
+        fleet.add_conditions(code, {code: span(0, HOUR), "idle": span(0, HOUR)})
+    fleet.expect([fleet.alert(code, "idle") for code in NODE.codes])
+    fleet.evaluate("4m")
+
+
+@both_agents
+def test_alert_outlasts_good_samples_and_portal_errors_and_ends_with_its_cause(agent: Agent) -> None:
+    fleet = Fleet(agent, 2 * HOUR + 6 * MINUTE)
+    errors = {"request_failed" if agent is NODE else "check_in_failed": periodic(1, 20 * MINUTE)}
+    for code in agent.rules:
+        fleet.add_conditions(code, errors | {code: periodic(9 * MINUTE, 10 * MINUTE)})
+    alerts = [fleet.alert(code, code) for code in agent.rules]
+    fleet.expect(alerts)
+    fleet.expect(alerts, "count_over_time(ALERTS[1h]) >= 60", at=2 * HOUR)
+    fleet.expect([], "ALERTS")
+    fleet.evaluate()
+
+
+@both_agents
+def test_steady_failure_alerts_after_the_time_in_the_manual(agent: Agent) -> None:
+    fleet = Fleet(agent, HOUR)
+    for code, rule in agent.rules.items():
+        fleet.add_conditions("shorter-" + code, {code: span(0, rule.wait)})
+        fleet.add_conditions(code, {code: span(0, rule.wait + 1)})
+    fleet.expect([fleet.alert(code, code) for code in agent.rules])
+    fleet.evaluate()
+
+
+@both_agents
+def test_day_with_a_reboot_an_update_and_a_few_502s_raises_nothing(agent: Agent) -> None:
+    # The minutes of each event's conditions.
+    if agent is NODE:
+        reboot = {"stopped": 4, "k3s_down": 5, "not_synced": 2, "addon_pending": 10, "operation_running": 20}
+        update = {"stopped": 1, "document_not_applied": 12, "not_synced": 1, "k3s_down": 3, "addon_pending": 10}
+        error = {"request_failed": 2}
+    else:
+        reboot = {"stopped": 4, "service_down": 2, "check_in_failed": 1}
+        update = {"stopped": 10, "service_down": 1, "not_applied_yet": 1}
+        error = {"check_in_failed": 2}
+    fleet = Fleet(agent, 24 * HOUR)
+    for seed in range(6):
+        random = Random(seed)
+        schedules: dict[str, Schedule] = {}
+        for event in [reboot, update, *[error] * 6]:
+            # On every other host, all of it happens within one hour.
+            start = random.randrange(HOUR if seed % 2 else 23 * HOUR)
+            for code, minutes in event.items():
+                schedules.setdefault(code, set()).update(span(start, minutes * MINUTE))
+        fleet.add_clock(str(seed), schedules.pop("stopped"), offset=random.randrange(-9000, 9000))
+        fleet.add_conditions(str(seed), schedules)
+    fleet.add_series(agent.clock + "{}", "set-back", [30 * (time % (12 * HOUR)) for time in range(24 * HOUR)])
+    fleet.expect([])
+    fleet.evaluate("4m")
+
+
+@both_agents
+def test_stopped_agent_alerts_and_keeps_its_other_alerts(agent: Agent) -> None:
+    fleet = Fleet(agent, 2 * HOUR, MINUTE)
+    stops = {str(seed): half_of_two_hours(Random(seed), 5 * MINUTE) for seed in range(8)}
+    stops |= {"often": periodic(5 * MINUTE, 10 * MINUTE), "steady": span(MINUTE, 2 * HOUR)}
+    for host, schedule in stops.items():
+        fleet.add_clock(host, schedule, offset=9000)
+    code = "disk_full" if agent is NODE else "volume_failed"
+    fleet.add_conditions("steady", {code: span(0, 2 * HOUR)})
+    fleet.expect([fleet.alert("steady", code), *({"alertname": agent.down, "instance": host} for host in stops)])
+    fleet.evaluate()
+
+
+@both_agents
+def test_rules_for_earlier_agents_ignore_one_with_conditions(agent: Agent) -> None:
+    fleet = Fleet(agent, HOUR)
+    worst = {"ready": 0, "document_applied": 0, "update_failed": 1, "problems": 1, "last_run_success": 0, "service_ok": 0}
+    for gauge, value in (worst | {"conditions": 0}).items():
+        fleet.add_series(f"{agent.prefix}_{gauge}{{}}", "host", [value] * HOUR)
+    fleet.expect([])
+    fleet.evaluate("4m")

@@ -44,9 +44,11 @@ def assert_alert(start: Start, agent: str, alert: str) -> None:
     run(["promtool", "check", "metrics"], input=file.read_bytes(), check=True)
     flags = ["--collector.disable-defaults", "--collector.textfile", "--collector.textfile.directory=."]
     exporter = serve(start, "prometheus-node-exporter", *flags)
+    # test_alert_rules.py covers the waiting times.
+    Path("rules.yml").write_text(re.sub(r":\w+\]\)( > \d+)?", ":1s])", RULES.read_text()))
     config = {
         "global": {"scrape_interval": "2s", "evaluation_interval": "1s"},
-        "rule_files": [str(RULES)],
+        "rule_files": ["rules.yml"],
         "scrape_configs": [{"job_name": "node", "static_configs": [{"targets": [exporter]}]}],
     }
     Path("prometheus.yml").write_text(json.dumps(config))

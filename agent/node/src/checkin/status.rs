@@ -22,10 +22,12 @@ use serde::{Deserialize, Serialize};
 use super::workers::OldWorkers;
 use crate::conditions::{Condition, add_gauges, settle, site as kinds};
 use crate::host::systemd::Units;
-use crate::textfile::Textfile;
+use crate::textfile::{Textfile, record_location};
 
 const DIRECTORY: &str = "/run/opensource-agent";
 const LAST_RUN: &str = "/run/opensource-agent/last-run.json";
+/// The package's scripts do not know `STATE_DIRECTORY`.
+const PACKAGE_STATE: &str = "/var/lib/opensource-agent";
 const AGENT_UNIT: &str = "opensource-agent.service";
 /// Four periods of the timer.
 const STALE_SECONDS: i64 = 120;
@@ -257,6 +259,8 @@ impl Status {
                     "cannot write {}: {error}; check METRICS_DIR",
                     file.display()
                 );
+            } else {
+                record_location(&root.path(PACKAGE_STATE), &file);
             }
         }
     }

@@ -1,26 +1,35 @@
-//! Keeps the alert rules and the manual's tables equal to the lists of conditions.
+//! Keeps the alert rules, the samples for their test and the manual's tables equal to the lists of conditions.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::{Alert, Kind, node, site};
+use super::{Alert, Kind, add_gauges, node, settle, site};
+use crate::textfile::Textfile;
 
-/// Each agent's name, its kinds, and the expression that is true while it writes no metrics.
-const AGENTS: [(&str, &[&Kind], &str); 2] = [
-    (
-        "pbx-agent",
-        node::KINDS,
-        "pbx_agent_heartbeat_timestamp_seconds == pbx_agent_heartbeat_timestamp_seconds offset 5m",
-    ),
+/// Each agent's name, the gauge of its conditions, and their kinds.
+const AGENTS: [(&str, &str, &[&Kind]); 2] = [
+    ("pbx-agent", "pbx_agent_condition", node::KINDS),
     (
         "opensource-agent",
+        "opensource_agent_condition",
         site::KINDS,
-        "opensource_agent_last_run_timestamp_seconds == opensource_agent_last_run_timestamp_seconds offset 12m",
     ),
 ];
 
-fn rules(agent: &str, kinds: &[&Kind], is_silent: &str) -> String {
-    let gauge = format!("{}_condition", agent.replace('-', "_"));
+/// A failure that is present for half of two hours must alert, although scrapes miss a part of it.
+const WAIT_MINUTES_MAX: u32 = 45;
+
+/// The period in which a rule adds up the time of its condition.
+fn window_minutes(wait_minutes: u32) -> u32 {
+    assert!(
+        wait_minutes <= WAIT_MINUTES_MAX,
+        "an alert may wait for {WAIT_MINUTES_MAX} minutes at most"
+    );
+    (4 * wait_minutes).min(120)
+}
+
+fn rules(agent: &str, gauge: &str, kinds: &[&Kind]) -> String {
     let mut text = String::new();
     for kind in kinds {
         let Alert::After(name, minutes) = kind.alert else {
@@ -34,44 +43,104 @@ fn rules(agent: &str, kinds: &[&Kind], is_silent: &str) -> String {
         } = kind;
         let severity = kind.severity.as_str();
         let summary = meaning.trim_end_matches('.');
+        let series = format!("{gauge}{{code=\"{code}\", severity!=\"info\"}}");
+        let window = window_minutes(minutes);
+        let half_minutes = 2 * minutes;
         writeln!(
             text,
             "      - alert: {name}
-        expr: {gauge}{{code=\"{code}\", severity!=\"info\"}} unless ignoring (code, severity, subject) ({is_silent})
-        for: {minutes}m
+        expr: >-
+          count_over_time((max without (subject) ({series}))[{window}m:30s]) > {half_minutes}
+          and ignoring (subject) max_over_time({series}[5m])
         labels: {{ code: {code}, severity: {severity} }}
         annotations:
           summary: {summary:?}
           description: \"{remedy}. `{agent} status` has the message.\""
         )
         .unwrap();
+        if kind.has_subjects {
+            let query =
+                format!("max by (subject) (max_over_time({gauge}{{code=%q, instance=%q}}[5m]))");
+            let each = format!(
+                "range printf {query:?} $labels.code $labels.instance | query | sortByLabel \"subject\""
+            );
+            writeln!(
+                text,
+                "          subjects: '{{{{ {each} }}}}{{{{ .Labels.subject }}}} {{{{ end }}}}'"
+            )
+            .unwrap();
+        }
+    }
+    text
+}
+
+/// The series that the agent exports while these kinds are present.
+fn exported(gauge: &'static str, present: &[&Kind], kinds: &[&Kind]) -> BTreeSet<String> {
+    let mut conditions = Vec::new();
+    for kind in present {
+        if kind.has_subjects {
+            conditions.extend(["a", "b"].map(|it| kind.about(it, [kind.code, it].concat())));
+        } else {
+            conditions.push(kind.with(kind.code));
+        }
+    }
+    settle(&mut conditions, kinds);
+    let mut file = Textfile::default();
+    add_gauges(&mut file, gauge, "total", &conditions);
+    let text = file.text();
+    let samples = text.lines().filter(|line| line.starts_with(gauge));
+    samples
+        .map(|line| line.strip_suffix(" 1").unwrap().to_owned())
+        .collect()
+}
+
+/// A line for each kind, and for each pair in which one changes the series of the other.
+fn samples(gauge: &'static str, kinds: &[&Kind]) -> String {
+    let of = |present: &[&Kind]| exported(gauge, present, kinds);
+    let written = Vec::from_iter(
+        kinds
+            .iter()
+            .filter(|it| !matches!(it.alert, Alert::Silence(_))),
+    );
+    let mut text = String::new();
+    for (index, one) in written.iter().enumerate() {
+        writeln!(
+            text,
+            "{} {}",
+            one.code,
+            Vec::from_iter(of(&[one])).join(" ")
+        )
+        .unwrap();
+        for other in &written[..index] {
+            let together = of(&[one, other]);
+            if together != &of(&[one]) | &of(&[other]) {
+                let series = Vec::from_iter(together).join(" ");
+                writeln!(text, "{}+{} {series}", one.code, other.code).unwrap();
+            }
+        }
     }
     text
 }
 
 fn table(kinds: &[&Kind]) -> String {
-    let mut text =
-        "| `code` | Meaning | Remedy | Alert | Explained by |\n|---|---|---|---|---|\n".to_owned();
+    let mut text = "| `code` | Meaning | Remedy | Alert |\n|---|---|---|---|\n".to_owned();
     for kind in kinds {
         let severity = kind.severity.as_str();
         let alert = match kind.alert {
             Alert::None => "None".to_owned(),
             Alert::Silence(name) => format!("`{name}`, {severity}"),
-            Alert::After(name, minutes) => format!("`{name}`, {severity}, after {minutes} min"),
+            Alert::After(name, minutes) => format!(
+                "`{name}`, {severity}, after {minutes} of {} min",
+                window_minutes(minutes)
+            ),
         };
-        let causes =
-            Vec::from_iter(kind.follows.iter().map(|cause| format!("`{}`", cause.code))).join(", ");
         let Kind {
             code,
             meaning,
             remedy,
             ..
         } = kind;
-        writeln!(
-            text,
-            "| `{code}` | {meaning} | {remedy} | {alert} | {causes} |"
-        )
-        .unwrap();
+        writeln!(text, "| `{code}` | {meaning} | {remedy} | {alert} |").unwrap();
     }
     text
 }
@@ -98,14 +167,20 @@ fn assert_current(file: &str, start: &str, end: &str, expected: &str) {
 // rule CMD-13
 #[test]
 fn alerts_and_manual_are_current() {
-    for (agent, kinds, is_silent) in AGENTS {
+    for (agent, gauge, kinds) in AGENTS {
         let start = format!("# Generated from the conditions of {agent}.\n");
         let end = "      # End of the generated rules.";
         assert_current(
             "dashboards/alerts.yml",
             &start,
             end,
-            &rules(agent, kinds, is_silent),
+            &rules(agent, gauge, kinds),
+        );
+        assert_current(
+            "e2e/dashboards/tests/condition_series.txt",
+            &start,
+            "# End",
+            &samples(gauge, kinds),
         );
         let start = format!("<!-- Generated from the conditions of {agent}. -->\n\n");
         let end = "\n<!-- End of the generated table. -->";

@@ -5,7 +5,6 @@ use super::{Alert, Kind, Severity};
 /// The conditions that the running agent found when it last observed the node.
 pub(crate) const HOST_CONDITIONS: &str = "/run/pbx-agent/conditions.json";
 
-/// Each cause comes before its consequences.
 pub(crate) const KINDS: &[&Kind] = &[
     &NOT_RUNNING,
     &FROZEN,
@@ -51,7 +50,7 @@ pub(crate) const NOT_RUNNING: Kind = Kind {
     alert: Alert::Silence("PbxAgentDown"),
     meaning: "The agent is not running",
     remedy: "See `systemctl status pbx-agent`",
-    explains_all: true,
+    stops_observing: true,
     ..Kind::DEFAULT
 };
 
@@ -61,7 +60,7 @@ pub(crate) const FROZEN: Kind = Kind {
     alert: Alert::Silence("PbxAgentDown"),
     meaning: "The agent's heartbeat is overdue",
     remedy: "See `systemctl status pbx-agent`",
-    explains_all: true,
+    stops_observing: true,
     ..Kind::DEFAULT
 };
 
@@ -71,7 +70,7 @@ pub(crate) const IDLE: Kind = Kind {
     alert: Alert::After("PbxAgentIdle", 5),
     meaning: "The agent sends nothing until you act",
     remedy: "Correct the cause in `idle_reason`, and restart the agent",
-    explains_all: true,
+    stops_observing: true,
     is_problem: false,
     ..Kind::DEFAULT
 };
@@ -115,7 +114,6 @@ pub(crate) const STATE_DAMAGED: Kind = Kind {
     alert: Alert::After("PbxAgentProblems", 15),
     meaning: "A file in `/var/lib/pbx-agent` cannot be read",
     remedy: "Check the disk, and see `journalctl -u pbx-agent`",
-    follows: &[&DISK_FULL],
     ..Kind::DEFAULT
 };
 
@@ -124,7 +122,6 @@ pub(crate) const STATE_UNWRITABLE: Kind = Kind {
     alert: Alert::After("PbxAgentProblems", 15),
     meaning: "The agent cannot save its state, and starts nothing new",
     remedy: "Make `/var/lib/pbx-agent` writable",
-    follows: &[&DISK_FULL],
     ..Kind::DEFAULT
 };
 
@@ -150,7 +147,6 @@ pub(crate) const FENCED: Kind = Kind {
     alert: Alert::After("PbxAgentProblems", 15),
     meaning: "k3s cannot start, because a restore on another server has replaced its cluster",
     remedy: "Send `server.rejoin`",
-    follows: &[&OPERATION_RUNNING],
     ..Kind::DEFAULT
 };
 
@@ -159,7 +155,6 @@ pub(crate) const K3S_DOWN: Kind = Kind {
     alert: Alert::After("PbxAgentNotReady", 15),
     meaning: "The Kubernetes API does not respond",
     remedy: "See `systemctl status k3s`",
-    follows: &[&OPERATION_RUNNING, &RECOVERY_INCOMPLETE, &FENCED],
     ..Kind::DEFAULT
 };
 
@@ -167,7 +162,7 @@ pub(crate) const REQUEST_FAILED: Kind = Kind {
     code: "request_failed",
     alert: Alert::After("PbxAgentNotReady", 15),
     meaning: "The latest request to the portal, or step of the enrollment, failed",
-    remedy: "Check the portal and the network path to it",
+    remedy: "Correct a failed update if there is one, or else check the portal and the network path to it",
     ..Kind::DEFAULT
 };
 
@@ -176,7 +171,6 @@ pub(crate) const ENROLLING: Kind = Kind {
     alert: Alert::After("PbxAgentNotReady", 15),
     meaning: "The enrollment is not complete",
     remedy: "See `journalctl -u pbx-agent`",
-    follows: &[&RESTARTING, &STATE_UNWRITABLE, &REQUEST_FAILED],
     ..Kind::DEFAULT
 };
 
@@ -185,7 +179,6 @@ pub(crate) const NOT_SYNCED: Kind = Kind {
     alert: Alert::After("PbxAgentNotReady", 15),
     meaning: "The latest sync did not succeed, or there has been none since the start",
     remedy: "See `journalctl -u pbx-agent`",
-    follows: &[&RESTARTING, &STATE_UNWRITABLE],
     is_problem: false,
     ..Kind::DEFAULT
 };
@@ -204,14 +197,6 @@ pub(crate) const UPDATE_FAILED: Kind = Kind {
     alert: Alert::After("PbxAgentUpdateFailed", 15),
     meaning: "The required self-update fails or was rolled back",
     remedy: "Correct the cause, or publish another release",
-    follows: &[
-        &DISK_FULL,
-        &INVALID_CONFIG,
-        &STATE_DAMAGED,
-        &REQUEST_FAILED,
-        &NOT_SYNCED,
-        &NO_RELEASE_KEYS,
-    ],
     ..Kind::DEFAULT
 };
 
@@ -220,13 +205,6 @@ pub(crate) const DOCUMENT_REJECTED: Kind = Kind {
     alert: Alert::After("PbxAgentDocumentNotApplied", 30),
     meaning: "The desired state or its release was rejected",
     remedy: "Correct the document or the release at the portal",
-    follows: &[
-        &RESTARTING,
-        &ENROLLING,
-        &REQUEST_FAILED,
-        &NOT_SYNCED,
-        &NO_RELEASE_KEYS,
-    ],
     is_problem: false,
     ..Kind::DEFAULT
 };
@@ -236,54 +214,42 @@ pub(crate) const DOCUMENT_NOT_APPLIED: Kind = Kind {
     alert: Alert::After("PbxAgentDocumentNotApplied", 30),
     meaning: "The newest desired state is missing, pending or failing",
     remedy: "See `document` in `pbx-agent status`",
-    follows: &[
-        &RESTARTING,
-        &ENROLLING,
-        &REQUEST_FAILED,
-        &NOT_SYNCED,
-        &OPERATION_RUNNING,
-        &STATE_UNWRITABLE,
-        &K3S_DOWN,
-        &UPDATE_FAILED,
-    ],
     is_problem: false,
     ..Kind::DEFAULT
 };
 
 pub(crate) const ADDON_FAILED: Kind = Kind {
     code: "addon_failed",
+    has_subjects: true,
     alert: Alert::After("PbxAgentAddonFailed", 15),
     meaning: "An add-on failed. Only the leader reports it.",
     remedy: "Correct the add-on's options or template",
-    follows: &[&K3S_DOWN],
     ..Kind::DEFAULT
 };
 
 pub(crate) const ADDON_PENDING: Kind = Kind {
     code: "addon_pending",
-    alert: Alert::After("PbxAgentAddonFailed", 60),
+    has_subjects: true,
+    alert: Alert::After("PbxAgentAddonFailed", 45),
     meaning: "An add-on is not healthy yet. Only the leader reports it.",
     remedy: "Check the add-on's pods and Helm job",
-    follows: &[&K3S_DOWN],
     is_problem: false,
     ..Kind::DEFAULT
 };
 
 pub(crate) const CLUSTER_UPKEEP_FAILED: Kind = Kind {
     code: "cluster_upkeep_failed",
-    alert: Alert::After("PbxAgentProblems", 60),
+    alert: Alert::After("PbxAgentProblems", 45),
     meaning: "The leader cannot update the `edit` role or retry Helm jobs",
     remedy: "See `journalctl -u pbx-agent`",
-    follows: &[&K3S_DOWN],
     ..Kind::DEFAULT
 };
 
 pub(crate) const CLUSTER_UNSETTLED: Kind = Kind {
     code: "cluster_unsettled",
-    alert: Alert::After("PbxAgentProblems", 60),
+    alert: Alert::After("PbxAgentProblems", 45),
     meaning: "Parts of the cluster do not work yet after a restore or rejoin",
     remedy: "Check the parts that the message names",
-    follows: &[&K3S_DOWN],
     ..Kind::DEFAULT
 };
 
@@ -297,10 +263,9 @@ pub(crate) const TOKEN_OUTDATED: Kind = Kind {
 
 pub(crate) const RESTART_WAITING: Kind = Kind {
     code: "restart_waiting",
-    alert: Alert::After("PbxAgentProblems", 60),
+    alert: Alert::After("PbxAgentProblems", 45),
     meaning: "A pending restart of k3s did not happen in an open maintenance window",
     remedy: "Follow the message",
-    follows: &[&K3S_DOWN, &TOKEN_OUTDATED],
     ..Kind::DEFAULT
 };
 
@@ -322,46 +287,41 @@ pub(crate) const ENCRYPTION_KEY_UNSTORED: Kind = Kind {
 
 pub(crate) const SNAPSHOTS_OVERDUE: Kind = Kind {
     code: "snapshots_overdue",
-    alert: Alert::After("PbxAgentProblems", 60),
+    alert: Alert::After("PbxAgentProblems", 45),
     meaning: "k3s took no scheduled snapshot for over an hour, day, week or two months, whichever its schedule fits in",
     remedy: "See `journalctl -u k3s`",
-    follows: &[&DISK_FULL, &K3S_DOWN],
     ..Kind::DEFAULT
 };
 
 pub(crate) const SNAPSHOTS_NOT_UPLOADED: Kind = Kind {
     code: "snapshots_not_uploaded",
-    alert: Alert::After("PbxAgentProblems", 60),
+    alert: Alert::After("PbxAgentProblems", 45),
     meaning: "The last scheduled snapshot is not in the bucket after ten minutes, or the bucket cannot be read",
     remedy: "Check the bucket and its keys, and see `journalctl -u k3s`",
-    follows: &[&REQUEST_FAILED],
     ..Kind::DEFAULT
 };
 
 pub(crate) const SERVER_ID_UNVERIFIED: Kind = Kind {
     code: "server_id_unverified",
-    alert: Alert::After("PbxAgentProblems", 60),
+    alert: Alert::After("PbxAgentProblems", 45),
     meaning: "The metadata service is down, so a cloned disk would go unnoticed",
     remedy: "Check `metadata_url`, or set `server_id`",
-    follows: &[&REQUEST_FAILED],
     ..Kind::DEFAULT
 };
 
 pub(crate) const HOUSEKEEPING_FAILED: Kind = Kind {
     code: "housekeeping_failed",
-    alert: Alert::After("PbxAgentProblems", 60),
+    alert: Alert::After("PbxAgentProblems", 45),
     meaning: "The agent cannot clean up after an operation, or save what the next one needs",
     remedy: "Follow the message",
-    follows: &[&DISK_FULL, &STATE_UNWRITABLE, &K3S_DOWN],
     ..Kind::DEFAULT
 };
 
 pub(crate) const OTHER_PROBLEM: Kind = Kind {
     code: "other_problem",
-    alert: Alert::After("PbxAgentProblems", 60),
+    alert: Alert::After("PbxAgentProblems", 45),
     meaning: "The sync report has another problem, such as an overdue task",
     remedy: "See `journalctl -u pbx-agent`",
-    follows: &[&RESTARTING],
     ..Kind::DEFAULT
 };
 

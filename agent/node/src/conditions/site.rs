@@ -2,7 +2,6 @@
 
 use super::{Alert, Kind, Severity};
 
-/// Each cause comes before its consequences.
 pub(crate) const KINDS: &[&Kind] = &[
     &NOT_RUNNING,
     &CHECK_IN_FAILED,
@@ -21,7 +20,7 @@ pub(crate) const NOT_RUNNING: Kind = Kind {
     alert: Alert::Silence("OpensourceAgentDown"),
     meaning: "No run has finished recently",
     remedy: "See `systemctl status opensource-agent.timer opensource-agent.service`",
-    explains_all: true,
+    stops_observing: true,
     ..Kind::DEFAULT
 };
 
@@ -35,6 +34,7 @@ pub(crate) const CHECK_IN_FAILED: Kind = Kind {
 
 pub(crate) const SERVICE_DOWN: Kind = Kind {
     code: "service_down",
+    has_subjects: true,
     severity: Severity::Critical,
     alert: Alert::After("OpensourceAgentServiceFailed", 5),
     meaning: "A daemon that the site needs is down, or fails its health check",
@@ -44,24 +44,25 @@ pub(crate) const SERVICE_DOWN: Kind = Kind {
 
 pub(crate) const CHANGE_NOT_APPLIED: Kind = Kind {
     code: "change_not_applied",
+    has_subjects: true,
     alert: Alert::After("OpensourceAgentChangeNotApplied", 15),
     meaning: "A daemon runs, but all or part of its configuration was not applied",
     remedy: "Correct the entry, certificate or setting that the message names",
-    follows: &[&SERVICE_DOWN],
     ..Kind::DEFAULT
 };
 
 pub(crate) const NOT_APPLIED_YET: Kind = Kind {
     code: "not_applied_yet",
+    has_subjects: true,
     alert: Alert::After("OpensourceAgentChangeNotApplied", 15),
     meaning: "A daemon has never received its configuration",
     remedy: "See `journalctl -u opensource-agent`",
-    follows: &[&CHECK_IN_FAILED],
     ..Kind::DEFAULT
 };
 
 pub(crate) const VOLUME_FAILED: Kind = Kind {
     code: "volume_failed",
+    has_subjects: true,
     alert: Alert::After("OpensourceAgentVolumeFailed", 15),
     meaning: "A volume could not be set up",
     remedy: "Correct the mount or path that the message names",
@@ -70,7 +71,7 @@ pub(crate) const VOLUME_FAILED: Kind = Kind {
 
 pub(crate) const OLD_NGINX_WORKERS: Kind = Kind {
     code: "old_nginx_workers",
-    alert: Alert::After("OpensourceAgentOldNginxWorkers", 60),
+    alert: Alert::After("OpensourceAgentOldNginxWorkers", 45),
     meaning: "Long connections keep more than 20 old nginx workers in memory",
     remedy: "Set `worker_shutdown_timeout` in `/etc/opensource-agent/nginx.conf`",
     is_problem: false,

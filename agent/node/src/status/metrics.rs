@@ -5,13 +5,25 @@ use std::path::Path;
 
 use agent_core::port::Clock as _;
 use agent_drive::NodeClock;
+use agent_drive::files::Root;
 use protocol::time::Timestamp;
 
 use super::Health;
 use crate::conditions::{add_gauges, node as kinds};
-use crate::textfile::Textfile;
+use crate::state;
+use crate::textfile::{Textfile, record_location};
+
+const FILE: &str = "pbx-agent.prom";
 
 impl Health {
+    /// Like [`Health::write_metrics`], and lets `uninstall` find the file.
+    #[doc(hidden)]
+    pub fn publish_metrics(&self, root: &Root, directory: &Path) -> io::Result<()> {
+        self.write_metrics(directory)?;
+        record_location(&root.path(state::PATH), &directory.join(FILE));
+        Ok(())
+    }
+
     /// Replaces `pbx-agent.prom` in `directory`.
     ///
     /// # Errors
@@ -82,6 +94,6 @@ impl Health {
             "pbx_agent_conditions",
             &self.conditions,
         );
-        file.write(&directory.join("pbx-agent.prom"))
+        file.write(&directory.join(FILE))
     }
 }

@@ -107,7 +107,9 @@ fn outage_is_another_condition_than_a_change_that_was_not_applied() {
     let conditions = status["conditions"].as_array().unwrap().iter();
     let serious = conditions.filter(|it| it["severity"] != "info");
     assert!(
-        serious.map(|it| &it["code"]).eq(["service_down"]),
+        serious
+            .map(|it| &it["code"])
+            .eq(["change_not_applied", "service_down"]),
         "{status}"
     );
 

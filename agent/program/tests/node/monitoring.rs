@@ -134,6 +134,19 @@ fn build_without_keys_is_refused_and_its_rebuild_is_installed() {
     lab.wait_for_metric("pbx_agent_update_failed 0");
 }
 
+// rules CMD-12, RM-1
+#[test]
+fn uninstall_removes_only_its_own_metrics() {
+    let lab = Lab::new();
+    lab.write("other.prom", "other 1\n");
+    let agent = lab.start_installed(&lab.script("1.4.0"));
+    lab.wait_for_metric("pbx_agent_ready 1");
+    drop(agent);
+    let output = lab.run_command(&["uninstall", "--yes"]);
+    assert!(output.status.success(), "{output:?}");
+    assert!(!lab.path(METRICS).exists() && lab.path("other.prom").exists());
+}
+
 // rule UPD-8
 #[test]
 fn failed_download_after_426_is_named_and_can_be_corrected() {
@@ -150,6 +163,9 @@ fn failed_download_after_426_is_named_and_can_be_corrected() {
     demand("wrong", "2026.12.1");
     assert!(lab.problem("update 1.5.0 fetch").contains("404"));
     assert!(lab.status()["update"].to_string().contains("404"));
+    lab.wait_for_metric(
+        r#"pbx_agent_condition{code="update_failed",severity="warning",subject=""} 1"#,
+    );
 
     lab.publish("2026.12.2", "1.5.1", lab.script("1.5.1"), VERSION, &[]);
     demand("right", "2026.12.2");
@@ -225,7 +241,7 @@ fn update_waits_while_the_agent_could_not_start_again() {
         lab.publish(release, version, script.clone(), VERSION, &[]);
         lab.set_document_with(release, version, false);
         assert!(lab.problem("the update waits").contains("http_proxy"));
-        lab.wait_for_alerts(&["invalid_config"]);
+        lab.wait_for_alerts(&["invalid_config", "update_failed", "document_not_applied"]);
         assert_eq!(lab.read(INSTALLED), installed);
 
         lab.write(CONFIG, &config);
@@ -246,7 +262,7 @@ fn rollback_is_shown_only_while_its_version_is_required() {
     assert!(lab.run_command(&["rollback"]).status.success());
     assert_eq!(lab.status()["update"], "1.5.0 was rolled back");
     let _agent = lab.start_as(&lab.path(INSTALLED));
-    lab.wait_for_alerts(&["update_failed"]);
+    lab.wait_for_alerts(&["update_failed", "document_not_applied"]);
     assert_eq!(lab.status()["update"], "1.5.0 was rolled back");
 
     lab.publish("2026.12.2", "1.4.0", lab.script("1.4.0"), VERSION, &[]);
