@@ -21,7 +21,7 @@
 //! corrects every difference on the host. A changed snapshot, a late certificate, a manually edited
 //! file and an interrupted apply are therefore handled alike.
 
-mod apply;
+pub(crate) mod apply;
 pub(crate) mod certificate;
 pub mod dnsmasq;
 pub mod durable;

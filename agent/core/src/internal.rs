@@ -20,6 +20,7 @@ pub mod release {
 }
 
 pub mod checkin {
+    pub use crate::checkin::apply::Findings;
     pub use crate::checkin::host_task::{
         CertificateDetails, HostState, InspectRequest, OwnerAliases, Task, TaskOutput,
     };

@@ -159,7 +159,10 @@ where
                         Action::Lease(ticket, call, deadline) => {
                             leases.push((ticket, call, deadline));
                         }
-                        Action::Exit => return ExitReason::Exited,
+                        Action::Exit => {
+                            self.world.watch.machine_exited(&self.machine);
+                            return ExitReason::Exited;
+                        }
                         Action::Note(event) => log_event(&event),
                     }
                 }

@@ -1,12 +1,14 @@
 //! Runs `opensource-agent` on a site's host.
 //!
 //! - [`settings`]: reads the environment variables.
+//! - `environment`: the files that set them.
 //! - [`records`]: persists state between runs.
 //! - [`preview`]: computes the changes that a run would make.
 //! - [`host`]: performs the engine's tasks on files, programs and units.
 //! - [`manager`]: the connection to the Manager.
 //! - [`last_use`]: reports the services that were used.
 //! - `status`: the result of the last run, and its metrics.
+//! - `revivals`: counts the runs that had to start a daemon.
 //! - `workers`: finds nginx's old workers.
 //! - `secrets`: removes secrets from diffs and error messages.
 //! - `sockets`: finds the open sessions of stream services.
@@ -14,6 +16,8 @@
 //! - `mailboxes`: lists the mailboxes and removes those of deleted accounts.
 //! - `owners`: maps user and group names to IDs.
 
+#[doc(hidden)]
+pub mod environment;
 pub mod host;
 pub mod last_use;
 mod mailboxes;
@@ -21,6 +25,7 @@ pub mod manager;
 mod owners;
 pub mod preview;
 pub mod records;
+mod revivals;
 mod secrets;
 pub mod settings;
 mod sockets;

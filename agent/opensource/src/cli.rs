@@ -13,7 +13,7 @@ Examples:
   systemctl status opensource-agent.timer
   journalctl -u opensource-agent.service
 
-Environment (systemd reads it from /etc/environment):
+Environment (from /etc/opensource-agent/environment, or /etc/environment, which every login gets):
   SITE_ID          the site's ID in the Manager (required)
   MANAGER_URL      the Manager's URL, such as http://192.168.1.10:3000 (required)
   API_KEY          the Manager's API key; not needed on its own machine
@@ -54,6 +54,8 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Check in, and try failed changes again now, which may restart their daemons
+    Retry,
     /// Show the result of the last run and the state of the services
     Status {
         /// Print JSON

@@ -3,7 +3,6 @@
 
 mod cli;
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
@@ -14,7 +13,6 @@ use std::time::Duration;
 use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::log_event::{LogEvent, RunOutcome};
-use agent_core::checkin::probe::Probe;
 use agent_core::internal::Port;
 use agent_core::internal::checkin::{Agent, TaskOutput};
 use agent_core::machine::{Action, Input};
@@ -25,13 +23,14 @@ use agent_drive::clock::NodeClock;
 use agent_drive::driver::{Driver, ExitReason, World};
 use agent_drive::files::Root;
 use agent_drive::http_manager::HttpManager;
+use agent_node::checkin::environment::EnvironmentFiles;
 use agent_node::checkin::host::Host;
 use agent_node::checkin::last_use::UsageReports;
 use agent_node::checkin::manager::{self, Manager};
 use agent_node::checkin::preview::{self, Preview};
 use agent_node::checkin::records::Records;
 use agent_node::checkin::settings::{self, Settings, ValidationErrors};
-use agent_node::checkin::status::Status;
+use agent_node::checkin::status::{RunFindings, Status};
 use agent_node::host::random_bytes;
 use agent_node::state::{StateDir, StateError};
 use anyhow::{Context as _, anyhow, bail};
@@ -54,6 +53,13 @@ const STATE_MODE: u32 = 0o711;
 /// The timeout of a run. The next run continues the remaining work (CHK-5).
 const RUN_TIMEOUT: Duration = Duration::from_mins(10);
 
+/// When a run tries a failed change again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Retries {
+    WhenDue,
+    Now,
+}
+
 fn main() -> ExitCode {
     let cli: Cli = match command_line::parse(FAILED) {
         Ok(cli) => cli,
@@ -70,26 +76,28 @@ fn main() -> ExitCode {
             result => result.map(drop),
         },
         Some(Command::Check { json }) => {
-            read_settings(variables(&root)).and_then(|it| check(&root, it, json))
+            read_settings(&EnvironmentFiles::read(&root)).and_then(|it| check(&root, it, json))
         }
-        None => run_and_publish(&root),
+        Some(Command::Retry) => run_and_publish(&root, Retries::Now),
+        None => run_and_publish(&root, Retries::WhenDue),
     };
     exit_code(result)
 }
 
-/// Looks up a variable in the environment, and then in the host's file.
-fn variables(root: &Root) -> impl Fn(&str) -> Option<String> {
+/// Looks up a variable in the environment, and then in the host's files.
+fn variables(files: &EnvironmentFiles) -> impl Fn(&str) -> Option<String> {
     #[expect(
         clippy::disallowed_methods,
         reason = "the settings come from the environment"
     )]
     let from_env = |name: &str| std::env::var(name).ok();
-    let host_variables = settings::of_host(root);
-    move |name| from_env(name).or_else(|| host_variables.get(name).cloned())
+    move |name| files.resolve(name, from_env(name))
 }
 
 /// Reads the settings and sets up logging.
-fn read_settings(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<Settings> {
+fn read_settings(files: &EnvironmentFiles) -> anyhow::Result<Settings> {
+    files.ensure_readable()?;
+    let variable = variables(files);
     let settings = Settings::read(&variable)?;
     init_logging(settings.level);
     if let Some(level) = variable("LOG_LEVEL").filter(|it| settings::log_level(it).is_none()) {
@@ -126,12 +134,13 @@ fn status(root: &Root, json: bool) -> anyhow::Result<bool> {
 }
 
 /// Performs one run, and writes its status and metrics even if it fails.
-fn run_and_publish(root: &Root) -> anyhow::Result<()> {
-    let variable = variables(root);
+fn run_and_publish(root: &Root, retries: Retries) -> anyhow::Result<()> {
+    let files = EnvironmentFiles::read(root);
+    let variable = variables(&files);
     let recorder = Recorder::default();
-    let settings = read_settings(&variable);
+    let settings = read_settings(&files);
     let facts = settings.as_ref().ok().map(|it| it.facts.clone());
-    let result = settings.and_then(|it| run(root, it, &recorder));
+    let result = settings.and_then(|it| run(root, it, retries, &recorder));
     let error = result.as_ref().err();
     // These say nothing about the timer's runs.
     if let Some(StateError::AnotherRuns { .. } | StateError::NotAllowed { .. }) =
@@ -142,7 +151,7 @@ fn run_and_publish(root: &Root) -> anyhow::Result<()> {
     let Recording {
         outcome,
         durable,
-        failed_probes,
+        findings,
     } = std::mem::take(&mut *recorder.lock());
     let cause = match outcome {
         None | Some(RunOutcome::Finished) => error.map(|it| format!("{it:#}")),
@@ -152,9 +161,7 @@ fn run_and_publish(root: &Root) -> anyhow::Result<()> {
         let now = NodeClock::start().now().wall.corrected(0);
         let mut status = Status::of_run(root, env!("CARGO_PKG_VERSION"), now, cause.as_deref());
         if let Some((facts, durable)) = facts.zip(durable) {
-            status
-                .add_results_and_probes(root, &facts, &durable, &failed_probes)
-                .await;
+            status.add_findings(root, &facts, &durable, &findings).await;
         }
         let metrics = variable("METRICS_DIR").unwrap_or_default();
         let metrics = Some(metrics.trim()).filter(|it| !it.is_empty());
@@ -164,12 +171,20 @@ fn run_and_publish(root: &Root) -> anyhow::Result<()> {
 }
 
 /// Performs one run.
-fn run(root: &Root, settings: Settings, recorder: &Recorder) -> anyhow::Result<()> {
+fn run(
+    root: &Root,
+    settings: Settings,
+    retries: Retries,
+    recorder: &Recorder,
+) -> anyhow::Result<()> {
     // The services must be able to read the created directories, regardless of the caller's umask.
     rustix::process::umask(Mode::from_raw_mode(0o022));
     raise_file_limit();
     let state_dir = StateDir::of("opensource-agent", root.path(&settings.state), STATE_MODE)?;
-    let (records, durable, problems) = Records::open(&state_dir)?;
+    let (records, mut durable, problems) = Records::open(&state_dir)?;
+    if retries == Retries::Now {
+        durable.make_retries_due();
+    }
     for problem in problems {
         tracing::warn!("{problem}");
     }
@@ -199,7 +214,9 @@ fn run(root: &Root, settings: Settings, recorder: &Recorder) -> anyhow::Result<(
                 () = tokio::time::sleep_until(tokio::time::Instant::now() + RUN_TIMEOUT) => {}
             }
         };
-        if matches!(driver.run_until(stop).await, ExitReason::Stopped) {
+        let reason = driver.run_until(stop).await;
+        recorder.lock().findings.revived_units = host.revived_units();
+        if reason == ExitReason::Stopped {
             bail!("the run was interrupted or took longer than {RUN_TIMEOUT:?}; the next run continues");
         }
         let outcome = recorder.lock().outcome.clone();
@@ -321,8 +338,7 @@ struct Recording {
     outcome: Option<RunOutcome>,
     /// The latest state, even if it could not be written.
     durable: Option<Arc<Durable>>,
-    /// The probes whose latest result is a failure.
-    failed_probes: BTreeSet<Probe>,
+    findings: RunFindings,
 }
 
 impl Recorder {
@@ -332,11 +348,15 @@ impl Recorder {
 }
 
 impl Watch<Agent> for Recorder {
+    fn machine_exited(&mut self, agent: &Agent) {
+        self.lock().findings.services.clone_from(agent.findings());
+    }
+
     fn input(&mut self, _: Now, input: &Input<Agent>) {
         let Input::Performed(_, Ok(TaskOutput::Seen(host_state))) = input else {
             return;
         };
-        let failed_probes = &mut self.lock().failed_probes;
+        let failed_probes = &mut self.lock().findings.failed_probes;
         for (probe, result) in &host_state.probes {
             if result.is_ok() {
                 failed_probes.remove(probe);

@@ -10,11 +10,14 @@
 //!
 //! A service that the operator keeps down goes through the same steps, but its host does not load it.
 //!
+//! Content is rejected if the daemon does not restart with it, but does with its old files. Each further attempt would be an outage,
+//! so later runs only keep the daemon running with the installed files.
+//!
 //! The paths are persisted before any file is replaced. A run that finds this rollback record first
 //! rolls back all of the files, however far the interrupted apply had progressed, and then
 //! continues normally.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use protocol::checkin::{LastApply, RawSnapshot, Service};
 use protocol::hash::Sha256Hex;
@@ -34,6 +37,29 @@ use super::unit::{Activity, Suspension};
 
 /// The maximum length of a failure's detail in a report, in characters.
 const DETAIL_CHARS_MAX: usize = 2_000;
+
+const NO_RETRY: &str =
+    "the previous files stay until the configuration changes or you run `opensource-agent retry`";
+
+/// What a run has found out about a service, beyond its stored result.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Findings {
+    /// A message for each expired certificate that it serves, by file.
+    pub expired_certificates: BTreeMap<String, String>,
+    /// Those certificates are the only reason for its `failure`.
+    pub is_otherwise_applied: bool,
+    /// Its current problems, while the stored result describes rejected content.
+    pub problems_since_rejection: Option<String>,
+}
+
+/// Whether the daemon has failed to restart with the desired files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rejection {
+    None,
+    InThisRun,
+    Earlier,
+}
 
 /// An apply in progress for one service.
 #[derive(Debug)]
@@ -63,6 +89,11 @@ pub(super) struct Apply {
     /// The files need postsrsd, but it is not running.
     postsrsd_is_down: bool,
     was_loaded: bool,
+    has_failed_restart: bool,
+    /// The hash of content that an earlier run found to be rejected.
+    rejected_content: Option<Sha256Hex>,
+    rejection: Rejection,
+    expired_certificates: BTreeMap<String, String>,
     /// Directories that are missing or have the wrong owner or mode.
     directories: Vec<DirectorySpec>,
     /// The steps that follow once the service runs with its files. Their failure causes no rollback.
@@ -126,6 +157,8 @@ pub(super) struct ApplyOutcome {
     /// The rollback failed; the next run continues it.
     pub(super) rollback_incomplete: bool,
     pub(super) is_suspended: bool,
+    pub(super) rejection: Rejection,
+    pub(super) findings: Findings,
 }
 
 impl ApplyOutcome {
@@ -145,6 +178,8 @@ impl ApplyOutcome {
             replaced: Vec::new(),
             rollback_incomplete: false,
             is_suspended: false,
+            rejection: Rejection::None,
+            findings: Findings::default(),
         }
     }
 }
@@ -172,8 +207,35 @@ impl Apply {
             is_claimed,
             postsrsd_is_down: false,
             was_loaded: false,
+            has_failed_restart: false,
+            rejected_content: None,
+            rejection: Rejection::None,
+            expired_certificates: BTreeMap::new(),
             directories: Vec::new(),
             follow_ups: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn with_rejected_content(self, rejected_content: Option<Sha256Hex>) -> Self {
+        Self {
+            rejected_content,
+            ..self
+        }
+    }
+
+    /// The findings of the inspection. Valid after the comparison.
+    pub(super) fn findings(&self) -> Findings {
+        Findings {
+            expired_certificates: self.expired_certificates.clone(),
+            ..Findings::default()
+        }
+    }
+
+    fn load_method(&self) -> Load {
+        if self.needs_restart {
+            Load::Restart
+        } else {
+            (self.managed.load)(&self.replacements)
         }
     }
 
@@ -230,12 +292,7 @@ impl Apply {
                 ..InspectRequest::default()
             }),
             Step::Replace => Task::Replace(self.replacements.clone()),
-            Step::Load | Step::LoadAgain if self.needs_restart => {
-                Task::Load(self.service(), Load::Restart)
-            }
-            Step::Load | Step::LoadAgain => {
-                Task::Load(self.service(), (self.managed.load)(&self.replacements))
-            }
+            Step::Load | Step::LoadAgain => Task::Load(self.service(), self.load_method()),
             Step::RollBack => Task::PutBack(self.replacements.clone()),
             Step::Clear => Task::Clear(self.replacements.clone()),
         }
@@ -280,6 +337,14 @@ impl Apply {
                 };
                 Ok(output)
             }
+            (Step::Load, Err(error)) => {
+                self.has_failed_restart = self.load_method() == Load::Restart;
+                Err(error)
+            }
+            (Step::LoadAgain, Ok(TaskOutput::Plain)) if self.has_failed_restart => {
+                self.rejection = Rejection::InThisRun;
+                Ok(TaskOutput::Plain)
+            }
             (_, result) => result,
         };
         if let (Err(error), None) = (&result, &self.error) {
@@ -309,8 +374,10 @@ impl Apply {
             Step::RollBack if !succeeded => return self.finish(true, false),
             Step::RollBack if has_settle_commands => Step::SettleAgain(0),
             Step::SettleAgain(index) if has_next(index) => Step::SettleAgain(index + 1),
-            // A service that was not running is not started with its old files.
-            Step::RollBack | Step::SettleAgain(_) if self.was_loaded && self.is_on => {
+            // A mail service is not started with files from before its claim.
+            Step::RollBack | Step::SettleAgain(_)
+                if self.was_loaded && (self.is_on || self.is_claimed) =>
+            {
                 Step::LoadAgain
             }
             Step::Enable => {
@@ -350,7 +417,11 @@ impl Apply {
             .collect();
         self.content_hash = Sha256Hex::of(all_content.as_bytes());
         self.postsrsd_is_down = forwarding::postsrsd_is_down(&desired.files, host_state);
-        if has_blocking_leases(&desired.files, host_state) {
+        let is_rejected = self.rejected_content == Some(self.content_hash)
+            && !desired.files.iter().all(|file| host_state.has_file(file));
+        if is_rejected {
+            self.rejection = Rejection::Earlier;
+        } else if has_blocking_leases(&desired.files, host_state) {
             self.follow_ups.push_back(Step::ReleaseLeases);
         }
         self.local_files = LocalSettings::found(host_state);
@@ -358,12 +429,21 @@ impl Apply {
         self.follow_ups.extend(probe.map(Step::Verify));
         self.warnings.extend(old_workers_warning(host_state));
         self.skipped = desired.lacking;
+        for domain in host_state.certificate_details.keys() {
+            if let Some(problem) = host_state
+                .expiry(domain)
+                .filter(|it| self.skipped.contains(it))
+            {
+                let (file, _) = host_state.certificate_files(domain);
+                self.expired_certificates.insert(file, problem);
+            }
+        }
         if let Some(snapshot) = snapshot {
             let warnings = certificate_warnings(self.service(), snapshot, host_state);
             self.warnings.extend(warnings);
         }
         self.changed = (desired.files.into_iter())
-            .filter(|file| !host_state.has_file(file))
+            .filter(|file| !is_rejected && !host_state.has_file(file))
             .collect();
         self.needs_restart = self
             .changed
@@ -455,6 +535,7 @@ impl Apply {
     }
 
     fn into_outcome(self, rollback_incomplete: bool) -> ApplyOutcome {
+        let mut findings = self.findings();
         let has_failed = self.error.is_some();
         let replaced = match &self.error {
             None => self.changed.into_iter().map(|file| file.path).collect(),
@@ -465,6 +546,7 @@ impl Apply {
             .then(|| format!("check your settings in {}", self.local_files.join(" and ")));
         let mut problems: Vec<String> = (self.error.into_iter())
             .chain(hint)
+            .chain((self.rejection == Rejection::InThisRun).then(|| NO_RETRY.to_owned()))
             .chain(suspension)
             .chain(self.skipped)
             .collect();
@@ -472,6 +554,12 @@ impl Apply {
             true => LastApply::Success,
             false => LastApply::Failure,
         };
+        if self.rejection == Rejection::Earlier {
+            findings.problems_since_rejection = (!problems.is_empty()).then(|| problems.join("; "));
+        } else {
+            findings.is_otherwise_applied =
+                !problems.is_empty() && problems.len() == findings.expired_certificates.len();
+        }
         problems.extend(self.warnings);
         let (detail, overflow) = match problems.join("; ") {
             all if all.chars().count() <= DETAIL_CHARS_MAX => (all, Vec::new()),
@@ -492,6 +580,8 @@ impl Apply {
             replaced,
             rollback_incomplete,
             is_suspended: self.suspension.is_some(),
+            rejection: self.rejection,
+            findings,
         }
     }
 }

@@ -21,6 +21,8 @@ pub use crate::deprecated::in_checkin_durable::*;
 const RETRY_SECONDS_FIRST: u64 = 30;
 /// The maximum delay, in seconds (CHK-6).
 const RETRY_SECONDS_MAX: u64 = 15 * 60;
+/// The end of the year 9999. Releases up to 0.4.0 take so late an attempt for a clock error, and retry.
+const NEVER: Seconds = Seconds(253_402_300_799);
 
 /// The check-in agent's persisted state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,7 +111,28 @@ impl Ledger for Durable {
     }
 }
 
+impl Durable {
+    /// Lets the next run try every failed service and volume again.
+    #[doc(hidden)]
+    pub fn make_retries_due(&mut self) {
+        let services = self.services.values_mut().map(|it| &mut it.retry);
+        let volumes = self.volumes.values_mut().map(|it| &mut it.retry);
+        for retry in services.chain(volumes).flatten() {
+            retry.at = Seconds(0);
+        }
+    }
+}
+
 impl Retry {
+    /// Schedules no further attempt with this content.
+    pub(super) fn cancelled(self) -> Self {
+        Self { at: NEVER, ..self }
+    }
+
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.at == NEVER
+    }
+
     /// The schedule after another failure. The count restarts if the content has changed.
     pub fn after(previous: Option<Self>, content_hash: Sha256Hex, now: Seconds) -> Self {
         let same = previous.filter(|previous| previous.of == content_hash);

@@ -125,6 +125,7 @@ pub(super) fn desired_files(
             .collect();
         let context = TemplateContext {
             access_log_is_off: own.sets("http", ACCESS_LOG_OFF),
+            udp_timeout_ms: own.udp_timeout_ms(),
             ..TemplateContext::new(&entries, &streams, build, host_state, &unusable, &mark)
         };
         let main = render_template("nginx.conf", &own.template(), &context)?;
@@ -256,6 +257,7 @@ struct TemplateContext<'a> {
     has_host_ids: bool,
     has_stream_ids: bool,
     access_log_is_off: bool,
+    udp_timeout_ms: u64,
     is_new: bool,
     has_ipv6: bool,
     site: String,
@@ -346,6 +348,7 @@ impl<'a> TemplateContext<'a> {
             has_host_ids: entries.hosts.iter().any(|host| host.id.is_some()),
             has_stream_ids,
             access_log_is_off: false,
+            udp_timeout_ms: own_settings::UDP_TIMEOUT_MS_MAX,
             is_new: entries.is_new,
             has_ipv6: host_state.has_ipv6(),
             site: match host_state.files.contains_key(DOCUMENTATION) {

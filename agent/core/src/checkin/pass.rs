@@ -6,7 +6,7 @@
 //! The mail services come last, because their probes wait for a database. The Manager's jobs wait
 //! for volumes, so a new volume result gets a check-in of its own before them.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use protocol::checkin::{
 };
 use protocol::hash::Sha256Hex;
 
-use super::apply::{self, Apply};
+use super::apply::{self, Apply, Findings, Rejection};
 use super::durable::{Durable, Retry, ServiceStatus, VolumeStatus, Work};
 use super::facts::{BootFacts, Observation};
 use super::host_task::{Task, TaskOutput};
@@ -74,6 +74,7 @@ pub struct Agent {
     running: BTreeSet<Service>,
     /// The services that were down at the last observation, and that no apply has started or found suspended since.
     stopped: BTreeSet<Service>,
+    findings: BTreeMap<Service, Findings>,
     outcome: RunOutcome,
 }
 
@@ -135,6 +136,7 @@ impl Machine for Agent {
             has_applied: false,
             running: BTreeSet::new(),
             stopped: BTreeSet::new(),
+            findings: BTreeMap::new(),
             outcome: RunOutcome::Finished,
         };
         agent.schedule_rollbacks();
@@ -257,6 +259,10 @@ enum Completion {
 }
 
 impl Agent {
+    pub fn findings(&self) -> &BTreeMap<Service, Findings> {
+        &self.findings
+    }
+
     fn ticket(&mut self) -> Ticket {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket = self.next_ticket.wrapping_add(1);
@@ -532,7 +538,8 @@ impl Agent {
         }
         match request {
             Some(Ok(Some(request))) => {
-                let apply = Box::new(Apply::begin(managed, request, is_running, is_enabled));
+                let apply = Apply::begin(managed, request, is_running, is_enabled);
+                let apply = Box::new(apply.with_rejected_content(self.rejected_content(service)));
                 self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
             }
             // rule MAIL-3: the claim is lost. A host that never held it keeps its own mail services.
@@ -600,6 +607,7 @@ impl Agent {
                     apply::Progress::WillEnable => {
                         let has_replaced = self.journal.underway.contains_key(&service);
                         if !has_replaced && self.is_retry_delayed(&apply) {
+                            self.findings.insert(service, apply.findings());
                             self.start_next_job(jobs);
                             return;
                         }
@@ -610,6 +618,7 @@ impl Agent {
                     }
                     apply::Progress::WillReplace(replacements) => {
                         if self.is_retry_delayed(&apply) {
+                            self.findings.insert(service, apply.findings());
                             self.start_next_job(jobs);
                             return;
                         }
@@ -708,9 +717,16 @@ impl Agent {
             .is_some_and(|it| it.retry.is_some())
     }
 
+    /// The hash of the content with which the service has failed to restart.
+    fn rejected_content(&self, service: Service) -> Option<Sha256Hex> {
+        let retry = self.journal.services.get(&service)?.retry?;
+        retry.is_cancelled().then_some(retry.of)
+    }
+
     /// A service is not started with files that may be incomplete, or that the agent never wrote (SVC-4).
     fn needs_start(&self, service: Service) -> bool {
         let has_own_files = !self.has_failed(service)
+            || self.rejected_content(service).is_some()
             || self.journal.applied.is_some()
             || self.journal.enabled.contains(&service);
         self.stopped.contains(&service)
@@ -727,6 +743,11 @@ impl Agent {
 
     /// Persists and logs a service's outcome, if it has changed.
     fn record_service_outcome(&mut self, service: Service, outcome: apply::ApplyOutcome) {
+        self.findings.insert(service, outcome.findings);
+        // The stored result has the reason for the rejection.
+        if outcome.rejection == Rejection::Earlier {
+            return;
+        }
         let previous = self.journal.services.get(&service).cloned();
         let was_attempted = self.journal.underway.contains_key(&service);
         let mut retry = previous.as_ref().and_then(|status| status.retry);
@@ -736,6 +757,9 @@ impl Agent {
             retry = None;
         } else if was_attempted || !is_delayed {
             retry = Some(Retry::after(retry, outcome.content_hash, self.time()));
+        }
+        if outcome.rejection == Rejection::InThisRun {
+            retry = retry.map(Retry::cancelled);
         }
         let status = ServiceStatus {
             last: outcome.last,

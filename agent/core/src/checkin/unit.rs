@@ -10,8 +10,8 @@ use std::fmt;
 pub struct UnitStatus {
     pub activity: Activity,
     pub enablement: Enablement,
-    /// The agent is responsible for the unit being down: it stopped the unit itself, or has yet to
-    /// enable it for the mail claim.
+    /// The agent is responsible for the unit being down: it stopped the unit itself, has yet to
+    /// enable it for the mail claim, or starts it together with another.
     pub awaits_agent: bool,
 }
 
@@ -56,6 +56,18 @@ impl UnitStatus {
             unit,
             enablement: self.enablement,
         })
+    }
+
+    /// The status of a unit that is `PartOf=` another. systemd stops it with that one, but does not start it again.
+    #[must_use]
+    pub fn following(self, leader: Activity) -> Self {
+        let is_left_behind = leader == Activity::Running
+            && self.activity == Activity::Stopped
+            && self.enablement == Enablement::Enabled;
+        Self {
+            awaits_agent: self.awaits_agent || is_left_behind,
+            ..self
+        }
     }
 
     /// A warning for a unit that works now, but will be down after the next boot.

@@ -52,6 +52,8 @@ pub(crate) struct World {
     pub(crate) performed: Vec<String>,
     /// The descriptions of the tasks that fail.
     pub(crate) failing_tasks: BTreeSet<&'static str>,
+    /// The description of a task that fails the next time only.
+    pub(crate) fails_once: Option<&'static str>,
     pub(crate) no_certificate: BTreeMap<String, String>,
     pub(crate) mounts: String,
     pub(crate) log_events: Vec<LogEvent>,
@@ -235,7 +237,8 @@ impl World {
                 format!("{verb} {}", directory.names.join("/"))
             }
         };
-        let fails = self.failing_tasks.contains(&*description);
+        let fails = self.failing_tasks.contains(&*description)
+            || self.fails_once.take_if(|it| *it == description).is_some();
         self.performed.push(description.clone());
         if let Some((_, service)) = self.stops_after.filter(|it| it.0 == description) {
             self.take_down(service, Activity::Stopped, Enablement::Enabled);

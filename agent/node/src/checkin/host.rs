@@ -52,7 +52,7 @@ use protocol::seal::Sealed;
 use tokio::process::Command;
 
 use self::certificates::Doubt;
-use self::daemons::{Marker, is_switched};
+use self::daemons::{Marker, Revival, is_switched};
 use super::owners::Owners;
 use super::records::Records;
 use super::secrets::Secrets;
@@ -102,6 +102,7 @@ struct HostInner<'a> {
     records: Mutex<Records<'a>>,
     /// Secrets that are in neither the facts nor the snapshot.
     secrets: Mutex<Secrets>,
+    revivals: Mutex<BTreeMap<&'static str, Revival>>,
 }
 
 /// The error message of a failed task.
@@ -123,6 +124,7 @@ impl<'a> Host<'a> {
             units,
             records: Mutex::new(records),
             secrets: Mutex::default(),
+            revivals: Mutex::default(),
         }))
     }
 

@@ -146,7 +146,7 @@ impl<'a> Records<'a> {
 }
 
 /// A line that identifies one version of a file. It includes the ctime, which every write changes.
-fn file_identity(program: &Metadata) -> String {
+pub(super) fn file_identity(program: &Metadata) -> String {
     let (inode, bytes) = (program.ino(), program.size());
     let (seconds, ns) = (program.ctime(), program.ctime_nsec());
     format!("{inode} {bytes} {seconds}.{ns:09}\n")

@@ -2,8 +2,8 @@
 //! are reported together, and never include the value of a secret.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::PathBuf;
-use std::{fmt, fs};
 
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::mail::{MailSettings, QUEUE};
@@ -34,21 +34,7 @@ pub struct Settings {
 /// The variables in the host's `/etc/environment` (pam_env(8)). systemd passes them to the agent,
 /// but a manual invocation may lack them.
 pub fn of_host(root: &Root) -> BTreeMap<String, String> {
-    let bytes = fs::read(root.path("/etc/environment")).unwrap_or_default();
-    // Other programs' lines may be in any encoding.
-    let text = String::from_utf8_lossy(&bytes);
-    let parse_line = |line: &str| {
-        let (name, value) = line
-            .trim_start_matches('\u{feff}')
-            .trim()
-            .trim_start_matches("export ")
-            .split_once('=')?;
-        let value = value.trim();
-        let unquoted = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
-        let value = unquoted('"').or(unquoted('\'')).unwrap_or(value);
-        Some((name.trim().to_owned(), value.to_owned()))
-    };
-    text.split(['\n', '\r']).filter_map(parse_line).collect()
+    super::environment::shared_variables(root)
 }
 
 /// One message for each invalid or missing variable.

@@ -11,7 +11,7 @@ use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::log_event::LogEvent;
 use agent_core::checkin::probe::Probe;
-use agent_core::internal::checkin::{ManagedService, health_probe};
+use agent_core::internal::checkin::{Findings, ManagedService, health_probe};
 use agent_drive::files::{Durability, Root, replace};
 use protocol::checkin::{Group, LastApply, MailStatus, Service, UnitState};
 use protocol::text::{escape_controls, mask_urls};
@@ -19,6 +19,8 @@ use protocol::time::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
+use super::environment;
+use super::revivals::Revivals;
 use super::workers::OldWorkers;
 use crate::conditions::{Condition, add_gauges, settle, site as kinds};
 use crate::host::systemd::Units;
@@ -52,6 +54,19 @@ pub struct Status {
     problems: Vec<String>,
     warnings: Vec<String>,
     conditions: Vec<Condition>,
+    #[serde(skip)]
+    revivals: Revivals,
+}
+
+/// What a run has observed, beyond its stored state.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct RunFindings {
+    /// The probes whose latest result is a failure.
+    pub failed_probes: BTreeSet<Probe>,
+    pub services: BTreeMap<Service, Findings>,
+    /// The units that it found down and started.
+    pub revived_units: Vec<&'static str>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -66,19 +81,23 @@ struct Stored<S> {
     /// Unlike the time of day, this cannot jump.
     uptime_seconds: i64,
     status: S,
+    #[serde(default)]
+    revivals: Revivals,
 }
 
 impl Status {
     /// The status at the end of a run, without its services.
     pub fn of_run(root: &Root, version: &str, now: Timestamp, error: Option<&str>) -> Self {
+        let previous = load(root).ok();
         let mut status = Self {
             version: Some(version.to_owned()),
             last_run: Some(now),
             last_run_success: error.is_none(),
             last_check_in: match error {
                 None => Some(now),
-                Some(_) => load(root).ok().and_then(|it| it.status.last_check_in),
+                Some(_) => previous.as_ref().and_then(|it| it.status.last_check_in),
             },
+            revivals: previous.map(|it| it.revivals).unwrap_or_default(),
             ..Self::default()
         };
         for line in error.into_iter().flat_map(str::lines) {
@@ -101,18 +120,32 @@ impl Status {
 
     /// Adds the results of the services and volumes.
     pub async fn add_results(&mut self, root: &Root, facts: &BootFacts, durable: &Durable) {
-        self.add_results_and_probes(root, facts, durable, &BTreeSet::new())
+        self.add_findings(root, facts, durable, &RunFindings::default())
             .await;
     }
 
     /// Like [`Status::add_results`]. A daemon whose health check is among `failed_probes` counts as down.
-    #[doc(hidden)]
     pub async fn add_results_and_probes(
         &mut self,
         root: &Root,
         facts: &BootFacts,
         durable: &Durable,
         failed_probes: &BTreeSet<Probe>,
+    ) {
+        let run = RunFindings {
+            failed_probes: failed_probes.clone(),
+            ..RunFindings::default()
+        };
+        self.add_findings(root, facts, durable, &run).await;
+    }
+
+    /// Like [`Status::add_results`], with the conditions that only the run itself knows.
+    pub async fn add_findings(
+        &mut self,
+        root: &Root,
+        facts: &BootFacts,
+        durable: &Durable,
+        run: &RunFindings,
     ) {
         for service in facts.services() {
             let last_apply = durable
@@ -132,11 +165,15 @@ impl Status {
         for service in facts.services() {
             let status = &self.services[&service];
             let is_broken = status.state.is_some_and(is_down)
+                || status.state == Some(UnitState::Deactivating)
                 || health_probe(service, facts, true)
-                    .is_some_and(|probe| failed_probes.contains(&probe));
+                    .is_some_and(|probe| run.failed_probes.contains(&probe));
+            let findings = run.services.get(&service).cloned().unwrap_or_default();
+            let outage = findings.problems_since_rejection.filter(|_| is_broken);
             let kind = match status.last_apply {
                 LastApply::Success => &kinds::NOTICE,
-                LastApply::Failure if is_broken => &kinds::SERVICE_DOWN,
+                LastApply::Failure if is_broken && outage.is_none() => &kinds::SERVICE_DOWN,
+                LastApply::Failure if findings.is_otherwise_applied => continue,
                 LastApply::Failure => &kinds::CHANGE_NOT_APPLIED,
                 LastApply::Unknown => &kinds::NOT_APPLIED_YET,
             };
@@ -144,10 +181,22 @@ impl Status {
                 .services
                 .get(&service)
                 .and_then(|it| it.detail.as_deref());
-            if let Some(detail) = detail.or((!status.ok).then_some("not applied yet")) {
+            let detail = detail.or((!status.ok).then_some("not applied yet"));
+            if let Some(outage) = outage {
+                self.add(kinds::SERVICE_DOWN.about(service, format!("{service}: {outage}")));
+            }
+            if let Some(detail) = detail {
                 self.add(kind.about(service, format!("{service}: {detail}")));
             }
         }
+        let expired = run
+            .services
+            .values()
+            .flat_map(|it| &it.expired_certificates);
+        for (file, message) in BTreeMap::from_iter(expired) {
+            self.add(kinds::CERTIFICATE_EXPIRED.about(file, message));
+        }
+        self.add_revivals(&run.revived_units);
         for (id, volume) in durable.volumes.iter().filter(|it| !it.1.result.applied) {
             let reason = volume.result.message.as_deref().unwrap_or("not applied");
             self.add(kinds::VOLUME_FAILED.about(id, format!("volume {id}: {reason}")));
@@ -161,11 +210,33 @@ impl Status {
         }
     }
 
+    fn add_revivals(&mut self, units: &[&str]) {
+        let now = uptime_seconds();
+        for unit in units {
+            self.revivals.record(unit, now);
+        }
+        for unit in self.revivals.frequent_units(now) {
+            let daemon = unit.trim_end_matches(".service");
+            let message = format!(
+                "{daemon}: was down and had to be started three times within an hour; see `journalctl -u {unit}`"
+            );
+            self.add(kinds::SERVICE_RESTARTING.about(daemon, message));
+        }
+    }
+
     /// The stored status, with the current state of the daemons.
     ///
     /// # Errors
     /// Fails if the stored status exists but cannot be read.
     pub async fn read(root: &Root) -> io::Result<Self> {
+        let mut status = Self::read_last_run(root).await?;
+        for warning in environment::exposed_secrets(root) {
+            status.add(kinds::NOTICE.with(warning));
+        }
+        Ok(status)
+    }
+
+    async fn read_last_run(root: &Root) -> io::Result<Self> {
         const REMEDY: &str =
             "see `systemctl status opensource-agent.timer opensource-agent.service`";
         let (mut status, age) = match load(root) {
@@ -269,6 +340,7 @@ impl Status {
         let json = serde_json::to_vec(&Stored {
             uptime_seconds: uptime_seconds(),
             status: self,
+            revivals: self.revivals.clone(),
         })?;
         fs::create_dir_all(root.path(DIRECTORY))?;
         replace(&root.path(LAST_RUN), 0o600, &json, Durability::ProgramEnd)
@@ -373,6 +445,6 @@ fn load(root: &Root) -> io::Result<Stored<Status>> {
     Ok(serde_json::from_slice(&fs::read(root.path(LAST_RUN))?)?)
 }
 
-fn uptime_seconds() -> i64 {
+pub(super) fn uptime_seconds() -> i64 {
     clock_gettime(ClockId::Monotonic).tv_sec
 }

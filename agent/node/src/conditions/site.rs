@@ -6,6 +6,8 @@ pub(crate) const KINDS: &[&Kind] = &[
     &NOT_RUNNING,
     &CHECK_IN_FAILED,
     &SERVICE_DOWN,
+    &SERVICE_RESTARTING,
+    &CERTIFICATE_EXPIRED,
     &CHANGE_NOT_APPLIED,
     &NOT_APPLIED_YET,
     &VOLUME_FAILED,
@@ -39,6 +41,26 @@ pub(crate) const SERVICE_DOWN: Kind = Kind {
     alert: Alert::After("OpensourceAgentServiceFailed", 5),
     meaning: "A daemon that the site needs is down, or fails its health check",
     remedy: "See `systemctl status` of the daemon",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const SERVICE_RESTARTING: Kind = Kind {
+    code: "service_restarting",
+    has_subjects: true,
+    severity: Severity::Critical,
+    alert: Alert::After("OpensourceAgentServiceFailed", 5),
+    meaning: "The agent had to start a daemon three times within an hour, most recently in the last 10 minutes",
+    remedy: "See the daemon's journal",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const CERTIFICATE_EXPIRED: Kind = Kind {
+    code: "certificate_expired",
+    has_subjects: true,
+    severity: Severity::Critical,
+    alert: Alert::After("OpensourceAgentCertificateExpired", 5),
+    meaning: "A daemon serves a certificate that has expired",
+    remedy: "Renew the certificate",
     ..Kind::DEFAULT
 };
 

@@ -204,6 +204,17 @@ impl Host {
         assert!(is_down || service == "postsrsd", "{status}");
     }
 
+    /// The code and subject of each condition that raises an alert, except for the volumes that [`Self::configure_site`] lets fail.
+    pub(crate) fn alerting(&self) -> Vec<String> {
+        let status: Value =
+            serde_json::from_str(&self.sh("opensource-agent status --json; true")).unwrap();
+        let conditions = status["conditions"].as_array().unwrap().iter();
+        conditions
+            .filter(|it| it["severity"] != "info" && it["code"] != "volume_failed")
+            .map(|it| format!("{} {}", it["code"], it["subject"]).replace('"', ""))
+            .collect()
+    }
+
     /// Kills the host, and waits until it has booted again.
     pub(crate) fn reboot(&self) {
         self.container.cut_power();

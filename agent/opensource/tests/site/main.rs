@@ -11,6 +11,7 @@
 mod container;
 #[cfg(feature = "lab")]
 mod containers;
+mod environment;
 #[cfg(feature = "lab")]
 #[path = "../../../../e2e/fault_injection.rs"]
 mod fault_injection;
@@ -25,6 +26,8 @@ mod local_settings;
 mod mail;
 #[cfg(feature = "lab")]
 mod network;
+#[cfg(feature = "lab")]
+mod operations;
 mod status;
 #[cfg(feature = "lab")]
 mod unit_results;

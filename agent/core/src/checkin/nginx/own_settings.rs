@@ -23,6 +23,9 @@ const REPEATABLE: [&str; 6] = [
     "add_header",
 ];
 
+/// nginx's default. Only the timeout ends a UDP session, and each one uses connections that the web sites need too.
+pub(super) const UDP_TIMEOUT_MS_MAX: u64 = 10 * 60 * 1_000;
+
 pub(super) struct OwnSettings {
     text: String,
     /// The names of the directives in each context.
@@ -56,6 +59,21 @@ impl OwnSettings {
         self.names
             .get(context)
             .is_some_and(|names| names.contains(name))
+    }
+
+    /// The operator's `proxy_timeout` for streams can shorten this, but not extend it.
+    pub(super) fn udp_timeout_ms(&self) -> u64 {
+        let streams = top_level(&self.text)
+            .into_iter()
+            .filter(|it| it.words == ["stream"]);
+        streams
+            .filter_map(|block| block.body)
+            .flat_map(|body| top_level_directives(&self.text[body]))
+            .filter_map(|words| match &words[..] {
+                [name, time] if name == "proxy_timeout" => parse_short_time_ms(time),
+                _ => None,
+            })
+            .fold(UDP_TIMEOUT_MS_MAX, u64::min)
     }
 
     fn replaces(&self, context: &str, name: &str) -> bool {
@@ -112,6 +130,32 @@ impl OwnSettings {
     }
 }
 
+/// A time in nginx's syntax, such as `1m 30s`. `None` if it is invalid, or has a unit above hours.
+fn parse_short_time_ms(text: &str) -> Option<u64> {
+    let mut rest = text.trim();
+    let mut total = 0_u64;
+    while !rest.is_empty() {
+        let (number, tail) = rest.split_at(
+            rest.find(|it: char| !it.is_ascii_digit())
+                .unwrap_or(rest.len()),
+        );
+        let (unit, tail) = tail.split_at(
+            tail.find(|it: char| it.is_ascii_digit())
+                .unwrap_or(tail.len()),
+        );
+        let unit_ms: u64 = match unit.trim() {
+            "ms" => 1,
+            "" | "s" => 1_000,
+            "m" => 60_000,
+            "h" => 3_600_000,
+            _ => return None,
+        };
+        total = total.checked_add(unit_ms.checked_mul(number.parse().ok()?)?)?;
+        rest = tail;
+    }
+    Some(total)
+}
+
 /// The position of the brace that closes a main block. All others are indented.
 fn end_of_block(managed: &str, name: &str) -> Option<usize> {
     let start = managed.find(&format!("\n{name} {{\n"))?;
@@ -124,6 +168,26 @@ mod tests {
 
     fn own(text: &str) -> OwnSettings {
         OwnSettings::new(text.to_owned(), &BTreeSet::new())
+    }
+
+    // rule SVC-15
+    #[test]
+    fn own_timeout_only_shortens_udp_sessions() {
+        for (setting, expected) in [
+            ("", 600_000),
+            ("proxy_timeout 12h;", 600_000),
+            ("proxy_timeout 1d;", 600_000),
+            ("proxy_timeout soon;", 600_000),
+            ("server { proxy_timeout 1s; }", 600_000),
+            ("proxy_timeout 30;", 30_000),
+            ("proxy_timeout '1m 30s5ms';", 90_005),
+        ] {
+            assert_eq!(
+                own(&format!("stream {{ {setting} }}")).udp_timeout_ms(),
+                expected,
+                "{setting}"
+            );
+        }
     }
 
     // rule SVC-15

@@ -4,7 +4,9 @@
 //! the state directory's `units`. Earlier releases and the Node agent wrote no markers, so until that
 //! directory exists, their state shows which mail units they have enabled.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::{MutexGuard, PoisonError};
 use std::{fs, io};
 
 use agent_core::checkin::task::Load;
@@ -41,11 +43,50 @@ impl Marker {
     }
 }
 
+/// Whether this run has had to start a unit that should have been running.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Revival {
+    NotNeeded,
+    Needed,
+    Done,
+}
+
 pub(super) fn is_switched(unit: &str) -> bool {
     unit == POSTSRSD_UNIT || MANAGED.iter().any(|it| it.unit == unit && it.is_switched)
 }
 
 impl Host<'_> {
+    fn revivals(&self) -> MutexGuard<'_, BTreeMap<&'static str, Revival>> {
+        self.0
+            .revivals
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The units that this run has found down and started.
+    #[doc(hidden)]
+    pub fn revived_units(&self) -> Vec<&'static str> {
+        let revivals = self.revivals();
+        revivals
+            .iter()
+            .filter(|(_, it)| **it == Revival::Done)
+            .map(|(unit, _)| *unit)
+            .collect()
+    }
+
+    /// Only the status before a run's first job shows a crash. A later failure is the result of that job.
+    async fn status_before_job(&self, unit: &'static str) -> Result<UnitStatus, TaskError> {
+        let status = self.unit_status(unit).await?;
+        let is_expected = status.activity == Activity::Running || status.awaits_agent;
+        let revival = if is_expected {
+            Revival::NotNeeded
+        } else {
+            Revival::Needed
+        };
+        self.revivals().entry(unit).or_insert(revival);
+        Ok(status)
+    }
+
     fn marker_directory(&self) -> PathBuf {
         self.path(&self.0.facts.mail.state).join("units")
     }
@@ -107,11 +148,17 @@ impl Host<'_> {
             // The agent does not disable a unit that it pauses.
             false => enablement == Enablement::Enabled && self.is_marked(unit, Marker::Paused)?,
         };
-        Ok(UnitStatus {
+        let status = UnitStatus {
             activity,
             enablement,
             awaits_agent,
-        })
+        };
+        if unit == ManagedService::of(Service::MailHelper).unit {
+            let postfix = ManagedService::of(Service::Postfix).unit;
+            let (leader, _) = self.units(postfix)?.activity(postfix).await?;
+            return Ok(status.following(leader));
+        }
+        Ok(status)
     }
 
     pub(super) async fn suspension(
@@ -143,12 +190,15 @@ impl Host<'_> {
         }
         self.unmark(unit, Marker::Paused)?;
         // A start also succeeds if a condition of the unit is not met.
-        match units.state(unit).await? {
-            UnitState::Inactive => Err(TaskError(format!(
+        if units.state(unit).await? == UnitState::Inactive {
+            return Err(TaskError(format!(
                 "{unit} did not start; see `systemctl status {unit}`"
-            ))),
-            _ => Ok(()),
+            )));
         }
+        if let Some(revival @ Revival::Needed) = self.revivals().get_mut(unit) {
+            *revival = Revival::Done;
+        }
+        Ok(())
     }
 
     /// Restarts a unit. The error has the daemon's own reason, if it logged one.
@@ -212,7 +262,7 @@ impl Host<'_> {
         job: JobKind,
         unit: &'static str,
     ) -> Result<TaskOutput, TaskError> {
-        let status = self.unit_status(unit).await?;
+        let status = self.status_before_job(unit).await?;
         if let Some(suspension) = status.suspension(unit) {
             return Ok(TaskOutput::Suspended(suspension));
         }
@@ -255,7 +305,7 @@ impl Host<'_> {
             _ if method == Load::Restart => self.drain_milter(service).await,
             _ => {}
         }
-        let status = self.unit_status(unit).await?;
+        let status = self.status_before_job(unit).await?;
         if let Some(suspension) = status.suspension(unit) {
             return Ok(TaskOutput::Suspended(suspension));
         }

@@ -5,14 +5,27 @@ use std::{fs, io};
 
 use agent_core::checkin::task::FileState;
 use agent_core::internal::checkin::LocalSettings;
+use agent_drive::files::{Durability, replace};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
 use super::{Host, TaskError, entry_exists, read_regular_file};
+use crate::checkin::records::file_identity;
+use crate::checkin::status::uptime_seconds;
 use crate::child;
 
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
+/// The uptime and Postfix's fingerprint at the latest SMTP check, if that passed.
+const SMTP_PASS: &str = "/run/opensource-agent/smtp-check.json";
+/// Postfix logs three lines for each SMTP check.
+const SMTP_PASS_SECONDS: i64 = 15 * 60;
+/// One of these changes when Postfix is restarted, or a file of it is replaced, added or removed.
+const FINGERPRINT_PATHS: [&str; 3] = [
+    "/var/spool/postfix/pid/master.pid",
+    "/etc/postfix",
+    "/etc/postfix/sql",
+];
 const DAEMON_DIRECTORY: &str = "/usr/lib/postfix/sbin";
 const DAEMONS: [&str; 9] = [
     "smtpd",
@@ -84,10 +97,31 @@ impl Host<'_> {
         if !self.0.root.is_system_root() {
             return None;
         }
+        let record = self.path(SMTP_PASS);
+        let fingerprint = self.postfix_fingerprint();
+        if let Ok(json) = fs::read(&record)
+            && let Ok((passed_at, passed_with)) = serde_json::from_slice::<(i64, String)>(&json)
+            && passed_with == fingerprint
+            && uptime_seconds().saturating_sub(passed_at) < SMTP_PASS_SECONDS
+        {
+            return Some(Ok(()));
+        }
         // The operator may have taken Postfix off the loopback interface.
         let connection = TcpStream::connect((Ipv4Addr::LOCALHOST, 25)).await.ok()?;
         let result = offer_message(connection).await;
+        if result.is_ok() {
+            let json = serde_json::json!([uptime_seconds(), fingerprint]).to_string();
+            // Without the record, the next run checks again.
+            let _ = replace(&record, 0o600, json.as_bytes(), Durability::ProgramEnd);
+        }
         Some(result.map_err(|error| smtp_problem(&error.to_string())))
+    }
+
+    fn postfix_fingerprint(&self) -> String {
+        let entries = FINGERPRINT_PATHS
+            .iter()
+            .flat_map(|path| fs::metadata(self.path(path)));
+        entries.map(|it| file_identity(&it)).collect()
     }
 }
 

@@ -22,6 +22,7 @@ fn mail_sessions_and_operator_decisions_last() {
     assert_works(&host);
     sessions_survive_changes(&host);
     locked_table_delays_no_volume(&host);
+    helper_follows_postfix(&host);
     suspended_daemons_stay_down(&host);
 }
 
@@ -125,6 +126,22 @@ pub(super) fn locked_mariadb_keeps_no_session(host: &Host) {
         "SELECT count(*) FROM information_schema.processlist WHERE user = 'root' AND command = 'Sleep'",
         "SELECT count(*) FROM information_schema.processlist WHERE user LIKE 'mail%' AND command = 'Query'",
     );
+}
+
+fn helper_follows_postfix(host: &Host) {
+    const UNIT: &str = "opensource-mail-helper";
+    host.sh("systemctl reset-failed; systemctl stop postfix");
+    host.assert_suspended(UNIT, "was stopped");
+    host.sh("systemctl start postfix");
+    assert_works(host);
+
+    host.sh(&format!(
+        "systemctl disable {UNIT}; systemctl stop postfix; systemctl start postfix"
+    ));
+    host.assert_suspended(UNIT, "is disabled");
+    host.sh(&format!("systemctl enable {UNIT}"));
+    assert_works(host);
+    assert_eq!(host.alerting(), [""; 0]);
 }
 
 fn suspended_daemons_stay_down(host: &Host) {

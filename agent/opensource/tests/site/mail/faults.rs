@@ -131,6 +131,10 @@ fn certificates_are_chosen_by_name(host: &Host) {
     };
     create("example.com", "*.example.com", EXPIRED);
     assert_fails(host, "postfix", "example.com.crt expired at 2020-02-01");
+    assert_eq!(
+        host.alerting(),
+        ["certificate_expired /etc/ssl/certs/example.com.crt"]
+    );
     assert_eq!(submit(host), "250");
     serves("mail.example.com", "example.com");
 
@@ -151,6 +155,7 @@ fn certificates_are_chosen_by_name(host: &Host) {
             "{status}"
         );
     }
+    assert_eq!(host.alerting(), [""; 0]);
     serves("imap.example.com", "mail.example.com");
     serves("example.com", "mail.example.com");
 

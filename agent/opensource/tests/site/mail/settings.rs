@@ -1,8 +1,9 @@
 //! What mail clients need, and the operator's own settings.
 
-use super::faults::{assert_fails, assert_works, submit};
+use super::faults::{assert_fails, assert_works, run, submit};
 use super::{edit_mail, mail_host, send};
 use crate::containers::Host;
+use crate::network::kill;
 
 const FILES: &str = "cat /etc/postfix/main.cf /etc/postfix/master.cf /etc/dovecot/dovecot.conf";
 
@@ -28,7 +29,9 @@ fn clients_and_own_settings_work() {
     let defaults = host.sh(FILES);
     own_settings_take_effect(&host);
     only_own_settings_cause_a_restart(&host);
+    idle_runs_leave_no_log_lines(&host);
     mistakes_are_rolled_back(&host);
+    failed_restart_is_not_repeated(&host);
     for (setting, cause) in [
         ("smtpd_baner = x", "unknown parameter smtpd_baner"),
         (
@@ -114,6 +117,51 @@ fn only_own_settings_cause_a_restart(host: &Host) {
     assert_eq!(host.sh("systemctl is-active dovecot; true"), "inactive");
     host.sh("systemctl start dovecot");
     assert_works(host);
+}
+
+fn idle_runs_leave_no_log_lines(host: &Host) {
+    let checks = || {
+        host.sh("journalctl --sync; journalctl")
+            .matches("probe@opensource-agent.invalid")
+            .count()
+    };
+    let before = checks();
+    run(host);
+    run(host);
+    assert_eq!(checks(), before);
+    host.sh("touch /etc/postfix/table");
+    run(host);
+    host.wait_until("Postfix has logged the check", |_| checks() > before);
+}
+
+fn failed_restart_is_not_repeated(host: &Host) {
+    let invocation = || host.sh("systemctl show -p InvocationID postfix");
+    let assert_rejected = || assert_fails(host, "postfix", "`opensource-agent retry`");
+    let working = host.sh(FILES);
+    host.sh("systemd-run --unit=occupant --socket-property=ListenStream=0.0.0.0:2527 true");
+    set(host, "postfix-master.cf", "2527 inet n - y - - smtpd");
+    assert_rejected();
+    let before = invocation();
+    // The delay of an ordinary retry.
+    host.sh("sleep 31");
+    assert_rejected();
+    assert_eq!(invocation(), before);
+    assert_eq!(host.alerting(), ["change_not_applied postfix"]);
+
+    kill(host, "postfix");
+    host.run();
+    assert_eq!(submit(host), "250");
+    host.sh("systemctl stop postfix");
+    assert_rejected();
+    assert!(
+        host.sh("opensource-agent status; true")
+            .contains("postfix.service was stopped")
+    );
+    assert_eq!(host.sh(FILES), working);
+
+    host.sh("systemctl start postfix && systemctl stop occupant.socket && opensource-agent retry");
+    assert_works(host);
+    assert_eq!(send(host, 2527, "x@example.net", "bob@example.com"), "250");
 }
 
 fn mistakes_are_rolled_back(host: &Host) {

@@ -1,0 +1,110 @@
+//! Reads the two environment files of `opensource-agent`, so that a run by hand has the same settings as its unit (ENV-2).
+//!
+//! PAM reads `/etc/environment` as root and exports it to every login, whatever its mode. Secrets belong in the private file.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::{fs, io};
+
+use agent_drive::files::Root;
+
+use super::settings::ValidationErrors;
+
+const SHARED: &str = "/etc/environment";
+const PRIVATE: &str = "/etc/opensource-agent/environment";
+const SECRETS: [&str; 3] = [
+    "API_KEY",
+    "MAIL_POSTFIX_DB_PASSWORD",
+    "MAIL_DOVECOT_DB_PASSWORD",
+];
+
+type Variables = BTreeMap<String, String>;
+
+/// The variables in both files.
+pub struct EnvironmentFiles {
+    shared: Variables,
+    private: io::Result<Variables>,
+}
+
+impl EnvironmentFiles {
+    pub fn read(root: &Root) -> Self {
+        let path = root.path(PRIVATE);
+        let private = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !path.is_symlink() => {
+                Ok(Variables::new())
+            }
+            Ok(bytes) if bytes.contains(&0) => Err(io::Error::other("it has NUL bytes")),
+            content => content.map(|bytes| parse(&bytes)),
+        };
+        Self {
+            shared: shared_variables(root),
+            private,
+        }
+    }
+
+    /// # Errors
+    /// Fails if the private file exists but cannot be read. A default for `AGENT_SERVICES` would stop the mail services.
+    pub fn ensure_readable(&self) -> Result<(), ValidationErrors> {
+        let Err(error) = &self.private else {
+            return Ok(());
+        };
+        let remedy = match error.kind() {
+            io::ErrorKind::PermissionDenied => "run this as root",
+            _ => "make it a UTF-8 text file, or delete it",
+        };
+        Err(ValidationErrors(vec![format!(
+            "cannot read {PRIVATE}: {error}; {remedy}"
+        )]))
+    }
+
+    /// The process's own value comes first, unless it is only the login's copy of the shared file.
+    pub fn resolve(&self, name: &str, of_process: Option<String>) -> Option<String> {
+        let shared = self.shared.get(name);
+        let private = self.private.as_ref().ok().and_then(|it| it.get(name));
+        of_process
+            .filter(|value| Some(value) != shared)
+            .or_else(|| private.or(shared).cloned())
+    }
+}
+
+/// A warning for each file that gives a secret to other users.
+pub(super) fn exposed_secrets(root: &Root) -> Vec<String> {
+    let files = EnvironmentFiles::read(root);
+    let mut warnings = Vec::new();
+    if let Some(names) = secret_names(&files.shared) {
+        warnings.push(format!("{SHARED} has {names}, and PAM exports that file to every login; move secrets to {PRIVATE} (mode 600), and change them"));
+    }
+    if let Some(names) = files.private.as_ref().ok().and_then(secret_names)
+        && fs::metadata(root.path(PRIVATE)).is_ok_and(|it| it.mode() & 0o004 != 0)
+    {
+        warnings.push(format!("{PRIVATE} has {names}, and is world-readable; run `chmod 600 {PRIVATE}`, and change its secrets"));
+    }
+    warnings
+}
+
+fn secret_names(variables: &Variables) -> Option<String> {
+    let is_set = |name: &&str| variables.get(*name).is_some_and(|it| !it.is_empty());
+    let names = Vec::from_iter(SECRETS.into_iter().filter(is_set));
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+pub(super) fn shared_variables(root: &Root) -> Variables {
+    parse(&fs::read(root.path(SHARED)).unwrap_or_default())
+}
+
+fn parse(bytes: &[u8]) -> Variables {
+    // Other programs' lines may be in any encoding.
+    let text = String::from_utf8_lossy(bytes);
+    let parse_line = |line: &str| {
+        let (name, value) = line
+            .trim_start_matches('\u{feff}')
+            .trim()
+            .trim_start_matches("export ")
+            .split_once('=')?;
+        let value = value.trim();
+        let unquoted = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
+        let value = unquoted('"').or(unquoted('\'')).unwrap_or(value);
+        Some((name.trim().to_owned(), value.to_owned()))
+    };
+    text.split(['\n', '\r']).filter_map(parse_line).collect()
+}

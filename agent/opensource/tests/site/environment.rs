@@ -1,0 +1,69 @@
+//! The two environment files in a run by hand.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+use crate::lab::Lab;
+
+const SHARED: &str = "etc/environment";
+const PRIVATE: &str = "etc/opensource-agent/environment";
+
+// rule ENV-2
+#[test]
+fn private_file_overrides_the_shared_one_and_its_copy_in_a_login() {
+    let lab = Lab::new();
+    lab.write(SHARED, "LOG_LEVEL=shared\n");
+    assert!(lab.run().stderr.contains("\"shared\""));
+    lab.write(
+        PRIVATE,
+        "\u{feff}export LOG_LEVEL='private'\r\n#LOG_LEVEL=old",
+    );
+    assert!(lab.run().stderr.contains("\"private\""));
+    for (of_process, expected) in [("shared", "\"private\""), ("own", "\"own\"")] {
+        let output = lab.run_with(&[("LOG_LEVEL", of_process)]);
+        assert!(output.stderr.contains(expected), "{output:?}");
+    }
+}
+
+// rule ENV-2
+#[test]
+fn unreadable_private_file_prevents_the_run() {
+    let lab = Lab::new();
+    let assert_rejected = || {
+        let output = lab.run();
+        assert!(
+            output.code == 2 && output.stderr.contains(PRIVATE),
+            "{output:?}"
+        );
+    };
+    lab.write(PRIVATE, "A\0=\0b\0");
+    assert_rejected();
+    fs::remove_file(lab.path(PRIVATE)).unwrap();
+    symlink(lab.path("missing"), lab.path(PRIVATE)).unwrap();
+    assert_rejected();
+}
+
+// rule ENV-2
+#[test]
+fn status_names_exposed_secrets_without_their_values() {
+    let lab = Lab::new();
+    lab.run();
+    for (file, mode, is_exposed) in [
+        (SHARED, 0o600, true),
+        (PRIVATE, 0o644, true),
+        (PRIVATE, 0o600, false),
+    ] {
+        for name in [
+            "API_KEY",
+            "MAIL_POSTFIX_DB_PASSWORD",
+            "MAIL_DOVECOT_DB_PASSWORD",
+        ] {
+            lab.write(file, &format!("{name}=canary\n"));
+            fs::set_permissions(lab.path(file), Permissions::from_mode(mode)).unwrap();
+            let status = lab.stdout_of(&["status"]);
+            assert_eq!(status.contains(name), is_exposed, "{status}");
+            assert!(!status.contains("canary"), "{status}");
+        }
+        lab.write(file, "API_KEY=\n# API_KEY=canary\n");
+    }
+}
