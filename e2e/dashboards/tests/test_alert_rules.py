@@ -18,6 +18,9 @@ ROW = re.compile(r"^\| `(\w+)` \|.*\| `(\w+)`, \w+, after (\d+) of \d+ min \|", 
 # A schedule is the set of half minutes in which a condition is present.
 MINUTE = 2
 HOUR = 60 * MINUTE
+# promtool allows a query only 10,000 samples.
+BATCHES = 4
+FIRING = 'ALERTS{alertstate="firing"}'
 Schedule = set[int]
 Labels = dict[str, str]
 
@@ -37,7 +40,9 @@ class Agent:
         text = Path(__file__).with_name("condition_series.txt").read_text().split(f" of {name}.\n")[1].split("# End")[0]
         self.series = {frozenset(codes.split("+")): series for codes, *series in map(str.split, text.splitlines())}
         self.codes = [code for codes in self.series if len(codes) == 1 for code in codes]
-        assert self.rules.keys() == {code for code in self.codes if '"info"' not in self.exported(frozenset([code]))[0]} != set()
+        assert (
+            self.rules.keys() == {code for code in self.codes if '"info"' not in self.exported(frozenset([code]))[0]} != set()
+        )
 
     def exported(self, codes: frozenset[str]) -> list[str]:
         return self.series.get(codes) or [series for code in codes for series in self.series[frozenset([code])]]
@@ -75,7 +80,7 @@ class Fleet:
     def alert(self, host: str, code: str) -> Labels:
         return {"alertname": self.agent.rules[code].alert, "instance": host, "code": code}
 
-    def expect(self, alerts: list[Labels], query: str = "max_over_time(ALERTS[2d])", at: int | None = None) -> None:
+    def expect(self, alerts: list[Labels], query: str = f"max_over_time({FIRING}[2d])", at: int | None = None) -> None:
         """By default, these are all alerts that ever fire. Each must be one alert, however many subjects it has."""
         selectors = [",".join(f'{name}="{value}"' for name, value in labels.items()) for labels in alerts]
         self.checks.append(
@@ -122,11 +127,14 @@ def test_failure_for_half_of_two_hours_alerts(agent: Agent, scrape: int) -> None
 
 
 @both_agents
-def test_no_condition_hides_another(agent: Agent) -> None:
+@pytest.mark.parametrize("batch", range(BATCHES))
+def test_no_condition_hides_another(agent: Agent, batch: int) -> None:
     fleet = Fleet(agent, 2 * HOUR)
     expected = []
     # An agent stays idle until it is restarted.
-    for pair in combinations([code for code in agent.codes if code != "idle"], 2):
+    pairs = list(combinations([code for code in agent.codes if code != "idle"], 2))
+    Random(0).shuffle(pairs)
+    for pair in pairs[batch::BATCHES]:
         host = "+".join(pair)
         random = Random(host)
         first = half_of_two_hours(random)
@@ -153,8 +161,8 @@ def test_alert_outlasts_good_samples_and_portal_errors_and_ends_with_its_cause(a
         fleet.add_conditions(code, errors | {code: periodic(9 * MINUTE, 10 * MINUTE)})
     alerts = [fleet.alert(code, code) for code in agent.rules]
     fleet.expect(alerts)
-    fleet.expect(alerts, "count_over_time(ALERTS[1h]) >= 60", at=2 * HOUR)
-    fleet.expect([], "ALERTS")
+    fleet.expect(alerts, f"count_over_time({FIRING}[1h]) >= 60", at=2 * HOUR)
+    fleet.expect([], FIRING)
     fleet.evaluate()
 
 

@@ -37,8 +37,8 @@ def serve(start: Start, program: str, *flags: str) -> str:
     return str(re.findall(pattern, log.read_text())[0])
 
 
-def assert_alert(start: Start, agent: str, alert: str) -> None:
-    """The rules find each of the agent's metrics that they use, and raise only `alert`."""
+def assert_alert(start: Start, agent: str, *alerts: str) -> None:
+    """The rules find each of the agent's metrics that they use, and raise only `alerts`."""
     file = Path(f"{agent}.prom")
     until(file.exists, str(file))
     run(["promtool", "check", "metrics"], input=file.read_bytes(), check=True)
@@ -57,8 +57,9 @@ def assert_alert(start: Start, agent: str, alert: str) -> None:
     def query(text: str) -> object:
         return json.load(urlopen(f"http://{address}/api/v1/query?{urlencode({'query': text})}"))["data"]["result"]
 
-    until(lambda: query(f"ALERTS{{alertname='{alert}'}}"), alert)
-    assert not query(f"ALERTS{{alertname!='{alert}'}}")
+    names = "|".join(alerts)
+    until(lambda: all(query(f"ALERTS{{alertname='{alert}'}}") for alert in alerts), names)
+    assert not query(f"ALERTS{{alertname!~'{names}'}}")
     assert query("node_textfile_scrape_error == 0")
     for name in re.findall(agent.replace("-", "_") + r"_\w+", RULES.read_text()):
         assert query(name), name
@@ -79,4 +80,4 @@ def test_node_without_a_token(start: Start, refusing_url: str) -> None:
 def test_site_without_its_manager(start: Start, refusing_url: str) -> None:
     settings = {"SITE_ID": "1", "MANAGER_URL": refusing_url, "METRICS_DIR": "/"}
     assert run(["opensource-agent", "--root", Path.cwd()], env=os.environ | settings).returncode == 1
-    assert_alert(start, "opensource-agent", "OpensourceAgentCheckInFails")
+    assert_alert(start, "opensource-agent", "OpensourceAgentCheckInFails", "OpensourceAgentChangeNotApplied")
