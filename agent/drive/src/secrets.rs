@@ -3,6 +3,7 @@
 //! A secret is registered where it is read. Text from another program passes through [`redact`] before it is shortened or stored, or
 //! through [`redact_start`] if it can be long. Finished output passes through [`scrub`]. The state is global, because every thread prints and a header file can change at any time.
 
+mod identifiers;
 mod recognize;
 mod shapes;
 
@@ -31,6 +32,12 @@ static REGISTRY: LazyLock<RwLock<Registry>> = LazyLock::new(RwLock::default);
 
 fn registry() -> RwLockReadGuard<'static, Registry> {
     REGISTRY.read().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether `word` contains a registered secret, or could be one for which the registry had no room.
+fn may_be_registered(word: &str) -> bool {
+    let registry = registry();
+    registry.all.hashes() >= HASHES_MAX || !registry.all.find(word).is_empty()
 }
 
 /// Registers a value that another program might quote.
@@ -115,7 +122,7 @@ pub fn mask_command(command: &str) -> String {
 /// For text from another program: removes the registered secrets and whatever looks like one, and escapes control characters.
 pub fn redact(text: &str) -> String {
     let mut ranges = registry().all.find(text);
-    ranges.extend(shapes::find(text));
+    ranges.extend(shapes::find(text, &may_be_registered));
     printable(&replace_ranges(text, ranges, REDACTED))
 }
 
@@ -128,7 +135,9 @@ pub fn redact_start(text: &str, bytes_max: usize, own: &SecretSet) -> String {
     let is_cut = shown.len() < text.len();
     let mut ranges = registry().all.find_before_cut(searched, shown.len());
     ranges.extend(own.find_before_cut(searched, shown.len()));
-    ranges.extend(shapes::find(searched));
+    ranges.extend(shapes::find(searched, &|word| {
+        may_be_registered(word) || !own.find(word).is_empty()
+    }));
     if is_cut {
         ranges.extend(shapes::unfinished_url(shown));
     }
@@ -142,7 +151,12 @@ pub fn redact_start(text: &str, bytes_max: usize, own: &SecretSet) -> String {
 
 /// Removes only the registered secrets, for an identifier or a log whose hashes must stay readable.
 pub fn redact_known(text: &str) -> String {
-    registry().all.redact(text)
+    let known = &registry().all;
+    let mut ranges = known.find(text);
+    ranges.extend(identifiers::secret_uuids(text, &|word| {
+        !known.find(word).is_empty()
+    }));
+    replace_ranges(text, ranges, REDACTED)
 }
 
 /// Removes the user's credentials from finished output, which may be JSON, XML or HTML.

@@ -50,6 +50,7 @@ class Handler(BaseHTTPRequestHandler):
         self.send_header("X-Api-Version", "2026-10")
         self.send_header("X-Request-Id", self.headers.get("X-Gate", "none"))
         self.send_header("Set-Cookie", f"id={MARK}")
+        self.send_header("Server-Timing", f'db;dur=198.5, auth;dur=2;desc="{self.headers.get("X-Gate", "none")}"')
         self.send_header("X-Unknown", MARK)
         self.end_headers()
         self.wfile.write(body)
@@ -156,7 +157,24 @@ def test_evidence_explains_the_failure(lab: Any, server: Any) -> None:
     run(lab, "--portal", server.url, "--tokens=tokens.json", "--header=X-Api-Version: 2026-10", top=check)
     response = json.loads(lab.read("out/failed-2-v.har"))["log"]["entries"][0]["response"]
     assert {"name": "x-api-version", "value": "2026-10"} in response["headers"]
+    assert {"name": "server-timing", "value": 'db;dur=198.5, auth;dur=2;desc="none"'} in response["headers"]
     assert response["content"]["text"] == "no healthy upstream"
+
+
+@pytest.mark.parametrize("command", ["--shards=1", "--shards=2", "conformance", "probe"])
+def test_error_keeps_its_identifiers_and_loses_tokens_of_the_same_shape(lab: Any, server: Any, command: str) -> None:
+    tokens = [f"5ec2e7aa-9c1d-4e7f-8a2b-3c4d5e6f7a8{it}" for it in range(4)]
+    lab.write("tokens.json", json.dumps([it | {"token": token} for it, token in zip(TOKENS, tokens, strict=True)]))
+    cause = "agents_node_cluster_id_name_5f0c2a1b_uniq 3f2b8c1e-7a4d-4b9e-9c55-0e1f2a3b4c5d"
+    server.respond = lambda _: (500, {"code": "internal", "detail": f"{cause} {tokens[0]} {tokens[3].upper()}"})
+    options = ["--portal", server.url, "--tokens=tokens.json"]
+    if command.startswith("--"):
+        text = run(lab, *options, command)
+    elif command == "conformance":
+        text = outputs(lab, command, "portal", "--case=enroll", *options, exits=5)
+    else:
+        text = outputs(lab, command, *options, exits=1)
+    assert f"{cause} [redacted] [redacted]" in text and "5ec2e7aa" not in text.lower()
 
 
 @pytest.mark.parametrize(

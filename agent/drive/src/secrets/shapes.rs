@@ -2,11 +2,14 @@
 
 use std::ops::Range;
 
+use super::identifiers::is_identifier;
 use super::recognize::{is_key_char, is_opaque, is_sensitive_name, settings};
 
 /// The places that look like a key, or like `password=VALUE` or `"password": "VALUE"`.
-pub(super) fn find(text: &str) -> Vec<Range<usize>> {
-    let mut found = keys(text);
+///
+/// `is_secret` recognizes the known secrets, which are never taken for identifiers.
+pub(super) fn find(text: &str, is_secret: &dyn Fn(&str) -> bool) -> Vec<Range<usize>> {
+    let mut found = keys(text, is_secret);
     let mut unquoted_end = 0;
     for (name, at) in settings(text, '=') {
         if !is_sensitive_name(name) {
@@ -34,16 +37,30 @@ pub(super) fn unfinished_url(text: &str) -> Option<Range<usize>> {
     (!rest.contains(char::is_whitespace)).then(|| text.len() - rest.len()..text.len())
 }
 
-fn keys(text: &str) -> Vec<Range<usize>> {
+fn keys(text: &str, is_secret: &dyn Fn(&str) -> bool) -> Vec<Range<usize>> {
     let place = |part: &str| {
         let start = part.as_ptr().addr() - text.as_ptr().addr();
         start..start + part.len()
     };
-    text.split(|it| !is_key_char(it))
-        .flat_map(|word| word.split('/').chain([word]))
-        .filter(|it| is_opaque(it))
-        .map(place)
-        .collect()
+    let mut found = Vec::new();
+    for word in text.split(|it| !is_key_char(it)) {
+        // A key in base64 may have slashes, so the text between two identifiers is also tested as a whole.
+        let mut rest = place(word);
+        for part in word.split('/').filter(|it| is_opaque(it)) {
+            let range = place(part);
+            if is_identifier(&text[..range.start], part, is_secret) {
+                found.push(rest.start..range.start);
+                rest.start = range.end;
+            } else {
+                found.push(range);
+            }
+        }
+        if is_opaque(&text[rest.clone()]) {
+            found.push(rest);
+        }
+    }
+    found.retain(|it| is_opaque(&text[it.clone()]));
+    found
 }
 
 /// The content of the string that follows `at`. Without a closing quote, it is the rest of the text.

@@ -266,3 +266,92 @@ fn header_file_is_read_completely_or_rejected() {
         assert_eq!(headers.ok().map(|it| it.len()), count, "{text:?}");
     }
 }
+
+const UUID: &str = "3f2b8c1e-7a4d-4b9e-9c55-0e1f2a3b4c5d";
+
+#[test]
+fn identifiers_that_explain_an_error_are_shown() {
+    for text in [
+        "duplicate key value violates unique constraint \"agents_node_cluster_id_name_5f0c2a1b_uniq\"",
+        "violates foreign key constraint \"agents_token_cluster_id_9d2e41aa_fk_k3s_cluster_id\"",
+        "Duplicate entry 'UUID' for key 'nodes.idx_on_cluster_id_boot_image_sha256_0a1b2c3d4e'",
+        "index IX_AgentReports_ClusterId_Ipv4Address",
+        "(PORTAL.UK_AGENT_REPORTS_CLUSTER_NODE_NAME_01) violated",
+        "no partition agents_sync_report_history_p2026_11_30",
+        "migration 20261130010203_add_index_to_agents is pending",
+        "DETAIL: Key (cluster_id, name)=(UUID, n1) already exists.",
+        "no cluster with primary key UUID",
+        "größe: agt_UUID not found",
+        "GET /clusters/UUID/nodes/UUID and nodes/UUID",
+    ] {
+        let text = text.replace("UUID", UUID);
+        assert_eq!(redact(&text), text);
+    }
+}
+
+#[test]
+fn uuid_that_is_presented_as_a_credential_is_hidden() {
+    for text in [
+        "Authorization: Bearer UUID",
+        "X-Api-Key: UUID",
+        "the token is not valid: UUID",
+        "invalid key (UUID)",
+        "Key (token, name)=(UUID, n1) already exists.",
+        "GET /tokens/UUID",
+        "password=UUID",
+        "sk-UUID",
+        "secret_UUID",
+        "pat-na1-UUID",
+    ] {
+        let shown = redact(&text.replace("UUID", UUID));
+        assert!(!shown.contains("3f2b"), "{shown}");
+    }
+}
+
+#[test]
+fn known_secret_in_the_shape_of_an_identifier_is_hidden() {
+    let name = "our_staging_portal_gate_5f0c2a1b_value";
+    for (registered, quoted) in [
+        (name, name),
+        (
+            "aaaa1111-9c1d-4e7f-8a2b-3c4d5e6f7a81",
+            "aaaa1111-9c1d-4e7f-8a2b-3c4d5e6f7a81",
+        ),
+        (
+            "BBBB2222-9C1D-4E7F-8A2B-3C4D5E6F7A82",
+            "bbbb2222-9c1d-4e7f-8a2b-3c4d5e6f7a82",
+        ),
+        (
+            "cccc33339c1d4e7f8a2b3c4d5e6f7a83",
+            "cccc3333-9c1d-4e7f-8a2b-3c4d5e6f7a83",
+        ),
+    ] {
+        assert_eq!(redact(quoted), quoted);
+        let mut own = SecretSet::default();
+        own.insert(registered);
+        assert_eq!(redact_start(quoted, 99, &own), "[redacted]");
+        add(registered);
+        assert_eq!(redact(quoted), "[redacted]");
+    }
+}
+
+#[test]
+fn random_keys_are_not_taken_for_names() {
+    let alphabet = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_-";
+    let mut state = 1_u64;
+    for base in [16, 36, 62, 64] {
+        for (prefix, length) in [("", 32), ("sk_live_", 24), ("acme_portal_prod_", 24)] {
+            for _ in 0..200 {
+                let mut key = format!("{prefix}7");
+                for _ in 1..length {
+                    state = state
+                        .wrapping_mul(6_364_136_223_846_793_005)
+                        .wrapping_add(1);
+                    key.push(alphabet[(state >> 33) as usize % base].into());
+                }
+                assert_eq!(redact(&key), "[redacted]");
+            }
+        }
+    }
+    assert_eq!(redact("correct-horse-battery-staple-again7"), "[redacted]");
+}

@@ -18,9 +18,10 @@ use super::public_values::{Body, Values, normalize};
 
 /// The headers whose values are shown, besides request IDs.
 const PUBLIC_HEADERS: &str = "accept age allow cache-control connection content-encoding content-length content-type date etag \
-                              expires host if-none-match keep-alive last-modified retry-after server strict-transport-security \
-                              transfer-encoding user-agent vary via x-content-type-options x-frame-options www-authenticate \
-                              x-amzn-errortype x-cache x-ratelimit-limit x-ratelimit-remaining x-ratelimit-reset";
+                              expires host if-none-match keep-alive last-modified retry-after server server-timing \
+                              strict-transport-security transfer-encoding user-agent vary via x-content-type-options \
+                              x-frame-options www-authenticate x-amzn-errortype x-cache x-ratelimit-limit x-ratelimit-remaining \
+                              x-ratelimit-reset";
 
 /// The base URL under which calls to the control adapter are shown. Its real URL may be a credential, and a command has none.
 const CONTROL_URL: &str = "http://control-adapter.invalid";
