@@ -148,6 +148,21 @@ class LaggingReports(Portal):
         return {"portal_time": time.strftime("%FT%TZ", time.gmtime()), "desired": None, "operation": None}
 
 
+class HandlesTimedOutSyncLast(Portal):
+    """Leaves the state of an overloaded portal whose gateway gave up on each agent's first sync, and that handled it last."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        super().__init__(db)
+        self.timed_out: dict[str, Json] = {}
+
+    def sync(self, agent: sqlite3.Row, report: Json) -> Json:
+        if self.timed_out.setdefault(agent["id"], report) is report:
+            raise Problem(504, "internal", "the gateway timed out")
+        response = super().sync(agent, report)
+        super().sync(agent, self.timed_out[agent["id"]])
+        return response
+
+
 DEFECTS.update({variant.__name__: variant for variant in Portal.__subclasses__() if variant.__module__ == __name__})
 
 if __name__ == "__main__":

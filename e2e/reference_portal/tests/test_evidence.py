@@ -71,6 +71,11 @@ def test_secret_at_the_end_of_a_large_error_is_found(lab):
     assert "the HTTP 500 response to sync has a secret of cluster" in done.verdict
 
 
+def test_report_that_timed_out_may_be_stored_last(lab):
+    done = run(lab, variant(lab, "HandlesTimedOutSyncLast"), seconds=10, exits=0)
+    assert [it["judged"] for it in done.result["referees"] if it["number"] == 17] == [4]
+
+
 def test_wrong_queue_order_fails(lab):
     steps = [SAVE.replace("2s", "0s").replace("nightly", f"n{number}") for number in range(5)]
     done = run(lab, variant(lab, "RandomQueueOrder"), steps=steps, seconds=8)

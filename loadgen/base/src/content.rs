@@ -253,7 +253,7 @@ impl Checker {
     pub(crate) fn request(&mut self, agent: usize, request: &Request) {
         self.search(agent);
         if let (Request::Sync(report), Some(recent)) = (request, self.reports.get_mut(agent)) {
-            recent.sent(report);
+            recent.sent(report, self.now);
         }
         if let (Request::Sync(report), Some(syncs)) = (request, self.idle_syncs.get_mut(agent)) {
             syncs.record_report(report.leader);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use protocol::id::AgentId;
 use protocol::pbx::sync::SyncReport;
+use record::Micros;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -13,15 +14,23 @@ use super::{ContentKind, Recipient, Violation};
 
 /// How many agents of a collector are compared. Each takes one control call.
 pub(super) const SAMPLE: usize = 25;
-const REPORTS_MAX: usize = 8;
+const UNACKNOWLEDGED_MAX: usize = 64;
+/// A portal accepts a signature for 60 s, and may then take the 30 s of a request.
+const HANDLED_WITHIN: Micros = Micros::from_ms(90_000);
 /// A portal that stores only changes need not update these.
 const VOLATILE: [&str; 2] = ["sequence", "clock_offset_ms"];
 
-/// The reports that the portal may have for one agent: the last acknowledged one, the one before, and any later ones.
+/// The reports that the portal may have for one agent.
+///
+/// Those are the last two acknowledged ones, and the recent ones without an acknowledgement. An overloaded portal can handle a
+/// request that timed out after the agent's later ones, and each report replaces the stored one whatever its sequence number.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RecentReports {
-    reports: Vec<Arc<SyncReport>>,
-    has_acknowledged: bool,
+    acknowledged: Vec<Arc<SyncReport>>,
+    /// With the times at which they were sent, oldest first.
+    unacknowledged: Vec<(Micros, Arc<SyncReport>)>,
+    /// When the latest report was sent that the portal may have, but for which there was no room.
+    dropped_at: Option<Micros>,
 }
 
 /// An agent's recent reports at the end of a run.
@@ -33,23 +42,35 @@ pub struct SentReports {
 }
 
 impl RecentReports {
-    pub(super) fn sent(&mut self, report: &Arc<SyncReport>) {
-        if self.reports.len() == REPORTS_MAX {
-            *self = Self::default();
+    pub(super) fn sent(&mut self, report: &Arc<SyncReport>, now: Micros) {
+        if self.unacknowledged.len() == UNACKNOWLEDGED_MAX {
+            let (sent_at, _) = self.unacknowledged.remove(0);
+            self.dropped_at = Some(sent_at);
         }
-        self.reports.push(Arc::clone(report));
+        self.unacknowledged.push((now, Arc::clone(report)));
     }
 
+    /// Records the acknowledgement of the latest report.
     pub(super) fn acknowledged(&mut self) {
-        self.reports.drain(..self.reports.len().saturating_sub(2));
-        self.has_acknowledged = true;
+        let Some((latest, report)) = self.unacknowledged.pop() else {
+            return;
+        };
+        self.acknowledged
+            .drain(..self.acknowledged.len().saturating_sub(1));
+        self.acknowledged.push(report);
+        let may_be_handled_later = |sent_at: &Micros| latest.since(*sent_at) <= HANDLED_WITHIN;
+        self.unacknowledged
+            .retain(|(sent_at, _)| may_be_handled_later(sent_at));
+        self.dropped_at = self.dropped_at.filter(may_be_handled_later);
     }
 
     pub(super) fn finish(&self, agent: &Recipient, id: &AgentId) -> Option<SentReports> {
-        self.has_acknowledged.then(|| SentReports {
+        let unacknowledged = self.unacknowledged.iter().map(|(_, report)| report);
+        (!self.acknowledged.is_empty() && self.dropped_at.is_none()).then(|| SentReports {
             id: id.clone(),
             agent: agent.clone(),
-            reports: self.reports.clone(),
+            // A violation describes the difference from the last one.
+            reports: unacknowledged.chain(&self.acknowledged).cloned().collect(),
         })
     }
 }
@@ -89,4 +110,55 @@ pub fn report_difference(sent: &Value, stored: &Value) -> Option<String> {
             &condense(json!({name: stored})),
         ),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends a report every 10 s, of which those marked `+` are acknowledged. Returns the numbers of those that may be stored.
+    fn allowed(outcomes: &str) -> Option<Vec<usize>> {
+        let name = |number| format!("n{number}");
+        let mut recent = RecentReports::default();
+        for (number, outcome) in outcomes.char_indices() {
+            let report = json!({"protocol": 1, "sequence": 1, "agent_version": "1.4.0", "arch": "amd64", "node_name": name(number),
+                "boot": {"image_sha256": "0".repeat(64), "entry": "pbx.efi"}, "leader": true, "addons": [], "problems": [],
+                "k3s": {"version": "v1.34.1+k3s1", "unit": "active", "api": "up"}, "update": {"running": "1.4.0"},
+                "document": {"applied_generation": 1, "seen_generation": 1, "result": "applied"},
+                "restart_pending": false, "clock_offset_ms": 0, "keys_created_at": "2026-09-01T00:00:00Z"});
+            let report = Arc::new(serde_json::from_str(&report.to_string()).unwrap());
+            recent.sent(&report, Micros::from_ms(10_000 * number as u64));
+            if outcome == '+' {
+                recent.acknowledged();
+            }
+        }
+        let agent = Recipient {
+            cluster: "c".parse().unwrap(),
+            node: "n".parse().unwrap(),
+        };
+        let sent = recent.finish(&agent, &"agt_1".parse().unwrap())?;
+        let is_allowed = |number: &usize| {
+            sent.violation(&json!({"node_name": name(*number)}))
+                .is_none()
+        };
+        Some((0..outcomes.len()).filter(is_allowed).collect())
+    }
+
+    #[test]
+    fn report_that_timed_out_may_replace_later_ones() {
+        assert_eq!(allowed("+-+++-"), Some(vec![1, 3, 4, 5]));
+    }
+
+    #[test]
+    fn old_report_is_a_violation() {
+        assert_eq!(allowed("++++"), Some(vec![2, 3]));
+        assert_eq!(allowed("-++++++++++"), Some(vec![9, 10]));
+    }
+
+    #[test]
+    fn agent_is_not_checked_while_a_dropped_report_may_be_stored() {
+        let outage = format!("+{}", "-".repeat(UNACKNOWLEDGED_MAX + 1));
+        assert_eq!(allowed(&outage), None);
+        assert!(allowed(&(outage + "+")).is_some());
+    }
 }
