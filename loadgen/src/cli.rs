@@ -230,7 +230,7 @@ pub(crate) enum Command {
     /// Print a result as HTML, JUnit XML, Markdown or CSV.
     #[command(after_help = crate::export::EXAMPLES)]
     Report(crate::export::Options),
-    /// Compare two results, and optionally fail on a regression.
+    /// Compare a result with baselines, and optionally fail on a regression.
     #[command(after_help = crate::compare::EXAMPLES)]
     Compare(crate::compare::Options),
     /// Check that a portal or an agent follows the protocol.

@@ -1,13 +1,15 @@
-//! `loadgen compare`: prints the differences between two results.
+//! `loadgen compare`: prints the differences between a result and its baselines.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use console::Usage;
 use console::options::yes_or_no;
 use console::output::{one_line, print_diagnostic, print_line};
 use record::{Decision, Exit};
-use report::compare::Comparison;
+use report::compare::{BaselineComparison, Limits, Statistic};
+use scenario::read_duration;
 use serde_json::json;
 
 use crate::result_file::read;
@@ -16,6 +18,7 @@ pub(crate) const EXAMPLES: &str = "\
 Examples:
   loadgen compare before after
   loadgen compare before after --threshold 20
+  loadgen compare baselines/*.json after --threshold 40 --min-change 5ms --fail-on p1,errors
 
 Exit codes:
   0    no regression, or no --threshold
@@ -27,14 +30,21 @@ Exit codes:
 pub(crate) struct Options {
     /// The earlier result.json, or its directory.
     baseline: PathBuf,
-    /// The later result.json, or its directory.
-    candidate: PathBuf,
+    /// Any further baselines, and last the candidate: the later result.json, or its directory.
+    #[arg(value_name = "RESULT", required = true)]
+    others: Vec<PathBuf>,
     /// Fail if a percentile or the throughput is worse by more than this percentage.
     #[arg(long, value_name = "PERCENT", value_parser = percent, env = "LOADGEN_THRESHOLD")]
     threshold: Option<f64>,
     /// With --threshold, also fail if an error rate rises by more than this many percentage points.
     #[arg(long, value_name = "POINTS", value_parser = percent, default_value = "1", requires = "threshold", env = "LOADGEN_ERROR_THRESHOLD")]
     error_threshold: f64,
+    /// With --threshold, accept a response time that rises by less than this, such as 5ms.
+    #[arg(long, value_name = "D", value_parser = read_duration, requires = "threshold", env = "LOADGEN_MIN_CHANGE")]
+    min_change: Option<Duration>,
+    /// With --threshold, fail only on these of p1, p50, p95, p99, throughput and errors. The default is all but p1, which varies least on a shared machine.
+    #[arg(long, value_name = "LIST", value_parser = statistic, value_delimiter = ',', requires = "threshold", env = "LOADGEN_FAIL_ON")]
+    fail_on: Vec<Statistic>,
     /// Print JSON.
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
     json: bool,
@@ -48,26 +58,44 @@ pub(crate) fn percent(text: &str) -> Result<f64, &'static str> {
         .ok_or("expected a percentage, such as 20 or 2.5%")
 }
 
+fn statistic(text: &str) -> Result<Statistic, &'static str> {
+    Statistic::ALL
+        .into_iter()
+        .find(|it| it.name() == text.trim())
+        .ok_or("expected p1, p50, p95, p99, throughput or errors")
+}
+
 pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
-    let comparison = report::compare::compare(
-        &read(&options.baseline)?.released,
-        &read(&options.candidate)?.released,
-    );
-    let decision = options
-        .threshold
-        .map(|percent| comparison.decide(percent, options.error_threshold));
+    let mut baselines = Vec::new();
+    let mut latest = read(&options.baseline)?.released;
+    for path in &options.others {
+        baselines.push(latest);
+        latest = read(path)?.released;
+    }
+    let compared = BaselineComparison::new(&Vec::from_iter(&baselines), &latest, &options.fail_on);
+    let decision = options.threshold.map(|percent| {
+        let mut limits = Limits::new(percent, options.error_threshold);
+        limits.min_change = options.min_change.unwrap_or_default().into();
+        limits.fail_on.clone_from(&options.fail_on);
+        compared.decide(&limits)
+    });
     if options.json {
-        let mut output = json!(comparison);
+        let mut output = json!(compared.comparison);
+        output["baselines"] = json!(compared.baselines);
+        for (row, range) in compared.ranges.iter().enumerate() {
+            output["rows"][row]["baseline_range"] = json!(range);
+        }
         output["verdict"] = json!(decision.as_ref().and_then(Decision::verdict));
         print_line(&output.to_string());
     } else {
-        print(&comparison);
+        print(&compared);
         decision.iter().for_each(console::run::print_verdict);
     }
     Ok(decision.map_or(Exit::Held, |it| it.exit))
 }
 
-fn print(comparison: &Comparison) {
+fn print(compared: &BaselineComparison) {
+    let comparison = &compared.comparison;
     for reason in &comparison.incomparable {
         print_diagnostic(&one_line(&format!(
             "warning: the runs are not comparable: {reason}"
@@ -76,7 +104,12 @@ fn print(comparison: &Comparison) {
     for warning in &comparison.warnings {
         print_diagnostic(&one_line(&format!("warning: {warning}")));
     }
-    let row = |[endpoint, statistic, a, b, change, assessment]: [&str; 6]| {
+    let row = |[endpoint, statistic, a, b, change, assessment, range]: [&str; 7]| {
+        let assessment = if compared.baselines > 1 {
+            format!("{assessment:<17}{range}")
+        } else {
+            assessment.to_owned()
+        };
         print_line(&format!(
             "{endpoint:<11}{statistic:<11}{a:>10}{b:>11}{change:>12}  {assessment}"
         ));
@@ -88,8 +121,9 @@ fn print(comparison: &Comparison) {
         "candidate",
         "change",
         "assessment",
+        "range of baselines",
     ]);
-    for it in &comparison.rows {
+    for (it, [lowest, highest]) in comparison.rows.iter().zip(&compared.ranges) {
         let change = match it.statistic {
             "errors" => format!("{:+.1} pp", it.change),
             _ if it.change.is_finite() => format!("{:+.1} %", it.change),
@@ -102,6 +136,7 @@ fn print(comparison: &Comparison) {
             &it.candidate.to_string(),
             &change,
             it.assessment,
+            &format!("{lowest} to {highest}"),
         ]);
     }
 }

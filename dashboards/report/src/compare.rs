@@ -1,11 +1,19 @@
-//! Compares two results by endpoint.
+//! Compares results by endpoint.
 //!
 //! A difference is noise if the 95 % confidence intervals overlap. They cover sampling error within a run, not the variation of the
-//! machine between runs.
+//! machine between runs, which only several baselines show.
 
-use record::{Decision, Endpoint, Exit, Histogram, Micros, Quantity, RunResult, Verdict, requests};
+mod baselines;
+mod limits;
+
+use record::{Decision, Endpoint, Histogram, Micros, Quantity, RunResult, Verdict, requests};
 use serde::Serialize;
 
+#[doc(hidden)]
+pub use self::{
+    baselines::BaselineComparison,
+    limits::{Limits, Statistic},
+};
 use crate::tables::is_virtual;
 
 const Z: f64 = 1.96;
@@ -34,32 +42,7 @@ pub struct Comparison {
 impl Comparison {
     /// The verdict for the thresholds of [`Difference::is_regression`].
     pub fn decide(&self, percent: f64, error_points: f64) -> Decision {
-        let regressions: Vec<_> = self
-            .rows
-            .iter()
-            .filter(|it| it.is_regression(percent, error_points))
-            .map(|it| format!("{} {}", it.endpoint, it.statistic))
-            .collect();
-        let has_samples = self
-            .rows
-            .iter()
-            .any(|it| it.statistic == "p50" && it.assessment != TOO_FEW_SAMPLES);
-        let (exit, reason) = match self.incomparable.first() {
-            Some(reason) => (
-                Exit::NothingToJudge,
-                format!("the runs are not comparable: {reason}"),
-            ),
-            None if !regressions.is_empty() => (
-                Exit::NotHeld,
-                format!("regression in {}", regressions.join(", ")),
-            ),
-            None if !has_samples => (
-                Exit::NothingToJudge,
-                "too few successful requests; run longer".to_owned(),
-            ),
-            None => (Exit::Held, format!("no regression beyond {percent} %")),
-        };
-        Decision { exit, reason }
+        Limits::new(percent, error_points).decide(self, 1)
     }
 }
 
@@ -104,13 +87,19 @@ struct Estimate {
 
 /// Compares the measurement windows of two runs.
 pub fn compare(baseline: &RunResult, candidate: &RunResult) -> Comparison {
+    BaselineComparison::new(&[baseline], candidate, &[]).comparison
+}
+
+fn unreliability(name: &str, run: &RunResult) -> Option<String> {
+    matches!(run.verdict, Verdict::Overloaded | Verdict::Aborted)
+        .then(|| format!("the {name} ended as {}", run.verdict.capitals()))
+}
+
+/// Whether `baseline` suits `candidate`, as a comparison without rows.
+fn setup_differences(baseline: &RunResult, candidate: &RunResult) -> Comparison {
     let differs = |property: &str, get: fn(&RunResult) -> String| {
         let (a, b) = (get(baseline), get(candidate));
         (a != b).then(|| format!("{property}: {a} in the baseline, {b} in the candidate"))
-    };
-    let unreliable = |name, it: &RunResult| {
-        matches!(it.verdict, Verdict::Overloaded | Verdict::Aborted)
-            .then(|| format!("the {name} ended as {}", it.verdict.capitals()))
     };
     let incomparable = [
         differs("capacity", |it| match &it.capacity {
@@ -145,8 +134,7 @@ pub fn compare(baseline: &RunResult, candidate: &RunResult) -> Comparison {
                 .count()
                 .to_string()
         }),
-        unreliable("baseline", baseline),
-        unreliable("candidate", candidate),
+        unreliability("baseline", baseline),
     ];
     let warnings = [
         differs("target", |it| {
@@ -167,27 +155,10 @@ pub fn compare(baseline: &RunResult, candidate: &RunResult) -> Comparison {
             it.run.versions.values().cloned().collect()
         }),
     ];
-    let mut rows = Vec::new();
-    if [baseline, candidate].into_iter().any(enrolls_in_warm_up) {
-        rows.extend(WHOLE_RUN.into_iter().filter_map(|(statistic, quantile)| {
-            let [a, b] = [baseline, candidate].map(|it| enrollment_percentile(it, quantile));
-            Some(difference(Endpoint::Enroll, statistic, &a?, &b?))
-        }));
-    }
-    for &endpoint in Endpoint::ALL.iter().filter(|it| {
-        baseline.figures.endpoints[**it].ended + candidate.figures.endpoints[**it].ended > 0
-    }) {
-        let pairs = estimates(baseline, endpoint)
-            .into_iter()
-            .zip(estimates(candidate, endpoint));
-        rows.extend(pairs.filter_map(|((statistic, a), (_, b))| {
-            Some(difference(endpoint, statistic, &a?, &b?))
-        }));
-    }
     Comparison {
         incomparable: incomparable.into_iter().flatten().collect(),
         warnings: warnings.into_iter().flatten().collect(),
-        rows,
+        rows: Vec::new(),
     }
 }
 
@@ -197,10 +168,14 @@ fn difference(
     a: &Estimate,
     b: &Estimate,
 ) -> Difference {
+    // Without a lower bound, the candidate could not be worse whatever its value.
+    let is_unbounded = a.high.is_infinite()
+        || b.high.is_infinite()
+        || (statistic == Statistic::P1.name() && b.low == 0.0 && b.value > 0.0);
     let assessment = match b.low > a.high || b.high < a.low {
         true if (b.value > a.value) == (statistic == "throughput") => "better",
         true => WORSE,
-        false if a.high.is_infinite() || b.high.is_infinite() => TOO_FEW_SAMPLES,
+        false if is_unbounded => TOO_FEW_SAMPLES,
         false => "within noise",
     };
     let base = if statistic == "errors" || a.value == b.value {
@@ -218,7 +193,7 @@ fn difference(
     }
 }
 
-fn estimates(result: &RunResult, endpoint: Endpoint) -> [(&'static str, Option<Estimate>); 5] {
+fn estimate(result: &RunResult, endpoint: Endpoint, statistic: Statistic) -> Option<Estimate> {
     let mut times = Histogram::new();
     for (_, _, cell) in result
         .samples
@@ -237,18 +212,16 @@ fn estimates(result: &RunResult, endpoint: Endpoint) -> [(&'static str, Option<E
         low: value - margin,
         high: value + margin,
     });
-    [
-        ("p50", percentile(&times, 0.5)),
-        ("p95", percentile(&times, 0.95)),
-        ("p99", percentile(&times, 0.99)),
-        ("throughput", throughput),
-        (
-            "errors",
-            statistics
-                .error_share
-                .map(|it| share(it, statistics.ended as f64)),
-        ),
-    ]
+    match statistic {
+        Statistic::P1 => percentile(&times, 0.01),
+        Statistic::P50 => percentile(&times, 0.5),
+        Statistic::P95 => percentile(&times, 0.95),
+        Statistic::P99 => percentile(&times, 0.99),
+        Statistic::Throughput => throughput,
+        Statistic::Errors => statistics
+            .error_share
+            .map(|it| share(it, statistics.ended as f64)),
+    }
 }
 
 /// The interval between two order statistics, which assumes no particular distribution.

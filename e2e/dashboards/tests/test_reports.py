@@ -148,6 +148,68 @@ def test_compare(loadgen):
     assert [it["assessment"] for it in rows if it["endpoint"] == "sync"] == ["better"] * 3 + ["within noise"] * 2
 
 
+def runs_with_delays(loadgen, *delays):
+    """Results of one scenario, as if the portal had taken that many more milliseconds. Each is named after its delay."""
+    run = None
+    for delay in delays:
+        loadgen("sim", scenario(f'{{ delay = "{delay}ms" }}'), "--out=out")
+        result = json.loads(Path("out/result.json").read_text())
+        run = run or result["run"]
+        Path(delay).write_text(json.dumps(result | {"run": run}))
+
+
+def test_compare_uses_the_range_of_several_baselines(loadgen):
+    runs_with_delays(loadgen, "100", "110", "180", "200", "300")
+    loadgen("compare", "110", "--threshold", "10", "180", exits=1)
+    baselines = ["compare", "200", "100", "110", "--threshold=10"]
+    assert "outside the range of 3 baselines" in loadgen(*baselines, "180").stdout
+    output = json.loads(loadgen(*baselines, "300", "--json", exits=1).stdout)
+
+    def sync_p50(output):
+        return next(it for it in output["rows"] if (it["endpoint"], it["statistic"]) == ("sync", "p50"))
+
+    alone = {it: sync_p50(json.loads(loadgen("compare", it, it, "--json").stdout))["baseline"] for it in ("100", "110", "200")}
+    assert sync_p50(output)["baseline"] == alone["110"]
+    assert sync_p50(output)["baseline_range"] == [alone["100"], alone["200"]]
+
+
+def test_compare_leaves_out_unsuitable_baselines(loadgen):
+    runs_with_delays(loadgen, "100", "300")
+    done = loadgen("compare", "100", "100", OLD_RESULT, "300", "300", "--threshold=10", exits=1)
+    for warning in ["2 is left out: it repeats", "3 is left out: scenario", "4 is left out: the baseline is the candidate"]:
+        assert warning in done.stderr
+    loadgen("compare", OLD_RESULT, "300", "300", "--threshold=10", exits=5)
+
+
+def test_compare_fails_only_on_changes_that_matter(loadgen):
+    runs_with_delays(loadgen, "100", "200")
+    compare = ["compare", "100", "200", "--threshold=10"]
+    loadgen(*compare, "--min-change=90ms", exits=1)
+    assert "PASS no regression beyond 10 % and 120 ms" in loadgen(*compare, "--min-change=120ms").stdout
+    assert loadgen(*compare, "--fail-on=p95,errors", exits=1).stdout.endswith("FAIL regression in sync p95\n")
+    assert "in throughput, errors" in loadgen(*compare, "--fail-on=throughput,errors").stdout
+    for wrong in ["--min-change=5", "--fail-on=p42", "--fail-on="]:
+        assert wrong.split("=")[0] in loadgen(*compare, wrong, exits=2).stderr
+
+
+@pytest.mark.parametrize(("agents", "exits"), [(2, 5), (100, 1)])
+def test_compare_of_p1_needs_enough_requests(loadgen, agents, exits):
+    for delay in ("100ms", "200ms"):
+        Path("p1.toml").write_text(ALWAYS_DELAYED.replace("DELAY", delay))
+        loadgen("sim", "p1.toml", f"--agents={agents}", "--out", delay)
+    fast, slow = (json.loads(Path(name, "result.json").read_text()) for name in ("100ms", "200ms"))
+    Path("slow.json").write_text(json.dumps(slow | {"run": fast["run"]}))
+    loadgen("compare", "100ms", "slow.json", "--threshold=10", "--fail-on=p1", exits=exits)
+
+
+ALWAYS_DELAYED = """
+name = "delayed"
+duration = "10m"
+population = [{ name = "nodes", count = 2 }]
+timeline = [{ at = "0s", do.inject = { name = "f", fault.delay = "DELAY" } }]
+expect = [{ enrolled = { exactly = "all" } }]
+"""
+
 CHECKED = """
 name = "checked"
 duration = "2s"
