@@ -8,7 +8,9 @@
 mod decode;
 mod patterns;
 mod set;
+mod words;
 
 pub use self::decode::find_unescaped;
 pub use self::patterns::Patterns;
 pub use self::set::{REDACTED, SecretSet, VALUE_BYTES_MIN, replace_ranges};
+pub use self::words::{SECRET_WORDS, has_secret_word};

@@ -150,19 +150,11 @@ fn shareable(mut line: Line) -> Line {
     line
 }
 
-/// Substrings of the names of fields that hold secrets, sealed boxes or key proofs.
-const SECRET_NAME_FRAGMENTS: [&str; 16] = [
-    "token",
-    "secret",
+/// Substrings of the names of fields that hold secrets, sealed boxes or key proofs, besides [`redaction::SECRET_WORDS`].
+const SECRET_NAME_FRAGMENTS: [&str; 8] = [
     "passw",
-    "passphrase",
     "pwd",
-    "access_key",
-    "api_key",
-    "apikey",
     "private",
-    "authorization",
-    "credential",
     "cookie",
     "kubeconfig",
     "sealed",
@@ -176,9 +168,10 @@ fn redact_secrets(value: &mut Value) {
         Value::Object(fields) => {
             for (name, value) in fields {
                 let name = name.to_ascii_lowercase();
-                if SECRET_NAME_FRAGMENTS
-                    .iter()
-                    .any(|fragment| name.contains(fragment))
+                if redaction::has_secret_word(&name)
+                    || SECRET_NAME_FRAGMENTS
+                        .iter()
+                        .any(|fragment| name.contains(fragment))
                 {
                     *value = REDACTED.into();
                 } else {

@@ -48,19 +48,6 @@ pub const SECTION_LINES_MAX: usize = 2_000;
 /// The replacement for a redacted line.
 const REDACTED: &str = "[a line that may hold a secret was left out]";
 
-/// Lower-case keywords that indicate a secret in a line from any program.
-const SECRET_KEYWORDS: [&str; 9] = [
-    "token",
-    "secret",
-    "password",
-    "passwd",
-    "authorization",
-    "bearer",
-    "private key",
-    "access-key",
-    "access_key",
-];
-
 /// Builds a bundle from the lines that the host collected.
 pub fn bundle(collected: impl IntoIterator<Item = (Section, Vec<LogLine>)>) -> DiagCollectResult {
     let redact = |lines: Vec<LogLine>| lines.into_iter().map(without_secret).collect();
@@ -101,12 +88,9 @@ fn pack(mut sections: Vec<(Section, Vec<String>)>) -> DiagCollectResult {
 
 /// Returns the line, or a placeholder if it may contain a secret.
 pub fn without_secret(line: LogLine) -> String {
-    let lower = line.as_str().to_lowercase();
     // k3s tokens begin with `K10`, a hash and two colons.
     let is_k3s_token = line.as_str().contains("K10") && line.as_str().contains("::");
-    let has_keyword = SECRET_KEYWORDS
-        .iter()
-        .any(|keyword| lower.contains(keyword));
+    let has_keyword = redaction::has_secret_word(line.as_str());
     if (is_k3s_token || has_keyword) && !mutant!("collects-secrets") {
         REDACTED.to_owned()
     } else {

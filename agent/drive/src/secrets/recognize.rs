@@ -5,9 +5,8 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-/// The ends of the words that mark a name as that of a credential, as in `PGPASSWORD`.
-const SENSITIVE: &str = "auth authentication authorization bearer cookie credential credentials creds jwt key pass passphrase passwd \
-                         password pw pwd secret secrets session sessionid sig signature token";
+/// The ends of the words that mark a name as that of a credential, as in `PGPASSWORD`, besides [`redaction::SECRET_WORDS`].
+const SENSITIVE: &str = "auth authentication cookie credentials creds jwt key pass pw pwd secrets session sessionid sig signature";
 /// The words of a name that only describes a credential.
 const DESCRIPTIVE: &str = "cluster count desktop dir file host method mode name path port stdin timeout ttl type url user username version";
 /// Standard and conventional headers whose values are public. A part of a name shows nothing: `X-Origin-Verify` holds a secret.
@@ -35,7 +34,8 @@ fn has_word(name: &str, list: &str, matches: fn(&str, &str) -> bool) -> bool {
 /// Whether a header, field, option or variable of this name probably holds a credential.
 pub fn is_sensitive_name(name: &str) -> bool {
     let last = name.rsplit(['-', '_', '.']).next().unwrap_or(name);
-    has_word(name, SENSITIVE, |word, end| word.ends_with(end))
+    let mut lists = redaction::SECRET_WORDS.iter().chain([&SENSITIVE]);
+    lists.any(|ends| has_word(name, ends, |word, end| word.ends_with(end)))
         && !has_word(last, DESCRIPTIVE, str::eq)
 }
 

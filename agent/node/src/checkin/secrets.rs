@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use protocol::checkin::RawSnapshot;
-use redaction::SecretSet;
+use redaction::{SecretSet, has_secret_word};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -15,18 +15,6 @@ const HIDDEN: &str = "(not shown)";
 const SECRET_BYTES_MIN: usize = 4;
 /// The snapshot fields that have secrets.
 const SECRET_FIELDS: [&str; 3] = ["password", "privateKey", "secret"];
-/// Words that suggest a secret, in lower case and without `_` and `-`.
-const SECRET_WORDS: [&str; 9] = [
-    "apikey",
-    "authorization",
-    "bearer",
-    "credential",
-    "passphrase",
-    "passwd",
-    "password",
-    "secret",
-    "token",
-];
 /// The length from which a word of letters and digits looks like a key.
 const OPAQUE_BYTES_MIN: usize = 32;
 
@@ -102,14 +90,13 @@ impl Secrets {
     }
 
     fn may_have_secret(&self, line: &str) -> bool {
-        let plain = line.to_ascii_lowercase().replace(['_', '-'], "");
         let has_login = |word: &str| word.rsplit_once('@').is_some_and(|it| it.0.contains(':'));
         let is_opaque = |word: &str| {
             word.len() >= OPAQUE_BYTES_MIN && word.contains(|c: char| c.is_ascii_digit())
         };
         let mut words = line.split(|c: char| !c.is_ascii_alphanumeric() && !"+/_-".contains(c));
         !self.0.find(line).is_empty()
-            || SECRET_WORDS.iter().any(|word| plain.contains(word))
+            || has_secret_word(line)
             || line.split_whitespace().any(has_login)
             || words.any(is_opaque)
     }
