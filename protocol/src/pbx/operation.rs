@@ -367,7 +367,7 @@ pub struct ClusterRestoreResult {
     pub snapshot: SnapshotName,
     /// Nodes that did not rejoin (OP-4).
     pub forgotten_nodes: Vec<NodeName>,
-    /// Revoked accounts that the snapshot restored and that were deleted again.
+    /// The issued accounts in the snapshot, all of which were deleted.
     pub revoked: Vec<String>,
 }
 

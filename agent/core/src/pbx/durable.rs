@@ -95,7 +95,7 @@ pub struct Durable {
     /// The days on which this agent has run.
     #[serde(default)]
     pub days: Days,
-    /// Access revocations, which must survive a restore.
+    /// The access revocations that agents up to 0.4.0 recorded. The next restore clears them.
     #[serde(default)]
     pub revocations: Option<Box<Revocations>>,
     /// The previous state was unreadable (FILE-13), so the first operation that the portal offers
@@ -366,8 +366,7 @@ pub enum StepData {
     },
     /// For `cluster.restore`.
     ClusterRestore {
-        /// In `forget_stale_nodes`, once the accounts are listed: revoked accounts that the
-        /// snapshot brought back.
+        /// The issued accounts in the snapshot, once they are listed.
         #[serde(default)]
         revoked: Option<RestoredAccounts>,
         /// After `forget_stale_nodes`: the nodes that did not come back.
@@ -457,7 +456,7 @@ pub struct PreUpgradeState {
     pub deployments: Vec<String>,
 }
 
-/// Revoked accounts that a restore brought back.
+/// The issued accounts that a restore brought back.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestoredAccounts {

@@ -188,10 +188,6 @@ impl OperationRunner {
             next_sequence: 1,
             data,
         }));
-        if let Ok(params) = Params::of(offer) {
-            let time = shared.time();
-            steps::record_acceptance(shared.journal.change(), &params, time);
-        }
         let (operation, kind) = (offer.id.clone(), offer.kind.clone());
         shared.log(LogEvent::OperationAccepted { operation, kind });
         self.begin_step(shared, first);

@@ -190,25 +190,20 @@ fn restore(id: &str) -> OperationOffer {
     )
 }
 
-// Revoked access stays revoked even if a snapshot brings it back. Access that was issued later
-// is unaffected.
+// rule OP-2: another server may have revoked any of them.
 #[test]
-fn r_60_restore_revokes_access_again() {
+fn restore_deletes_every_issued_account() {
     let mut world = World::enrolled();
-    let revoke = offer(
-        "op_1",
-        &Params::AccessRevoke(AccessRevokeParams::Subject("ann".into())),
-    );
-    run_to_result(&mut world, &revoke);
-    let (old, new, other) = (
+    let accounts = [
         account("ann", Role::Admin, 0),
-        account("ann", Role::View, 86_400),
         account("bob", Role::View, 0),
-    );
-    world.crash();
-    world.node.accounts = vec![old.clone(), new, other];
+    ];
+    world.node.accounts = accounts.to_vec();
     let output = run_to_result(&mut world, &restore("op_2"));
-    assert_eq!(output["revoked"], json!([old.name.to_string()]));
+    assert_eq!(
+        output["revoked"],
+        json!(accounts.map(|it| it.name.to_string()))
+    );
     let names: Vec<&str> = world.tasks();
     assert_eq!(
         names[3..],
@@ -227,29 +222,41 @@ fn r_60_restore_revokes_access_again() {
     let mut world = World::enrolled();
     let output = run_to_result(&mut world, &restore("op_1"));
     assert_eq!(output["revoked"], json!([]));
-    assert!(
-        !world.tasks().contains(&"ListAccounts"),
-        "nothing was revoked here"
-    );
 }
 
-// A revocation counts as soon as it is stored, regardless of the operation's outcome.
+// rule OP-2
 #[test]
-fn r_60_failed_revocation_is_remembered() {
-    let mut world = World::enrolled();
-    world.node.failures = vec![("ListAccounts", failure("the API hangs"))];
-    world.offer(&offer(
-        "op_1",
-        &Params::AccessRevoke(AccessRevokeParams::Everyone),
-    ));
-    assert_eq!(
-        world.run_operation().last().unwrap().state,
-        EventState::Failed
-    );
+fn restore_that_0_4_0_began_also_deletes_the_accounts_that_it_kept() {
     let ann = account("ann", Role::Admin, 0);
-    world.node.accounts = vec![ann.clone()];
-    let output = run_to_result(&mut world, &restore("op_2"));
-    assert_eq!(output["revoked"], json!([ann.name.to_string()]));
+    let bob = account("bob", Role::Admin, 0);
+    for task in ["StartK3sAgain", "ForgetStaleNodes"] {
+        let mut world = World::enrolled();
+        world.node.accounts = vec![ann.clone()];
+        world.node.block_on = Some(task);
+        world.offer(&restore("op_1"));
+        while world.node.blocked.is_none() {
+            world.sync();
+            world.respond_to_sync(None, None);
+            world.settle();
+        }
+        // That version has deleted the one account that it had revoked itself.
+        let revocations = Arc::make_mut(&mut world.disk)
+            .revocations
+            .get_or_insert_default();
+        revocations.revoke(ann.name.subject.clone(), ann.asked_at);
+        world.node.accounts = vec![bob.clone()];
+        world.node.block_on = None;
+        world.crash();
+        let result = world.run_operation().pop().unwrap().result.unwrap();
+        let result: Value = serde_json::from_str(result.get()).unwrap();
+        assert_eq!(
+            result["revoked"],
+            json!([ann.name.to_string(), bob.name.to_string()])
+        );
+        let deletion = Task::DeleteAccounts(vec![ann.name.clone(), bob.name.clone()]);
+        assert!(world.node.performed.contains(&deletion));
+        assert_eq!(world.disk.revocations, None);
+    }
 }
 
 // rule OP-10: the bucket is listed with the credentials under test, not the ones in use.

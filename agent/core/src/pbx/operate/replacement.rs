@@ -18,13 +18,14 @@ use crate::pbx::verification::Verification;
 #[derive(Debug, Default)]
 pub(super) struct Replacement {
     verification: Verification,
-    /// After a failure, the revoked accounts are left to the last step.
+    /// After a failure, the issued accounts are left to the last step.
     postpones_revocations: bool,
     undo: Option<Undo>,
 }
 
 impl Replacement {
     /// Revoked tokens work until their restored accounts are deleted, so that does not wait for the verification.
+    /// Only the restored data changes, so an undo returns to the previous accounts.
     fn revocation_task(&self, shared: &Shared) -> Option<Task> {
         let running = shared.journal.operation.as_deref()?;
         restore::revocation_task(&shared.journal, &running.data)

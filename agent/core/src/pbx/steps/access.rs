@@ -1,12 +1,8 @@
-//! `access.issue` and `access.revoke` (OP-7, OP-8). A revocation is stored on the node, because restoring an older
-//! snapshot would bring the account back.
+//! `access.issue` and `access.revoke` (OP-7, OP-8).
 //!
 //! A token never leaves the host in plaintext. It is sealed to the agent's own key and stored that
 //! way between steps, so a crash neither loses nor exposes it. The resulting kubeconfig can be
 //! decrypted only by the requester.
-//!
-//! Revocations are stored and applied again after a restore, which brings deleted accounts back.
-//! Beyond 1,000 subjects the oldest is widened to everyone, so forgetting never restores access.
 
 use protocol::internal::{OperationResult, Params};
 use protocol::pbx::operation::{
@@ -127,24 +123,6 @@ pub(super) fn issue_result(data: &StepData) -> Option<OperationResult> {
     }))
 }
 
-/// Records a revocation when the operation is accepted, not when it ends, so that it stays in
-/// effect if the operation fails halfway.
-pub(super) fn record_revocation(
-    durable: &mut Durable,
-    params: &AccessRevokeParams,
-    time: Timestamp,
-) {
-    let revocations = durable.revocations.get_or_insert_default();
-    match params {
-        AccessRevokeParams::Subject(subject) => {
-            for hash in hashes(subject) {
-                revocations.revoke(hash, time);
-            }
-        }
-        AccessRevokeParams::Everyone => revocations.revoke_everyone(time),
-    }
-}
-
 /// Lists the accounts before deleting them, so that the result is complete even after a crash.
 pub(super) fn next_revoke_action(step: Step, data: &StepData) -> Option<StepAction> {
     match (step, data) {
@@ -190,16 +168,6 @@ pub(super) fn revoke_result(accounts: &[AccountName]) -> OperationResult {
     OperationResult::AccessRevoke(AccessRevokeResult {
         deleted: names(accounts),
     })
-}
-
-/// Selects the revoked accounts, which a restored snapshot has brought back.
-pub(super) fn still_revoked(durable: &Durable, accounts: Vec<Account>) -> Vec<AccountName> {
-    let revocations = durable.revocations.as_deref();
-    let is_revoked = |account: &Account| {
-        revocations.is_some_and(|it| it.include(&account.name.subject, account.asked_at))
-    };
-    let accounts = accounts.into_iter().filter(is_revoked);
-    accounts.map(|account| account.name).collect()
 }
 
 pub(super) fn names(accounts: &[AccountName]) -> Vec<String> {

@@ -4,7 +4,7 @@
 //! | Module | Kinds |
 //! |---|---|
 //! | [`snapshot`], [`restore`] | `snapshot.save`, `cluster.restore` |
-//! | [`access`] | `access.issue`, `access.revoke`; revocations after a restore |
+//! | [`access`] | `access.issue`, `access.revoke` |
 //! | [`bucket`], [`diagnose`] | `s3.verify`, `diag.collect` |
 //! | [`upgrade`] | `cluster.upgrade` |
 //! | [`servers`] | `server.rejoin`, `node.drain`, `node.forget` |
@@ -62,13 +62,6 @@ pub(super) fn begin(
         Params::NodeDrain(params) => servers::begin_drain(params),
         Params::NodeForget(params) => servers::begin_forget(params, facts),
         Params::ClusterUpgrade(_) => upgrade::begin(facts),
-    }
-}
-
-/// Records the state that is persisted with the operation, before its first step.
-pub(super) fn record_acceptance(durable: &mut Durable, params: &Params, time: Timestamp) {
-    if let Params::AccessRevoke(params) = params {
-        access::record_revocation(durable, params, time);
     }
 }
 

@@ -1,5 +1,7 @@
-//! `cluster.restore`: restores the cluster from a snapshot (OP-2, OP-4), and removes access that
-//! was revoked since.
+//! `cluster.restore`: restores the cluster from a snapshot (OP-2, OP-4), and deletes the issued accounts in it.
+//!
+//! A snapshot brings back accounts that were revoked since, and no server knows the revocations of all others. So all issued accounts
+//! go. Their tokens last a day at most, and can be issued again.
 
 use protocol::internal::{OperationResult, Params};
 use protocol::pbx::operation::{
@@ -51,20 +53,22 @@ pub(super) fn next_action(
     }))
 }
 
-/// The next task towards deleting the revoked accounts that the snapshot brought back.
+/// The next task towards deleting the issued accounts in the restored data.
 pub(in crate::pbx) fn revocation_task(durable: &Durable, data: &StepData) -> Option<Task> {
     let StepData::ClusterRestore { revoked, .. } = data else {
         return None;
     };
     match revoked {
-        None if durable.revocations.is_some() => Some(Task::ListAccounts),
+        None => Some(Task::ListAccounts),
+        // An agent up to 0.4.0 began this restore, and selected only the accounts in its record of revocations.
+        Some(_) if durable.revocations.is_some() => Some(Task::ListAccounts),
         Some(RestoredAccounts::Found(accounts)) => Some(Task::DeleteAccounts(accounts.clone())),
-        None | Some(RestoredAccounts::Deleted(_)) => None,
+        Some(RestoredAccounts::Deleted(_)) => None,
     }
 }
 
 pub(super) fn handle_output(
-    durable: &Durable,
+    durable: &mut Durable,
     step: Step,
     data: &mut StepData,
     output: TaskOutput,
@@ -77,14 +81,19 @@ pub(super) fn handle_output(
         return Err(unexpected_output(&output));
     };
     match (step, revoked, output) {
-        (
-            Step::WaitApi | Step::ForgetStaleNodes,
-            revoked @ None,
-            TaskOutput::Accounts(accounts),
-        ) => {
-            *revoked = Some(RestoredAccounts::Found(access::still_revoked(
-                durable, accounts,
-            )));
+        (Step::WaitApi | Step::ForgetStaleNodes, revoked, TaskOutput::Accounts(accounts)) => {
+            let mut names = match revoked.take() {
+                Some(RestoredAccounts::Found(names) | RestoredAccounts::Deleted(names)) => names,
+                None => Vec::new(),
+            };
+            names.retain(|name| accounts.iter().all(|account| account.name != *name));
+            names.extend(accounts.into_iter().map(|account| account.name));
+            *revoked = Some(if names.is_empty() {
+                RestoredAccounts::Deleted(names)
+            } else {
+                RestoredAccounts::Found(names)
+            });
+            durable.revocations = None;
             Ok(Progress::Continue)
         }
         (_, Some(revoked @ RestoredAccounts::Found(_)), TaskOutput::Plain) => {

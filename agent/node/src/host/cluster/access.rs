@@ -16,7 +16,7 @@ use serde_json::json;
 use super::{ApiError, Cluster, NAMESPACE, Result, named, post_params, uid};
 
 pub(super) const LABEL: &str = "pbx.io/access";
-/// When access was requested, in Unix milliseconds. After a restore it shows whether a revocation came later.
+/// When access was requested, in Unix milliseconds. After a restore, agents up to 0.4.0 compare it with their revocations.
 const REQUESTED_AT: &str = "pbx.io/asked-at";
 /// The API's port if the kubeconfig names none.
 const PORT: u16 = 6443;
