@@ -10,7 +10,7 @@
 //! | ask | The agent observes the node, sends the request and checks that the response's secrets decrypt |
 //! | store_answer | The host writes `bootstrap.json`; the identity is valid only after that |
 //! | drop_token | The host deletes the token |
-//! | write_k3s, start_k3s, wait_api, write_secrets | The host brings k3s up |
+//! | write_k3s, start_k3s, wait_api, write_secrets | The host brings k3s up, unless it is fenced |
 //!
 //! The pacer decides when to retry after an error status. This module only decides whether the
 //! error code invalidates the token.
@@ -387,7 +387,9 @@ impl Enroller {
             (EnrollStep::WaitApi, TaskOutput::Plain) => {
                 begin_step(shared, EnrollStep::WriteSecrets);
             }
-            (EnrollStep::WriteSecrets, TaskOutput::Plain) => {
+            // A fenced server must sync to receive its rejoin. The cluster that it joins has the Secrets.
+            (EnrollStep::StartK3s, TaskOutput::Fenced)
+            | (EnrollStep::WriteSecrets, TaskOutput::Plain) => {
                 shared.journal.change().enrollment = None;
                 if let Some(identity) = &shared.journal.identity {
                     let agent = identity.agent_id.clone();

@@ -37,7 +37,7 @@ pub enum Task {
     DropToken,
     /// Writes k3s's configuration and its first-start manifests from `bootstrap.json` (ENR-6, FILE-9, FILE-11).
     WriteK3sConfig,
-    /// Starts k3s as a server, unless it is already running (ENR-6).
+    /// Starts k3s as a server, unless it is already running (ENR-6). In an enrollment, it can return [`TaskOutput::Fenced`].
     StartK3s,
     /// Stops k3s if the preconditions of the following step are met. Otherwise fails without
     /// stopping it.
@@ -460,6 +460,8 @@ pub enum TaskOutput {
     ProgramKeys(Vec<KeyId>),
     /// From [`Task::FetchProgram`]: the download continues in the background. Repeat the task for its result.
     Downloading,
+    /// From [`Task::StartK3s`]: k3s must stay down until the server rejoins (OP-15).
+    Fenced,
 }
 
 impl TaskOutput {
@@ -493,6 +495,7 @@ impl TaskOutput {
             Self::Committed(_) => "committed",
             Self::ProgramKeys(_) => "program keys",
             Self::Downloading => "downloading",
+            Self::Fenced => "fenced",
         }
     }
 }

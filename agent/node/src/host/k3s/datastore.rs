@@ -25,7 +25,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::process::Command;
 
 pub(in crate::host) use self::aside::DataId;
-pub(in crate::host) use self::fence::{FENCE, FenceRecord};
+pub(in crate::host) use self::fence::FenceRecord;
 pub(in crate::host) use self::member::{Condition, condition};
 use super::files::{self, K3sFiles, SNAPSHOTS};
 use super::log::exit_reason;

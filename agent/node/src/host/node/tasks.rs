@@ -19,7 +19,7 @@ use super::{Node, NodeInner};
 use crate::conditions::node as kinds;
 use crate::config;
 use crate::host::credentials::SecretSource as _;
-use crate::host::k3s::datastore::FENCE;
+use crate::host::recovery::fence::FENCED;
 use crate::host::support::{secure_rng, wait};
 use crate::host::task::{LogSink, TaskError, file_error, operation, task_error};
 use crate::host::{backups, drain};
@@ -98,9 +98,10 @@ impl Node<'_> {
             Task::WriteK3sConfig => self.setup().configure_k3s().await?,
             Task::StartK3s => {
                 if self.0.datastore.is_fenced() {
-                    return Err(TaskError(format!(
-                        "a restore has replaced this server's cluster; delete {FENCE} to start k3s with the replaced data"
-                    )));
+                    return match operation(task) {
+                        Ok(_) => Err(task_error(FENCED)),
+                        Err(_) => Ok(TaskOutput::Fenced),
+                    };
                 }
                 self.service().start_k3s().await?;
             }

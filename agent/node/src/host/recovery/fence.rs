@@ -12,7 +12,7 @@ use super::checkpoint::Checkpoints;
 use super::peers::Peers;
 use crate::conditions::{Condition, node as kinds};
 use crate::host::k3s;
-use crate::host::k3s::datastore::{Datastore, FENCE, FenceRecord};
+use crate::host::k3s::datastore::{Datastore, FenceRecord};
 use crate::host::k3s::etcd::{Etcd, Member};
 use crate::host::k3s::service::Service;
 use crate::host::support::now;
@@ -20,6 +20,7 @@ use crate::host::systemd::Units;
 use crate::host::task::TaskError;
 use crate::records;
 
+pub(in crate::host) const FENCED: &str = "k3s is fenced, because a restore on another server has replaced its cluster; send server.rejoin to this server";
 /// The etcd key that names the member which the latest restore created. k3s gives it a new name at each reset.
 const RESTORED_MEMBER: &str = "/pbx-agent/restored-member";
 /// Short, because the requests delay a sync.
@@ -140,10 +141,7 @@ impl Fence<'_> {
         {
             self.service.stop_k3s().await?;
         }
-        Ok(kinds::FENCED.with(format!(
-            "k3s is fenced, because a restore on another server has replaced its cluster; send server.rejoin, or delete {FENCE} to \
-             start the replaced cluster"
-        )))
+        Ok(kinds::FENCED.with(FENCED))
     }
 
     async fn local_k3s(&self) -> Result<LocalK3s, TaskError> {

@@ -190,7 +190,7 @@ impl Peers<'_> {
         };
         running.map_or(Ok(()), |other| {
             Err(TaskError(format!(
-                "k3s still runs on {other}: stop it there first, or send server.rejoin to repair only this server"
+                "k3s still runs on {other}: stop it there first, disable it and end its pods, or send server.rejoin to repair only this server"
             )))
         })
     }

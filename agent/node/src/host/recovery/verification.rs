@@ -115,7 +115,7 @@ impl Verification<'_> {
         let mut findings = if self.datastore.was_reset_by(operation) {
             let failure = self.fence.announce_restore().await.err();
             Vec::from_iter(failure.map(|TaskError(cause)| {
-                format!("the other servers are not fenced, so disable k3s on them: {cause:.200}")
+                format!("the other servers are not fenced, so disable k3s on them and end their pods: {cause:.200}")
             }))
         } else {
             self.saved_nodes.complete().await

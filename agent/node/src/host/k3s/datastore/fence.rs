@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{Datastore, DatastoreError, io_error};
 use crate::host::systemd::Units;
 
-pub(in crate::host) const FENCE: &str = "/var/lib/rancher/k3s/server/db/etcd/pbx-fence";
+const FENCE: &str = "/var/lib/rancher/k3s/server/db/etcd/pbx-fence";
 /// Outlasts the fence, so that the agent does not put back one that the operator has deleted.
 const RECORD: &str = "/var/lib/rancher/k3s/server/db/etcd/pbx-replaced.json";
 const DROP_INS: &str = "/etc/systemd/system/k3s.service.d";
@@ -63,7 +63,9 @@ impl Datastore {
         self.install_fence_drop_in(units).await?;
         let path = self.0.path(FENCE);
         let text = format!(
-            "{EXPLANATION}\nSend server.rejoin, or delete this file to start the replaced cluster.\n"
+            "{EXPLANATION}\nSend server.rejoin to this server.\n\
+             Deleting this file lets k3s revive the replaced cluster, with its data, pods and access, beside the restored one.\n\
+             To do that safely, follow \"Abandon a restore\" in docs/node-operations.md.\n"
         );
         replace(&path, 0o600, text.as_bytes(), Durability::PowerLoss)
             .map_err(io_error(&path, "writing it"))?;
