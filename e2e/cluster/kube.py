@@ -89,9 +89,9 @@ class Kube:
     def secret(self, name: str) -> dict[str, str]:
         return {key: base64.b64decode(value).decode() for key, value in self.get(f"{SECRETS}/{name}")["data"].items()}
 
-    def define(self, group: str, version: str, kind: str, spec: Any, scope: str = "Namespaced") -> None:
+    def define(self, group: str, version: str, kind: str, spec: Any, scope: str = "Namespaced", plural: str = "") -> None:
         """Installs a CustomResourceDefinition."""
-        crds, plural = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", f"{kind.lower()}s"
+        crds, plural = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", plural or f"{kind.lower()}s"
         status = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
         schema = {
             "openAPIV3Schema": {

@@ -44,6 +44,25 @@ impl Objects {
         object
     }
 
+    /// The aggregated discovery document. The mock has no definitions, so it lists the kinds of its cluster-wide objects.
+    fn discovery(&self) -> Value {
+        let mut groups = BTreeMap::<_, BTreeMap<_, Vec<Value>>>::new();
+        for (path, object) in &self.by_path {
+            if let ["", "apis", group, version, plural, _] = Vec::from_iter(path.split('/'))[..] {
+                let resources = groups.entry(group).or_default().entry(version).or_default();
+                resources.push(json!({"resource": plural, "scope": "Cluster", "responseKind": {"kind": object["kind"]}}));
+                resources.dedup();
+            }
+        }
+        let groups = groups.iter().map(|(group, versions)| {
+            let versions = versions
+                .iter()
+                .map(|(version, resources)| json!({"version": version, "resources": resources}));
+            json!({"metadata": {"name": group}, "versions": Value::from_iter(versions)})
+        });
+        json!({"apiVersion": "apidiscovery.k8s.io/v2", "kind": "APIGroupDiscoveryList", "items": Value::from_iter(groups)})
+    }
+
     /// Server-side apply. The manager is always recorded as `pbx-agent`.
     fn apply(&mut self, path: &str, mut object: Value, query: &str) -> Value {
         let managers = json!([{"manager": "pbx-agent", "operation": "Apply", "time": TIMESTAMP}]);
@@ -216,6 +235,7 @@ async fn handle(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
     match (parts.method, path.as_str(), existing) {
         (Method::GET, "/readyz" | "/readyz/etcd", _) => "ok".into_response(),
         (Method::GET, "/version", _) => axum::Json(json!({"gitVersion": VERSION})).into_response(),
+        (Method::GET, "/apis", _) => axum::Json(objects.discovery()).into_response(),
         (Method::GET, _, Some(object)) => axum::Json(object).into_response(),
         (Method::GET, _, None) if is_collection(&path) => {
             axum::Json(json!({"metadata": {}, "items": objects.list(&path, &query)}))

@@ -7,7 +7,7 @@ pub use crate::successor::{Port, Successor, TaskRunner, perform_released, probe_
 pub mod pbx {
     pub use crate::pbx::agent::Agent;
     pub use crate::pbx::enroll::settings::{Correction, EnrollmentSettings};
-    pub use crate::pbx::host_task::{Task, TaskOutput};
+    pub use crate::pbx::host_task::{PlatformLookupFailure, Task, TaskOutput};
     pub use crate::pbx::resolution::{Before, NewData, Resolution, Situation, resolve};
     pub use crate::pbx::undo::{Reversal, Undone};
     pub use crate::pbx::verification::{ClusterStatus, K3sStatus, KubeletStatus};

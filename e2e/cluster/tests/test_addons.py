@@ -28,12 +28,6 @@ kind: Secret
 metadata: {name: pbx-addon-web, namespace: kube-system}
 stringData: {values: original}
 """
-PLATFORM = """
-apiVersion: platform.pbx.io/v1alpha1
-kind: Platform
-metadata: {name: c-1}
-spec: {components: [database]}
-"""
 WEB, WEB_SECRET, WEB_CONFIG = f"{CHARTS}/web", f"{SECRETS}/pbx-addon-web", f"{CHARTS[:-1]}configs/web"
 
 
@@ -48,7 +42,6 @@ def release(lab):
         addon("shop", requires=["web"], health=health),
         addon("rival", conflicts=["web"]),
         addon("typo", "  chrat: x"),
-        addon("platform", template=PLATFORM),
     ]
     lab.desire(release=lab.publish(addons))
 
@@ -204,24 +197,3 @@ def test_stuck_upgrade_and_exhausted_uninstall_are_failures(server):
     reaches(server, "web", "failed", "cannot uninstall release web: Job helm-delete-web failed: Job has reached")
     server.kube.patch(WEB, spec={"version": "4"})
     reaches(server, "web", "removed")
-
-
-def test_platform_needs_its_crd_and_is_removed_in_two_steps(server):
-    kube, platform = server.kube, "/apis/platform.pbx.io/v1alpha1/platforms/c-1"
-    applications = "/apis/apps.pbx.io/v1alpha1/namespaces/default/saasapplications"
-    want(server, platform="1")
-    reaches(server, "platform", "failed", "CustomResourceDefinition platforms.platform.pbx.io is not installed")
-    kube.define("apps.pbx.io", "v1alpha1", "SaaSApplication", {})
-    kube.define(
-        "platform.pbx.io", "v1alpha1", "Platform", {"components": {"type": "array", "items": {"type": "string"}}}, "Cluster"
-    )
-    reaches(server, "platform", "applied")
-    kube.create(applications, "blog", apiVersion="apps.pbx.io/v1alpha1", kind="SaaSApplication")
-    want(server, platform=None)
-    reaches(server, "platform", "failed", "default/blog")
-    kube.delete(f"{applications}/blog")
-    reaches(server, "platform", "pending", "Flux")
-    assert kube.get(platform)["spec"] == {"components": []}
-    kube.patch(f"{platform}/status", status={"observedGeneration": kube.get(platform)["metadata"]["generation"]})
-    reaches(server, "platform", "removed")
-    assert not kube.get(platform)

@@ -350,6 +350,8 @@ released_enum! {
     from {
         internal::TaskOutput::Inspected { facts, .. } => Self::Inspected(facts),
         internal::TaskOutput::ProgramKeys(_) => Self::Plain,
+        // The host checks again before it removes the Platform.
+        internal::TaskOutput::AddonsPartlySeen(addons, internal::PlatformLookupFailure { may_hide_platform: false, .. }) => Self::AddonsSeen(addons),
     }
 }
 

@@ -52,7 +52,7 @@ pub enum Task {
     /// Writes the k3s drop-ins that differ (FILE-16). Returns [`TaskOutput::DropIns`].
     WriteDropIns(DropIns),
     /// Reads the add-ons' objects, releases and health without changing them. Returns
-    /// [`TaskOutput::AddonsSeen`].
+    /// [`TaskOutput::AddonsSeen`] or [`TaskOutput::AddonsPartlySeen`].
     LookAtAddons(AddonQuery),
     /// Makes k3s stop managing any first-start manifests of these add-ons. Durably writes
     /// `pbx-<name>.yaml.skip` next to each, then waits until k3s has rescanned its manifests
@@ -462,6 +462,16 @@ pub enum TaskOutput {
     Downloading,
     /// From [`Task::StartK3s`]: k3s must stay down until the server rejoins (OP-15).
     Fenced,
+    /// From [`Task::LookAtAddons`], if the Platform or its applications may be missing from the result (ADD-17).
+    AddonsPartlySeen(Box<ObservedAddons>, PlatformLookupFailure),
+}
+
+/// API discovery has failed, or a kind that it found cannot be listed.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct PlatformLookupFailure {
+    pub cause: String,
+    /// False if the Platforms of all available API groups were listed.
+    pub may_hide_platform: bool,
 }
 
 impl TaskOutput {
@@ -496,6 +506,7 @@ impl TaskOutput {
             Self::ProgramKeys(_) => "program keys",
             Self::Downloading => "downloading",
             Self::Fenced => "fenced",
+            Self::AddonsPartlySeen(..) => "add-ons partly seen",
         }
     }
 }

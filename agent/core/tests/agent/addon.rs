@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use agent_core::internal::pbx::PlatformLookupFailure;
 use agent_core::internal::pbx::Task;
 use agent_core::pbx::addon::object::{Content, Object};
 use agent_core::pbx::addon::observed::{Fingerprint, Release, Status};
@@ -570,6 +571,44 @@ fn platform() -> AddonTemplate {
     let mut template = addon("platform", &[], &[]);
     template.template = format!("{}---\n{platform}", template.template);
     template
+}
+
+// rule ADD-17
+#[test]
+fn failed_lookup_holds_up_the_removal_only_if_a_platform_may_exist() {
+    for (was_enabled, may_hide_platform, is_held) in [
+        (true, false, true),
+        (false, true, true),
+        (false, false, false),
+    ] {
+        let release = signed_release(vec![platform()]);
+        let mut world = World::enrolled();
+        if was_enabled {
+            world.set_addons(1, &release, "platform");
+            assert_eq!(world.states(), ["platform applied"]);
+            world.node.addons.clear();
+        }
+        let failure = Some(PlatformLookupFailure {
+            cause: "it is down".to_owned(),
+            may_hide_platform,
+        });
+        world.node.addons.lookup_failure.clone_from(&failure);
+        world.set_addons(2, &release, "-platform");
+        let expected = if is_held {
+            "removes nothing: it is down"
+        } else {
+            "platform removed"
+        };
+        let states = world.states();
+        assert!(states[0].ends_with(expected), "{states:?}");
+
+        world.node.addons.lookup_failure = None;
+        world.states();
+        assert_eq!(world.states(), ["platform removed"]);
+        world.node.addons.lookup_failure = failure;
+        world.set_addons(3, &release, "-platform");
+        assert_eq!(world.states(), ["platform removed"]);
+    }
 }
 
 // rules ADD-15, ADD-17

@@ -9,7 +9,9 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{Agent, ClusterStatus, K3sStatus, Task, TaskOutput};
+use agent_core::internal::pbx::{
+    Agent, ClusterStatus, K3sStatus, PlatformLookupFailure, Task, TaskOutput,
+};
 use agent_core::journal::{Ledger, Recorded};
 use agent_core::limits::Limits;
 use agent_core::log_event::LogEvent;
@@ -160,6 +162,7 @@ pub(crate) enum LeaseFault {
 /// The cluster's add-on objects.
 pub(crate) struct Addons {
     pub(crate) observed: ObservedAddons,
+    pub(crate) lookup_failure: Option<PlatformLookupFailure>,
     /// If set, charts are not deployed or uninstalled until the test changes their state.
     pub(crate) charts_are_slow: bool,
     uids: u64,
@@ -169,6 +172,7 @@ impl Addons {
     fn new() -> Self {
         let mut addons = Self {
             observed: ObservedAddons::default(),
+            lookup_failure: None,
             charts_are_slow: false,
             uids: 0,
         };
@@ -907,7 +911,11 @@ impl Node {
                 uid: self.gone_uid.clone(),
             },
             Task::LookAtAddons(_) | Task::CheckCharts { .. } => {
-                TaskOutput::AddonsSeen(Box::new(self.addons.observed.clone()))
+                let observed = Box::new(self.addons.observed.clone());
+                match self.addons.lookup_failure.clone() {
+                    Some(failure) => TaskOutput::AddonsPartlySeen(observed, failure),
+                    None => TaskOutput::AddonsSeen(observed),
+                }
             }
             Task::ApplyAddon { objects, .. } => {
                 TaskOutput::AddonApplied(objects.iter().map(|it| self.addons.apply(it)).collect())

@@ -6,6 +6,7 @@
 
 mod access;
 mod addons;
+mod discovery;
 mod drain;
 mod edit_role;
 mod findings;
@@ -16,6 +17,7 @@ mod helm_jobs;
 mod leases;
 mod managed;
 mod nodes;
+mod platform;
 mod retry;
 mod saved_node;
 mod secret_values;
@@ -88,6 +90,25 @@ pub(super) enum ApiError {
         "the CustomResourceDefinition {0} is not installed; enable the controller or add-on that provides it"
     )]
     MissingCrd(String),
+    #[error("API discovery fails for {0}; see `kubectl get apiservices`")]
+    Undiscovered(String),
+    #[error("cannot list {resource}: {cause}")]
+    Unlisted { resource: String, cause: String },
+    #[error(
+        "{0} has no cluster-wide Platform; compare the template with the versions and the scope of its CustomResourceDefinition"
+    )]
+    UnservedPlatform(String),
+    #[error(
+        "Platform {0} does not have the labels pbx.io/managed=true and pbx.io/addon=platform, so the agent leaves it alone; \
+         add them to let the agent overwrite or remove it"
+    )]
+    ForeignPlatform(String),
+    #[error(
+        "several API groups have a Platform {0} of this add-on; delete the one that is not in use"
+    )]
+    AmbiguousPlatform(String),
+    #[error("the SaaSApplication {0} exists; delete it first")]
+    ApplicationExists(String),
     #[error("unexpected response from the Kubernetes API: {0}")]
     Unexpected(String),
     #[error("cannot decrypt {0}")]

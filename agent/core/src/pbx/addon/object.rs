@@ -4,8 +4,10 @@
 //! or deleted (ADD-2).
 
 use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -71,12 +73,27 @@ impl ObjectKind {
         }
     }
 
-    /// The value of the `apiVersion` field.
+    /// The value of the `apiVersion` field. A Platform's template can choose another one (ADD-17).
     pub const fn api_version(self) -> &'static str {
         match self {
             Self::HelmChart | Self::HelmChartConfig => "helm.cattle.io/v1",
             Self::Secret => "v1",
             Self::Platform => "platform.pbx.io/v1alpha1",
+        }
+    }
+
+    /// Whether an object of this kind may have this `apiVersion`. It becomes part of a request's path.
+    pub(super) fn allows(self, api_version: &str) -> bool {
+        match self {
+            Self::HelmChart | Self::HelmChartConfig | Self::Secret => {
+                api_version == self.api_version()
+            }
+            Self::Platform => api_version.split_once('/').is_some_and(|(group, version)| {
+                is_kubernetes_name(group)
+                    && group.contains('.')
+                    && is_kubernetes_name(version)
+                    && !version.contains('.')
+            }),
         }
     }
 
@@ -91,11 +108,39 @@ impl ObjectKind {
 
 /// Identifies an object that an add-on may have. Other objects, such as the Secrets `hcloud` and
 /// `pbx-etcd-s3`, cannot be represented and therefore cannot be deleted (ADD-5).
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ObjectId {
     kind: ObjectKind,
     name: Arc<str>,
+    /// Where a rendered or observed Platform is served. A cluster has one Platform, so this is neither compared nor stored.
+    api_version: Option<Arc<str>>,
+}
+
+impl PartialEq for ObjectId {
+    fn eq(&self, other: &Self) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for ObjectId {}
+
+impl PartialOrd for ObjectId {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for ObjectId {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.key().cmp(&other.key())
+    }
+}
+
+impl Hash for ObjectId {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.key().hash(state);
+    }
 }
 
 /// An object name is invalid or not allowed for add-ons.
@@ -136,7 +181,40 @@ impl ObjectId {
         Ok(Self {
             kind,
             name: Arc::from(name),
+            api_version: None,
         })
+    }
+
+    /// `None` if the name or the API version is not valid for a custom resource.
+    #[doc(hidden)]
+    pub fn platform(api_version: &str, name: &str) -> Option<Self> {
+        let id = Self::new(ObjectKind::Platform, name).ok()?;
+        id.kind
+            .allows(api_version)
+            .then(|| id.served_at(api_version))
+    }
+
+    /// The kind must allow `api_version`.
+    pub(super) fn served_at(mut self, api_version: &str) -> Self {
+        self.api_version = (api_version != self.kind.api_version()).then(|| api_version.into());
+        self
+    }
+
+    #[doc(hidden)]
+    pub fn api_version(&self) -> &str {
+        self.api_version
+            .as_deref()
+            .unwrap_or(self.kind.api_version())
+    }
+
+    pub(super) fn api_group(&self) -> &str {
+        self.api_version()
+            .split_once('/')
+            .map_or("", |(group, _)| group)
+    }
+
+    fn key(&self) -> (ObjectKind, &str) {
+        (self.kind, &self.name)
     }
 
     pub fn kind(&self) -> ObjectKind {
@@ -244,7 +322,8 @@ pub enum Content {
 impl Object {
     /// A hash of the whole object. Secrets are hashed in their sealed form.
     pub fn hash(&self) -> Sha256Hex {
-        let json = serde_json::to_vec(self).expect("an object has string keys only");
+        let mut json = serde_json::to_vec(self).expect("an object has string keys only");
+        json.extend(self.id.api_version.as_deref().unwrap_or_default().bytes());
         Sha256Hex::of(&json)
     }
 

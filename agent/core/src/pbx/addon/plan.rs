@@ -41,7 +41,7 @@ use super::wait::HelmWait;
 use crate::log_event::LogEvent;
 use crate::machine::TaskFailure;
 use crate::pbx::durable::AcceptedDocument;
-use crate::pbx::host_task::{Task, TaskOutput};
+use crate::pbx::host_task::{PlatformLookupFailure, Task, TaskOutput};
 use crate::pbx::manifest::check_template_engine;
 use crate::pbx::shared::Shared;
 use crate::pbx::task::DeletionTarget;
@@ -197,12 +197,20 @@ impl PreviousRound<'_> {
         let state = self.states.iter().find(|state| state.name == *name);
         state.map(|state| &state.state)
     }
+
+    fn found_nothing_of(&self, name: &AddonName) -> bool {
+        self.state(name)
+            .map_or(self.has_observed, |state| *state == AddonState::Removed)
+    }
 }
 
 #[derive(Debug, Default)]
 struct Round {
     stage: Stage,
     observed: ObservedAddons,
+    lookup_failure: Option<PlatformLookupFailure>,
+    /// Whether the Platform add-on counts as present, because that failure may hide its Platform.
+    assumes_platform: bool,
     /// The hash of the first observation, set when the cluster is observed again to confirm a
     /// removal.
     first_observation_hash: Option<u64>,
@@ -254,6 +262,7 @@ impl Round {
     fn observation_hash(&self) -> u64 {
         let mut hash = DefaultHasher::new();
         self.observed.hash(&mut hash);
+        self.lookup_failure.hash(&mut hash);
         hash.finish()
     }
 
@@ -301,6 +310,12 @@ impl Round {
         let action_result = match (stage, result) {
             (Stage::Observe, Ok(TaskOutput::AddonsSeen(observed))) => {
                 self.observed = *observed;
+                self.lookup_failure = None;
+                return TaskEffect::Observed;
+            }
+            (Stage::Observe, Ok(TaskOutput::AddonsPartlySeen(observed, failure))) => {
+                self.observed = *observed;
+                self.lookup_failure = Some(failure);
                 return TaskEffect::Observed;
             }
             (Stage::Observe, Ok(other)) => {
@@ -445,7 +460,14 @@ impl Round {
         let listed = desired.addons.iter().map(|addon| &addon.name);
         let recorded = shared.journal.addons.iter().map(|record| &record.name);
         let unrecorded = self.unrecorded.iter().map(|(name, _)| name);
-        for name in listed.chain(recorded).chain(unrecorded) {
+        // A new leader has no record of a Platform that it cannot list.
+        let may_hide = self
+            .lookup_failure
+            .as_ref()
+            .is_some_and(|it| it.may_hide_platform);
+        let templates = self.addons().iter().map(|addon| &addon.name);
+        let hidden = templates.filter(|name| may_hide && name.as_str() == PLATFORM_ADDON);
+        for name in listed.chain(recorded).chain(unrecorded).chain(hidden) {
             if !all.contains(name) {
                 all.push(name.clone());
             }
@@ -469,16 +491,13 @@ impl Round {
         if !matches!(self.stage, Stage::Observe) {
             return true;
         }
+        self.assumes_platform = self.may_miss_platform(shared, previous);
         while let Some(name) = self.names.get(self.next).cloned() {
             let mut comparison = Comparison::Unknown;
             loop {
                 let mut facts = self.facts(shared, desired, &name, comparison);
-                facts.cluster_state.is_removal_confirmed = self.first_observation_hash.is_some()
-                    || match previous.state(&name) {
-                        Some(AddonState::Removed) => true,
-                        Some(_) => false,
-                        None => previous.has_observed,
-                    };
+                facts.cluster_state.is_removal_confirmed =
+                    self.first_observation_hash.is_some() || previous.found_nothing_of(&name);
                 let decision = decide(&facts);
                 match decision.action {
                     AddonAction::Nothing => {
@@ -712,8 +731,26 @@ impl Round {
         self.orphans_of(shared, name).find(|it| !has_chart(it))
     }
 
+    /// An unavailable API group alone is no sign of a Platform: that of metrics-server often is.
+    fn may_miss_platform(&self, shared: &Shared, previous: &PreviousRound<'_>) -> bool {
+        let name = self
+            .names
+            .iter()
+            .find(|name| name.as_str() == PLATFORM_ADDON);
+        let (Some(failure), Some(name)) = (&self.lookup_failure, name) else {
+            return false;
+        };
+        let is_recorded = shared
+            .journal
+            .addons
+            .iter()
+            .any(|record| record.name == *name);
+        (failure.may_hide_platform || is_recorded) && !previous.found_nothing_of(name)
+    }
+
     fn is_present(&self, shared: &Shared, name: &AddonName) -> bool {
-        self.objects_of(shared, name).next().is_some()
+        (self.assumes_platform && name.as_str() == PLATFORM_ADDON)
+            || self.objects_of(shared, name).next().is_some()
             || self.orphans_of(shared, name).next().is_some()
     }
 
@@ -724,6 +761,7 @@ impl Round {
             ..ClusterState::default()
         };
         if name.as_str() == PLATFORM_ADDON {
+            cluster_state.lookup_error = self.lookup_failure.as_ref().map(|it| it.cause.clone());
             cluster_state.platform = Some(Platform {
                 applications: self.observed.applications.clone(),
                 removal_blocker: None,
@@ -857,8 +895,8 @@ impl Round {
         Ok(objects)
     }
 
-    /// Fails if the object belongs to another add-on, or if its release would move to another
-    /// namespace.
+    /// Fails if the object belongs to another add-on, or if it would move to another API group or its
+    /// release to another namespace.
     fn check_ownership(
         &self,
         shared: &Shared,
@@ -880,6 +918,15 @@ impl Round {
         }
         let mut owned = self.objects_of(shared, name);
         let existing = owned.find(|(observed, _)| observed.id == *id);
+        if let Some((observed, _)) = existing
+            && observed.id.api_group() != id.api_group()
+        {
+            return Err(format!(
+                "its template moves {id} from API group {} to {}; it is kept where it is",
+                observed.id.api_group(),
+                id.api_group()
+            ));
+        }
         let old_namespace = existing.and_then(|(_, record)| record.release_namespace.as_deref());
         // An empty `targetNamespace` means the chart's own.
         let old_namespace = old_namespace.map(|it| if it.is_empty() { NAMESPACE } else { it });

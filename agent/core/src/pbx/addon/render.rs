@@ -200,7 +200,7 @@ fn parse_object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderErr
     };
     let (api_version, kind) = (take_string("apiVersion")?, take_string("kind")?);
     let known = (ObjectKind::ALL.into_iter())
-        .find(|it| it.name() == kind && it.api_version() == api_version)
+        .find(|it| it.name() == kind && it.allows(&api_version))
         .filter(|it| *it != ObjectKind::Platform || inputs.addon.as_str() == PLATFORM_ADDON);
     let Some(kind) = known else {
         let description = format!("a {kind} of {api_version}");
@@ -221,7 +221,7 @@ fn parse_object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderErr
             return Err(RenderError::Yaml(format!("a {kind} has no name")));
         }
     };
-    let id = ObjectId::new(kind, &name)?;
+    let id = ObjectId::new(kind, &name)?.served_at(&api_version);
     if kind == ObjectKind::Platform && name != platform_name(inputs.cluster) {
         let expected_name = platform_name(inputs.cluster);
         return Err(shape_error(
@@ -511,6 +511,31 @@ spec: {chart: x, valuesContent: '{{ options | tojson }}'}
                 "platform",
                 object("platform.pbx.io/v1alpha1", "Platform", "clu-01j9", ""),
                 "",
+            ),
+            (
+                "platform",
+                object("paas.example.com/v2beta1", "Platform", "clu-01j9", ""),
+                "",
+            ),
+            (
+                "platform",
+                object("v1", "Platform", "clu-01j9", ""),
+                "a Platform of",
+            ),
+            (
+                "platform",
+                object("apps/v1", "Platform", "clu-01j9", ""),
+                "a Platform of",
+            ),
+            (
+                "platform",
+                object("a.b/v1/../../apps/v1", "Platform", "clu-01j9", ""),
+                "a Platform of",
+            ),
+            (
+                "platform",
+                object("a.b/", "Platform", "clu-01j9", ""),
+                "a Platform of",
             ),
             (
                 "x",

@@ -61,6 +61,8 @@ pub(super) struct ClusterState {
     pub(super) is_installing: bool,
     /// Its health check passes, or it has none.
     pub(super) is_healthy: bool,
+    /// Why its Platform or the applications may be missing from this state.
+    pub(super) lookup_error: Option<String>,
     /// Its Platform, if it has one.
     pub(super) platform: Option<Platform>,
 }
@@ -196,6 +198,11 @@ fn decide_disabled(facts: &Facts) -> Decision {
     }
     if let Some(reason) = &facts.action_error {
         return failed_transiently(reason.as_str());
+    }
+    if let Some(cause) = &cluster_state.lookup_error {
+        return failed_transiently(format!(
+            "cannot check for a Platform and SaaSApplications, so the agent removes nothing: {cause}"
+        ));
     }
     if let Some(platform) = &cluster_state.platform {
         let Platform {

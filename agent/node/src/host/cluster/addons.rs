@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
+use agent_core::internal::pbx::TaskOutput;
 use agent_core::pbx::addon::object::{
-    ADDON_LABEL, Content, MANAGED_LABEL, Object, ObjectId, ObjectKind,
+    ADDON_LABEL, Content, MANAGED_LABEL, Object, ObjectId, ObjectKind, PLATFORM_ADDON,
 };
 use agent_core::pbx::addon::observed::{
     AddonQuery, AppliedObject, ObservedAddons, ObservedObject, Release, Status,
@@ -13,27 +14,27 @@ use agent_core::pbx::task::DeletionTarget;
 use agent_drive::crash_point;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use kube::api::DynamicObject;
 use kube::{Api, ResourceExt as _};
+use protocol::id::AddonName;
 use protocol::pbx::release::DeploymentRef;
 use protocol::seal::{Sealed, Secret};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::health::is_rolled_out;
 use super::helm::{Revision, chart_status, release_of};
-use super::managed::{applied_at, empty_object, fingerprint, resource};
+use super::managed::{applied_at, fingerprint, object_with_id, resource};
 use super::secret_values::{addon_secret_name, values_of_secret};
-use super::{ApiError, Cluster, KUBE_SYSTEM, Result, qualified_name, uid};
+use super::{ApiError, Cluster, KUBE_SYSTEM, Result, uid};
 use crate::host::support::now;
 use crate::redact::Redactor;
 
 impl Cluster {
     /// Reads everything that the add-on planner needs.
-    pub(in crate::host) async fn inspect_addons(
-        &self,
-        query: &AddonQuery,
-    ) -> Result<ObservedAddons> {
-        let objects = self.addon_objects().await?;
+    pub(in crate::host) async fn inspect_addons(&self, query: &AddonQuery) -> Result<TaskOutput> {
+        let mut objects = self.addon_objects().await?;
+        let platform = Box::pin(self.inspect_platform()).await;
+        objects.extend(platform.platforms);
         let jobs = self.list(&self.namespaced(KUBE_SYSTEM).await?, "").await?;
         let revisions = self.revisions().await?;
         let mut observed: Vec<ObservedObject> = objects
@@ -48,12 +49,16 @@ impl Cluster {
             })
             .collect();
         observed.sort_by(|a, b| a.id.cmp(&b.id));
-        Ok(ObservedAddons {
+        let addons = Box::new(ObservedAddons {
             objects: observed,
             unavailable: self.unavailable(&query.deployments).await?,
             releases: self.orphaned(&query.releases, &revisions).await?,
-            applications: self.applications().await?,
+            applications: platform.applications,
             offers_retry: self.offers_retry().await?,
+        });
+        Ok(match platform.failure {
+            None => TaskOutput::AddonsSeen(addons),
+            Some(failure) => TaskOutput::AddonsPartlySeen(addons, failure),
         })
     }
 
@@ -102,7 +107,11 @@ impl Cluster {
     /// Uses no label selector, so that an object is still found after its labels were removed by hand.
     async fn addon_objects(&self) -> Result<Vec<(ObjectId, DynamicObject)>> {
         let mut objects = Vec::new();
-        for kind in ObjectKind::ALL {
+        for kind in [
+            ObjectKind::HelmChart,
+            ObjectKind::HelmChartConfig,
+            ObjectKind::Secret,
+        ] {
             let api = self.api_of(kind).await?;
             if kind == ObjectKind::Secret {
                 let names = self
@@ -147,19 +156,6 @@ impl Cluster {
             installed.retain(|release| !charts.iter().any(|chart| release_of(chart) == *release));
         }
         Ok(installed.into_iter().collect())
-    }
-
-    /// The `SaaSApplication` objects, as `namespace/name` (ADD-15).
-    async fn applications(&self) -> Result<Vec<String>> {
-        let kind = ApiResource::from_gvk(&GroupVersionKind::gvk(
-            "apps.pbx.io",
-            "v1alpha1",
-            "SaaSApplication",
-        ));
-        let applications = self
-            .list::<DynamicObject>(&Api::all_with(self.client().await?, &kind), "")
-            .await?;
-        Ok(applications.iter().map(qualified_name).collect())
     }
 
     /// Applies an add-on's objects after a dry run of all of them, so that a rejected object changes nothing (ADD-4).
@@ -209,7 +205,7 @@ impl Cluster {
 
     /// Applies a Platform that installs nothing, unless applications exist. Returns those (ADD-15).
     pub(in crate::host) async fn empty_platform(&self, platform: &Object) -> Result<Vec<String>> {
-        let applications = self.applications().await?;
+        let applications = self.applications(&self.discover().await?).await?;
         if applications.is_empty() {
             self.overwrite(platform.id.kind(), &to_dynamic(platform, |_| None)?)
                 .await?;
@@ -217,15 +213,22 @@ impl Cluster {
         Ok(applications)
     }
 
-    /// Deletes an object, unless it has been replaced (ADD-5).
-    pub(in crate::host) async fn delete_object(&self, target: &DeletionTarget) -> Result<()> {
-        let (kind, name) = (target.id.kind(), target.id.name());
-        let deleted = self
-            .delete(&self.api_of(kind).await?, name, &target.uid)
-            .await;
-        self.redact_error(&empty_object(kind, name), deleted)
-            .await?;
-        crash_point!("addon.deleted");
+    /// Deletes an add-on's objects, except those that have been replaced (ADD-5).
+    pub(in crate::host) async fn delete_addon(
+        &self,
+        addon: &AddonName,
+        targets: &[DeletionTarget],
+    ) -> Result<()> {
+        if addon.as_str() == PLATFORM_ADDON {
+            Box::pin(self.ensure_platform_is_removable()).await?;
+        }
+        for DeletionTarget { id, uid } in targets {
+            let object = object_with_id(id);
+            let api = self.api_to_change(id.kind(), &object).await?;
+            self.redact_error(&object, self.delete(&api, id.name(), uid).await)
+                .await?;
+            crash_point!("addon.deleted");
+        }
         Ok(())
     }
 }
@@ -257,7 +260,7 @@ fn to_dynamic(object: &Object, open: impl Fn(&Sealed) -> Option<Secret>) -> Resu
             content
         }
     };
-    let mut dynamic = empty_object(object.id.kind(), object.id.name()).data(content);
+    let mut dynamic = object_with_id(&object.id).data(content);
     dynamic.labels_mut().clone_from(&object.labels);
     dynamic.annotations_mut().clone_from(&object.annotations);
     Ok(dynamic)
@@ -280,8 +283,10 @@ fn platform_status(platform: &DynamicObject, objects: &[(ObjectId, DynamicObject
     let values = secrets.flat_map(|(_, secret)| values_of_secret(secret));
     let status = &platform.data["status"];
     let is_empty = |list: &Value| list.as_array().is_none_or(Vec::is_empty);
+    let spec = &platform.data["spec"];
     Status::Platform {
-        is_empty: is_empty(&platform.data["spec"]["components"]),
+        // A spec without that list may install its components through other fields.
+        is_empty: spec["components"] == json!([]) || spec.as_object().is_none_or(Map::is_empty),
         is_cleared: status["observedGeneration"].as_i64() == platform.metadata.generation
             && is_empty(&status["inventory"]["entries"]),
         refuses: condition(platform, "Removable", "False")

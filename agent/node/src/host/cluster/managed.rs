@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use agent_core::pbx::addon::object::ObjectKind;
+use agent_core::pbx::addon::object::{ObjectId, ObjectKind};
 use agent_core::pbx::addon::observed::Fingerprint;
 use agent_core::pbx::k3s::{SecretSpec, Value as SecretValue};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
 use protocol::hash::Sha256Hex;
@@ -29,6 +30,20 @@ impl Cluster {
             Some(namespace) => Api::namespaced_with(client, namespace, &resource(kind)),
             None => Api::all_with(client, &resource(kind)),
         })
+    }
+
+    /// The API through which to write or delete `object`.
+    pub(super) async fn api_to_change(
+        &self,
+        kind: ObjectKind,
+        object: &DynamicObject,
+    ) -> Result<Api<DynamicObject>> {
+        match kind {
+            ObjectKind::Platform => Box::pin(self.platform_api(object)).await,
+            ObjectKind::HelmChart | ObjectKind::HelmChartConfig | ObjectKind::Secret => {
+                self.api_of(kind).await
+            }
+        }
     }
 
     /// Writes one of the cluster's own Secrets (FILE-17).
@@ -103,7 +118,7 @@ impl Cluster {
         if self.frozen_secret(kind, desired).await?.is_some() {
             trial.metadata.name = Some("pbx-dry-run".to_owned());
         }
-        let api = self.api_of(kind).await?;
+        let api = self.api_to_change(kind, desired).await?;
         match self.checked(
             api.patch(
                 &trial.name_any(),
@@ -113,7 +128,7 @@ impl Cluster {
             .await,
         ) {
             Err(ApiError::Status { code: 404, .. }) if kind != ObjectKind::Secret => {
-                let ApiResource { plural, group, .. } = resource(kind);
+                let ApiResource { plural, group, .. } = resource_of(desired);
                 Err(ApiError::MissingCrd(format!("{plural}.{group}")))
             }
             result => result.map(drop),
@@ -126,7 +141,8 @@ impl Cluster {
         kind: ObjectKind,
         desired: &DynamicObject,
     ) -> Result<DynamicObject> {
-        let (api, name) = (self.api_of(kind).await?, desired.name_any());
+        let api = self.api_to_change(kind, desired).await?;
+        let name = desired.name_any();
         if let Some(frozen) = self.frozen_secret(kind, desired).await? {
             self.validate(kind, desired).await?;
             let unblock = Patch::Merge(json!({"metadata": {"finalizers": null}}));
@@ -170,11 +186,25 @@ impl Cluster {
 }
 
 pub(super) fn resource(kind: ObjectKind) -> ApiResource {
-    let (group, version) = kind
-        .api_version()
-        .split_once('/')
-        .unwrap_or(("", kind.api_version()));
-    ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind.name()))
+    guess_resource(kind.api_version(), kind.name())
+}
+
+pub(super) fn resource_of(object: &DynamicObject) -> ApiResource {
+    let types = object.types.clone().unwrap_or_default();
+    guess_resource(&types.api_version, &types.kind)
+}
+
+/// Derives the plural from the kind.
+fn guess_resource(api_version: &str, kind: &str) -> ApiResource {
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind))
+}
+
+pub(super) fn object_with_id(id: &ObjectId) -> DynamicObject {
+    let mut object = empty_object(id.kind(), id.name());
+    id.api_version()
+        .clone_into(&mut object.types.get_or_insert_default().api_version);
+    object
 }
 
 pub(super) fn empty_object(kind: ObjectKind, name: &str) -> DynamicObject {
@@ -183,11 +213,16 @@ pub(super) fn empty_object(kind: ObjectKind, name: &str) -> DynamicObject {
     object
 }
 
+/// The API server's record of the agents' applies.
+pub(super) fn own_apply(object: &DynamicObject) -> Option<&ManagedFieldsEntry> {
+    object.managed_fields().iter().find(|it| {
+        it.manager.as_deref() == Some(FIELD_MANAGER) && it.operation.as_deref() == Some("Apply")
+    })
+}
+
 /// When an agent last changed the object, if one has applied it.
 pub(super) fn applied_at(object: &DynamicObject) -> Option<Timestamp> {
-    let ours = object.managed_fields().iter().find(|it| {
-        it.manager.as_deref() == Some(FIELD_MANAGER) && it.operation.as_deref() == Some("Apply")
-    })?;
+    let ours = own_apply(object)?;
     Some(ours.time.as_ref().map(|time| time.0).unwrap_or_default())
 }
 

@@ -173,10 +173,7 @@ impl Node<'_> {
             }
             Task::SwapPrograms(sha256) => binaries.swap(*sha256)?,
             Task::CommitProgram => binaries.commit(state_dir, units).await?,
-            Task::LookAtAddons(query) => {
-                let addons = cluster.inspect_addons(query).await?;
-                return Ok(TaskOutput::AddonsSeen(Box::new(addons)));
-            }
+            Task::LookAtAddons(query) => return Ok(cluster.inspect_addons(query).await?),
             Task::CheckCharts { charts, query } => {
                 let (addons, supervision) = cluster.check_charts(charts, query).await?;
                 let failure = supervision.err().map(|it| it.summary());
@@ -198,11 +195,7 @@ impl Node<'_> {
                     cluster.empty_platform(platform).await?,
                 ));
             }
-            Task::DeleteAddon { objects, .. } => {
-                for object in objects {
-                    cluster.delete_object(object).await?;
-                }
-            }
+            Task::DeleteAddon { addon, objects } => cluster.delete_addon(addon, objects).await?,
             Task::EnsureAccount(account) => cluster.ensure_account(account).await?,
             Task::RequestToken {
                 account,

@@ -1,0 +1,145 @@
+//! Finds the Platform and its applications in any API group, and guards each change to the Platform (ADD-15, ADD-17).
+//!
+//! Other products also have a kind named `Platform`, so only one with the add-on's labels is ever changed.
+
+use agent_core::internal::pbx::PlatformLookupFailure;
+use agent_core::pbx::addon::object::{
+    ADDON_LABEL, MANAGED_LABEL, ObjectId, ObjectKind, PLATFORM_ADDON,
+};
+use kube::api::{ApiResource, DynamicObject, ListParams};
+use kube::{Api, ResourceExt as _};
+
+use super::discovery::Discovery;
+use super::managed::{own_apply, resource_of};
+use super::{ApiError, Cluster, Result, qualified_name};
+
+const PLATFORM: &str = ObjectKind::Platform.name();
+const APPLICATION: &str = "SaaSApplication";
+
+#[derive(Default)]
+pub(super) struct PlatformState {
+    /// Those that have the add-on's labels, or that an agent has applied.
+    pub(super) platforms: Vec<(ObjectId, DynamicObject)>,
+    pub(super) applications: Vec<String>,
+    pub(super) failure: Option<PlatformLookupFailure>,
+}
+
+impl Cluster {
+    /// A failure is part of the result, because it must not hold up other add-ons.
+    pub(super) async fn inspect_platform(&self) -> PlatformState {
+        let mut state = PlatformState::default();
+        let mut may_hide_platform = true;
+        let read: Result<()> = async {
+            let discovery = self.discover().await?;
+            state.platforms = self.platforms(&discovery).await?;
+            may_hide_platform = false;
+            state.applications = self.applications(&discovery).await?;
+            Ok(())
+        }
+        .await;
+        state.failure = read.err().map(|error| PlatformLookupFailure {
+            cause: error.summary(),
+            may_hide_platform,
+        });
+        state
+    }
+
+    async fn platforms(&self, discovery: &Discovery) -> Result<Vec<(ObjectId, DynamicObject)>> {
+        let mut platforms: Vec<(ObjectId, DynamicObject)> = Vec::new();
+        let kinds = discovery.preferred_versions(PLATFORM);
+        for kind in kinds.into_iter().filter(|kind| !kind.is_namespaced) {
+            for listed in self.list_everywhere(&kind.resource).await? {
+                let applied = own_apply(&listed).and_then(|entry| entry.api_version.as_ref());
+                if applied.is_none() && !has_own_labels(&listed) {
+                    continue;
+                }
+                // Another version can have another schema than the template's.
+                let mut versions = discovery.all_versions(PLATFORM).into_iter();
+                let version = versions.find(|it| Some(&it.resource.api_version) == applied);
+                let resource = &version.unwrap_or(kind).resource;
+                let Some(id) = ObjectId::platform(&resource.api_version, &listed.name_any()) else {
+                    continue;
+                };
+                if platforms.iter().any(|(other, _)| *other == id) {
+                    return Err(ApiError::AmbiguousPlatform(listed.name_any()));
+                }
+                let api = Api::all_with(self.client().await?, resource);
+                platforms.extend(self.find(&api, id.name()).await?.map(|object| (id, object)));
+            }
+        }
+        Ok(platforms)
+    }
+
+    /// The applications of every API group, as `namespace/name`. Fails unless the list is complete.
+    pub(super) async fn applications(&self, discovery: &Discovery) -> Result<Vec<String>> {
+        if !discovery.unavailable.is_empty() {
+            return Err(ApiError::Undiscovered(discovery.unavailable.join(", ")));
+        }
+        let mut names = Vec::new();
+        for kind in discovery.preferred_versions(APPLICATION) {
+            for application in self.list_everywhere(&kind.resource).await? {
+                names.push(if kind.is_namespaced {
+                    qualified_name(&application)
+                } else {
+                    application.name_any()
+                });
+            }
+        }
+        Ok(names)
+    }
+
+    /// Unlike `list`, fails on a 404: the objects may have moved to another version since the discovery.
+    async fn list_everywhere(&self, resource: &ApiResource) -> Result<Vec<DynamicObject>> {
+        let api = Api::<DynamicObject>::all_with(self.client().await?, resource);
+        let list = self.checked(api.list(&ListParams::default()).await);
+        list.map(|list| list.items)
+            .map_err(|error| ApiError::Unlisted {
+                resource: format!("{}.{}", resource.plural, resource.group),
+                cause: error.summary(),
+            })
+    }
+
+    /// The API through which to write or delete `platform`. Fails if one of its name exists without the add-on's labels.
+    pub(super) async fn platform_api(
+        &self,
+        platform: &DynamicObject,
+    ) -> Result<Api<DynamicObject>> {
+        let mut resource = resource_of(platform);
+        let discovery = self.discover().await?;
+        let mut versions = discovery.all_versions(PLATFORM);
+        versions.retain(|it| it.resource.group == resource.group);
+        match versions
+            .iter()
+            .find(|it| it.resource.version == resource.version && !it.is_namespaced)
+        {
+            Some(served) => resource.plural.clone_from(&served.resource.plural),
+            // The request shows whether the definition is missing, or only too new for the discovery.
+            None if versions.is_empty() => {}
+            None => return Err(ApiError::UnservedPlatform(resource.api_version)),
+        }
+        let api = Api::all_with(self.client().await?, &resource);
+        match self.find(&api, &platform.name_any()).await? {
+            Some(live) if !has_own_labels(&live) => Err(ApiError::ForeignPlatform(live.name_any())),
+            _ => Ok(api),
+        }
+    }
+
+    /// Checks once more, directly before the add-on's objects are deleted, that nothing depends on them.
+    pub(super) async fn ensure_platform_is_removable(&self) -> Result<()> {
+        let discovery = self.discover().await?;
+        if let Some(application) = self.applications(&discovery).await?.pop() {
+            return Err(ApiError::ApplicationExists(application));
+        }
+        let platforms = self.platforms(&discovery).await?;
+        match platforms.iter().find(|(_, live)| !has_own_labels(live)) {
+            Some((id, _)) => Err(ApiError::ForeignPlatform(id.name().to_owned())),
+            None => Ok(()),
+        }
+    }
+}
+
+fn has_own_labels(platform: &DynamicObject) -> bool {
+    [MANAGED_LABEL, (ADDON_LABEL, PLATFORM_ADDON)]
+        .into_iter()
+        .all(|(key, value)| platform.labels().get(key).is_some_and(|it| it == value))
+}
