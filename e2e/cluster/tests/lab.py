@@ -136,6 +136,13 @@ class Server(Node):
     def stop_agent(self):
         self.running.close()
 
+    def uninstall_agent(self):
+        self.stop_agent()
+        run(self.lab.agent, "--root", self.root, "uninstall", "--yes")
+
+    def reinstall_agent(self):
+        self.restart_agent()
+
     def agent_log(self):
         return (self.root / "agent.log").read_text()
 

@@ -1,10 +1,14 @@
 """What a test does with any server, whether it runs real k3s or the stand-in."""
 
+import base64
 import json
 import subprocess
+import uuid
 from contextlib import contextmanager, suppress
 
-from kube import SECRETS
+from nacl.public import PrivateKey, SealedBox
+
+from kube import SECRETS, Kube
 from processes import until, write
 
 # With these settings etcd starts, and then k3s exits.
@@ -16,24 +20,30 @@ class Node:
 
     def __init__(self, lab, number, ca):
         self.lab, self.name = lab, f"n-{number}"
-        self.root = root = lab.directory / self.name
+        self.root = lab.directory / self.name
         self.server_id = write(lab.directory / "www" / self.name, str(number))
-        identity = {"cluster_id": "c-1", "node_name": self.name}
-        token = lab.control("POST", "/tokens", identity | {"server_id": number})["tokens"][0]["token"]
-        config = identity | {
-            "portal": lab.portal["agents_url"],
-            "metadata_url": f"{lab.files}/{self.name}",
-            "enrollment_token": token,
-        }
-        if ca:
-            config["ca_file"] = "/etc/pbx-agent/ca.pem"
-            write(root / "etc/pbx-agent/ca.pem", ca)
-        write(root / "etc/pbx-agent/config.yaml", "\ufeff" + json.dumps(config, indent=2))
+        self.ca = ca
+        self.former_ids = set()
+        self.configure_agent()
         self.agent_environment = {
             "PBX_AGENT_TEMPO": lab.tempo,
             "PBX_AGENT_VERSION": "1.4.0",
             "PBX_RELEASE_KEYS": lab.portal["release_keys"][0]["public"],
         }
+
+    def configure_agent(self):
+        """Writes its configuration with a new token."""
+        identity = {"cluster_id": "c-1", "node_name": self.name}
+        token = self.lab.control("POST", "/tokens", identity | {"server_id": int(self.server_id.read_text())})["tokens"][0]["token"]
+        config = identity | {
+            "portal": self.lab.portal["agents_url"],
+            "metadata_url": f"{self.lab.files}/{self.name}",
+            "enrollment_token": token,
+        }
+        if self.ca:
+            config["ca_file"] = "/etc/pbx-agent/ca.pem"
+            write(self.root / "etc/pbx-agent/ca.pem", self.ca)
+        write(self.root / "etc/pbx-agent/config.yaml", "\ufeff" + json.dumps(config, indent=2))
 
     def configure(self, settings, name="70-own"):
         return write(self.root / f"etc/rancher/k3s/config.yaml.d/{name}.yaml", json.dumps(settings))
@@ -96,8 +106,35 @@ class Node:
     def post_rejoin(self, target, **changes):
         return self.post("server.rejoin", **{"server_url": target.url, "token": target.k3s.config()["token"]} | changes)
 
+    def enroll_again(self):
+        former = self.at_portal()["id"]
+        self.uninstall_agent()
+        self.lab.control("POST", f"/agents/{former}/revoke")
+        self.former_ids.add(former)
+        self.configure_agent()
+        self.reinstall_agent()
+
+    def issue(self, subject, role):
+        """Returns the path of the kubeconfig."""
+        key = PrivateKey.generate()
+        recipient = base64.b64encode(bytes(key.public_key)).decode()
+        result = self.succeeds("access.issue", subject=subject, role=role, lifetime_seconds=3600, recipient_key=recipient)
+        sealed = base64.b64decode(result["sealed_kubeconfig"]["sealed"])
+        return write(self.root / uuid.uuid4().hex, SealedBox(key).decrypt(sealed))
+
+    def accepts(self, kubeconfig):
+        """Whether the token of an issued kubeconfig can list Secrets here."""
+        token = json.loads(kubeconfig.read_text())["users"][0]["user"]["token"]
+        client = Kube(self.kube.url, self.kube.pki)
+        client.session.cert = None
+        client.session.headers["Authorization"] = f"Bearer {token}"
+        response = client.request("GET", SECRETS)
+        assert response.status_code in (200, 401, 403), response.text
+        return response.ok
+
     def at_portal(self):
-        ids = [it["id"] for it in self.lab.control("GET", "/agents")["agents"] if it["node_name"] == self.name]
+        agents = self.lab.control("GET", "/agents")["agents"]
+        ids = [it["id"] for it in agents if it["node_name"] == self.name and it["id"] not in self.former_ids]
         return self.lab.control("GET", f"/agents/{ids[0]}")
 
     def report(self):

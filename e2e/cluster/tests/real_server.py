@@ -32,14 +32,24 @@ class RealServer(Node):
         for name, target in CERTIFICATES.items():
             (root / name).symlink_to(self.k3s.server / "tls" / target)
         self.configure(image_config, "10-image")
-        shutil.copy(lab.agent, write(root / "var/lib/pbx-agent/bin/pbx-agent", ""))
-        environment = " ".join(f"{key}={value}" for key, value in self.agent_environment.items())
-        write(root / "etc/systemd/system/pbx-agent.service", AGENT_UNIT.read_text())
-        write(root / "etc/systemd/system/pbx-agent.service.d/lab.conf", f"[Service]\nEnvironment={environment}\n")
+        self.copy_agent()
         lab.servers.append(self)
         self.machine.boot()
         self.wait_until_ready()
         until(lambda: self.report()["document"]["result"] == "applied", 400)
+
+    def copy_agent(self):
+        shutil.copy(self.lab.agent, write(self.root / "var/lib/pbx-agent/bin/pbx-agent", ""))
+        environment = " ".join(f"{key}={value}" for key, value in self.agent_environment.items())
+        write(self.root / "etc/systemd/system/pbx-agent.service", AGENT_UNIT.read_text())
+        write(self.root / "etc/systemd/system/pbx-agent.service.d/lab.conf", f"[Service]\nEnvironment={environment}\n")
+
+    def uninstall_agent(self):
+        self.machine.run("/var/lib/pbx-agent/bin/pbx-agent", "uninstall", "--yes")
+
+    def reinstall_agent(self):
+        self.copy_agent()
+        self.systemctl("enable", "--now", "pbx-agent")
 
     def systemctl(self, *arguments):
         return self.machine.run("systemctl", *arguments).strip()

@@ -1,22 +1,10 @@
 """Issued kubeconfigs, used by the real kubectl."""
 
-import base64
 import hashlib
-import uuid
 
 import pytest
-from nacl.public import PrivateKey, SealedBox
 
-from processes import until, write
-
-
-def issue(server, subject, role):
-    key = PrivateKey.generate()
-    recipient = base64.b64encode(bytes(key.public_key)).decode()
-    sealed = server.succeeds("access.issue", subject=subject, role=role, lifetime_seconds=600, recipient_key=recipient)[
-        "sealed_kubeconfig"
-    ]
-    return write(server.root / uuid.uuid4().hex, SealedBox(key).decrypt(base64.b64decode(sealed["sealed"])))
+from processes import until
 
 
 def can(server, kubeconfig, action):
@@ -38,7 +26,7 @@ def namespaces(server):
 
 @pytest.mark.parametrize("role", ["view", "edit", "admin"])
 def test_role_permissions(server, role):
-    kubeconfig = issue(server, "user@example.org", role)
+    kubeconfig = server.issue("user@example.org", role)
     expected = {
         "list pods -A": True,
         "create deployments -n default": role != "view",
@@ -52,7 +40,7 @@ def test_role_permissions(server, role):
 
 
 def test_revocation_ignores_letter_case(server):
-    kubeconfig = issue(server, "Ops@Example.org", "edit")
+    kubeconfig = server.issue("Ops@Example.org", "edit")
     server.kubectl("create configmap made-by-editor", kubeconfig)
     [account] = server.succeeds("access.revoke", subject="OPS@example.ORG ")["deleted"]
     with pytest.raises(ChildProcessError, match="Forbidden|Unauthorized"):
@@ -74,7 +62,7 @@ def test_editor_from_0_1_0_is_narrowed_and_can_be_revoked(server):
 
 def test_revoking_everyone_removes_bindings_without_an_account(server):
     for role in ("admin", "edit"):
-        issue(server, "gone@example.org", role)
+        server.issue("gone@example.org", role)
     server.kubectl("-n pbx-system delete serviceaccounts --selector=pbx.io/access")
     assert "pbx-access-" in server.kubectl("get rolebindings -A")
     server.succeeds("access.revoke", everyone=True)
@@ -82,7 +70,7 @@ def test_revoking_everyone_removes_bindings_without_an_account(server):
 
 
 def test_restore_does_not_bring_revoked_access_back(server):
-    kubeconfig = issue(server, "leaver@example.org", "admin")
+    kubeconfig = server.issue("leaver@example.org", "admin")
     snapshot = server.succeeds("snapshot.save", name="access")["name"]
     deleted = server.succeeds("access.revoke", everyone=True)["deleted"]
     assert server.succeeds("cluster.restore", snapshot=snapshot, source="local")["revoked"] == deleted

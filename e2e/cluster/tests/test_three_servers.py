@@ -102,12 +102,19 @@ def test_restore_on_a_joined_server_and_rejoin_of_the_others(servers):
     config_maps = "/api/v1/namespaces/default/configmaps"
     first.kube.create(config_maps, "precious")
     first.kube.patch(f"{NODES}/n-1", metadata={"labels": {"role": "media"}}, spec={"taints": [TAINT]})
+    kubeconfig = first.issue("leaver@example.org", "admin")
     snapshot = first.succeeds("snapshot.save", name="three")["name"]
+    assert second.accepts(kubeconfig)
+    [account] = first.succeeds("access.revoke", subject="leaver@example.org")["deleted"]
     first.kube.delete(f"{config_maps}/precious")
     assert "stop it there first" in second.fails("cluster.restore", snapshot=snapshot, source="s3")
     for other in (first, third):
         other.stop_k3s()
-    assert second.succeeds("cluster.restore", snapshot=snapshot, source="s3")["forgotten_nodes"] == ["n-1", "n-3"]
+    result = second.succeeds("cluster.restore", snapshot=snapshot, source="s3")
+    assert (result["forgotten_nodes"], result["revoked"]) == (["n-1", "n-3"], [account])
+    assert not second.accepts(kubeconfig)
+    third.wait_for_problem("k3s is fenced")
+    third.enroll_again()
     for other in (first, third):
         other.wait_for_problem("k3s is fenced")
         rejoin(other, second)

@@ -19,7 +19,12 @@ TEMPO = "0.1"
 
 
 @pytest.fixture(scope="module")
-def snapshot(server):
+def kubeconfig(server):
+    return server.issue("admin@example.org", "admin")
+
+
+@pytest.fixture(scope="module")
+def snapshot(server, kubeconfig):
     name = server.succeeds("snapshot.save", name="undo")["name"]
     server.kube.create(SECRETS, "later", stringData={"key": "value"})
     return name
@@ -59,7 +64,7 @@ def test_restore_names_a_setting_that_does_not_fit_the_snapshot(server, snapshot
         ({"future-token": "another"}, "passwd newer than datastore"),
     ],
 )
-def test_restore_that_k3s_does_not_survive_is_undone(server, snapshot, settings, cause):
+def test_restore_that_k3s_does_not_survive_is_undone(server, snapshot, kubeconfig, settings, cause):
     config, members = server.k3s.config(), server.k3s.members()
     with server.edited(settings) as file:
         operation = server.post("cluster.restore", snapshot=snapshot, source="local")
@@ -71,6 +76,7 @@ def test_restore_that_k3s_does_not_survive_is_undone(server, snapshot, settings,
     assert (server.k3s.db / f"etcd-rejected-{operation}/member").exists()
     server.restart_k3s()
     assert (server.kube.secret("later"), server.k3s.members()) == ({"key": "value"}, members)
+    assert server.accepts(kubeconfig)
 
 
 def test_snapshot_directory(server):

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use agent_core::internal::pbx::TaskOutput;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::WakeReason;
 use agent_core::pbx::durable::{Durable, EnrollStep, IdleReason};
@@ -434,4 +435,19 @@ fn seal_3_retries_after_undecryptable_response() {
     world.call();
     world.respond(ResponseBody::Enroll(Arc::new(enroll_response())));
     assert_eq!(world.call().endpoint(), Endpoint::Sync);
+}
+
+// rules ENR-6, OP-15
+#[test]
+fn fenced_server_syncs_without_waiting_for_k3s() {
+    let mut world = World::fresh();
+    world.node.block_on = Some("StartK3s");
+    world.call();
+    world.respond_ok();
+    world.settle();
+    world.unblock(Ok(TaskOutput::Fenced));
+    assert_eq!(world.call().endpoint(), Endpoint::Sync);
+    assert_eq!(world.tasks(), STEPS[..6]);
+    world.settle();
+    assert!(world.disk.enrollment.is_none());
 }
