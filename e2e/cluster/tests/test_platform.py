@@ -5,10 +5,12 @@ from contextlib import contextmanager
 import pytest
 
 from kube import SECRETS
-from processes import until
+from processes import free_port, until
 
 pytestmark = pytest.mark.chained
 
+# The timeout of a request is not accelerated, and must fit into the deadline of its task.
+TEMPO = "0.2"
 SECRET = """
 apiVersion: v1
 kind: Secret
@@ -117,7 +119,7 @@ def test_failed_discovery_removes_nothing_and_holds_up_no_other_addon(server):
 
 def test_platform_that_cannot_be_listed_is_not_taken_for_removed(server):
     kube = server.kube
-    webhook = {"conversionReviewVersions": ["v1"], "clientConfig": {"url": f"https://{server.lab.files.split('//')[1]}/"}}
+    webhook = {"conversionReviewVersions": ["v1"], "clientConfig": {"url": f"https://127.0.0.1:{free_port()}/"}}
     # The preferred version from now on. It lacks the components, so the later tests need the template's version.
     version = {"name": "v1", "schema": {"openAPIV3Schema": {"type": "object"}}}
     with unchanged(server):

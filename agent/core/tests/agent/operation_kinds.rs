@@ -254,7 +254,7 @@ fn restore_that_0_4_0_began_also_deletes_the_accounts_that_it_kept() {
             json!([ann.name.to_string(), bob.name.to_string()])
         );
         let deletion = Task::DeleteAccounts(vec![ann.name.clone(), bob.name.clone()]);
-        assert!(world.node.performed.contains(&deletion));
+        assert!(world.node.performed.iter().any(|task| **task == deletion));
         assert_eq!(world.disk.revocations, None);
     }
 }

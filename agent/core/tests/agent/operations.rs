@@ -486,7 +486,12 @@ fn crashed_in_reset(evidence: Evidence<TaskOutput>) -> World {
 // rule OPS-4: a destructive step is probed, and repeated only if it had not started.
 #[test]
 fn ops_4_destructive_step_is_probed_after_crash() {
-    let rest = [&["StartK3s", "CheckK3s", "ListAccounts"][..], &VERIFICATION, &["ForgetStaleNodes"]].concat();
+    let rest = [
+        &["StartK3s", "CheckK3s", "ListAccounts"][..],
+        &VERIFICATION,
+        &["ForgetStaleNodes"],
+    ]
+    .concat();
 
     let mut world = crashed_in_reset(Evidence::NotStarted);
     assert_eq!(

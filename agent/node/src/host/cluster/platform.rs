@@ -11,7 +11,7 @@ use kube::{Api, ResourceExt as _};
 
 use super::discovery::Discovery;
 use super::managed::{own_apply, resource_of};
-use super::{ApiError, Cluster, Result, qualified_name};
+use super::{ApiError, Cluster, Result, qualified_name, with_probe_timeout};
 
 const PLATFORM: &str = ObjectKind::Platform.name();
 const APPLICATION: &str = "SaaSApplication";
@@ -64,7 +64,8 @@ impl Cluster {
                     return Err(ApiError::AmbiguousPlatform(listed.name_any()));
                 }
                 let api = Api::all_with(self.client().await?, resource);
-                platforms.extend(self.find(&api, id.name()).await?.map(|object| (id, object)));
+                let object = with_probe_timeout(self.find(&api, id.name())).await?;
+                platforms.extend(object.map(|object| (id, object)));
             }
         }
         Ok(platforms)
@@ -91,7 +92,10 @@ impl Cluster {
     /// Unlike `list`, fails on a 404: the objects may have moved to another version since the discovery.
     async fn list_everywhere(&self, resource: &ApiResource) -> Result<Vec<DynamicObject>> {
         let api = Api::<DynamicObject>::all_with(self.client().await?, resource);
-        let list = self.checked(api.list(&ListParams::default()).await);
+        // A broken conversion webhook, even of an unrelated kind, would otherwise use up the time of all add-ons.
+        let list =
+            with_probe_timeout(async { self.checked(api.list(&ListParams::default()).await) })
+                .await;
         list.map(|list| list.items)
             .map_err(|error| ApiError::Unlisted {
                 resource: format!("{}.{}", resource.plural, resource.group),
