@@ -150,7 +150,11 @@ fn revocation_during_the_reset_lets_a_restore_finish_on_this_server() {
     let verification = ["CheckK3s", "StartK3sAgain", "CheckK3s", "CommitDatastore"];
     assert_eq!(
         world.tasks(),
-        [&["ResetRestore", "StartK3s"][..], &verification].concat()
+        [
+            &["ResetRestore", "StartK3s", "CheckK3s", "ListAccounts"][..],
+            &verification
+        ]
+        .concat()
     );
 
     world.crash();

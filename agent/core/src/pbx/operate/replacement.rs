@@ -94,8 +94,12 @@ impl OperationRunner {
         }
         let time = shared.time();
         let recorded = result.map(|output| self.record_output(shared, output, time));
-        self.step_state().replacement.postpones_revocations = !matches!(recorded, Ok(Ok(_)));
-        Ok(Progress::Continue)
+        let replacement = &mut self.step_state().replacement;
+        replacement.postpones_revocations = !matches!(recorded, Ok(Ok(_)));
+        Ok(match replacement.revocation_task(shared) {
+            Some(_) => Progress::Continue,
+            None => Progress::ContinueAfter(limits.health_look_ms),
+        })
     }
 
     /// Begins the undo if the operation needs one and has not had it. Otherwise fails the operation.
