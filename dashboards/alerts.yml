@@ -77,6 +77,14 @@ groups:
         annotations:
           summary: "k3s serves a cluster that a restore on another server has replaced"
           description: "Send `server.rejoin` to the servers of the copy that you give up. `pbx-agent status` has the message."
+      - alert: PbxAgentClusterReplaced
+        expr: >-
+          count_over_time((max without (subject) (pbx_agent_condition{code="fenced_with_pods", severity!="info"}))[20m:30s]) > 10
+          and ignoring (subject) max_over_time(pbx_agent_condition{code="fenced_with_pods", severity!="info"}[5m])
+        labels: { code: fenced_with_pods, severity: critical }
+        annotations:
+          summary: "Pods still run on a fenced server, and the restored cluster may run them too"
+          description: "End them, for example with a reboot. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
           count_over_time((max without (subject) (pbx_agent_condition{code="fenced", severity!="info"}))[60m:30s]) > 30
@@ -93,6 +101,14 @@ groups:
         annotations:
           summary: "The Kubernetes API does not respond"
           description: "See `systemctl status k3s`. `pbx-agent status` has the message."
+      - alert: PbxAgentProblems
+        expr: >-
+          count_over_time((max without (subject) (pbx_agent_condition{code="k3s_not_enabled", severity!="info"}))[60m:30s]) > 30
+          and ignoring (subject) max_over_time(pbx_agent_condition{code="k3s_not_enabled", severity!="info"}[5m])
+        labels: { code: k3s_not_enabled, severity: warning }
+        annotations:
+          summary: "k3s runs, but would not start at boot"
+          description: "Enable `k3s.service`. `pbx-agent status` has the message."
       - alert: PbxAgentNotReady
         expr: >-
           count_over_time((max without (subject) (pbx_agent_condition{code="request_failed", severity!="info"}))[60m:30s]) > 30

@@ -30,7 +30,13 @@ cni = {{ bin_dir = "/usr/lib/cni", conf_dir = "{cni}" }}
 
 
 def import_image(tag: str, program: Path, entrypoint: list[str], files: tuple[str, ...] = ()) -> None:
-    """Gives containerd an image with a program in /bin, its shared libraries and other files of this machine."""
+    archive = Path("/var/lib/image.tar")
+    write_image(archive, tag, program, entrypoint, files)
+    run("ctr", "--namespace=k8s.io", "images", "import", archive)
+
+
+def write_image(archive: Path, tag: str, program: Path, entrypoint: list[str], files: tuple[str, ...] = ()) -> None:
+    """Writes an image with a program in /bin, its shared libraries and other files of this machine."""
     libraries = re.findall(r"(/\S+) \(0x", run("sh", "-c", 'ldd "$0" || true', program))
     layer = io.BytesIO()
     with tarfile.open(fileobj=layer, mode="w", dereference=True) as tar:
@@ -45,13 +51,11 @@ def import_image(tag: str, program: Path, entrypoint: list[str], files: tuple[st
     }
     manifest = [{"Config": "config.json", "RepoTags": [tag], "Layers": ["layer.tar"]}]
     parts = {"config.json": json.dumps(config).encode(), "manifest.json": json.dumps(manifest).encode()}
-    archive = Path("/var/lib/image.tar")
     with tarfile.open(archive, "w") as tar:
         for name, content in (parts | {"layer.tar": layer.getvalue()}).items():
             entry = tarfile.TarInfo(name)
             entry.size = len(content)
             tar.addfile(entry, io.BytesIO(content))
-    run("ctr", "--namespace=k8s.io", "images", "import", archive)
 
 
 class RealKubelet(Service):

@@ -34,7 +34,9 @@ class Node:
     def configure_agent(self):
         """Writes its configuration with a new token."""
         identity = {"cluster_id": "c-1", "node_name": self.name}
-        token = self.lab.control("POST", "/tokens", identity | {"server_id": int(self.server_id.read_text())})["tokens"][0]["token"]
+        token = self.lab.control("POST", "/tokens", identity | {"server_id": int(self.server_id.read_text())})["tokens"][0][
+            "token"
+        ]
         config = identity | {
             "portal": self.lab.portal["agents_url"],
             "metadata_url": f"{self.lab.files}/{self.name}",

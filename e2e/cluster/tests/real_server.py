@@ -11,11 +11,13 @@ from installation import Installation
 from kube import Kube
 from machine import Machine
 from processes import until, write
+from real_kubelet import write_image
 
 AGENT_UNIT = Path(__file__).parents[3] / "agent/packaging/pbx-agent.service"
 # An official k3s contains these. Another build may run them as child processes.
 COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet")
 CERTIFICATES = {"ca.crt": "server-ca.crt", "test.crt": "client-admin.crt", "test.key": "client-admin.key"}
+SLEEP_IMAGE = "localhost/sleep:1"
 # Parallel workers share one network, so each numbers its machines from another start.
 NUMBERS = itertools.count(1 + 20 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")))
 
@@ -53,6 +55,13 @@ class RealServer(Node):
 
     def systemctl(self, *arguments):
         return self.machine.run("systemctl", *arguments).strip()
+
+    def import_sleep_image(self):
+        write_image(self.root / "var/image.tar", SLEEP_IMAGE, Path(shutil.which("sleep")), ["sleep", "infinity"])
+        self.machine.run("ctr", "--namespace=k8s.io", "images", "import", "/var/image.tar")
+
+    def runs(self, command):
+        return " ".join(command) in self.machine.run("ps", "-e", "-o", "args=").splitlines()
 
     def set_unit_flags(self, flags):
         unit = f"[Service]\nExecStart=\nExecStart=/usr/local/bin/k3s server {flags}\n"

@@ -17,8 +17,10 @@ pub(crate) const KINDS: &[&Kind] = &[
     &STATE_UNWRITABLE,
     &RECOVERY_INCOMPLETE,
     &CLUSTER_REPLACED,
+    &FENCED_WITH_PODS,
     &FENCED,
     &K3S_DOWN,
+    &K3S_NOT_ENABLED,
     &REQUEST_FAILED,
     &ENROLLING,
     &NOT_SYNCED,
@@ -142,6 +144,15 @@ pub(crate) const CLUSTER_REPLACED: Kind = Kind {
     ..Kind::DEFAULT
 };
 
+pub(crate) const FENCED_WITH_PODS: Kind = Kind {
+    code: "fenced_with_pods",
+    severity: Severity::Critical,
+    alert: Alert::After("PbxAgentClusterReplaced", 5),
+    meaning: "Pods still run on a fenced server, and the restored cluster may run them too",
+    remedy: "End them, for example with a reboot",
+    ..Kind::DEFAULT
+};
+
 pub(crate) const FENCED: Kind = Kind {
     code: "fenced",
     alert: Alert::After("PbxAgentProblems", 15),
@@ -155,6 +166,14 @@ pub(crate) const K3S_DOWN: Kind = Kind {
     alert: Alert::After("PbxAgentNotReady", 15),
     meaning: "The Kubernetes API does not respond",
     remedy: "See `systemctl status k3s`",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const K3S_NOT_ENABLED: Kind = Kind {
+    code: "k3s_not_enabled",
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "k3s runs, but would not start at boot",
+    remedy: "Enable `k3s.service`",
     ..Kind::DEFAULT
 };
 

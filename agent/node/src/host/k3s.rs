@@ -1,7 +1,7 @@
 //! The local k3s, and clients for the other servers of its cluster.
 //!
 //! - `files`: its configuration; `setup`: the first version of that.
-//! - `service`: its unit; `suspension`: whether the operator keeps that down; `log`: its output.
+//! - `service`: its unit; `suspension`: whether the operator keeps that down; `log`: its output; `pods`: the pods that outlive it.
 //! - `datastore`: its etcd data; `snapshot`: a snapshot's content; `encryption`: its keys; `retention`: pruning.
 //! - `etcd`, `supervisor`: clients for etcd and for k3s's own endpoints.
 //! - `join`, `compatibility`: whether this server fits into a cluster.
@@ -13,6 +13,7 @@ pub(super) mod etcd;
 mod files;
 pub(super) mod join;
 pub(super) mod log;
+pub(super) mod pods;
 pub(super) mod retention;
 pub(super) mod service;
 pub(super) mod setup;

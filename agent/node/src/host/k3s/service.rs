@@ -14,7 +14,7 @@ use super::compatibility::overriding_flag;
 use super::files::{self, K3sFiles};
 use super::log::{JOURNAL_DELAY, K3sLog, RECENT};
 use super::suspension::Suspension;
-use crate::conditions::node as kinds;
+use crate::conditions::{Condition, node as kinds};
 use crate::host::cluster::Cluster;
 use crate::host::problems::Problems;
 use crate::host::support::{now, wait};
@@ -150,6 +150,27 @@ impl Service<'_> {
             activity = Activity::Stopped;
         }
         Ok(Suspension::of(activity, enablement))
+    }
+
+    /// Call it only while k3s runs.
+    pub(in crate::host) async fn check_enablement(&self) -> Option<Condition> {
+        let state = match self.units.file_state(files::UNIT).await {
+            Ok(state) => state?,
+            Err(error) => {
+                let message = format!("cannot check whether k3s starts at boot: {error}");
+                return Some(kinds::HOUSEKEEPING_FAILED.with(message));
+            }
+        };
+        let remedy = match &*state {
+            "masked" => "unmask and enable it",
+            "disabled" | "enabled-runtime" | "linked" | "linked-runtime" => {
+                "run `systemctl enable k3s`"
+            }
+            _ => return None,
+        };
+        Some(kinds::K3S_NOT_ENABLED.with(format!(
+            "k3s runs, but would not start at boot, because its unit is {state}; {remedy}"
+        )))
     }
 
     async fn take_restart_turn(&self) -> Result<(), String> {

@@ -45,6 +45,13 @@ impl Node<'_> {
             }
             _ => {}
         }
+        // Enabling k3s is the wrong advice for a server that has yet to rejoin.
+        let awaits_rejoin = [&kinds::CLUSTER_REPLACED, &kinds::FENCED]
+            .iter()
+            .any(|kind| conditions.iter().any(|it| it.is(kind)));
+        if unit == UnitState::Active && !awaits_rejoin && !k3s.is_etcd_only() {
+            conditions.extend(self.service().check_enablement().await);
+        }
         let version = version.ok();
         if version.is_some()
             && let Err(TaskError(cause)) = self.checkpoints().note_running_config().await
@@ -109,6 +116,7 @@ impl Node<'_> {
         });
         conditions.extend(leftover.map(|message| kinds::RECOVERY_INCOMPLETE.with(message)));
         let fence = Box::pin(self.fence().check()).await;
+        conditions.extend(self.fence().check_pods());
         conditions.extend(fence.unwrap_or_else(|TaskError(cause)| {
             let message =
                 format!("cannot check whether a restore has replaced the cluster: {cause}");

@@ -125,6 +125,34 @@ impl Fence<'_> {
         }))
     }
 
+    /// The agent does not end them, because it cannot know whether they have work to finish.
+    pub(in crate::host) fn check_pods(&self) -> Option<Condition> {
+        const NAMED_MAX: usize = 3;
+        if !self.datastore.is_fenced() {
+            return None;
+        }
+        let pods = match k3s::pods::running(self.root) {
+            Ok(pods) => Vec::from_iter(pods?),
+            Err(error) => {
+                let message =
+                    format!("cannot check for pods on this fenced server: /proc: {error}");
+                return Some(kinds::HOUSEKEEPING_FAILED.with(message));
+            }
+        };
+        let names = match pods.len() {
+            0 => String::new(),
+            1..=NAMED_MAX => format!(" ({})", pods.join(", ")),
+            count => format!(
+                " ({} and {} more)",
+                pods[..NAMED_MAX].join(", "),
+                count - NAMED_MAX
+            ),
+        };
+        Some(kinds::FENCED_WITH_PODS.with(format!(
+            "pods still run on this fenced server{names}, and the restored cluster may run them too; end them, for example with a reboot"
+        )))
+    }
+
     /// Whether no restore, rejoin or undo is about to move the datastore.
     fn is_datastore_settled(&self) -> Result<bool, TaskError> {
         let durable = records::peek(self.root)?.durable;

@@ -155,6 +155,18 @@ impl Units {
         Ok((activity, enablement))
     }
 
+    /// The state that `systemctl is-enabled` prints. `None` without systemd.
+    pub(crate) async fn file_state(&self, unit: &str) -> Result<Option<String>, UnitError> {
+        let Self::Systemd(bus) = self else {
+            return Ok(None);
+        };
+        let manager = ManagerProxy::new(bus).await?;
+        let Some((.., path, _, _, _)) = manager.list_units_by_names(&[unit]).await?.pop() else {
+            return Ok(None);
+        };
+        Ok(Some(history(bus, path).await?.unit_file_state().await?))
+    }
+
     /// Whether a start, stop or reload of the unit is queued or running.
     pub(crate) async fn has_job(&self, unit: &str) -> Result<bool, UnitError> {
         let Self::Systemd(bus) = self else {

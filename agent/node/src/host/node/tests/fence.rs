@@ -182,3 +182,27 @@ async fn snapshot_from_before_a_rejoin_is_still_local() {
         server.path("db-before-op_1/snapshots/nightly")
     );
 }
+
+// rule OP-15
+#[tokio::test]
+async fn pods_are_reported_only_while_the_server_is_fenced() {
+    let (server, _other) = fenced().await;
+    assert_eq!(server.node.fence().check_pods(), None);
+    for number in 1..=5 {
+        server.write(
+            &format!("/proc/{number}/cgroup"),
+            format!("0::/kubepods/pod1/c{number}"),
+        );
+        server.write(
+            &format!("/var/log/containers/db-{number}_a_main-c{number}.log"),
+            "",
+        );
+    }
+    let message = server.node.fence().check_pods().unwrap().message;
+    assert!(
+        message.contains("(a/db-1, a/db-2, a/db-3 and 2 more)"),
+        "{message}"
+    );
+    fs::remove_file(server.path(FENCE)).unwrap();
+    assert_eq!(server.node.fence().check_pods(), None);
+}

@@ -1,4 +1,4 @@
-# The machine has no images and cannot load kernel modules, so it runs no pods and no pod network.
+# The machine cannot pull images or load kernel modules, so it has no pod network, and runs only the pods of a test.
 container-runtime-endpoint: unix:///run/containerd/containerd.sock
 disable: [coredns, local-storage, metrics-server]
 disable-cloud-controller: true
