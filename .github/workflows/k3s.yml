@@ -5,6 +5,8 @@ on:
     branches: [main]
   pull_request:
     paths: ["agent/**", "e2e/cluster/**", "xtask/**", ".github/workflows/k3s.yml"]
+  schedule:
+    - cron: "43 3 * * 0"
   workflow_dispatch:
 
 permissions:

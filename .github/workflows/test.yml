@@ -4,6 +4,9 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "43 2 * * 0"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -48,6 +51,7 @@ jobs:
           - format tidy lint python-lint deny doc api released
           - manual vectors python-client hostile-requests dashboards fuzz mutants mutation-tool main-job
           - own-portal findings own-agent shipped-scenarios
+          - tutorials git-dependency binstall macos
           - cluster
     container:
       image: rust:1.95-bookworm
@@ -73,9 +77,16 @@ jobs:
           cache-directories: /opt/xtask-tools
       - run: cargo xtask test --ci --tools /opt/xtask-tools ${{ matrix.tiers }}
 
-  # The release workflow's build, in its container, and then the use of its files.
-  dist:
-    if: github.event_name == 'push'
+  # The tiers that need root. `dist` runs the release workflow's build, in its container, and then uses its files.
+  privileged:
+    if: github.event_name != 'pull_request'
+    strategy:
+      fail-fast: false
+      matrix:
+        tiers:
+          - real-node
+          - firmware-smoke firmware
+          - dist
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
@@ -93,10 +104,11 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update
-          apt-get install --yes --no-install-recommends docker.io jq mmdebstrap openssl prometheus python3-venv
+          apt-get install --yes --no-install-recommends docker.io jq mmdebstrap openssl prometheus python3-venv \
+            binutils cpio debian-archive-keyring dosfstools e2fsprogs erofs-utils gdisk iproute2 kmod mtools ovmf qemu-system-x86 xz-utils
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
-      - name: Rehearse a release
+      - name: Run the tiers
         run: |
           dockerd --host "$DOCKER_HOST" >/tmp/dockerd.log 2>&1 &
           timeout 60 sh -c 'until docker info >/dev/null 2>&1; do sleep 1; done' || cat /tmp/dockerd.log
-          cargo xtask test --ci dist
+          cargo xtask test --ci ${{ matrix.tiers }}

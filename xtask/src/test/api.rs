@@ -19,9 +19,11 @@ use crate::project::{Project, parallel_map};
 use crate::tools;
 
 /// The commits of the releases whose Rust API is kept, oldest first.
-pub(super) const RELEASES: [&str; 5] = ["56cd946", "bf4ae28", "0d5f136", "56b8330", "f1e9cfa"];
+pub(super) const RELEASES: [&str; 6] = [
+    "56cd946", "bf4ae28", "0d5f136", "56b8330", "f1e9cfa", "ff2246c",
+];
 /// The commit of the latest release.
-const RELEASE: &str = RELEASES[RELEASES.len() - 1];
+pub(super) const RELEASE: &str = RELEASES[RELEASES.len() - 1];
 
 /// The crates that are offered only through `fleet`, and compared as part of it.
 const PARTS_OF_FLEET: [&str; 3] = ["fleet_base", "fleet_live", "fleet_conformance"];
@@ -154,9 +156,7 @@ fn inline_parts_of_fleet(directory: &Path) -> Result<()> {
         Ok(json)
     };
     let files = PARTS_OF_FLEET.map(|name| directory.join(format!("{name}.json")));
-    // Releases up to 0.3.0 have none.
-    let files = files.iter().filter(|file| file.exists());
-    let parts = files.map(|file| take(file)).collect::<Result<_>>()?;
+    let parts = files.iter().map(|file| take(file)).collect::<Result<_>>()?;
     let fleet = directory.join("fleet.json");
     let merged = inline::inline(take(&fleet)?, parts)?;
     Ok(fs::write(fleet, merged.to_string())?)

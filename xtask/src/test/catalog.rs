@@ -5,7 +5,8 @@ use anyhow::Result;
 use self::Selection::{Always, ByName, WhenDue};
 use super::inputs::Input::{self, External, Files, Program};
 use super::schedule::Group::{self, Alone, Background, Clusters, Exclusive, Nodes};
-use super::{Outcome, api, dist, git_dependency, main_job, pytest, released, tiers};
+use super::subjects::Subject::{self, EveryChange};
+use super::{Outcome, api, dist, git_dependency, main_job, pytest, released, subjects, tiers};
 use crate::project::Project;
 
 /// One tier of tests.
@@ -14,6 +15,7 @@ pub(super) struct Tier {
     pub(super) description: &'static str,
     /// Everything that can change its result, including the module of `run`.
     pub(super) inputs: &'static [Input],
+    pub(super) subject: Subject,
     pub(super) group: Group,
     /// Its usual duration on two cores. With less time left, it is not started.
     pub(super) minutes: u64,
@@ -81,6 +83,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "format",
         description: "every file is formatted",
         inputs: RUST,
+        subject: EveryChange,
         group: Background,
         minutes: 1,
         selection: Always,
@@ -91,16 +94,18 @@ pub(super) const TIERS: &[Tier] = &[
         name: "tidy",
         description: "the constraints of ARCHITECTURE.md are met, and documentation links resolve",
         inputs: EVERYTHING,
+        subject: EveryChange,
         group: Background,
         minutes: 1,
         selection: Always,
-        min_count: 6,
+        min_count: 7,
         run: tiers::tidy,
     },
     Tier {
         name: "lint",
         description: "clippy reports no warnings, with and without the `lab` feature",
         inputs: RUST,
+        subject: EveryChange,
         group: Background,
         minutes: 4,
         selection: Always,
@@ -111,6 +116,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "python-lint",
         description: "ruff and mypy accept the Python under e2e, except the older client",
         inputs: &[PYTEST, Files("e2e")],
+        subject: EveryChange,
         group: Background,
         minutes: 2,
         selection: Always,
@@ -127,6 +133,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("Cargo.lock"),
             Files("deny.toml"),
         ],
+        subject: Subject::Inputs,
         group: Background,
         minutes: 2,
         selection: Always,
@@ -137,6 +144,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "advisories",
         description: "no dependency has a RustSec advisory (needs the internet)",
         inputs: &[COMMANDS, Files("Cargo.lock"), Files("deny.toml")],
+        subject: Subject::Inputs,
         group: Background,
         minutes: 2,
         selection: ByName,
@@ -147,6 +155,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "doc",
         description: "the documentation builds, and its links resolve",
         inputs: RUST,
+        subject: subjects::DOC,
         group: Background,
         minutes: 3,
         selection: Always,
@@ -157,6 +166,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "manual",
         description: "the command reference is current, the manual builds, and its links and anchors resolve",
         inputs: EVERYTHING,
+        subject: subjects::MANUAL,
         group: Exclusive,
         minutes: 1,
         selection: Always,
@@ -167,6 +177,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "api",
         description: "no library crate breaks the API of the latest release",
         inputs: RUST,
+        subject: subjects::API,
         group: Background,
         minutes: 6,
         selection: WhenDue,
@@ -177,10 +188,11 @@ pub(super) const TIERS: &[Tier] = &[
         name: "released",
         description: "the programs, tests and examples of earlier releases compile with today's libraries",
         inputs: RUST,
+        subject: subjects::RELEASED,
         group: Background,
         minutes: 4,
         selection: WhenDue,
-        min_count: 5,
+        min_count: 6,
         run: released::check,
     },
     Tier {
@@ -191,6 +203,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/git-dependency"),
             Files("xtask/src/test/git_dependency.rs"),
         ],
+        subject: subjects::GIT_DEPENDENCY,
         group: Exclusive,
         minutes: 8,
         selection: WhenDue,
@@ -201,6 +214,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "macos",
         description: "loadgen and mock-portal pass `cargo check` for macOS",
         inputs: &[COMMANDS, LOADGEN, PORTAL],
+        subject: subjects::MACOS,
         group: Background,
         minutes: 6,
         selection: WhenDue,
@@ -211,6 +225,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "unit+behaviour",
         description: "`cargo test --workspace` passes",
         inputs: EVERYTHING,
+        subject: EveryChange,
         group: Exclusive,
         minutes: 8,
         selection: WhenDue,
@@ -225,6 +240,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("protocol/vectors"),
             Files("e2e/python/requirements.txt"),
         ],
+        subject: Subject::Inputs,
         group: Background,
         minutes: 1,
         selection: Always,
@@ -245,6 +261,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/python"),
             Files("protocol/vectors"),
         ],
+        subject: subjects::PYTHON_CLIENT,
         group: Exclusive,
         minutes: 1,
         selection: Always,
@@ -263,6 +280,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("xtask/src/dist.rs"),
             Files("xtask/src/dist"),
         ],
+        subject: subjects::BINSTALL,
         group: Background,
         minutes: 5,
         selection: WhenDue,
@@ -279,6 +297,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("protocol/vectors"),
             Files("docs/openapi"),
         ],
+        subject: subjects::HOSTILE_REQUESTS,
         group: Exclusive,
         minutes: 2,
         selection: Always,
@@ -296,6 +315,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/reference_portal"),
             Files("docs/openapi/adapter.json"),
         ],
+        subject: subjects::OWN_PORTAL,
         group: Exclusive,
         minutes: 14,
         selection: Always,
@@ -317,6 +337,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("docs/verdicts.md"),
             Files("docs/monitoring.md"),
         ],
+        subject: subjects::TUTORIALS,
         group: Exclusive,
         minutes: 4,
         selection: Always,
@@ -327,6 +348,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "findings",
         description: "loadgen diagnoses that portal's slow variants on PostgreSQL, and finds nothing in healthy ones",
         inputs: &[PYTEST, LOADGEN, Files("e2e/reference_portal")],
+        subject: subjects::FINDINGS,
         group: Alone,
         minutes: 5,
         selection: Always,
@@ -344,6 +366,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/reference_agent"),
             Files("e2e/reference_portal"),
         ],
+        subject: subjects::OWN_AGENT,
         group: Exclusive,
         minutes: 14,
         selection: WhenDue,
@@ -362,6 +385,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/reference_agent"),
             Files("e2e/reference_portal/requirements.txt"),
         ],
+        subject: subjects::SHIPPED_SCENARIOS,
         group: Exclusive,
         minutes: 12,
         selection: Always,
@@ -381,6 +405,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("dashboards"),
             Files("loadgen/tests/fixtures"),
         ],
+        subject: subjects::DASHBOARDS,
         group: Exclusive,
         minutes: 3,
         selection: Always,
@@ -396,6 +421,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("fuzz"),
             Files("xtask/src/fuzz.rs"),
         ],
+        subject: subjects::FUZZ,
         group: Exclusive,
         minutes: 10,
         selection: Always,
@@ -406,6 +432,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "mutants",
         description: "scenarios catch deliberate defects and pass without them",
         inputs: &[COMMANDS, LOADGEN, Files("xtask/src/mutants")],
+        subject: subjects::MUTANTS,
         group: Background,
         minutes: 10,
         selection: Always,
@@ -422,6 +449,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/reference_portal"),
             Files("docs/openapi"),
         ],
+        subject: Subject::Inputs,
         group: Exclusive,
         minutes: 2,
         selection: Always,
@@ -432,6 +460,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "cluster",
         description: "pbx-agent and `loadgen kubernetes` work against real Kubernetes, etcd and S3",
         inputs: CLUSTER,
+        subject: subjects::CLUSTER,
         group: Clusters,
         minutes: 30,
         selection: Always,
@@ -442,6 +471,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "kubelet",
         description: "drains, Helm errors and `loadgen kubernetes` work with a real kubelet and scheduler (needs root)",
         inputs: KUBELET,
+        subject: subjects::KUBELET,
         group: Clusters,
         minutes: 12,
         selection: WhenDue,
@@ -452,6 +482,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "kubelet-smoke",
         description: "one drain of the `kubelet` tier (needs root)",
         inputs: KUBELET,
+        subject: subjects::KUBELET_SMOKE,
         group: Clusters,
         minutes: 2,
         selection: WhenDue,
@@ -470,6 +501,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/cluster"),
             Files(":!e2e/cluster/tests/kubelet"),
         ],
+        subject: subjects::K3S,
         group: Clusters,
         minutes: 25,
         selection: WhenDue,
@@ -480,6 +512,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "firmware-smoke",
         description: "pbx-agent upgrades a virtual machine with OVMF and systemd-boot (needs root)",
         inputs: FIRMWARE,
+        subject: subjects::FIRMWARE_SMOKE,
         group: Nodes,
         minutes: 6,
         selection: WhenDue,
@@ -490,6 +523,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "firmware",
         description: "that machine returns from broken images and agents, and survives power cuts (needs root)",
         inputs: FIRMWARE,
+        subject: subjects::FIRMWARE,
         group: Nodes,
         minutes: 30,
         selection: WhenDue,
@@ -520,6 +554,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("xtask/src/dist.rs"),
             Files("xtask/src/test_hooks.rs"),
         ],
+        subject: subjects::REAL_NODE,
         group: Nodes,
         minutes: 26,
         selection: WhenDue,
@@ -539,6 +574,7 @@ pub(super) const TIERS: &[Tier] = &[
             Files("e2e/container"),
             Files("docs/check-in.md"),
         ],
+        subject: subjects::RECORDINGS,
         group: Nodes,
         minutes: 4,
         selection: WhenDue,
@@ -549,6 +585,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "main-job",
         description: "`loadgen run steady` ends in PASS",
         inputs: &[LOADGEN, Files("xtask/src/test/main_job.rs")],
+        subject: EveryChange,
         group: Exclusive,
         minutes: 3,
         selection: Always,
@@ -559,6 +596,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "dist",
         description: "the release workflow's files work in a clean Debian, and update the latest release (needs root and Docker)",
         inputs: EVERYTHING,
+        subject: subjects::DIST,
         group: Alone,
         minutes: 180,
         selection: ByName,
@@ -572,6 +610,30 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+
+    #[test]
+    fn scheduled_workflows_name_every_tier_that_can_run_there() {
+        let workflows = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.github/workflows");
+        let mut commands = String::new();
+        for entry in workflows.read_dir().unwrap() {
+            let text = std::fs::read_to_string(entry.unwrap().path()).unwrap();
+            if text.contains("- cron:") {
+                let is_command =
+                    |line: &&str| line.contains("xtask test") || line.starts_with("          - ");
+                commands.extend(text.lines().filter(is_command));
+            }
+        }
+        let missing: Vec<_> = TIERS
+            .iter()
+            .map(|tier| tier.name)
+            .filter(|name| !commands.split(' ').any(|word| word == *name))
+            .collect();
+        // The first runs as `cargo test`. The others need cgroup v1, or files from outside the repository.
+        assert_eq!(
+            missing,
+            ["unit+behaviour", "kubelet", "kubelet-smoke", "recordings"]
+        );
+    }
 
     #[test]
     fn declared_paths_exist() {

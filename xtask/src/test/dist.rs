@@ -14,7 +14,7 @@ use crate::project::Project;
 use crate::tools;
 
 /// The latest release, whose agent must update to the new one and come back from it.
-const PREVIOUS: &str = "f1e9cfa";
+const PREVIOUS: &str = super::api::RELEASE;
 /// The version that its agent is given, which no release has. `e2e/release/test_dist.py` repeats it.
 const PREVIOUS_VERSION: &str = "0.0.1";
 

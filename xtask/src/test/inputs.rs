@@ -8,6 +8,8 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 
+use super::subjects::Subject;
+
 /// How every tier builds, runs and counts.
 const COMMON: [&str; 6] = [
     ".cargo",
@@ -98,6 +100,42 @@ impl<'a> Inputs<'a> {
         Ok(hasher.finish())
     }
 
+    /// The hash of the subject's files alone.
+    pub(super) fn subject_hash(&self, subject: Subject) -> Result<u64> {
+        if subject.patterns().is_empty() {
+            return self.hash();
+        }
+        let mut hasher = DefaultHasher::new();
+        for file in self.files()?.iter().filter(|it| subject.contains(it)) {
+            file.hash(&mut hasher);
+            hash_content(&self.root.join(file), &mut hasher)?;
+        }
+        Ok(hasher.finish())
+    }
+
+    /// The subject's files that differ between `commit` and the working tree, including new and deleted ones.
+    pub(super) fn changes(&self, subject: Subject, commit: &str) -> Result<Vec<String>> {
+        let tracked = self.git(&["diff", "-z", "--name-only", "--no-renames", commit])?;
+        let untracked = self.git(&["ls-files", "-z", "--others", "--exclude-standard"])?;
+        let listing = tracked + &untracked;
+        let files = listing.split_terminator('\0');
+        Ok(files
+            .filter(|it| subject.contains(it))
+            .map(str::to_owned)
+            .collect())
+    }
+
+    /// The [age](Self::age) of these files, or of the whole checkout if there are none.
+    pub(super) fn age_of(&self, files: &[String]) -> Result<usize> {
+        let pathspecs = files.iter().map(|it| format!(":(literal){it}").into());
+        Self {
+            pathspecs: pathspecs.collect(),
+            external: Vec::new(),
+            ..*self
+        }
+        .age()
+    }
+
     /// 0 if the inputs have uncommitted changes, 1 if the newest commit changed them, and so on.
     pub(super) fn age(&self) -> Result<usize> {
         if !self.git(&["status", "--porcelain"])?.is_empty() {
@@ -118,6 +156,18 @@ impl<'a> Inputs<'a> {
         git.current_dir(self.root).arg("--no-optional-locks");
         stdout(git.args(arguments).arg("--").args(&self.pathspecs))
     }
+}
+
+/// The commit that a revision names.
+pub(super) fn commit(root: &Path, revision: &str) -> Result<String> {
+    let mut git = Command::new("git");
+    git.current_dir(root)
+        .args(["rev-parse", "--verify", "--end-of-options"])
+        .arg(format!("{revision}^{{commit}}"));
+    let commit = stdout(&mut git).with_context(|| {
+        format!("`{revision}` is not a commit of this checkout; name another, or run `git fetch --unshallow`")
+    })?;
+    Ok(commit.trim().to_owned())
 }
 
 fn hash_content(path: &Path, hasher: &mut DefaultHasher) -> Result<()> {

@@ -5,6 +5,7 @@
 
 mod api;
 mod catalog;
+mod changed;
 pub(crate) mod count;
 mod dist;
 mod features;
@@ -15,6 +16,7 @@ mod passes;
 mod pytest;
 mod released;
 mod schedule;
+mod subjects;
 mod tiers;
 
 use std::fmt;
@@ -28,6 +30,7 @@ use clap::builder::FalseyValueParser;
 
 use crate::project::{Project, Stopwatch};
 use catalog::{Selection, TIERS, Tier};
+pub(crate) use changed::{is_a_subject, unmatched_subjects};
 use count::Count;
 use inputs::Inputs;
 use passes::Passes;
@@ -47,6 +50,10 @@ pub(crate) struct Options {
     /// names, consider only those tiers.
     #[arg(long, conflicts_with = "with")]
     due: bool,
+    /// Run the lints, `cargo test`, `main-job` and the tiers whose subject differs from REV, unless they have passed since their
+    /// subject last changed. With --due, the other due tiers follow [default: the latest release].
+    #[arg(long, value_name = "REV", num_args = 0..=1, default_missing_value = api::RELEASE, conflicts_with = "with")]
+    changed: Option<String>,
     /// Leave these tiers out.
     #[arg(long, value_name = "TIER,…", value_delimiter = ',', value_parser = tier_names())]
     skip: Vec<String>,
@@ -59,7 +66,7 @@ pub(crate) struct Options {
     /// Fail if a tier lacks a tool or a privilege.
     #[arg(long, env = "CI", value_parser = FalseyValueParser::new())]
     ci: bool,
-    /// List all tiers, or with --due the due ones, without running them.
+    /// List all tiers, or those that --changed and --due select, without running them.
     #[arg(long)]
     list: bool,
 }
@@ -97,17 +104,25 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     let (mut selected, left_out): (Vec<_>, Vec<_>) =
         TIERS.iter().partition(|it| options.selects(it));
     selected.sort_by_key(|it| it.group);
+    let mut changes = changed::Changes::default();
+    if let Some(revision) = &options.changed {
+        changes = changed::select(&project.root, &passes, &selected, revision)?;
+        selected.retain(|tier| options.due && changes.reason(tier).is_none());
+    }
     let mut cached = Vec::new();
     if options.due {
         (selected, cached) = split_due(project, &passes, selected)?;
     }
+    selected.splice(0..0, changes.tiers());
     if options.list {
-        for tier in selected {
-            writeln!(
-                out,
-                "{:<17} {:>2} min  {}",
-                tier.name, tier.minutes, tier.description
-            )?;
+        for tier in &selected {
+            let text = changes.reason(tier).unwrap_or(tier.description);
+            writeln!(out, "{:<17} {:>2} min  {text}", tier.name, tier.minutes)?;
+        }
+        if options.changed.is_some() && !selected.is_empty() {
+            let sum: u64 = selected.iter().map(|it| it.minutes).sum();
+            let elapsed = schedule::minutes(selected);
+            writeln!(out, "about {elapsed} min, or {sum} min one after another")?;
         }
         return Ok(());
     }
@@ -130,10 +145,17 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
             names(&cached)
         )?;
     }
-    if !left_out.is_empty() && options.tiers.is_empty() && !options.due {
+    if !changes.passed.is_empty() && !options.due {
+        writeln!(
+            out,
+            "passed since their subject last changed: {}",
+            names(&changes.passed)
+        )?;
+    }
+    if !left_out.is_empty() && options.tiers.is_empty() && !options.uses_cache() {
         writeln!(out, "left out; name them to run them: {}", names(&left_out))?;
     }
-    if options.tiers.is_empty() && options.due {
+    if options.tiers.is_empty() && options.uses_cache() {
         let by_name = left_out
             .into_iter()
             .filter(|tier| tier.selection == Selection::ByName);
@@ -152,6 +174,10 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
 }
 
 impl Options {
+    fn uses_cache(&self) -> bool {
+        self.due || self.changed.is_some()
+    }
+
     fn names(&self, tier: &Tier) -> bool {
         self.tiers
             .iter()
@@ -163,8 +189,8 @@ impl Options {
         let is_implied = self.tiers.is_empty()
             && match tier.selection {
                 Selection::Always => true,
-                Selection::WhenDue => self.due || self.list,
-                Selection::ByName => self.list && !self.due,
+                Selection::WhenDue => self.uses_cache() || self.list,
+                Selection::ByName => self.list && !self.uses_cache(),
             };
         (is_implied || self.names(tier)) && !self.skip.iter().any(|it| it == tier.name)
     }
@@ -216,7 +242,8 @@ fn run_tier(project: &Project, passes: &Passes, tier: &Tier, is_named: bool) -> 
         ..project.clone()
     };
     std::fs::create_dir_all(&project.logs)?;
-    let hash = inputs.hash()?;
+    let hashes = || anyhow::Ok([inputs.hash()?, inputs.subject_hash(tier.subject)?]);
+    let before = hashes()?;
     let outcome = match (tier.run)(&project) {
         Err(_) | Ok(Outcome::NotRun(_)) if project.time_left().is_zero() => {
             Outcome::Deferred("cut off at the time limit".to_owned())
@@ -224,15 +251,17 @@ fn run_tier(project: &Project, passes: &Passes, tier: &Tier, is_named: bool) -> 
         Err(error) => Outcome::Error(format!("{error:#}")),
         Ok(outcome) => outcome.require_at_least(tier.min_count),
     };
-    if inputs.hash()? != hash {
-        eprintln!(
-            "xtask: the inputs of {} changed while it ran, so its result is not cached",
-            tier.name
-        );
-    } else if outcome.failed(false) > 0 {
-        passes.record(tier, hash, 0)?;
-    } else if let Outcome::Ran(count) = &outcome {
-        passes.record(tier, hash, count.passed)?;
+    for ((part, hash), after) in ["inputs", "subject"].into_iter().zip(before).zip(hashes()?) {
+        if hash != after {
+            eprintln!(
+                "xtask: the {part} of {} changed while it ran, so its result is not cached for the {part}",
+                tier.name
+            );
+        } else if outcome.failed(false) > 0 {
+            passes.record(tier, hash, 0)?;
+        } else if let Outcome::Ran(count) = &outcome {
+            passes.record(tier, hash, count.passed)?;
+        }
     }
     Ok(outcome)
 }

@@ -37,6 +37,24 @@ fn next(running: &[Group], pending: &[Group]) -> Option<usize> {
     })
 }
 
+/// How long [`run_all`] takes, if each tier takes its declared minutes.
+pub(super) fn minutes(mut pending: Vec<&Tier>) -> u64 {
+    let mut now = 0;
+    let mut running: Vec<(u64, Group)> = Vec::new();
+    loop {
+        let busy = Vec::from_iter(running.iter().map(|(_, group)| *group));
+        if let Some(index) = next(&busy, &Vec::from_iter(pending.iter().map(|it| it.group))) {
+            let tier = pending.remove(index);
+            running.push((now + tier.minutes, tier.group));
+        } else if let Some(&(end, group)) = running.iter().min() {
+            now = end;
+            running.retain(|(_, it)| *it != group);
+        } else {
+            return now;
+        }
+    }
+}
+
 /// Calls `run` for each tier on a thread of its own, and returns the results in the order of their end.
 pub(super) fn run_all<T: Send>(mut pending: Vec<&Tier>, run: impl Fn(&Tier) -> T + Sync) -> Vec<T> {
     let (mut running, mut results) = (Vec::new(), Vec::new());

@@ -10,6 +10,7 @@ mod markdown;
 mod modules;
 mod purity;
 mod rules;
+mod subjects;
 mod tree;
 
 use std::fmt;
@@ -50,6 +51,11 @@ const CHECKS: &[Check] = &[
         name: "documents",
         description: "the code map lists every crate, and documented links and paths exist",
         run: documents::check,
+    },
+    Check {
+        name: "subjects",
+        description: "every product directory is the subject of a tier, and every subject exists",
+        run: subjects::check,
     },
 ];
 
