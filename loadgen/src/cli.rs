@@ -38,6 +38,8 @@ pub(crate) struct Cli<C: Subcommand> {
     pub log_format: LogFormat,
     #[command(flatten)]
     pub terminal: TerminalOptions,
+    #[command(flatten)]
+    pub summary: console::summary::SummaryOption,
 }
 
 /// Terminal capabilities.

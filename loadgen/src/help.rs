@@ -32,7 +32,7 @@ const OPTION_GROUPS: [(&str, &str); 6] = [
         "Output",
         "out json metrics screen ascii junit evidence trace history",
     ),
-    (GLOBAL, "log log_format no_color term"),
+    (GLOBAL, "log log_format no_color term summary"),
 ];
 const GLOBAL: &str = "Log and terminal";
 

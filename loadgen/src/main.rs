@@ -49,6 +49,7 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(exit) => return exit,
     };
+    cli.summary.apply();
     let colors = cli.terminal.has_colors();
     let result = init_logging(&cli.log, cli.log_format, colors).and_then(|()| match cli.command {
         AnyCommand::User(command) => {

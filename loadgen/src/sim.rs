@@ -17,15 +17,16 @@ use console::output::{self, one_line, print_diagnostic, print_line};
 use console::read::load_paced_scenario;
 use console::run::{
     Interrupts, RESULTS, SavedResult, check_result_directory, create_listener,
-    create_result_directory, decision_json, not_started, print_steps, print_summary, print_verdict,
+    create_result_directory, decision_json, not_started, print_steps, print_summary,
     report_write_failure, set_result_aside, summary_json,
 };
+use console::summary::print_conclusion;
 use fleet::internal::SimulationOutcome;
 use fleet::run::NotStarted;
 use fleet::usage::runtime_threads;
 use fleet::virtual_time::{Options, Processors, Progress, Trace, Wire, simulate_scenario};
 use record::evaluation::grouped;
-use record::internal::RunResult;
+use record::internal::{Conclusion, RunResult};
 use record::timeline::Unavailable;
 use record::{Decision, Exit, Findings, Micros, decide};
 use scenario::PortalKind;
@@ -476,7 +477,7 @@ impl Sweep<'_> {
             }
         }
         match self.options.json {
-            false => print_verdict(&decision),
+            false => print_conclusion(&Conclusion::of(&decision), &decision),
             // Without this message, the missing seeds would appear to have passed.
             true if !is_complete => print_diagnostic(&decision.reason),
             true => {}

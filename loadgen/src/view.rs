@@ -33,7 +33,7 @@ pub(crate) fn view(options: ViewOptions, terminal: &TerminalOptions) -> Result<E
     for line in to_lines(&result, config.style()) {
         print_line(&line);
     }
-    print_line(&verdict(&result));
+    verdict(&result).iter().for_each(|line| print_line(line));
     Ok(Exit::Held)
 }
 
@@ -49,7 +49,7 @@ fn show_dashboard(config: ScreenConfig, result: &Arc<RunResult>) -> io::Result<O
         runtime.spawn_blocking(move || {
             let mut log = overview(&result);
             log.extend(evaluation_lines(&result));
-            log.push(verdict(&result));
+            log.extend(verdict(&result));
             replay_result(config, &result, &log, &stop)
         })
     };
@@ -84,7 +84,7 @@ fn to_lines(result: &RunResult, style: Theme) -> Vec<String> {
     lines.extend(record::summary::histories(result));
     lines.extend(evaluation_lines(result));
     lines.extend(result.details.content_violations.lines(&result.referees));
-    lines.extend(console::findings::lines(&result.details.findings));
+    lines.extend(console::findings::with_incidents(&result.details));
     lines
 }
 
@@ -158,7 +158,10 @@ fn overview(result: &RunResult) -> Vec<String> {
     lines
 }
 
-/// Formats the verdict line as the run printed it.
-fn verdict(result: &RunResult) -> String {
-    format!("{} {}", result.verdict.capitals(), result.reason)
+/// Formats the verdict as the run printed it.
+fn verdict(result: &RunResult) -> Vec<String> {
+    match &result.details.conclusion {
+        Some(conclusion) => conclusion.lines(result.verdict),
+        None => vec![format!("{} {}", result.verdict.capitals(), result.reason)],
+    }
 }

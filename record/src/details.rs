@@ -9,10 +9,11 @@ use serde::{Deserialize, Serialize};
 use crate::agents::AgentName;
 use crate::breakdown::Breakdown;
 use crate::composition::Composition;
+use crate::conclusion::Conclusion;
 use crate::content_violations::ContentViolations;
 use crate::cpu_pressure::CpuPressure;
 use crate::declarations::Declarations;
-use crate::diagnosis::Finding;
+use crate::diagnosis::{Finding, Incident};
 use crate::failed_checks::{CheckCounts, ExchangePool, FailedCheck, StalledOperations};
 use crate::fleet::PopulationMetrics;
 use crate::histogram::Histogram;
@@ -20,6 +21,7 @@ use crate::label::ByLabel;
 use crate::panic::Panic;
 use crate::request_log::RequestLog;
 use crate::samples::Samples;
+use crate::sent::SentRequests;
 use crate::step_span::{self, StepSpan};
 
 /// Further measurements. Each is omitted if it is empty.
@@ -70,7 +72,20 @@ pub struct Details {
     /// Response times of an external target by address, population, phase and `Server-Timing` name.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub breakdown: Breakdown,
-    /// Patterns in the portal's response times, the most important first.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub sent: SentRequests,
+    /// The five most harmful incidents, in that order.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub incidents: Vec<Incident>,
+    /// The number of smaller incidents.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub omitted_incidents: u64,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub conclusion: Option<Conclusion>,
+    /// The notes that every run of this kind has, and that the compact summary leaves out.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub routine_notes: BTreeSet<String>,
+    /// The incidents as text, followed by patterns in the portal's response times.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub findings: Vec<Finding>,
     /// The metrics of each expectation that has an `agent_version`, by its index.
@@ -131,6 +146,8 @@ impl Details {
             ours.requests.add(&theirs.requests);
             ours.fleet.add(&theirs.fleet);
         }
+        self.sent.add(other.sent);
+        self.routine_notes.extend(other.routine_notes);
         self.breakdown.add(&other.breakdown);
         self.mutant = self.mutant.take().or(other.mutant);
         for (name, counts) in other.checks {
@@ -187,6 +204,7 @@ pub struct Dashboard {
     pub versions: BTreeMap<AgentName, String>,
     pub composition: Composition,
     pub generator: crate::generator_status::GeneratorStatus,
+    pub waiting: crate::waiting::Waiting,
 }
 
 impl Dashboard {

@@ -1,17 +1,16 @@
-//! Turns a run's series into findings about the portal's performance.
+//! Turns a finished run into findings: first its incidents, and then the trends and slow parts of its response times.
 //!
-//! The patterns follow Wert, *Performance Problem Diagnostics by Systematic Experimentation* (2015). A run contains two experiments:
-//! the arrival of the fleet varies the load, and the time after it varies only the portal's age. A change counts only if it is
-//! large, statistically significant, and explained neither by the scenario nor by the generator's lateness.
+//! A finding states measurements. A trend counts only if it is large, statistically significant, and explained neither by a fault
+//! nor by the generator's lateness.
 
 mod comparison;
 mod drift;
 mod groups;
 mod history;
+mod incidents;
 mod load;
 mod parts;
 mod server_timing;
-mod stalls;
 
 use protocol::endpoint::Endpoint;
 use protocol::internal::string_enum;
@@ -19,23 +18,46 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use self::history::History;
+pub use self::incidents::{Incident, Recovery};
 use crate::breakdown::Breakdown;
-use crate::micros::Window;
+use crate::micros::{Micros, Window};
+use crate::outcome::Outcome;
+use crate::sent::{Origin, SentRequests};
 use crate::series::Series;
+use crate::timeline::Step;
 
 string_enum! {
-    /// A pattern in the portal's response times.
+    /// A kind of incident, or a pattern in the portal's response times.
     pub enum FindingKind ("finding") {
         /// Responses became slower at a constant load.
         Drift = "drift",
-        /// Responses stopped for a while.
+        /// Responses stopped for a while. Only 0.4.0 reports this.
         Stalls = "stalls",
-        /// Throughput stopped growing with the load.
+        /// Fewer requests were served than were due.
         Saturation = "saturation",
-        /// Responses became slower with each enrolled agent.
+        /// Responses became slower as the fleet grew.
         FleetGrowth = "fleet_growth",
         /// One endpoint, phase, address or group of agents was much slower than the others.
         SlowPart = "slow_part",
+        /// An incident in which requests failed.
+        Errors = "errors",
+        /// An incident in which requests got no response.
+        NoResponse = "no_response",
+        /// An incident in which responses were slow.
+        Slow = "slow",
+        /// An incident in which many agents needed a new connection.
+        Reconnects = "reconnects",
+    }
+}
+
+impl FindingKind {
+    pub fn is_incident(self) -> bool {
+        match self {
+            Self::Errors | Self::NoResponse | Self::Slow | Self::Reconnects => true,
+            Self::Drift | Self::Stalls | Self::Saturation | Self::FleetGrowth | Self::SlowPart => {
+                false
+            }
+        }
     }
 }
 
@@ -43,7 +65,7 @@ string_enum! {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
     pub kind: FindingKind,
-    /// The figures and the usual causes. It can contain names that the portal or the user chose.
+    /// What was measured. It can contain names that the portal or the user chose.
     pub text: String,
     /// The endpoint that it is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -59,56 +81,92 @@ pub struct Finding {
 /// The measurements of a finished run.
 #[derive(Debug, Clone, Copy)]
 pub struct Observed<'a> {
+    pub sent: &'a SentRequests,
     pub series: &'a Series,
     pub breakdown: &'a Breakdown,
-    /// The measurement window. The warm-up before it is read only for the effect of the arriving fleet.
+    /// The measurement window. Incidents are sought in the warm-up too.
     pub window: Window,
     /// The size of the fleet.
     pub agents: u64,
-    pub disturbances: &'a [Disturbance],
+    pub timeline: &'a [Step],
+    pub causes: &'a [Cause],
+    /// The times before and after which response times are not comparable, for example because the document differs.
+    pub changes: &'a [Micros],
+    /// Whether a fault triggered whose kind and time were not recorded.
+    pub has_unknown_faults: bool,
+    /// Whether response times are real, and precise enough for trends.
+    pub has_real_times: bool,
 }
 
-/// Something that the scenario did, and for which the portal must not be blamed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Disturbance {
-    pub effect: Effect,
+/// A fault or a step that affects requests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cause {
+    /// A rule's name in backticks, or a noun for a step.
+    pub name: String,
+    pub is_rule: bool,
     pub window: Window,
+    /// The only endpoint that it affects.
+    pub endpoint: Option<Endpoint>,
+    /// The failures that it can cause.
+    pub outcomes: Vec<Outcome>,
+    /// The longest time that it usually adds to a request.
+    pub delay: Micros,
+    /// Whether each request that it affects is recorded as injected.
+    pub is_marked: bool,
 }
 
-/// How a [`Disturbance`] affects the measurements.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
-    /// It makes responses slower.
-    Delay,
-    /// It makes requests fail.
-    Failures,
-    /// It sets off a burst of requests.
-    Load,
-    /// Requests before and after it are not comparable, for example because the document differs.
-    Change,
+/// What a run showed, apart from its verdict.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Diagnosis {
+    /// The most harmful first.
+    pub incidents: Vec<Incident>,
+    pub omitted_incidents: u64,
+    /// The same incidents, followed by the trends.
+    pub findings: Vec<Finding>,
 }
 
-/// The findings of a run, the most important first.
-pub fn diagnose(observed: &Observed<'_>) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for endpoint in [Endpoint::Sync, Endpoint::CheckIn] {
-        let Some(mut history) = History::new(observed, endpoint) else {
-            continue;
-        };
-        let stalls = stalls::diagnose(&history);
-        if let Some(stalls) = &stalls {
-            history.leave_out(&stalls.periods);
+pub fn diagnose(observed: &Observed<'_>) -> Diagnosis {
+    let (incidents, omitted_incidents) = incidents::find(observed);
+    let mut findings = Vec::from_iter(incidents.iter().map(Incident::finding));
+    // Trends are read from successes, which say little about a target that failed much of its fleet.
+    let has_outage = incidents.iter().any(|it| {
+        it.origin == Origin::Target
+            && 2 * it.failures() >= observed.agents
+            && 20 * it.failures() >= it.sent
+    });
+    if observed.has_real_times && !observed.has_unknown_faults && !has_outage {
+        for endpoint in [Endpoint::Sync, Endpoint::CheckIn] {
+            if let Some(history) = History::new(observed, endpoint) {
+                findings.extend(trends(&history, &incidents));
+            }
         }
-        let drift = drift::detect(&history);
-        let mut trends = load::diagnose(&history, drift.as_ref());
-        let is_saturated = trends.iter().any(|it| it.kind == FindingKind::Saturation);
-        trends.extend(drift.and_then(|drift| drift.finding(&history, is_saturated)));
-        let has_trend = !trends.is_empty();
-        findings.extend(trends);
-        findings.extend(stalls);
-        findings.extend(groups::diagnose(&history, has_trend));
-        findings.extend(parts::diagnose(&history, has_trend));
     }
+    Diagnosis {
+        incidents,
+        omitted_incidents,
+        findings,
+    }
+}
+
+fn trends(history: &History<'_>, incidents: &[Incident]) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(load::saturation(history));
+    let mut has_trend = true;
+    if findings.is_empty() {
+        let drift = drift::detect(history);
+        findings.extend(load::growth(history, drift.as_ref()));
+        has_trend = drift.is_some() || !findings.is_empty();
+        // An incident describes a sudden change better.
+        let has_incident = incidents
+            .iter()
+            .any(|it| it.origin == Origin::Target && it.kind == FindingKind::Slow);
+        findings.extend(
+            drift
+                .filter(|it| it.is_gradual || !has_incident)
+                .map(|it| it.finding(history)),
+        );
+    }
+    findings.extend(groups::diagnose(history, has_trend));
+    findings.extend(parts::diagnose(history, has_trend));
     findings
 }
 

@@ -63,7 +63,7 @@ pub struct ViolationDetails {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Breakers")]
 struct Violators {
-    /// Some of the agents, the worst first.
+    /// All agents in the order in which they failed, or some of them, the worst first.
     agents: Vec<AgentName>,
     /// The number of further agents.
     more: u64,
@@ -251,14 +251,14 @@ impl ViolationDetails {
         Self { cause, ..self }
     }
 
-    /// The named agents, the worst first.
+    /// All agents in the order in which they failed, or some of them, the worst first.
     pub fn agents(&self) -> &[AgentName] {
         self.by.as_ref().map_or(&[], |it| &it.agents)
     }
 
     /// Builds the details from a ranking in which every agent violated the expectation.
     pub fn from_agents(agents: &WorstAgents) -> Option<Self> {
-        Self::new(agents.since(), (agents.names(), agents.agents()))
+        Self::new(agents.since(), (agents.names_to_show(), agents.agents()))
     }
 }
 
@@ -335,6 +335,51 @@ impl Evaluation {
         self.broke
             .as_ref()
             .filter(|details| details.at.is_some() || details.by.is_some())
+    }
+
+    /// The same evaluation, which names agents only if they are all of those that were affected.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn naming_few(&self) -> Self {
+        let mut evaluation = self.clone();
+        if let Some(details) = &mut evaluation.broke {
+            details.by.take_if(|it| it.examples || it.more > 0);
+        }
+        evaluation
+    }
+
+    /// Ever shorter forms of [`Self::message`].
+    #[doc(hidden)]
+    pub fn short_messages(&self) -> Vec<String> {
+        let mut short = self.naming_few();
+        let mut messages = vec![short.message_with_cause()];
+        for remove in [
+            |it: &mut ViolationDetails| it.cause = None,
+            |it: &mut ViolationDetails| it.by = None,
+        ] {
+            short.broke.iter_mut().for_each(remove);
+            messages.push(short.message());
+        }
+        [messages, self.shortest_messages()].concat()
+    }
+
+    /// The expectation with its value, and then its duty alone.
+    #[doc(hidden)]
+    pub fn shortest_messages(&self) -> Vec<String> {
+        let value = self
+            .formatted_value()
+            .unwrap_or_else(|| "no data".to_owned());
+        let mut messages = vec![format!("{}: {value}", self.headline())];
+        messages.extend(self.violated_duty().map(str::to_owned));
+        messages
+    }
+
+    /// Like [`Self::message`], with the cause even if it names neither a time nor an agent.
+    pub(crate) fn message_with_cause(&self) -> String {
+        match self.broke.as_ref().and_then(|it| it.cause.as_ref()) {
+            Some(cause) if self.violation().is_none() => format!("{}; {cause}", self.message()),
+            _ => self.message(),
+        }
     }
 
     /// The evaluation's line without its verdict.

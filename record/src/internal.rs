@@ -4,11 +4,14 @@
 
 pub use crate::breakdown::{AgentPace, Breakdown, ResponseSource};
 pub use crate::composition::{ClockOffset, Composition, GroupSizes};
+pub use crate::conclusion::Conclusion;
 pub use crate::content_violations::{ContentKind, ContentViolations, KindCount};
 pub use crate::cpu_pressure::{CpuPressure, CpuUsage, LatenessCause};
 pub use crate::declarations::{Declaration, Declarations, ExpectedFailures, shared_secrets_clause};
 pub use crate::details::{Dashboard, Details, Traffic};
-pub use crate::diagnosis::{Disturbance, Effect, Finding, FindingKind, Observed, diagnose};
+pub use crate::diagnosis::{
+    Cause, Diagnosis, Finding, FindingKind, Incident, Observed, Recovery, diagnose,
+};
 pub use crate::failed_checks::{
     CheckCounts, ExchangeGroup, ExchangePool, FailedCheck, GROUPS_PER_KIND, GROUPS_PER_TOPIC,
     StalledOperations, Topic,
@@ -25,4 +28,6 @@ pub use crate::plural::pluralize;
 pub use crate::progress_period::ProgressPeriod;
 pub use crate::request_log::{LoggedRequest, RequestLog, RequestTrace};
 pub use crate::result::complete::RunResult;
+pub use crate::sent::{Ending, Origin, SentRequests};
 pub use crate::step_span::StepSpan;
+pub use crate::waiting::{InFlight, Waiting};

@@ -267,13 +267,16 @@ impl Default for DenseBins {
 
 impl CompactBins {
     pub(crate) fn record(&mut self, duration: Micros) {
-        self.record_many(duration, 1);
+        self.add(bin_of(duration), 1);
     }
 
-    pub(crate) fn record_many(&mut self, duration: Micros, count: u32) {
-        if count > 0 {
-            self.add(bin_of(duration), count);
+    /// The durations in the bins below that of `limit`, and the others.
+    pub(crate) fn split_at(&self, limit: Micros) -> [Self; 2] {
+        let mut parts = <[Self; 2]>::default();
+        for (bin, count) in (self.first..).zip(&self.counts).filter(|it| *it.1 > 0) {
+            parts[usize::from(bin >= bin_of(limit))].add(bin, *count);
         }
+        parts
     }
 
     /// The midpoint and the count of each non-empty bin, in ascending order.
@@ -384,6 +387,12 @@ const BIN_COUNT: usize = bin_of(LONGEST) + 1;
 #[inline]
 const fn bin_of(duration: Micros) -> usize {
     log_linear::<BITS>(duration)
+}
+
+/// The shortest duration in the same bin.
+pub(crate) fn bin_start(duration: Micros) -> Micros {
+    let shift = duration.0.max(1).ilog2().saturating_sub(BITS);
+    Micros(duration.0 >> shift << shift)
 }
 
 /// The midpoint of a bin.

@@ -21,6 +21,7 @@ mod bucket;
 pub mod capacity;
 pub mod catalogue;
 mod composition;
+mod conclusion;
 pub mod consistency;
 mod content_violations;
 pub mod counters;
@@ -56,6 +57,7 @@ pub mod requests;
 pub mod responses;
 pub mod result;
 pub mod samples;
+mod sent;
 pub mod series;
 pub mod shard;
 pub mod snapshot;
@@ -65,6 +67,7 @@ mod step_span;
 pub mod summary;
 pub mod timeline;
 pub mod verdict;
+mod waiting;
 pub mod worst;
 
 /// Re-exported for crates that depend only on `record`.

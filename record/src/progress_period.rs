@@ -18,6 +18,7 @@ impl ProgressPeriod {
     pub fn extend_to(&mut self, at: Micros, requests: &RecentMetrics) {
         self.until = at;
         self.requests.add(requests);
+        self.requests.waiting = requests.waiting;
     }
 
     /// Adds the generator's status in the latest sample.
@@ -53,6 +54,7 @@ impl ProgressPeriod {
             per_second,
             &rates,
             self.requests.lateness(),
+            self.requests.waiting,
             self.generator.warning(),
         )
     }

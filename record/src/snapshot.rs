@@ -21,6 +21,7 @@ use crate::outcome::Outcome;
 use crate::series::Gauge;
 use crate::timeline::Step;
 use crate::verdict::Verdict;
+use crate::waiting::Waiting;
 
 pub use crate::deprecated::in_snapshot::*;
 
@@ -140,6 +141,10 @@ pub struct Percentiles {
 pub struct RecentMetrics {
     lateness: CompactBins,
     calls: ByLabel<Endpoint, RecentRequests>,
+    /// At the end of the period.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub waiting: Waiting,
 }
 
 /// One endpoint's requests since the previous snapshot.
@@ -173,6 +178,7 @@ impl RecentMetrics {
 
     /// Merges another worker's metrics for the same period.
     pub fn add(&mut self, other: &RecentMetrics) {
+        self.waiting.add(other.waiting);
         self.lateness.add_all(&other.lateness);
         for (endpoint, theirs) in other.calls.iter() {
             let requests = &mut self.calls[endpoint];
@@ -256,12 +262,18 @@ impl LastSyncs {
 const COLUMNS_MAX: usize = 120;
 
 /// Formats a snapshot as one line of at most 120 columns, without control characters: `30s/120s
-/// 1,000/1,000 enrolled | ok 1,930 | 3 passed, 6 pending | 33/s done | sync p50 1.2 ms p99 4.1 ms | late
-/// p99 1.1 ms`.
+/// 1,000/1,000 enrolled | ok 1,930 | expectations: 3 passed, 6 pending | 33/s done | sync p50 1.2 ms p99 4.1 ms`.
 pub fn progress_line(snapshot: &Snapshot) -> String {
     let rates = &snapshot.last_second;
     let per_second = successes(rates.values()).map(|count| count as f64);
-    format_line(snapshot, per_second, rates, snapshot.lateness, None)
+    format_line(
+        snapshot,
+        per_second,
+        rates,
+        snapshot.lateness,
+        Waiting::default(),
+        None,
+    )
 }
 
 /// Formats a snapshot's totals, followed by the throughput and the times of some period that ends with it. A `warning` comes
@@ -271,6 +283,7 @@ pub(crate) fn format_line(
     successes_per_second: Option<f64>,
     rates: &ByLabel<Endpoint, Rate>,
     lateness: Option<Percentiles>,
+    waiting: Waiting,
     warning: Option<String>,
 ) -> String {
     let mut line = format!(
@@ -294,6 +307,9 @@ pub(crate) fn format_line(
         (Part::Fleet, line),
         (Part::Outcomes, format_outcomes(snapshot)),
     ];
+    if !waiting.is_empty() {
+        parts.push((Part::Waiting, waiting.to_string()));
+    }
     if !snapshot.judgements.is_empty() {
         let has_failed = snapshot
             .judgements
@@ -304,7 +320,13 @@ pub(crate) fn format_line(
         } else {
             Part::Verdicts
         };
-        parts.push((part, format_verdict_counts(&snapshot.judgements)));
+        parts.push((
+            part,
+            format!(
+                "expectations: {}",
+                verdict_counts(&snapshot.judgements).join(", ")
+            ),
+        ));
     }
     parts.push((Part::Throughput, format_throughput(successes_per_second)));
     if let Some(sync) = rates[Endpoint::Sync].response {
@@ -328,6 +350,7 @@ pub(crate) fn format_line(
 enum Part {
     Fleet,
     Outcomes,
+    Waiting,
     Failures,
     Times,
     Verdicts,
@@ -373,9 +396,19 @@ fn format_outcomes(snapshot: &Snapshot) -> String {
 
 /// Counts the expectations by verdict: `1 FAILED, 3 passed, 1 pending`, or `none failed, 5 pending`.
 pub fn format_verdict_counts(evaluations: &[Evaluation]) -> String {
+    let mut parts = verdict_counts(evaluations);
+    if !evaluations
+        .iter()
+        .any(|it| matches!(it.verdict, Verdict::Fail | Verdict::Pass))
+    {
+        parts.insert(0, "none failed".to_owned());
+    }
+    parts.join(", ")
+}
+
+fn verdict_counts(evaluations: &[Evaluation]) -> Vec<String> {
     let count = |verdict: Verdict| evaluations.iter().filter(|j| j.verdict == verdict).count();
-    let is_undecided = count(Verdict::Fail) + count(Verdict::Pass) == 0;
-    let mut parts = Vec::from_iter(is_undecided.then(|| "none failed".to_owned()));
+    let mut parts = Vec::new();
     for (verdict, label) in [
         (Verdict::Fail, "FAILED"),
         (Verdict::Pass, "passed"),
@@ -387,17 +420,18 @@ pub fn format_verdict_counts(evaluations: &[Evaluation]) -> String {
             parts.push(format!("{} {label}", count(verdict)));
         }
     }
-    parts.join(", ")
+    parts
 }
 
 /// Joins the parts with bars, and omits the least important ones until the line fits.
 fn join_to_fit(mut parts: Vec<(Part, String)>) -> String {
     loop {
         let line = Vec::from_iter(parts.iter().map(|(_, text)| text.as_str())).join(" | ");
-        if line.chars().count() <= COLUMNS_MAX {
+        let least_important = parts.iter().map(|(part, _)| *part).max();
+        // Nothing else would show that the portal hangs.
+        if line.chars().count() <= COLUMNS_MAX || least_important == Some(Part::Waiting) {
             return line;
         }
-        let least_important = parts.iter().map(|(part, _)| *part).max();
         parts.retain(|(part, _)| Some(*part) != least_important);
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Lines can contain text from the target. The caller removes control characters before printing them.
 
+#[doc(hidden)]
+pub mod compact;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -56,7 +59,14 @@ fn history_lines(expectation: &str, history: &AgentHistory) -> Vec<String> {
 
 /// A table with one row per endpoint for the whole run and for the time after the warm-up, followed by the errors.
 pub fn requests(result: &RunResult) -> Vec<String> {
-    [endpoints(result), errors(result)].concat()
+    let mut lines = table(result, &whole_run(result));
+    let measured = measured(result);
+    if has_warm_up(result) && !measured.is_empty() {
+        lines.push(format!("after the warm-up of {}:", result.run.window.from));
+        lines.extend(table(result, &measured).into_iter().skip(1));
+    }
+    lines.push(String::new());
+    [lines, errors(result)].concat()
 }
 
 /// Errors by status and code, the most frequent first, each with an example.
@@ -68,13 +78,13 @@ pub fn errors(result: &RunResult) -> Vec<String> {
         .iter()
         .partition(|error| error.kind.injected);
     [
-        error_list("errors:", real),
-        error_list("injected errors:", injected),
+        error_list("errors:", real, ERRORS_SHOWN),
+        error_list("injected errors:", injected, ERRORS_SHOWN),
     ]
     .concat()
 }
 
-fn endpoints(result: &RunResult) -> Vec<String> {
+fn table(result: &RunResult, rows: &[Row]) -> Vec<String> {
     let row = |name: &str, cells: &[String]| {
         let cells: Vec<String> = cells.iter().map(|cell| format!(" {cell:>8}")).collect();
         format!("{name:<10}{}", cells.concat())
@@ -105,23 +115,17 @@ fn endpoints(result: &RunResult) -> Vec<String> {
         cells.extend(it.percentiles());
         row(it.endpoint.label(), &cells)
     };
-    lines.extend(whole_run(result).iter().map(line));
-    let measured = measured(result);
-    if has_warm_up(result) && !measured.is_empty() {
-        lines.push(format!("after the warm-up of {}:", result.run.window.from));
-        lines.extend(measured.iter().map(line));
-    }
-    lines.push(String::new());
+    lines.extend(rows.iter().map(line));
     lines
 }
 
-fn error_list(title: &str, mut errors: Vec<&ErrorCount>) -> Vec<String> {
+fn error_list(title: &str, mut errors: Vec<&ErrorCount>, shown: usize) -> Vec<String> {
     if errors.is_empty() {
         return Vec::new();
     }
     errors.sort_by_key(|error| Reverse(error.occurrences.count));
     let mut lines = vec![title.to_owned()];
-    for ErrorCount { kind, occurrences } in errors.iter().take(ERRORS_SHOWN) {
+    for ErrorCount { kind, occurrences } in errors.iter().take(shown) {
         let name = match (kind.status, &kind.code) {
             (Some(status), Some(code)) => format!("HTTP {status} {code}"),
             (Some(status), None) => format!("HTTP {status} ({})", kind.outcome),
@@ -138,7 +142,7 @@ fn error_list(title: &str, mut errors: Vec<&ErrorCount>) -> Vec<String> {
             kind.endpoint
         ));
     }
-    if let more @ 1.. = errors.len().saturating_sub(ERRORS_SHOWN) {
+    if let more @ 1.. = errors.len().saturating_sub(shown) {
         lines.push(format!(
             "{:>8}  and {} in result.json",
             "",
@@ -188,6 +192,15 @@ pub fn expectations(result: &RunResult) -> Vec<String> {
 
 /// One line for each invariant that was violated or lacked required data, and one for all that held.
 pub fn invariants(result: &RunResult) -> Vec<String> {
+    let (mut lines, passed) = invariant_problems(result);
+    if !passed.is_empty() {
+        lines.push(format!("invariants passed: {}", passed.join(", ")));
+    }
+    lines
+}
+
+/// The lines of the invariants that did not pass, and the names of those that did.
+fn invariant_problems(result: &RunResult) -> (Vec<String>, Vec<&'static str>) {
     let mut lines: Vec<String> = violations(result)
         .iter()
         .map(|text| format!("fail    {text}"))
@@ -220,8 +233,5 @@ pub fn invariants(result: &RunResult) -> Vec<String> {
             _ => passed.push(crate::invariant::name(report.number)),
         }
     }
-    if !passed.is_empty() {
-        lines.push(format!("invariants passed: {}", passed.join(", ")));
-    }
-    lines
+    (lines, passed)
 }

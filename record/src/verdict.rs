@@ -185,7 +185,7 @@ impl Findings {
         messages.push(format!("{run}: {}", decision.reason));
     }
 
-    fn messages_for(&self, exit: Exit) -> &[String] {
+    pub(crate) fn messages_for(&self, exit: Exit) -> &[String] {
         match exit {
             Exit::Held => &[],
             Exit::Interrupted => &self.interrupted,

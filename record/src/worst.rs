@@ -42,20 +42,32 @@ pub struct WorstAgents {
 struct RankedAgent {
     span: Micros,
     agent: AgentName,
+    /// The start of its violation, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    since: Option<Micros>,
     /// Present for the first agents, until the run is evaluated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     history: Option<AgentHistory>,
 }
 
 impl RankedAgent {
-    fn rank(&self) -> (Reverse<Micros>, &AgentName, bool) {
-        (Reverse(self.span), &self.agent, self.history.is_none())
+    fn rank(&self) -> (Reverse<Micros>, &AgentName, bool, Option<Micros>) {
+        (
+            Reverse(self.span),
+            &self.agent,
+            self.history.is_none(),
+            self.since,
+        )
     }
 }
 
 impl WorstAgents {
     /// Records an agent with the duration of its violation, or zero if no duration applies.
     pub fn record(&mut self, span: Micros, agent: impl FnOnce() -> AgentName) {
+        self.insert(None, span, agent);
+    }
+
+    fn insert(&mut self, since: Option<Micros>, span: Micros, agent: impl FnOnce() -> AgentName) {
         self.agents += 1;
         let qualifies = |last: &RankedAgent| self.named.len() < NAMED || span >= last.span;
         if self.named.last().is_none_or(qualifies) {
@@ -63,6 +75,7 @@ impl WorstAgents {
             self.named.push(RankedAgent {
                 span,
                 agent,
+                since,
                 history: None,
             });
             self.sort_and_truncate();
@@ -72,7 +85,7 @@ impl WorstAgents {
     /// Like [`Self::record`], for a violation that is known to have started at `at`.
     pub fn record_at(&mut self, at: Micros, span: Micros, agent: impl FnOnce() -> AgentName) {
         self.since = earlier(self.since, Some(at));
-        self.record(span, agent);
+        self.insert(Some(at), span, agent);
     }
 
     /// Merges another shard's ranking.
@@ -148,6 +161,16 @@ impl WorstAgents {
     /// The names of the worst agents.
     pub fn names(&self) -> Vec<AgentName> {
         self.named.iter().map(|entry| entry.agent.clone()).collect()
+    }
+
+    /// Like [`Self::names`], but in the order in which the agents failed if these are all of them.
+    #[doc(hidden)]
+    pub fn names_to_show(&self) -> Vec<AgentName> {
+        let mut named = Vec::from_iter(&self.named);
+        if self.agents <= NAMED as u64 {
+            named.sort_by_key(|entry| entry.since);
+        }
+        named.iter().map(|entry| entry.agent.clone()).collect()
     }
 
     fn sort_and_truncate(&mut self) {

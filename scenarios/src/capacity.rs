@@ -14,7 +14,7 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
 use record::evaluation::{Bound, Evaluation, Quantity, grouped};
-use record::internal::{CpuPressure, Details};
+use record::internal::{Conclusion, CpuPressure, Details};
 use record::outcome::Outcome;
 use record::series::Gauge;
 use record::statistics::Distribution;
@@ -303,18 +303,23 @@ impl Scenario {
             Exit::NotHeld if has_failed_check => decision.reason.push_str(&format!("; {summary}")),
             _ => {}
         }
-        for clause in outcomes.finish(result, details) {
+        let clauses = outcomes.finish(result, details);
+        let mut conclusion = match decision.exit {
+            Exit::Held => Conclusion::of_pass(&decision.reason, &clauses),
+            exit => Conclusion::of_failures(exit, &[vec![decision.reason.clone()]], &clauses),
+        };
+        for clause in clauses {
             decision.reason.push_str(&format!("; {clause}"));
         }
         let real_pace = capacity.agents.and_then(|it| self.real_pace_clause(it));
-        if let Some(clause) = real_pace.filter(|_| decision.exit == Exit::Held) {
-            decision.reason.push_str(&format!("; {clause}"));
+        if let Some(mut clause) = real_pace.filter(|_| decision.exit == Exit::Held) {
             if history.condition() == Condition::FleetGrowth {
-                decision
-                    .reason
-                    .push_str(", but that many enrolled agents would be slower");
+                clause.push_str(", but that many enrolled agents would be slower");
             }
+            decision.reason.push_str(&format!("; {clause}"));
+            conclusion.add_note(decision.exit, &clause);
         }
+        details.conclusion = Some(conclusion);
         result.capacity = Some(capacity);
         result.expectations = evaluations;
         result.set_decision(&decision);

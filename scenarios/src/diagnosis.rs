@@ -1,43 +1,56 @@
-//! Adds the findings to the result of a live run. `record` makes them, and learns here what the scenario did to the portal.
+//! Adds the findings to the result of a run. `record` makes them, and learns here what the scenario did to the portal.
 
-use record::internal::{Details, Disturbance, Effect, FindingKind, Observed, diagnose};
+use std::time::Duration;
+
+use protocol::problem::ProblemCode;
+use record::internal::{Cause, Details, FindingKind, Observed, Origin, Recovery, diagnose};
 use record::micros::Window;
-use record::{Decision, Exit, Micros, RunResult};
+use record::{Micros, RunResult};
 
+use crate::fault::effects::{Effects, TIMEOUTS};
+use crate::fault::lifetime::lifetimes;
 use crate::scenario::validated::Scenario;
-use crate::timeline::entry::Action;
+use crate::timeline::entry::{Action, Defect};
 
 impl Scenario {
-    /// Replaces the findings of an evaluated run. Only drift qualifies a PASS, because a longer run would fail.
-    pub(crate) fn add_findings(
-        &self,
-        result: &mut record::internal::RunResult,
-        mut decision: Decision,
-    ) -> Decision {
+    /// Replaces the findings of a run.
+    pub(crate) fn add_findings(&self, result: &RunResult, details: &mut Details, is_live: bool) {
         // A capacity search changes the load itself, and has its own findings.
         if result.capacity.is_some() {
-            return decision;
+            return;
         }
-        result.details.findings.clear();
-        let is_unreliable = !result.details.panics.is_empty()
-            || !self.overloaded(result, &result.details).is_empty();
-        if is_unreliable || self.has_unknown_faults(result) {
-            return decision;
-        }
-        let findings = diagnose(&Observed {
+        let changes = self
+            .performed_steps(result)
+            .into_iter()
+            .filter(|(_, action)| match action {
+                Action::Operation(_)
+                | Action::Inject(_)
+                | Action::Clear(_)
+                | Action::Crash { .. } => false,
+                Action::ResetPortal
+                | Action::RestartPortal { .. }
+                | Action::SetDocument { .. }
+                | Action::SetSite { .. }
+                | Action::Revoke { .. }
+                | Action::Release(_) => true,
+            });
+        let diagnosis = diagnose(&Observed {
+            sent: &details.sent,
             series: &result.series,
-            breakdown: &result.details.breakdown,
+            breakdown: &details.breakdown,
             window: result.run.window,
             agents: result.fleet.agents,
-            disturbances: &self.disturbances(result, &result.details),
+            timeline: &result.timeline,
+            causes: &self.causes(result),
+            changes: &Vec::from_iter(changes.map(|(at, _)| at)),
+            has_unknown_faults: self.has_unknown_faults(result),
+            has_real_times: is_live
+                && details.panics.is_empty()
+                && self.overloaded(result, details).is_empty(),
         });
-        let has_drift = findings.iter().any(|it| it.kind == FindingKind::Drift);
-        if has_drift && decision.exit == Exit::Held {
-            decision.reason.push_str("; the portal slowed down");
-            result.set_decision(&decision);
-        }
-        result.details.findings = findings;
-        decision
+        details.findings = diagnosis.findings;
+        details.incidents = diagnosis.incidents;
+        details.omitted_incidents = diagnosis.omitted_incidents;
     }
 
     /// Whether the user added a fault rule to the embedded portal during the run. Its kind and its time are not recorded.
@@ -47,43 +60,119 @@ impl Scenario {
         triggered.any(|name| rules.iter().all(|known| known.rule.name != *name))
     }
 
-    fn disturbances(&self, result: &RunResult, details: &Details) -> Vec<Disturbance> {
-        let mut disturbances = Vec::new();
-        let mut add = |effect, from, until| {
-            let window = Window { from, until };
-            disturbances.push(Disturbance { effect, window });
-        };
-        for fault in self.fault_periods(result) {
-            let Window { from, until } = fault.window;
-            if fault.delays {
-                add(Effect::Delay, from, until);
-            }
-            add(Effect::Failures, from, until);
-            // Agents that a fault held back return together.
-            add(Effect::Load, until, until);
+    /// The faults and steps of a run that can delay requests or make them fail, sorted by their start.
+    pub fn causes(&self, result: &RunResult) -> Vec<Cause> {
+        let end = result.run.window.until;
+        let mut causes = Vec::new();
+        let mut add =
+            |name: String, is_rule: bool, mut window: Window, endpoint, effects: Effects| {
+                if window.until < window.from
+                    || effects.outcomes.is_empty() && effects.delay.is_zero()
+                {
+                    return;
+                }
+                if effects.is_permanent {
+                    window.until = end;
+                }
+                causes.push(Cause {
+                    name,
+                    is_rule,
+                    window,
+                    endpoint,
+                    outcomes: effects.outcomes,
+                    delay: effects.delay.into(),
+                    is_marked: is_rule && result.run.portal.is_some() && !effects.is_indirect,
+                });
+            };
+        let profile = self.portal.profile.initial_rules(self.portal.chance);
+        for lifetime in lifetimes(&profile, &self.performed_steps(result), end) {
+            let rule = lifetime.rule();
+            let effects = rule.fault.effects();
+            let endpoint = rule.when.endpoint.filter(|_| !effects.is_permanent);
+            add(
+                format!("`{}`", rule.name),
+                true,
+                lifetime.window,
+                endpoint,
+                effects,
+            );
         }
-        for (number, (entry, step)) in self.timeline.iter().zip(&result.timeline).enumerate() {
-            let span = details.step_spans.iter().find(|span| span.step == number);
-            let done = step.outcome_at(Micros(u64::MAX)).map(|it| (it.at, it.at));
-            let Some((from, until)) = span.map(|span| (span.from, span.until)).or(done) else {
+        for (entry, step) in self.timeline.iter().zip(&result.timeline) {
+            let Some(done) = step
+                .outcome_at(end)
+                .filter(|it| it.refused < it.meant.max(1))
+            else {
                 continue;
             };
-            if from > Micros::ZERO {
-                add(Effect::Load, from, until);
-            }
-            match &entry.action {
-                Action::Operation(_) | Action::Inject(_) | Action::Clear(_) => {}
-                Action::Crash { lasts, .. } => add(Effect::Load, from, until + (*lasts).into()),
-                Action::ResetPortal | Action::RestartPortal { .. } => {
-                    add(Effect::Delay, from, until);
-                    add(Effect::Change, from, until);
+            let from = if entry.once.is_some() {
+                done.at
+            } else {
+                step.due.min(done.at)
+            };
+            let window = Window {
+                from,
+                until: done.at,
+            };
+            let mut add = |name: &str, effects| add(name.to_owned(), false, window, None, effects);
+            let (name, loses_data) = match entry.action {
+                Action::ResetPortal => ("portal reset", true),
+                Action::RestartPortal { with_data } => ("portal restart", !with_data),
+                Action::Revoke { .. } => {
+                    add(
+                        "revocation",
+                        Effects::rejecting_for_good(&[ProblemCode::Revoked]),
+                    );
+                    continue;
                 }
-                Action::SetDocument { .. }
-                | Action::SetSite { .. }
-                | Action::Revoke { .. }
-                | Action::Release(_) => add(Effect::Change, from, until),
+                // In front of an external target, the node marks each request that it holds back.
+                Action::Release(ref release)
+                    if release.defect == Some(Defect::NeverSyncs)
+                        && result.run.portal.is_none() =>
+                {
+                    add(
+                        "release that never syncs",
+                        Effects {
+                            is_permanent: true,
+                            ..Effects::failing(&TIMEOUTS)
+                        },
+                    );
+                    continue;
+                }
+                _ => continue,
+            };
+            let delay = Duration::from(window.length() + Micros(1));
+            add(
+                name,
+                Effects {
+                    delay,
+                    ..Effects::breaking_connections(&[])
+                },
+            );
+            if loses_data {
+                add(
+                    name,
+                    Effects::rejecting_for_good(&[ProblemCode::UnknownAgent]),
+                );
             }
         }
-        disturbances
+        causes.sort_by_key(|it| it.window.from);
+        causes
     }
+}
+
+/// Qualifies a PASS whose portal was slower at the end, because a longer run could fail.
+pub(crate) fn slowdown(details: &Details) -> Option<String> {
+    let has_drift = details
+        .findings
+        .iter()
+        .any(|it| it.kind == FindingKind::Drift);
+    let stayed_slow = details.incidents.iter().any(|it| {
+        (it.kind, it.origin, it.recovery)
+            == (FindingKind::Slow, Origin::Target, Recovery::NotRecovered)
+            && 2 * it.slow > it.sent
+    });
+    if has_drift {
+        return Some("the portal slowed down".to_owned());
+    }
+    stayed_slow.then(|| "the portal was still slow at the end".to_owned())
 }

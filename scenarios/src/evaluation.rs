@@ -8,7 +8,7 @@ use protocol::endpoint::Endpoint;
 use protocol::limits::{LEASE_MARGIN_MS, LEASE_TIME_SCALE_MIN};
 use record::counters::EndpointCounters;
 use record::evaluation::{Evaluation, ViolationDetails, grouped};
-use record::internal::{CpuPressure, Details, pluralize};
+use record::internal::{Conclusion, CpuPressure, Details, pluralize};
 use record::invariant::{FLOOD, is_about_portal};
 use record::label::Label;
 use record::latencies::LatencyKind;
@@ -21,7 +21,6 @@ use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 use crate::expect::Evidence;
 use crate::expect::expectation::Expectation;
 use crate::failed_checks::Outcomes;
-use crate::failures;
 use crate::fault::Audit;
 use crate::fault::rule::FaultRule;
 use crate::invariants::{InvariantId, PortalKind};
@@ -29,20 +28,28 @@ use crate::overload::SHORTAGES;
 use crate::response_checks::ResponseCheck;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
+use crate::{diagnosis, failures, worst_failure};
 
 impl Scenario {
     /// Evaluates a run of this scenario, writes each expectation's evaluation and the verdict into
     /// `result`, and returns the verdict. Any earlier evaluation is replaced.
     pub fn evaluate(&self, result: &mut record::internal::RunResult) -> Decision {
-        let decision = self.evaluate_with_caveats(result).0;
-        let decision = self.add_findings(result, decision);
+        let decision = self.evaluate_run(result, true).0;
         self.add_real_pace(result, decision)
     }
 
-    /// Like [`Self::evaluate`], without the findings and the real pace of a live run. Also returns the clauses that qualify the verdict, with which its reason ends.
+    /// Like [`Self::evaluate`], without the trends and the real pace of a live run. Also returns the clauses that qualify the verdict, with which its reason ends.
     pub fn evaluate_with_caveats(
         &self,
         result: &mut record::internal::RunResult,
+    ) -> (Decision, Vec<String>) {
+        self.evaluate_run(result, false)
+    }
+
+    fn evaluate_run(
+        &self,
+        result: &mut record::internal::RunResult,
+        is_live: bool,
     ) -> (Decision, Vec<String>) {
         let (unchecked_content, details) = (result.unchecked_content, &mut result.details);
         let result = &mut result.released;
@@ -154,6 +161,17 @@ impl Scenario {
             clauses.extend(details.panics.first().map(|panic| format!("also, {panic}")));
         }
         clauses.extend(outcomes.finish(result, details));
+        self.add_findings(result, details, is_live);
+        details.conclusion = Some(match decision.exit {
+            Exit::Held => {
+                clauses.extend(diagnosis::slowdown(details));
+                Conclusion::of_pass(&decision.reason, &clauses)
+            }
+            exit => {
+                let failures = self.failure_wordings(exit, &findings, &evaluations, details);
+                Conclusion::of_failures(exit, &failures, &clauses)
+            }
+        });
         decision
             .reason
             .extend(clauses.iter().flat_map(|it| ["; ", it]));
@@ -163,6 +181,36 @@ impl Scenario {
         result.expectations = evaluations;
         result.set_decision(&decision);
         (decision, clauses)
+    }
+
+    /// The wordings of everything that kept the run from passing, the worst first.
+    fn failure_wordings(
+        &self,
+        exit: Exit,
+        findings: &Findings,
+        evaluations: &[Evaluation],
+        details: &Details,
+    ) -> Vec<Vec<String>> {
+        let failed = evaluations
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.verdict == Verdict::Fail);
+        let failed = failed.map(|(index, it)| (self.expect.get(index).map(|it| &it.expected), it));
+        let failed = worst_failure::wordings(failed.collect(), &details.incidents);
+        match exit {
+            Exit::NotHeld => failed,
+            Exit::Broken if findings.overloaded.is_empty() => {
+                [Conclusion::wordings(findings, exit), failed].concat()
+            }
+            _ => {
+                let mut problems = Conclusion::wordings(findings, exit);
+                if let Some(first) = problems.first_mut() {
+                    let evaluation = evaluations.iter().find(|it| first.contains(&it.message()));
+                    first.extend(evaluation.and_then(worst_failure::undecided_wording));
+                }
+                problems
+            }
+        }
     }
 
     /// Evaluates the scenario's own checks, and adds their outcomes to `findings`.

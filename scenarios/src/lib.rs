@@ -42,6 +42,7 @@ pub mod skip;
 pub mod timeline;
 pub mod validation;
 mod version;
+mod worst_failure;
 
 #[expect(clippy::disallowed_types, reason = "released path")]
 pub use expect::{Evidence, Expectation};

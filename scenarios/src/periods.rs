@@ -15,30 +15,31 @@ pub struct FaultPeriod {
     /// The rule's name, or a description of the step.
     pub name: String,
     pub window: Window,
-    /// Whether the fault can make successful responses slower.
-    pub(crate) delays: bool,
     /// Whether the fault closes the portal's port.
     pub(crate) refuses: bool,
 }
 
 impl Scenario {
-    /// The fault periods of a run. The result has the time of each step, and the scenario has the faults' durations.
-    pub fn fault_periods(&self, result: &RunResult) -> Vec<FaultPeriod> {
+    /// The steps that took place, sorted by their time.
+    pub(crate) fn performed_steps(&self, result: &RunResult) -> Vec<(Micros, &Action)> {
         let end = result.run.window.until;
         let performed = self.timeline.iter().zip(&result.timeline);
         let mut steps: Vec<_> = performed
             .filter_map(|(entry, step)| Some((step.outcome_at(end)?.at, &entry.action)))
             .collect();
         steps.sort_by_key(|(at, _)| *at);
+        steps
+    }
+
+    /// The fault periods of a run. The result has the time of each step, and the scenario has the faults' durations.
+    pub fn fault_periods(&self, result: &RunResult) -> Vec<FaultPeriod> {
+        let end = result.run.window.until;
+        let steps = self.performed_steps(result);
         let profile = self.portal.profile.initial_rules(self.portal.chance);
         let rules = lifetimes(&profile, &steps, end).into_iter().map(|it| {
             let period = FaultPeriod {
                 name: it.rule().name.clone(),
                 window: it.window,
-                delays: matches!(
-                    it.rule().fault,
-                    Fault::Delay(_) | Fault::Slow(_) | Fault::Hang(_) | Fault::Pause
-                ),
                 refuses: it.rule().fault == Fault::Refuse,
             };
             (it.added_at, period)
@@ -54,7 +55,6 @@ impl Scenario {
                     from: at,
                     until: at,
                 },
-                delays: false,
                 refuses: false,
             });
             Some((at, period?))

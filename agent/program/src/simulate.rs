@@ -18,9 +18,12 @@ pub(crate) struct Options {
     run: RunOptions,
     #[command(flatten)]
     pace: PaceOptions,
+    #[command(flatten)]
+    summary: console::summary::SummaryOption,
 }
 
 pub(crate) fn simulate(options: Options, log: &str, format: LogFormat) -> ExitCode {
+    options.summary.apply();
     let args = ["--log", log, "--log-format", format.as_str(), "worker"];
     let frontend = Frontend {
         version: (

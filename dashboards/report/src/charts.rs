@@ -1,7 +1,9 @@
 //! Selects the data and the marks of each chart.
 
+mod overview;
+
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use record::capacity::{Capacity, Measurement};
 use record::internal::{Composition, Finding, pluralize};
@@ -30,6 +32,8 @@ pub(crate) struct TimeCharts<'a> {
     run: Window,
     /// The marks that every chart has.
     marks: Vec<Mark>,
+    /// The times at which a fault began or ended.
+    fault_edges: BTreeSet<Micros>,
 }
 
 impl<'a> TimeCharts<'a> {
@@ -42,6 +46,10 @@ impl<'a> TimeCharts<'a> {
             result,
             run,
             marks: Vec::new(),
+            fault_edges: faults
+                .iter()
+                .flat_map(|it| [it.window.from, it.window.until])
+                .collect(),
         };
         let mut marks = Vec::new();
         if let Some(capacity) = &result.capacity {

@@ -1,6 +1,6 @@
 //! Findings as each report lists them.
 
-use record::internal::{Details, Finding};
+use record::internal::{Details, Finding, pluralize};
 use record::summary::finding_title;
 use serde_json::{Value, json};
 
@@ -17,7 +17,12 @@ fn heading(finding: &Finding) -> String {
 
 pub(crate) fn for_html(details: &Details) -> Vec<Value> {
     let value = |it: &Finding| json!({"title": heading(it), "text": it.text});
-    details.findings.iter().map(value).collect()
+    let incidents = details
+        .incidents
+        .iter()
+        .map(|it| json!({"title": it.when, "text": it.text}));
+    let others = details.findings.iter().filter(|it| !it.kind.is_incident());
+    incidents.chain(others.map(value)).collect()
 }
 
 /// A section with a numbered list, or nothing.
@@ -29,7 +34,11 @@ pub(crate) fn markdown(details: &Details) -> String {
         let text = text::markdown(&finding.text);
         format!("{number}. **{}.** {text}\n", heading(finding))
     });
-    format!("\n## Findings\n\n{}", String::from_iter(items))
+    let omitted = match details.omitted_incidents {
+        0 => String::new(),
+        count => format!("\nAnd {}.\n", pluralize(count, "smaller incident")),
+    };
+    format!("\n## Findings\n\n{}{omitted}", String::from_iter(items))
 }
 
 /// One line for each finding.

@@ -30,7 +30,7 @@ mod text;
 use std::collections::BTreeMap;
 
 use record::RunResult;
-use record::internal::Details;
+use record::internal::{Conclusion, Details};
 use record::micros::Window;
 use serde_json::json;
 
@@ -66,6 +66,7 @@ pub fn html_with_details(
     faults: &[FaultBand],
     descriptions: &BTreeMap<String, String>,
 ) -> String {
+    let Conclusion { sentence, remarks } = conclusion(result, details);
     let time_charts = charts::TimeCharts::new(result, faults);
     text::markup(
         include_str!("report.html"),
@@ -73,7 +74,10 @@ pub fn html_with_details(
             "scenario": result.run.scenario,
             "source": result.run.scenario_toml,
             "verdict": result.verdict,
-            "reason": result.reason,
+            "reason": sentence,
+        "remarks": remarks,
+        "overview": time_charts.overview(details),
+        "omitted": details.omitted_incidents,
             "about": tables::about(result),
             "findings": findings::for_html(details),
             "responses": time_charts.by_endpoint(&details.findings),
@@ -100,10 +104,16 @@ pub fn markdown(result: &RunResult) -> String {
 
 #[doc(hidden)]
 pub fn markdown_with_details(result: &RunResult, details: &Details) -> String {
+    let Conclusion { sentence, remarks } = conclusion(result, details);
+    let remarks = String::from_iter(
+        remarks
+            .iter()
+            .map(|it| format!("- {}\n\n", text::markdown(it))),
+    );
     let [scenario, reason, about] =
-        [&result.run.scenario, &result.reason, &tables::about(result)].map(|it| text::markdown(it));
+        [&result.run.scenario, &sentence, &tables::about(result)].map(|it| text::markdown(it));
     let mut page = format!(
-        "# {}: {scenario}\n\n**Reason:** {reason}\n\n{about}\n",
+        "# {}: {scenario}\n\n**Reason:** {reason}\n\n{remarks}{about}\n",
         result.verdict.capitals()
     );
     page += &findings::markdown(details);
@@ -124,4 +134,12 @@ pub fn markdown_with_details(result: &RunResult, details: &Details) -> String {
         }
     }
     page
+}
+
+/// The results of 0.4.0 and earlier have only their reason.
+fn conclusion(result: &RunResult, details: &Details) -> Conclusion {
+    details.conclusion.clone().unwrap_or_else(|| Conclusion {
+        sentence: result.reason.clone(),
+        remarks: Vec::new(),
+    })
 }

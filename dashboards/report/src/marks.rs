@@ -24,6 +24,8 @@ pub(crate) enum Kind {
     Finding,
     WarmUp,
     Fault,
+    /// A timeline step that is no fault.
+    Step,
     /// The measurement of one fleet size. It has no label.
     Measurement,
     /// Fleet sizes that did not pass, or the measurement of one. It has no label.
@@ -102,9 +104,9 @@ struct Label<'a> {
 }
 
 impl<'a> Label<'a> {
-    fn new(mark: &'a Mark, names: &[&str], end: f64) -> Self {
+    fn new(mark: &'a Mark, names: &[&str], end: f64, char_width: f64) -> Self {
         let text = label_text(names);
-        let width = text.chars().count() as f64 * CHAR_WIDTH;
+        let width = text.chars().count() as f64 * char_width;
         let start = mark.ranges[0][0] / end;
         let left = start.min(1.0 - width);
         let right = (mark.ranges[mark.ranges.len() - 1][1] / end).max(left + width);
@@ -143,8 +145,21 @@ fn label_text(names: &[&str]) -> String {
 
 /// Lays out a labelled bar for each mark, in rows. Marks of one kind with the same ranges share a bar.
 pub(crate) fn lanes(marks: &[Mark], end: f64) -> Value {
+    lay_out_lanes(marks, end, CHAR_WIDTH, LANES_MAX)
+}
+
+/// Like [`lanes`], for a chart that is as wide as the page.
+pub(crate) fn wide_lanes(marks: &[Mark], end: f64, lanes_max: usize) -> Value {
+    lay_out_lanes(marks, end, CHAR_WIDTH / 2.3, lanes_max)
+}
+
+fn lay_out_lanes(marks: &[Mark], end: f64, char_width: f64, lanes_max: usize) -> Value {
     let has_label = |mark: &&Mark| {
-        !mark.ranges.is_empty() && matches!(mark.kind, Kind::Finding | Kind::WarmUp | Kind::Fault)
+        !mark.ranges.is_empty()
+            && matches!(
+                mark.kind,
+                Kind::Finding | Kind::WarmUp | Kind::Fault | Kind::Step
+            )
     };
     let mut sorted: Vec<&Mark> = marks.iter().filter(has_label).collect();
     sorted.sort_by_cached_key(|mark| {
@@ -157,11 +172,11 @@ pub(crate) fn lanes(marks: &[Mark], end: f64) -> Value {
     for group in sorted.chunk_by(|one, other| one.kind == other.kind && one.ranges == other.ranges)
     {
         let names: Vec<&str> = group.iter().map(|it| it.name.as_str()).collect();
-        let label = Label::new(group[0], &names, end);
+        let label = Label::new(group[0], &names, end, char_width);
         let is_free = |row: &Vec<Label<'_>>| row.iter().all(|it| it.is_apart_from(&label));
         match rows.iter().position(is_free) {
             Some(row) => rows[row].push(label),
-            None if rows.len() < LANES_MAX => rows.push(vec![label]),
+            None if rows.len() < lanes_max => rows.push(vec![label]),
             None => omitted += names.len(),
         }
     }

@@ -71,7 +71,8 @@ class User(ExitStack):
 
     def loadgen(self, *arguments):
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-        process = subprocess.Popen([self.cluster.loadgen, *arguments], cwd=self.directory, env=self.environment, **pipes)
+        command = [self.cluster.loadgen, "--summary=full", *arguments]
+        process = subprocess.Popen(command, cwd=self.directory, env=self.environment, **pipes)
         self.callback(process.kill)
         return process
 
@@ -124,4 +125,7 @@ def end(process, code):
 
 
 def verdict(process, code):
-    return end(process, code)[0].splitlines()[-1].split("; at the real pace, ")[0]
+    """The verdict with its whole reason."""
+    lines = end(process, code)[0].splitlines()
+    whole = next((line.removeprefix("reason: ") for line in lines if line.startswith("reason: ")), lines[-1])
+    return whole.split("; at the real pace, ")[0]

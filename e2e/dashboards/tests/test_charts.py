@@ -75,7 +75,7 @@ def drawing(browser):
 
 def test_page_opens_with_the_findings_and_marks_them(show, browser, storm):
     show(storm)
-    assert texts(browser, "h1, h2")[:3] == ["PASS storm-426", "Findings", "Response time"]
+    assert texts(browser, "h1, h2")[:2] == ["PASS storm-426", "Response time"]
     assert texts(browser, "#findings li") == ["Stalls. Syncs stopped twice.", "Drift or fleet growth. The part db grew."]
     assert texts(browser, ".finding span") == texts(browser, f"{SYNC} .finding span") == ["1. stalls"]
     assert extent(browser, SYNC, ".plot .finding") == [150 / 240, 216 / 240]

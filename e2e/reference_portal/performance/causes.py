@@ -1,6 +1,6 @@
 """The healthy portal on PostgreSQL, and variants that each add one cause of slowness.
 
-A cause is sized for its load, so that it appears within two minutes at any fleet size. Where a transaction keeps a lock or a
+A cause is sized for its load, so that it appears within two minutes. Where a transaction keeps a lock or a
 connection, `pg_sleep` stands for its work and saves the CPU time. The waiting of other requests is real.
 """
 
@@ -32,8 +32,6 @@ class Healthy(Portal):
 
     #: The kind of finding that describes the cause.
     finding: str | None = None
-    #: The percentile of the syncs' response times that the cause raises.
-    percentile = "p50"
     schema = ""
     instances = [Instance()]
     jobs = [Job(60, "DELETE FROM signatures WHERE at < now() - interval '122 s'")]
@@ -57,11 +55,6 @@ class HealthyPair(Healthy):
     instances = [Instance(), Instance()]
 
 
-def scanned_rows(rows: int, load: Load) -> int:
-    """A large fleet syncs more often, so it gets a smaller table. Otherwise the scans would take the generator's CPU time."""
-    return rows // 2 if load.is_large else rows
-
-
 class MissingIndex(Healthy):
     """Enrollment stores a node's inventory. A sync looks up one item by its JSON fields, which have no index."""
 
@@ -73,7 +66,7 @@ class MissingIndex(Healthy):
         response = super().enroll(request)
         self.db.execute(
             "INSERT INTO inventory SELECT jsonb_build_object('agent', ?::text, 'package', n) FROM generate_series(1, ?::int) n",
-            (response["agent_id"], scanned_rows(self.FLEET_ROWS, self.load) // self.load.agents),
+            (response["agent_id"], self.FLEET_ROWS // self.load.agents),
         )
         return response
 
@@ -90,7 +83,7 @@ class GrowingTable(Healthy):
     FINAL_ROWS = 100_000
 
     def sync(self, agent: sqlite3.Row, report: Json) -> Json:
-        rows = round(scanned_rows(self.FINAL_ROWS, self.load) / self.load.syncs)
+        rows = round(self.FINAL_ROWS / self.load.syncs)
         self.db.execute("INSERT INTO samples SELECT ?, n, 64 FROM generate_series(1, ?::int) n", (agent["id"], rows))
         self.one("SELECT sum(bytes) FROM samples")
         return super().sync(agent, report)
@@ -104,7 +97,7 @@ class MissingIndexOnDisk(MissingIndex):
     """The scan also waits in proportion to its rows."""
 
     def sync(self, agent: sqlite3.Row, report: Json) -> Json:
-        seconds_per_row = DISK_SECONDS / scanned_rows(self.FLEET_ROWS, self.load)
+        seconds_per_row = DISK_SECONDS / self.FLEET_ROWS
         self.one("SELECT pg_sleep(count(*) * ?::float8) FROM inventory", seconds_per_row)
         return super().sync(agent, report)
 
@@ -113,7 +106,7 @@ class GrowingTableOnDisk(GrowingTable):
     """The sum also waits in proportion to its rows."""
 
     def sync(self, agent: sqlite3.Row, report: Json) -> Json:
-        seconds_per_row = DISK_SECONDS / scanned_rows(self.FINAL_ROWS, self.load)
+        seconds_per_row = DISK_SECONDS / self.FINAL_ROWS
         self.one("SELECT pg_sleep(count(*) * ?::float8) FROM samples", seconds_per_row)
         return super().sync(agent, report)
 
@@ -148,8 +141,7 @@ class SmallPool(Healthy):
 class PeriodicLock(Healthy):
     """Every 20 s, an export blocks writes to the reports for 1.5 s."""
 
-    finding = "stalls"
-    percentile = "p99"
+    finding = "slow"
     jobs = [*Healthy.jobs, Job(20, "LOCK TABLE reports IN SHARE MODE; SELECT pg_sleep(1.5)")]
 
 
@@ -157,7 +149,6 @@ class SlowInstance(Healthy):
     """One instance of two has other session settings: its commits wait for a group commit and for the disk."""
 
     finding = "slow_part"
-    percentile = "p95"
     instances = [Instance(), Instance(settings="-c synchronous_commit=on -c commit_delay=100000 -c commit_siblings=0")]
 
 

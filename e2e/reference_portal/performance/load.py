@@ -10,15 +10,9 @@ class Load:
     """A fleet that arrives at a constant rate, and then only syncs."""
 
     agents: int
-
-    @property
-    def is_large(self) -> bool:
-        return self.agents > 500
-
-    @property
-    def ramp_seconds(self) -> int:
-        """Enrollments cost far more CPU time than syncs, so a large fleet arrives more slowly."""
-        return 60 if self.is_large else 40
+    ramp_seconds = 40
+    #: More would compete for two cores, and each would show the others' trends.
+    portals_at_a_time = 4
 
     @property
     def seconds(self) -> int:
@@ -28,11 +22,6 @@ class Load:
     @property
     def warm_up_seconds(self) -> int:
         return self.ramp_seconds + 5
-
-    @property
-    def portals_at_a_time(self) -> int:
-        """More would compete for two cores, and each would show the others' trends."""
-        return 2 if self.is_large else 4
 
     @property
     def tempo(self) -> float:

@@ -62,9 +62,11 @@ class Lab:
         if "\n" in scenario:
             self.write("scenario.toml", scenario)
             scenario = "scenario.toml"
-        done = self.call("loadgen", "run", scenario, "--out=out", *options)
+        done = self.call("loadgen", "run", scenario, "--out=out", "--summary=full", *options)
         assert done.returncode == exits, done.stdout.splitlines()[-1:]
-        done.verdict = done.stdout.splitlines()[-1].split("; at the real pace, ")[0] if done.stdout else ""
+        lines = done.stdout.splitlines() or [""]
+        whole = next((line.removeprefix("reason: ") for line in lines if line.startswith("reason: ")), lines[-1])
+        done.verdict = whole.split("; at the real pace, ")[0]
         if (self.directory / "out/result.json").exists():
             done.result = json.loads(self.read("out/result.json"))
             done.verdicts = [expectation["verdict"] for expectation in done.result["expectations"]]

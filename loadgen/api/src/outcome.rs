@@ -50,7 +50,7 @@ pub enum ReportFormat {
     Csv,
 }
 
-/// An observation about the portal's performance. It does not affect the verdict.
+/// An incident, or a trend in the portal's response times. It does not affect the verdict.
 #[derive(Debug, Clone)]
 pub struct Finding {
     kind: &'static str,
@@ -69,7 +69,7 @@ impl Finding {
         self.kind
     }
 
-    /// The measurements and their usual causes.
+    /// What was measured.
     ///
     /// ```
     /// # let outcome = load_test::LoadTest::shipped("steady")?.agents(10).simulate()?;
@@ -186,8 +186,11 @@ impl fmt::Display for Outcome {
         let lines = summary_lines(&self.result)
             .into_iter()
             .chain(notes)
-            .chain(console::findings::lines(&self.result.details.findings))
-            .chain(self.decision.line());
+            .chain(console::findings::with_incidents(&self.result.details))
+            .chain(
+                console::summary::conclusion(&self.result, &self.decision)
+                    .lines(self.result.verdict),
+            );
         for line in lines {
             writeln!(formatter, "{}", one_line(&scrub(&line)))?;
         }

@@ -449,7 +449,7 @@ impl<'a> RunTotals<'a> {
             (true, true) => format!("pbx {wire}, and check-ins were serialized as JSON"),
             (false, true) => "check-ins were serialized as JSON".to_owned(),
         };
-        result.notes.insert(format!(
+        result.add_routine_note(format!(
             "virtual time: {wire}; unlike in a live run, {DIFFERENCES_FROM_LIVE}"
         ));
         result.notes.insert(format!("digest: {digest}"));

@@ -1,8 +1,8 @@
 //! Findings as lines for the terminal.
 
 use agent_drive::secrets::scrub;
-use record::internal::Finding;
-use record::summary::finding_title;
+use record::internal::{Details, Finding, pluralize};
+use record::summary::{compact, finding_title};
 
 use crate::output::one_line;
 
@@ -12,6 +12,47 @@ const INDENT: &str = "  ";
 /// These stay on the line of their number.
 const UNITS: [&str; 6] = ["µs", "ms", "s", "min", "h", "%"];
 
+/// The incidents with their times in a column, followed by the other findings.
+pub fn with_incidents(details: &Details) -> Vec<String> {
+    let mut others = details.findings.clone();
+    others.retain(|it| !it.kind.is_incident());
+    let others = lines(&others);
+    let Some(column) = details
+        .incidents
+        .iter()
+        .map(|it| it.when.chars().count().min(40))
+        .max()
+    else {
+        return others;
+    };
+    let mut lines = vec![
+        String::new(),
+        "incidents, by the time when the requests were sent:".to_owned(),
+    ];
+    for incident in &details.incidents {
+        let mut when = incident.when.as_str();
+        for line in wrap(
+            &one_line(&scrub(&incident.text)),
+            compact::WIDTH - column - 4,
+            "",
+        ) {
+            lines.push(format!(
+                "{INDENT}{:column$}  {line}",
+                std::mem::take(&mut when)
+            ));
+        }
+    }
+    if details.omitted_incidents > 0 {
+        lines.push(format!(
+            "{INDENT}and {}",
+            pluralize(details.omitted_incidents, "smaller incident")
+        ));
+    }
+    lines.push(String::new());
+    lines.extend(others.into_iter().skip(1));
+    lines
+}
+
 /// A wrapped paragraph for each finding, with empty lines around each. Empty without findings.
 pub fn lines(findings: &[Finding]) -> Vec<String> {
     let mut lines = Vec::new();
@@ -19,10 +60,11 @@ pub fn lines(findings: &[Finding]) -> Vec<String> {
         // A credential with a space could not be found after wrapping.
         let text = one_line(&scrub(&finding.text));
         lines.push(String::new());
-        lines.extend(wrap(&format!(
-            "finding ({}): {text}",
-            finding_title(finding)
-        )));
+        lines.extend(wrap(
+            &format!("finding ({}): {text}", finding_title(finding)),
+            WIDTH,
+            INDENT,
+        ));
     }
     if !lines.is_empty() {
         lines.push(String::new());
@@ -31,18 +73,18 @@ pub fn lines(findings: &[Finding]) -> Vec<String> {
 }
 
 /// Breaks lines only at spaces, so that a long name can be copied.
-fn wrap(text: &str) -> Vec<String> {
+fn wrap(text: &str, width: usize, indent: &str) -> Vec<String> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let is_unit = |word: &str| UNITS.contains(&word.trim_end_matches([',', '.', ';', ':', ')']));
     let mut lines: Vec<String> = Vec::new();
     for group in words.chunk_by(|_, next| is_unit(next)) {
         let group = group.join(" ");
         match lines.last_mut() {
-            Some(line) if line.chars().count() + group.chars().count() < WIDTH => {
+            Some(line) if line.chars().count() + group.chars().count() < width => {
                 line.push(' ');
                 line.push_str(&group);
             }
-            Some(_) => lines.push(format!("{INDENT}{group}")),
+            Some(_) => lines.push(format!("{indent}{group}")),
             None => lines.push(group),
         }
     }

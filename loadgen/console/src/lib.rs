@@ -18,6 +18,8 @@ mod preparation;
 pub mod read;
 pub mod reports;
 pub mod run;
+#[doc(hidden)]
+pub mod summary;
 pub mod worker;
 
 use std::process::ExitCode;

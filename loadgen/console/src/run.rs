@@ -35,6 +35,8 @@ use crate::output::{self, one_line, print_diagnostic, print_line};
 pub use crate::preparation::{prepare, unless_interrupted};
 use crate::read::load_live_scenario;
 use crate::reports;
+#[doc(hidden)]
+pub use crate::summary::print_summary;
 
 pub use crate::deprecated::in_run::*;
 
@@ -201,7 +203,7 @@ pub fn summary_json(
     if !result.details.findings.is_empty() {
         output["findings"] = json!(result.details.findings);
     }
-    for line in findings::lines(&result.details.findings) {
+    for line in findings::with_incidents(&result.details) {
         print_diagnostic(&line);
     }
     (output, decision.exit)
@@ -494,6 +496,7 @@ fn without_credentials(result: String) -> String {
 pub struct SavedResult {
     file: PathBuf,
     written: io::Result<()>,
+    has_reports: bool,
     har_files: Vec<PathBuf>,
 }
 
@@ -507,9 +510,9 @@ impl SavedResult {
         let text = without_credentials(result.to_text()) + "\n";
         let written = replace(&file, 0o666, text.as_bytes(), Durability::PowerLoss);
         let mut har_files = Vec::new();
-        if written.is_ok()
-            && let Err(error) = reports::write(result, out, &mut har_files)
-        {
+        let mut has_reports = written.is_ok();
+        if has_reports && let Err(error) = reports::write(result, out, &mut har_files) {
+            has_reports = false;
             print_diagnostic(&format!(
                 "{}: cannot write {error}; create it with `loadgen report`",
                 out.display()
@@ -518,8 +521,30 @@ impl SavedResult {
         Self {
             file,
             written,
+            has_reports,
             har_files,
         }
+    }
+
+    pub(crate) fn print_evidence(&self) {
+        for file in &self.har_files {
+            print_diagnostic(&format!("evidence: {}", file.display()));
+        }
+    }
+
+    /// Returns the decision, which changes if the result was not written.
+    pub(crate) fn print_paths(&self, decision: Decision) -> Decision {
+        if let Err(error) = &self.written {
+            return report_write_failure("result", &self.file, error, decision);
+        }
+        if self.has_reports {
+            print_diagnostic(&format!(
+                "report: {}",
+                self.file.with_file_name(reports::HTML).display()
+            ));
+        }
+        print_diagnostic(&format!("result: {}", self.file.display()));
+        decision
     }
 
     /// The file's path, or `None` if writing it failed.
@@ -552,24 +577,6 @@ pub fn summary_lines(result: &record::internal::RunResult) -> Vec<String> {
     .concat()
 }
 
-/// Prints a run's summary, findings and verdict as text.
-#[doc(hidden)]
-pub fn print_summary(
-    result: &record::internal::RunResult,
-    saved: Option<SavedResult>,
-    decision: Decision,
-) -> Exit {
-    for line in summary_lines(result) {
-        print_line(&line);
-    }
-    let decision = print_notes(result, saved, decision);
-    for line in findings::lines(&result.details.findings) {
-        print_line(&line);
-    }
-    print_verdict(&decision);
-    decision.exit
-}
-
 /// Prints the notes, the sparklines and the result's path to stderr. Returns the decision, which changes
 /// if the result was not written.
 pub fn print_notes(result: &RunResult, saved: Option<SavedResult>, decision: Decision) -> Decision {
@@ -581,22 +588,10 @@ pub fn print_notes(result: &RunResult, saved: Option<SavedResult>, decision: Dec
     }
     match saved {
         None => decision,
-        Some(SavedResult {
-            file,
-            written: Ok(()),
-            har_files,
-        }) => {
-            for file in har_files {
-                print_diagnostic(&format!("evidence: {}", file.display()));
-            }
-            print_diagnostic(&format!("result: {}", file.display()));
-            decision
+        Some(saved) => {
+            saved.print_evidence();
+            saved.print_paths(decision)
         }
-        Some(SavedResult {
-            file,
-            written: Err(error),
-            ..
-        }) => report_write_failure("result", &file, &error, decision),
     }
 }
 

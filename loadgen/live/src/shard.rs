@@ -48,7 +48,7 @@ pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
 pub(super) use self::progress::{InterimTotals, ShowWithVersions};
 pub use self::progress::{Look, Scrape, ShardSample, ShardTotals, Show, Violations, Weigh};
 pub use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
-pub(super) use self::results::{AttachHistories, CollectDetails, CountInjections};
+pub(super) use self::results::{AttachHistories, CollectDetails, CollectSent, CountInjections};
 use self::setup::{Setup, SetupError};
 pub(super) use self::steps::SkipDocument;
 pub use self::steps::{
@@ -371,7 +371,7 @@ worker_commands! {
         CollectContent,
         SkipDocument,
         AttachHistories,
-        CollectDetails,
+        CollectDetails, CollectSent,
         CountInjections,
         ShowWithVersions,
         InterimTotals,

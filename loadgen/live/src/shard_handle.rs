@@ -23,7 +23,7 @@ use tokio::sync::Mutex;
 use super::backend::{Backend, External};
 use super::shard::{
     ActiveOperations, AttachHistories, CollectContent, CollectDetails, CollectExchanges,
-    CountOperations, Report, Shard, Taken,
+    CollectSent, CountOperations, Report, Shard, Taken,
 };
 use super::shared_worker::SharedWorker;
 
@@ -195,6 +195,7 @@ impl ShardHandle {
                 counts_at_repeats: std::mem::take(&mut interpreter.counts_at_repeats),
                 stalled_operations: stalled,
                 shared_secrets: std::mem::take(&mut content.shared_secrets),
+                sent: agents.send(CollectSent(at)).await?,
                 ..agents.send(CollectDetails).await?
             },
         };

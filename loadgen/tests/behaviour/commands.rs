@@ -352,7 +352,8 @@ fn view_replaces_control_characters() {
         serde_json::from_slice(&fs::read(dir.path("out/result.json")).unwrap()).unwrap();
     result["run"]["scenario"] = "\u{1b}]0;other\u{7}name".into();
     result["notes"] = serde_json::json!(["\u{9b}31m\nPASS everything"]);
-    result["reason"] = "\u{1b}[31mred".into();
+    result["details"]["conclusion"] =
+        serde_json::json!({"sentence": "\u{1b}[31mred", "remarks": ["\u{1b}[2J"]});
     dir.write("out/result.json", result.to_string());
     let view = dir.call(&["view", "out/result.json"]);
     assert_eq!(view.assert_verdict(0, "PASS"), "PASS \u{fffd}[31mred");

@@ -234,7 +234,7 @@ fn embedded_portal_run_prints_progress_and_handles_interrupt_130() {
     let mut process = dir.start(&[]);
     let line = process.wait_for_line("5s/600s");
     assert!(line.contains("5s/600s 5/5 enrolled | "), "{line}");
-    assert!(line.contains("none failed, 1 pending"), "{line}");
+    assert!(line.contains("expectations: 1 pending"), "{line}");
     assert!(line.chars().count() <= 120, "{line}");
     process.signal("-INT");
     let output = process.wait();

@@ -67,6 +67,7 @@ mod shards;
 mod sim;
 mod slow_steps;
 mod statistics;
+mod summary;
 mod tempo;
 mod trace;
 mod verdicts;

@@ -127,6 +127,8 @@ impl TestDir {
             .current_dir(self.0.path())
             .env_clear()
             .env("PATH", "/usr/bin:/bin")
+            // `summary.rs` tests the compact form.
+            .env("LOADGEN_SUMMARY", "full")
             .stdin(Stdio::null());
         command
     }
@@ -297,12 +299,18 @@ impl Drop for RunningProcess {
 }
 
 impl ProcessOutput {
-    /// Asserts the exit code and the verdict at the start of the last line. Returns that line.
+    /// Asserts the exit code and the verdict at the start of the last line. Returns the verdict with its whole reason.
     pub(crate) fn assert_verdict(&self, code: i32, verdict: &str) -> &str {
         let last = self.stdout.lines().last().unwrap_or_default();
         assert_eq!(self.status.code(), Some(code), "{self:#?}");
         let reason = last.strip_prefix(verdict).unwrap_or_default();
         assert!(reason.starts_with(' '), "{verdict} expected: {self:#?}");
+        let whole = self
+            .stdout
+            .lines()
+            .find_map(|it| it.strip_prefix("reason: "));
+        assert!(whole.is_none() || last.chars().count() <= 160, "{last}");
+        let last = whole.unwrap_or(last);
         // Nearly every test has a tempo. `tempo.rs` checks this last clause.
         last.split("; at the real pace, ").next().unwrap_or(last)
     }

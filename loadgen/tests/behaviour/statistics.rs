@@ -97,7 +97,7 @@ fn pass_with_hanging_portal_is_qualified_in_every_format() {
     let line = verdict(&dir);
     let caveats = [
         " sync requests failed (most often `timed_out_answer`); agents were failing 7",
-        "; 20 of 20 agents were still failing at the end",
+        "20 of 20 agents were still failing at the end",
     ];
     assert!(caveats.iter().all(|it| line.contains(it)), "{line}");
     let mut texts = vec![

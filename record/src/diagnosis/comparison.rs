@@ -5,17 +5,11 @@ use crate::latencies::CompactBins;
 use crate::micros::{Micros, Window};
 
 /// A smaller increase is ignored, regardless of its ratio.
-const INCREASE_MIN: Micros = Micros::from_ms(5);
+const INCREASE_MIN: Micros = Micros::from_ms(20);
 /// Standard deviations of a rank test. Requests that are close in time are not independent, so this is stricter than usual.
 const SIGNIFICANT: f64 = 3.0;
 /// An increase must be this many times the generator's lateness.
 const LATENESS_FACTOR: u64 = 4;
-/// The median request can have waited in a queue only if the portal is busy for half of the time.
-const QUEUEING_CONCURRENCY: f64 = 0.5;
-/// The share of the fleet that waits for a response, from which the portal limits the request rate.
-pub(super) const WAITING_SHARE_MIN: f64 = 0.1;
-/// The speed of a machine varies by less than this share.
-const SHARED_DEVIATION_MIN: f64 = 0.2;
 
 /// The sum of several intervals.
 #[derive(Debug, Clone, Default)]
@@ -25,7 +19,6 @@ pub(super) struct Period {
     pub(super) responses: CompactBins,
     pub(super) lateness: CompactBins,
     pub(super) started: u64,
-    pub(super) shed: u64,
     pub(super) seconds: f64,
     /// The mean number of active agents.
     pub(super) active: f64,
@@ -33,10 +26,6 @@ pub(super) struct Period {
     pub(super) enrolled: f64,
     /// The time of the average response, in seconds.
     pub(super) time: f64,
-    /// The sum of squares of the logarithmic response times, each around the mean of its own interval.
-    squares_within: f64,
-    /// The number of intervals with responses.
-    used_intervals: u64,
 }
 
 impl Period {
@@ -44,7 +33,7 @@ impl Period {
         let mut period = Self::default();
         for interval in intervals {
             let seconds = interval.window.length().as_seconds();
-            let responses = (interval.responses.count() + interval.shed) as f64;
+            let responses = interval.responses.count() as f64;
             match period.windows.last_mut() {
                 Some(last) if last.until == interval.window.from => {
                     last.until = interval.window.until;
@@ -53,16 +42,13 @@ impl Period {
             }
             period.responses.add_all(&interval.responses);
             period.lateness.add_all(&interval.lateness);
-            period.squares_within += interval.responses.log_squares();
-            period.used_intervals += u64::from(interval.responses.count() > 0);
             period.started += interval.started;
-            period.shed += interval.shed;
             period.seconds += seconds;
             period.active += seconds * interval.active;
             period.enrolled += responses * interval.enrolled;
             period.time += responses * (interval.window.from.as_seconds() + seconds / 2.0);
         }
-        let responses = (period.count() + period.shed).max(1) as f64;
+        let responses = period.count().max(1) as f64;
         period.active /= period.seconds.max(1.0);
         period.enrolled /= responses;
         period.time /= responses;
@@ -86,11 +72,6 @@ impl Period {
         self.responses.median()
     }
 
-    /// The time of a fast response, which has not waited unless the portal is never idle.
-    pub(super) fn floor(&self) -> Micros {
-        self.responses.at(0.1)
-    }
-
     pub(super) fn started_rate(&self) -> f64 {
         self.started.max(1) as f64 / self.seconds.max(1.0)
     }
@@ -103,26 +84,6 @@ impl Period {
     /// The mean number of requests in flight, by Little's law.
     pub(super) fn concurrency(&self) -> f64 {
         self.responses.sum_seconds() / self.seconds.max(1.0)
-    }
-
-    pub(super) fn may_queue(&self) -> bool {
-        self.concurrency() >= QUEUEING_CONCURRENCY
-    }
-
-    /// The share of the fleet that waits for a response.
-    pub(super) fn waiting_share(&self) -> f64 {
-        self.concurrency() / self.active.max(1.0)
-    }
-
-    /// Whether responses are slow or fast together, as in a queue. The work of each request varies independently of the others.
-    pub(super) fn has_queue(&self) -> bool {
-        let total = self.responses.log_squares() / self.count().saturating_sub(1).max(1) as f64;
-        let freedom = self.count().saturating_sub(self.used_intervals);
-        let shared = total - self.squares_within / freedom.max(1) as f64;
-        // A queue that never empties varies little in relation to its length.
-        let is_large =
-            shared >= SHARED_DEVIATION_MIN.powi(2) || self.waiting_share() >= WAITING_SHARE_MIN;
-        self.may_queue() && freedom >= 20 && shared >= 0.25 * total && is_large
     }
 
     /// Whether its responses are slower than those of `other` by `factor`, and not because of the generator.
@@ -151,17 +112,6 @@ impl CompactBins {
     pub(super) fn sum_seconds(&self) -> f64 {
         let sums = self.bins().map(|(time, n)| time.as_seconds() * n as f64);
         sums.sum()
-    }
-
-    /// The sum of squares of the durations' logarithms around their mean.
-    fn log_squares(&self) -> f64 {
-        let sum_of_powers = |power| -> f64 {
-            let terms = self
-                .bins()
-                .map(|(time, n)| (time.0.max(1) as f64).ln().powi(power) * n as f64);
-            terms.sum()
-        };
-        sum_of_powers(2) - sum_of_powers(1).powi(2) / self.count().max(1) as f64
     }
 
     /// The number of durations that are at least `limit`.

@@ -1,9 +1,9 @@
-//! Detects a portal that becomes slower over time although its load stays the same.
+//! Detects a portal that becomes slower over time although its load does not grow.
 
-use super::comparison::{Period, from_seconds, per_second, ratio};
+use super::comparison::{Period, from_seconds, ratio};
 use super::history::History;
 use super::{Finding, FindingKind, server_timing};
-use crate::micros::{Micros, Window};
+use crate::micros::Window;
 
 /// The shortest period that can show a trend.
 const SECONDS_MIN: f64 = 16.0;
@@ -18,8 +18,10 @@ const SAME_LOAD: f64 = 1.25;
 
 /// The first and the last quarter of the constant load.
 pub(super) struct Drift {
-    pub(super) early: Period,
+    early: Period,
     late: Period,
+    /// Whether the two quarters in between each had a part of the increase.
+    pub(super) is_gradual: bool,
 }
 
 pub(super) fn detect(history: &History<'_>) -> Option<Drift> {
@@ -30,7 +32,13 @@ pub(super) fn detect(history: &History<'_>) -> Option<Drift> {
     };
     let early = eighth(0, 2);
     let late = eighth(6, 2);
+    let first_half = eighth(0, 4);
+    let second_half = eighth(4, 4);
+    let increase = late.median().since(early.median());
+    let [second, third] =
+        [2, 4].map(|it| ratio(eighth(it, 2).median().since(early.median()), increase));
     let drift = Drift {
+        is_gradual: (0.1..0.65).contains(&second) && (0.35..0.95).contains(&third),
         early: early.clone(),
         late: late.clone(),
     };
@@ -39,9 +47,10 @@ pub(super) fn detect(history: &History<'_>) -> Option<Drift> {
     } else {
         GROWTH_MIN
     };
-    // One slow spell at the end is no trend, and neither is a fast one at the start.
+    // One slow spell at the end is no trend, and neither is a fast one at the start. The halves are closer in time than the
+    // outer quarters, so they need only a root of the factor.
     let is_sustained = eighth(5, 1).median() > early.median()
-        && eighth(4, 4).is_measurably_slower_than(&eighth(0, 4), factor.cbrt())
+        && second_half.is_measurably_slower_than(&first_half, factor.cbrt())
         && [eighth(6, 1), eighth(7, 1)]
             .iter()
             .all(|part| ratio(part.median(), early.median()) >= factor.sqrt());
@@ -70,42 +79,30 @@ impl Drift {
         self.late.is_slower_than(&ramp, 1.6) && expected >= 0.6 * increase
     }
 
-    /// Whether only the waiting grew, as it does by chance in a queue that is nearly saturated.
-    fn may_be_queue(&self) -> bool {
-        self.late.may_queue() && ratio(self.late.floor(), self.early.floor()) < GROWTH_MIN.sqrt()
-    }
-
-    /// The queue of a saturated portal varies without any change in the portal, unless its throughput falls.
-    pub(super) fn finding(&self, history: &History<'_>, is_saturated: bool) -> Option<Finding> {
-        if is_saturated && SAME_LOAD * self.late.throughput() > self.early.throughput() {
-            return None;
-        }
-        let noun = history.noun();
-        let rate = per_second(self.early.started_rate(), noun);
-        let describe = |period: &Period| {
+    pub(super) fn finding(&self, history: &History<'_>) -> Finding {
+        let [early, late] = [&self.early, &self.late].map(|period| {
             let Window { from, until } = period.span();
             format!("{} ({from} to {until})", period.median())
-        };
-        let early = describe(&self.early);
-        let late = describe(&self.late);
-        let slope: Micros = from_seconds(60.0 * self.slope());
-        let timing = server_timing::growth(history, &self.early.windows, &self.late.windows);
-        let causes = if self.may_be_queue() {
-            "Only the waiting grew, so this run cannot tell data that only grows from a portal near saturation; with half as many \
-             `--agents`, only the former remains."
+        });
+        let slope = if self.is_gradual {
+            format!(", or by {} per minute", from_seconds(60.0 * self.slope()))
         } else {
-            "The usual causes are a table or queue that only grows, a memory leak, and a cache that no longer fits."
+            String::new()
         };
+        let timing = server_timing::growth(
+            history.observed.breakdown,
+            history.endpoint,
+            &self.early.windows,
+            &self.late.windows,
+        );
         let text = format!(
-            "At a constant load of {rate}, the median {noun} slowed from {early} to {late}, or by {slope} per minute{timing}. {causes}"
+            "With the same fleet, the median {} slowed from {early} to {late}{slope}{timing}.",
+            history.noun()
         );
         let period = Window {
             from: self.early.span().from,
             until: self.late.span().until,
         };
-        Some(Finding {
-            alternative: self.may_be_queue().then_some(FindingKind::Saturation),
-            ..Finding::new(FindingKind::Drift, history.endpoint, vec![period], text)
-        })
+        Finding::new(FindingKind::Drift, history.endpoint, vec![period], text)
     }
 }

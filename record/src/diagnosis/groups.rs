@@ -11,8 +11,6 @@ use crate::micros::Micros;
 /// The ratio of a slow group's median to the others'.
 const FACTOR_MIN: f64 = 1.7;
 const RESPONSES_MIN: u64 = 10;
-const INSTANCE_CAUSES: &str =
-    "The usual causes are one instance that is overloaded, misconfigured or far from the database.";
 
 /// The most specific description of a slow group. With a trend, responses also differ by their time, which only names can separate.
 pub(super) fn diagnose(history: &History<'_>, has_trend: bool) -> Option<Finding> {
@@ -24,13 +22,12 @@ pub(super) fn diagnose(history: &History<'_>, has_trend: bool) -> Option<Finding
     let noun = history.noun();
     let text = if let Some(slow) = slowest(history, &parts.addresses, &quiet) {
         format!(
-            "The median {noun} took {} at the address {}, and {} at the others. {INSTANCE_CAUSES}",
+            "The median {noun} took {} at the address {}, and {} at the others.",
             slow.median, slow.name, slow.others
         )
     } else if let Some(slow) = slowest(history, &parts.populations, &quiet) {
         format!(
-            "The median {noun} took {} in population `{}`, and {} in the others. The usual causes are work that grows with a cluster's \
-             servers or its document, and a slow instance or shard that serves those agents.",
+            "The median {noun} took {} in population `{}`, and {} in the others.",
             slow.median, slow.name, slow.others
         )
     } else if has_trend {
@@ -110,8 +107,7 @@ fn slow_agents(history: &History<'_>, quiet: &Period) -> Option<String> {
     let (_, slow, slow_median, fast_median) =
         splits.min_by(|one, other| one.0.total_cmp(&other.0).then(other.1.cmp(&one.1)))?;
     Some(format!(
-        "{} of {} agents were slow throughout: their fastest {} typically took {slow_median}, and that of the others {fast_median}. The \
-         usual causes are a slow instance to which a load balancer keeps their connections, and a slow database shard.",
+        "{} of {} agents were slow throughout: their fastest {} typically took {slow_median}, and that of the others {fast_median}.",
         grouped(slow),
         grouped(fastest.count()),
         history.noun(),
@@ -159,8 +155,7 @@ fn slow_share(history: &History<'_>) -> Option<String> {
         return None;
     }
     Some(format!(
-        "Throughout the run, {:.0} % of the {}s took about {slow} and the rest about {fast}, for any agent. The usual causes are one slow \
-         instance behind a load balancer and a cache that often misses; a run against each instance tells which.",
+        "Throughout the run, {:.0} % of the {}s took about {slow} and the rest about {fast}, for any agent.",
         100.0 * share,
         history.noun(),
     ))

@@ -1,21 +1,17 @@
-//! One endpoint's requests over time, with the intervals marked that the scenario disturbed.
+//! One endpoint's requests over time, with the intervals marked that a fault disturbed.
 
 use protocol::endpoint::Endpoint;
-use protocol::limits::REQUEST_SECONDS_MAX;
-use protocol::problem::ProblemCode;
 
+use super::Observed;
 use super::comparison::Period;
-use super::{Effect, Observed};
 use crate::latencies::{CompactBins, LatencyKind};
 use crate::micros::{Micros, Window};
-use crate::outcome::{Class, Outcome};
 use crate::series::Gauge;
 
 /// The share of the peak fleet at which the arrival counts as complete.
 const ARRIVED: f64 = 0.98;
 /// The smallest share of the peak fleet that still counts as the full load.
 const FULL_LOAD: f64 = 0.9;
-pub(super) const TIMEOUT: Micros = Micros::from_seconds(REQUEST_SECONDS_MAX);
 
 /// One interval of the series.
 #[derive(Debug, Clone)]
@@ -25,19 +21,14 @@ pub(super) struct Interval {
     pub(super) responses: CompactBins,
     /// The generator's lateness, for the requests of all endpoints that ended in it.
     pub(super) lateness: CompactBins,
+    /// The requests to all endpoints.
     pub(super) started: u64,
-    /// Requests that failed as they do at an overloaded server, while no fault was active.
-    pub(super) shed: u64,
-    /// Those among them that timed out.
-    pub(super) timed_out: u64,
     pub(super) enrolled: f64,
     /// Agents that send periodic requests.
     pub(super) active: f64,
-    /// Whether agents enrolled, ran operations or sent other occasional requests in noticeable numbers.
-    pub(super) has_other_work: bool,
     /// Whether the scenario delayed its responses.
     pub(super) is_delayed: bool,
-    /// Whether the scenario neither delayed its responses nor added load.
+    /// Whether no fault affected its requests.
     pub(super) is_quiet: bool,
     /// The number of changes before it.
     pub(super) epoch: usize,
@@ -48,9 +39,7 @@ pub(super) struct History<'a> {
     pub(super) endpoint: Endpoint,
     pub(super) intervals: Vec<Interval>,
     /// The usual time from one request of an agent to its next.
-    pub(super) cycle: Micros,
-    /// The median response time of the whole run.
-    pub(super) median: Micros,
+    cycle: Micros,
     /// The index of the first interval with the whole fleet.
     arrived: usize,
     peak_active: f64,
@@ -64,7 +53,7 @@ impl<'a> History<'a> {
             ..observed.window
         };
         let latencies = observed.series.latencies();
-        let median = latencies.quantile(LatencyKind::Response(Some(endpoint)), run, 0.5)?;
+        latencies.quantile(LatencyKind::Response(Some(endpoint)), run, 0.5)?;
         let mut intervals: Vec<Interval> = Vec::new();
         for window in latencies.steps(run) {
             intervals.push(Interval::new(observed, endpoint, window, intervals.last()));
@@ -80,7 +69,6 @@ impl<'a> History<'a> {
             endpoint,
             intervals,
             cycle: Micros((cycle * 1e6) as u64),
-            median,
             arrived,
             peak_active,
         };
@@ -89,28 +77,24 @@ impl<'a> History<'a> {
     }
 
     fn mark_disturbances(&mut self) {
-        let mut follows_load = false;
         for interval in &mut self.intervals {
-            // Agents learn of a step with their next request, and the responses of an interval were requested before it.
+            // The responses of an interval were requested before it.
             let slowest = interval.responses.quantile(1.0).unwrap_or_default();
-            let causes = Window {
-                from: interval.window.from.since(slowest + self.cycle),
-                until: interval.window.until,
-            };
-            interval.is_delayed = self.observed.is_disturbed(Effect::Delay, causes);
-            let is_loaded = self.observed.is_disturbed(Effect::Load, causes);
-            follows_load = is_loaded || (follows_load && interval.has_other_work);
-            interval.is_quiet = !interval.is_delayed && !follows_load;
+            let from = interval.window.from.since(slowest + self.cycle);
+            for cause in self.observed.causes {
+                if cause.window.from < interval.window.until && from <= cause.window.until {
+                    interval.is_delayed |= cause.delay > Micros::ZERO;
+                    interval.is_quiet = false;
+                }
+            }
         }
     }
 
-    /// Keeps periods that already have an explanation, and the release of their backlog, out of later comparisons.
-    pub(super) fn leave_out(&mut self, periods: &[Window]) {
-        for interval in &mut self.intervals {
-            let Window { from, until } = interval.window;
-            let from = from.since(interval.window.length());
-            interval.is_quiet &= !overlaps(Window { from, until }, periods);
-        }
+    pub(super) fn has_both_protocols(&self) -> bool {
+        let groups = self.observed.sent.groups();
+        [Endpoint::Sync, Endpoint::CheckIn]
+            .iter()
+            .all(|endpoint| groups.iter().any(|it| it.ending.endpoint == *endpoint))
     }
 
     /// The quiet intervals in which the fleet arrived, back to the latest change.
@@ -195,67 +179,20 @@ impl Interval {
         let active = active.or(previous.map(|it| it.active)).unwrap_or_default();
         let enrolled = agents(&[Gauge::Enrolled]).or(previous.map(|it| it.enrolled));
 
-        let buckets = series.width().buckets(window, series.len());
-        let started_at = |endpoint| -> u64 {
-            let counts = buckets.clone().map(|it| series.started_in(it, endpoint));
-            counts.sum()
-        };
-        let periodic = started_at(Endpoint::Sync) + started_at(Endpoint::CheckIn);
-        let occasional = series.started_during(window).saturating_sub(periodic);
-        let operating = agents(&[Gauge::Operating]).unwrap_or_default();
-
-        let requested = Window {
-            from: window.from.since(TIMEOUT),
-            ..window
-        };
-        let has_faults = observed.is_disturbed(Effect::Failures, requested);
-        let outcomes = series.ended_during(window, Some(endpoint));
-        let failures = |selects: fn(Outcome) -> bool| -> u64 {
-            let selected = outcomes.counted().filter(|it| !has_faults && selects(it.0));
-            selected.map(|(_, count)| count).sum()
-        };
-        let changes = observed.disturbances.iter().filter(|disturbance| {
-            disturbance.effect == Effect::Change && disturbance.window.from < window.until
-        });
+        let changes = observed.changes.iter().filter(|at| **at < window.until);
         let latencies = series.latencies();
         Self {
             window,
             responses: latencies.during(LatencyKind::Response(Some(endpoint)), window),
             lateness: latencies.during(LatencyKind::Lateness, window),
-            started: started_at(endpoint),
-            shed: failures(is_shed),
-            timed_out: failures(|outcome| outcome.class() == Class::TimedOut),
+            started: series.started_during(window),
             // Check-in agents do not enroll.
             enrolled: enrolled.unwrap_or_default().max(active),
             active,
-            has_other_work: 10 * occasional > periodic || operating > 0.02 * active,
             is_delayed: false,
             is_quiet: true,
             epoch: changes.count(),
         }
-    }
-}
-
-fn is_shed(outcome: Outcome) -> bool {
-    outcome.class() == Class::TimedOut
-        || matches!(
-            outcome,
-            Outcome::Status5xx
-                | Outcome::ConnectRefused
-                | Outcome::Reset
-                | Outcome::ClosedEarly
-                | Outcome::Problem(ProblemCode::TooManyRequests | ProblemCode::Internal)
-        )
-}
-
-impl Observed<'_> {
-    /// Whether a disturbance with this effect touches `window`.
-    pub(super) fn is_disturbed(&self, effect: Effect, window: Window) -> bool {
-        self.disturbances.iter().any(|disturbance| {
-            disturbance.effect == effect
-                && disturbance.window.from < window.until
-                && window.from <= disturbance.window.until
-        })
     }
 }
 

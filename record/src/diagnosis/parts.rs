@@ -108,8 +108,7 @@ fn slow_endpoint(
     period: &Period,
 ) -> Finding {
     let text = format!(
-        "The median {} took {}, and the median {} at the same time {}{}. The usual causes are a slow query, an expensive hash, and a \
-         call to another service in that handler.",
+        "The median {} took {}, and the median {} at the same time {}{}.",
         noun(endpoint),
         times.median(),
         noun(other),
@@ -140,22 +139,13 @@ fn slow_phase(history: &History<'_>, phase: Phase) -> Option<Finding> {
     if !is_much_slower(&times, &service, &concurrent.lateness) {
         return None;
     }
-    let (name, causes) = match phase {
-        Phase::Dns => (
-            "name lookup",
-            "a slow or distant resolver, and a first name server that does not respond",
-        ),
-        Phase::Tcp => (
-            "TCP handshake",
-            "a listen backlog that overflows, a first address that does not respond, and packet loss",
-        ),
-        Phase::Tls => (
-            "TLS handshake",
-            "a proxy that is short of CPU time or workers, and a large RSA key",
-        ),
+    let name = match phase {
+        Phase::Dns => "name lookup",
+        Phase::Tcp => "TCP handshake",
+        Phase::Tls => "TLS handshake",
     };
     let text = format!(
-        "The median {name} took {}, while a request on an open connection took {}. The usual causes are {causes}.",
+        "The median {name} took {}, while a request on an open connection took {}.",
         times.median(),
         service.median(),
     );

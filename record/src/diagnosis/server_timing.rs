@@ -1,14 +1,14 @@
-//! Names the `Server-Timing` metric that accounts for a finding. Each function returns a clause, which is empty without the header.
+//! Names the `Server-Timing` metrics that grew or are large. Each function returns a clause, which is empty without the header.
 
 use protocol::endpoint::Endpoint;
 
 use super::comparison::from_seconds;
-use super::history::{History, overlaps};
+use super::history::overlaps;
 use crate::breakdown::Breakdown;
 use crate::micros::Window;
 
 /// The share of an increase, or of a response, from which a metric is named.
-const SHARE_MIN: f64 = 0.3;
+const SHARE_MIN: f64 = 0.05;
 
 /// Means in seconds, which unlike medians add up.
 struct Means<'a> {
@@ -39,10 +39,13 @@ impl<'a> Means<'a> {
 }
 
 /// Says which metrics grew from the `before` periods to the `after` periods.
-pub(super) fn growth(history: &History<'_>, before: &[Window], after: &[Window]) -> String {
-    let means = |selects: &dyn Fn(Window) -> bool| {
-        Means::new(history.observed.breakdown, history.endpoint, selects)
-    };
+pub(super) fn growth(
+    breakdown: &Breakdown,
+    endpoint: Endpoint,
+    before: &[Window],
+    after: &[Window],
+) -> String {
+    let means = |selects: &dyn Fn(Window) -> bool| Means::new(breakdown, endpoint, selects);
     let before = means(&|interval| overlaps(interval, before) && !overlaps(interval, after));
     let after = means(&|interval| overlaps(interval, after));
     let (Some(before), Some(after)) = (before, after) else {
@@ -59,11 +62,11 @@ pub(super) fn growth(history: &History<'_>, before: &[Window], after: &[Window])
             from_seconds(*old),
             from_seconds(*new)
         );
-        (*name, (new - old) / increase, text)
+        ((new - old) / increase, text)
     });
     match main_metrics(increases.collect()) {
         Some(text) => format!("; in `Server-Timing`, {text} on average"),
-        None => "; no part of `Server-Timing` explains it, so the time passed outside them, such as in a queue before the application".to_owned(),
+        None => "; no metric of `Server-Timing` grew by a twentieth of that".to_owned(),
     }
 }
 
@@ -73,7 +76,6 @@ pub(super) fn largest(breakdown: &Breakdown, endpoint: Endpoint, periods: &[Wind
     let text = means.and_then(|means| {
         let shares = means.metrics.iter().map(|(name, mean)| {
             (
-                *name,
                 mean / means.response,
                 format!("`{name}` took {}", from_seconds(*mean)),
             )
@@ -85,14 +87,10 @@ pub(super) fn largest(breakdown: &Breakdown, endpoint: Endpoint, periods: &[Wind
     })
 }
 
-/// Joins the texts of the two metrics with the largest shares. A total is named only if none of its parts is.
-fn main_metrics(mut metrics: Vec<(&str, f64, String)>) -> Option<String> {
-    metrics.retain(|(_, share, _)| *share >= SHARE_MIN);
-    let is_total = |name: &str| name.eq_ignore_ascii_case("total");
-    if metrics.iter().any(|(name, ..)| !is_total(name)) {
-        metrics.retain(|(name, ..)| !is_total(name));
-    }
-    metrics.sort_by(|one, other| other.1.total_cmp(&one.1));
-    let texts = Vec::from_iter(metrics.into_iter().take(2).map(|(.., text)| text));
-    (!texts.is_empty()).then(|| texts.join(" and "))
+/// Joins the texts of the metrics, the largest share first. Nothing says which of them contain others, so all are named.
+fn main_metrics(mut metrics: Vec<(f64, String)>) -> Option<String> {
+    metrics.retain(|(share, _)| *share >= SHARE_MIN);
+    metrics.sort_by(|one, other| other.0.total_cmp(&one.0));
+    let texts = Vec::from_iter(metrics.into_iter().map(|(_, text)| text));
+    (!texts.is_empty()).then(|| texts.join(", "))
 }

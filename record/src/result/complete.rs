@@ -38,6 +38,12 @@ impl RunResult {
         Ok(())
     }
 
+    /// Adds a note that is no news about this run.
+    pub fn add_routine_note(&mut self, note: String) {
+        self.details.routine_notes.insert(note.clone());
+        self.notes.insert(note);
+    }
+
     /// Parses and validates a result file of any release.
     pub fn read(text: &[u8]) -> Result<Self, ReadError> {
         // Parsed separately, because `flatten` would lose the paths in errors.

@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use record::internal::{
-    AgentPace, Breakdown, Disturbance, Finding, Observed, ResponseSource, diagnose,
+    AgentPace, Breakdown, Cause, Ending, Finding, Incident, Observed, Origin, ResponseSource,
+    SentRequests, diagnose,
 };
 use record::micros::Window;
 use record::series::Gauge;
@@ -82,11 +83,13 @@ pub(crate) struct Model {
     /// The work of an enrollment, as a multiple of a sync's.
     pub(crate) enrollment: f64,
     pub(crate) tls: f64,
-    pub(crate) disturbances: Vec<Disturbance>,
+    pub(crate) causes: Vec<Cause>,
 }
 
 pub(crate) struct Run {
     pub(crate) findings: Vec<Finding>,
+    pub(crate) incidents: Vec<Incident>,
+    pub(crate) samples: Vec<Sample>,
     /// The start and the response time of each successful sync.
     pub(crate) syncs: Vec<(f64, f64)>,
 }
@@ -127,7 +130,7 @@ impl Model {
             slow_instance: None,
             enrollment: 1.5,
             tls: 0.004,
-            disturbances: Vec::new(),
+            causes: Vec::new(),
         }
     }
 
@@ -256,13 +259,23 @@ impl Model {
                 random.between(0.9, 1.1)
             };
             due.push(Reverse((
-                micros(ended + pause * self.interval),
+                micros(ended.max(if is_enrollment { ended } else { time } + pause * self.interval)),
                 agent,
                 Endpoint::Sync,
             )));
         }
 
+        let mut sent = SentRequests::default();
+        (0..self.agents).for_each(|_| sent.register(micros(self.interval)));
         for sample in &samples {
+            let ending = Ending {
+                endpoint: sample.endpoint,
+                outcome: sample.outcome,
+                status: (sample.outcome == Outcome::Status5xx).then_some(503),
+                origin: Origin::Target,
+                reconnected: false,
+            };
+            sent.record(ending, sample.started, sample.ended.since(sample.started));
             recorder.started(sample.endpoint, sample.started);
         }
         samples.sort_by_key(|sample| sample.ended);
@@ -278,13 +291,23 @@ impl Model {
         paces
             .into_iter()
             .for_each(|pace| breakdown.record_agent(pace));
-        let findings = diagnose(&Observed {
+        let diagnosis = diagnose(&Observed {
+            sent: &sent,
             series: &recorder.metrics().series,
             breakdown: &breakdown,
             window,
             agents: self.agents,
-            disturbances: &self.disturbances,
+            timeline: &[],
+            causes: &self.causes,
+            changes: &[],
+            has_unknown_faults: false,
+            has_real_times: true,
         });
-        Run { findings, syncs }
+        Run {
+            findings: diagnosis.findings,
+            incidents: diagnosis.incidents,
+            samples,
+            syncs,
+        }
     }
 }

@@ -1,8 +1,8 @@
-//! Measures how often the findings are right, on random portals. `--nocapture` prints the rates that docs/findings.md publishes.
+//! Checks on random portals that a clear slowdown is reported with true counts, and that a healthy portal has no slow finding.
 //!
 //! `FINDINGS_SEED` selects other portals, and `FINDINGS_RUNS` sets the number for each cause.
 
-#![expect(clippy::print_stdout, reason = "the rates are published")]
+#![expect(clippy::print_stdout, reason = "`--nocapture` shows the rates")]
 
 use record::internal::FindingKind;
 
@@ -10,7 +10,7 @@ use crate::model::{Model, Random, Routing, Run};
 
 const CAUSES: [FindingKind; 5] = [
     FindingKind::Drift,
-    FindingKind::Stalls,
+    FindingKind::Slow,
     FindingKind::Saturation,
     FindingKind::FleetGrowth,
     FindingKind::SlowPart,
@@ -26,7 +26,9 @@ fn healthy(agents: u64, random: &mut Random) -> Model {
     let interval = if agents > 100 { 30.0 } else { 6.0 };
     let ramp = random.between(2.5, 7.0) * if agents > 100 { 8.0 } else { 6.0 };
     let work = random.scale(0.005, 0.2);
-    let busy_workers = work * agents as f64 / interval;
+    let enrollment = random.between(1.0, 3.0);
+    // A healthy portal also keeps up while the fleet arrives.
+    let busy_workers = work * agents as f64 * (1.0 / interval + (1.0 + enrollment) / ramp);
     Model {
         seed: (random.unit() * 1e15) as u64,
         agents,
@@ -39,8 +41,7 @@ fn healthy(agents: u64, random: &mut Random) -> Model {
         outliers: random.between(0.0, 0.02),
         wander: random.between(0.0, 0.08),
         workers: (busy_workers / random.between(0.05, 0.4)).ceil().max(2.0) as usize,
-        errors: random.between(0.0, 0.01),
-        enrollment: random.between(1.0, 3.0),
+        enrollment,
         ..Model::small()
     }
 }
@@ -53,7 +54,7 @@ fn with_cause(cause: FindingKind, mut model: Model, random: &mut Random) -> Mode
     match cause {
         FindingKind::Drift => model.aging = model.work * (factor - 1.0) * 1.3,
         FindingKind::FleetGrowth => model.fleet_cost = model.work * (factor - 1.0),
-        FindingKind::Stalls => {
+        FindingKind::Slow => {
             let period = random.between(10.0, 40.0);
             let length = random
                 .scale(0.5, 5.0)
@@ -69,7 +70,7 @@ fn with_cause(cause: FindingKind, mut model: Model, random: &mut Random) -> Mode
             model.work = mean_work / (model.spread.powi(2) / 2.0).exp();
             model.enrollment = 1.0;
         }
-        FindingKind::SlowPart => {
+        _ => {
             let routings = [
                 Routing::Address,
                 Routing::Population,
@@ -82,7 +83,7 @@ fn with_cause(cause: FindingKind, mut model: Model, random: &mut Random) -> Mode
     model
 }
 
-/// Whether the cause at least doubles the latency, compared with the same portal without it.
+/// Whether the cause at least doubles the latency and adds 40 ms, compared with the same portal without it.
 fn doubles(cause: FindingKind, model: &Model, run: &Run) -> bool {
     let control = Model {
         aging: 0.0,
@@ -93,10 +94,10 @@ fn doubles(cause: FindingKind, model: &Model, run: &Run) -> bool {
         ..model.clone()
     };
     let (quantile, from) = match cause {
-        FindingKind::Stalls => (0.99, model.warm_up),
+        FindingKind::Slow => (0.99, model.warm_up),
         FindingKind::SlowPart => (0.75, model.warm_up),
         FindingKind::Drift => (0.5, model.duration - 15.0),
-        FindingKind::Saturation | FindingKind::FleetGrowth => (0.5, model.warm_up),
+        _ => (0.5, model.warm_up),
     };
     let latency = |run: &Run| {
         let mut times = Vec::from_iter(run.syncs.iter().filter(|it| it.0 >= from).map(|it| it.1));
@@ -105,7 +106,24 @@ fn doubles(cause: FindingKind, model: &Model, run: &Run) -> bool {
         let time = times.get((quantile * times.len() as f64) as usize);
         time.copied().unwrap_or(f64::INFINITY)
     };
-    latency(run) >= 2.0 * latency(&control.run())
+    let usual = latency(&control.run());
+    latency(run) >= usual + usual.max(0.04)
+}
+
+fn assert_true_counts(run: &Run) {
+    for incident in &run.incidents {
+        let windows = incident.windows();
+        let sent = run.samples.iter().filter(|it| {
+            incident.endpoints.contains(&it.endpoint)
+                && windows.iter().any(|window| window.contains(it.started))
+        });
+        let failed = sent.clone().filter(|it| !it.outcome.is_success());
+        assert_eq!(
+            [incident.sent, incident.failures()],
+            [sent.count() as u64, failed.count() as u64],
+            "{incident:?}"
+        );
+    }
 }
 
 fn measure(agents: u64, runs: u64) {
@@ -116,25 +134,27 @@ fn measure(agents: u64, runs: u64) {
     for cause in CAUSES {
         let mut cases = 0;
         let mut right = 0;
-        let mut undecided = 0;
-        let mut others = 0;
         for _ in 0..runs {
             let model = with_cause(cause, healthy(agents, &mut random), &mut random);
             let run = model.run();
             if !doubles(cause, &model, &run) {
                 continue;
             }
-            let findings = run.findings.iter();
-            let is_right = findings.clone().any(|it| it.kind == cause);
+            assert_true_counts(&run);
+            // A queue that still serves every request is only slow, and one that outgrows the timeout serves none.
+            let is_right = run.findings.iter().any(|it| {
+                it.kind == cause || cause == FindingKind::Saturation && it.kind.is_incident()
+            });
+            if !is_right {
+                println!(
+                    "missed {cause}: {:?}",
+                    Vec::from_iter(run.findings.iter().map(|it| &it.text))
+                );
+            }
             cases += 1;
             right += u32::from(is_right);
-            undecided +=
-                u32::from(!is_right && findings.clone().any(|it| it.alternative == Some(cause)));
-            others += u32::from(findings.clone().any(|it| it.kind != cause));
         }
-        println!(
-            "{agents} agents, {cause}: {right} of {cases} right, {undecided} only as the alternative, {others} with another finding"
-        );
+        println!("{agents} agents, {cause}: {right} of {cases} right");
         all_right += right;
         all_cases += cases;
     }
@@ -147,11 +167,11 @@ fn measure(agents: u64, runs: u64) {
         "{agents} agents: {all_right} of {all_cases} right; {} of {healthy_runs} healthy runs have a finding",
         false_findings.len()
     );
-    assert!(10 * all_right >= 9 * all_cases && u64::from(all_cases) >= 3 * runs);
     assert!(
         100 * false_findings.len() as u64 <= healthy_runs,
         "{false_findings:#?}"
     );
+    assert!(10 * all_right >= 9 * all_cases && u64::from(all_cases) >= 3 * runs);
 }
 
 #[test]

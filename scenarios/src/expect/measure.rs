@@ -206,7 +206,7 @@ impl Expected {
                         let required = self.total(evidence)?;
                         ViolationDetails::new(
                             first_violation(&all, required),
-                            (all.names(), shortfall),
+                            (all.names_to_show(), shortfall),
                         )
                     }
                     // Too many operations succeeded, or too few failed.
@@ -225,7 +225,7 @@ impl Expected {
                 let others = fleet.not_updated.get(to.as_str())?;
                 return match shortfall_of(bound, self.measure(evidence)?) {
                     Some(shortfall) => {
-                        ViolationDetails::new(others.since(), (others.names(), shortfall))
+                        ViolationDetails::new(others.since(), (others.names_to_show(), shortfall))
                     }
                     None => ViolationDetails::from_agents(others.complement()?),
                 };
@@ -588,7 +588,7 @@ fn shortfall_of(bound: &Bound, value: Quantity) -> Option<u64> {
 }
 
 fn names_and_count(agents: &WorstAgents) -> (Vec<AgentName>, u64) {
-    (agents.names(), agents.agents())
+    (agents.names_to_show(), agents.agents())
 }
 
 impl Evidence<'_> {

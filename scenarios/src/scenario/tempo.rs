@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use record::internal::pluralize;
 use record::result::Protocol;
-use record::{Decision, Exit, RunResult};
+use record::{Decision, Exit};
 use serde::{Deserialize, Serialize};
 
 use super::validated::Scenario;
@@ -83,7 +83,11 @@ impl Scenario {
 
     /// Ends the reason of a run that passed or failed its expectations with the fleet that it equals at the real pace, or with the
     /// pace of its processes.
-    pub(crate) fn add_real_pace(&self, result: &mut RunResult, mut decision: Decision) -> Decision {
+    pub(crate) fn add_real_pace(
+        &self,
+        result: &mut record::internal::RunResult,
+        mut decision: Decision,
+    ) -> Decision {
         if matches!(decision.exit, Exit::Held | Exit::NotHeld)
             && let Some(clause) = self
                 .real_pace_clause(self.agents())
@@ -91,6 +95,9 @@ impl Scenario {
         {
             decision.reason.push_str(&format!("; {clause}"));
             result.set_decision(&decision);
+            if let Some(conclusion) = &mut result.details.conclusion {
+                conclusion.add_note(decision.exit, &clause);
+            }
         }
         decision
     }

@@ -165,6 +165,7 @@ pub(super) const TUTORIALS: Subject = Paths(&[
 pub(super) const FINDINGS: Subject = Paths(&[
     "record/src/breakdown",
     "record/src/diagnosis",
+    "record/src/sent",
     "record/src/series",
     "scenarios/src/diagnosis",
     "scenarios/src/periods",
@@ -291,6 +292,7 @@ pub(super) const FIRMWARE_SMOKE: Subject = Paths(&[
     "agent/node/src/host/node",
     "agent/node/src/host/systemd",
     "agent/program",
+    "!agent/program/src/simulate",
     "e2e/firmware",
 ]);
 pub(super) const FIRMWARE: Subject = Paths(&[

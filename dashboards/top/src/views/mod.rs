@@ -138,7 +138,14 @@ pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
         height: area.height - 2,
         ..area
     };
-    if let Some(warning) = scene.details.generator.warning() {
+    let waiting = Some(scene.details.waiting).filter(|it| !it.is_empty());
+    for warning in [
+        scene.details.generator.warning(),
+        waiting.map(|it| it.to_string()),
+    ]
+    .into_iter()
+    .flatten()
+    {
         let banner = line(scene.theme, Tone::Bad, format!(" {warning}"));
         draw_lines(scene.theme, buffer, Rect { height: 1, ..body }, &[banner]);
         body.y += 1;

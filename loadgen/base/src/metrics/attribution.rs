@@ -3,23 +3,19 @@
 //! In front of an external target, every injected failure is marked. The embedded portal's failures are not, so they count as
 //! injected if they ended while a fault that can cause their outcome was active.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use protocol::endpoint::Endpoint;
-use protocol::problem::ProblemCode;
+use record::internal::Cause;
 use record::micros::Window;
 use record::outcome::Class;
 use record::{Micros, Outcome, RunResult};
-use scenario::internal::{Action, Fault, Scenario};
-use scenario::node::Cost;
+use scenario::internal::Scenario;
 
 /// How long after a fault's end a request that it affected can still time out (WIRE-7).
 const TIMEOUT_LAG: Micros = Micros::from_seconds(30);
 /// The same for any other failure.
 const FAILURE_LAG: Micros = Micros::from_seconds(2);
-/// A shorter delay does not explain a timeout.
-const LONG_DELAY: Duration = Duration::from_secs(1);
 /// Longer lists of causes are abbreviated.
 const NAMES_MAX: usize = 3;
 
@@ -28,18 +24,6 @@ pub(super) struct Attribution<'a> {
     result: &'a RunResult,
     /// Sorted by start time.
     causes: Vec<Cause>,
-}
-
-struct Cause {
-    name: String,
-    window: Window,
-    kind: CauseKind,
-}
-
-enum CauseKind {
-    Rule(Fault, Option<Endpoint>),
-    Restart,
-    DataLoss,
 }
 
 /// A number of failed requests, and how many of them the scenario caused.
@@ -69,10 +53,10 @@ impl Failures {
 
 impl<'a> Attribution<'a> {
     pub(super) fn of(result: &'a RunResult) -> Self {
-        let mut causes = (Scenario::of_run(&result.run))
-            .map(|scenario| causes(&scenario, result))
+        let mut causes = Scenario::of_run(&result.run)
+            .map(|scenario| scenario.causes(result))
             .unwrap_or_default();
-        causes.sort_by_key(|it| it.window.from);
+        causes.retain(|it| !it.is_marked);
         Self { result, causes }
     }
 
@@ -112,11 +96,9 @@ impl<'a> Attribution<'a> {
             _ => FAILURE_LAG,
         };
         let (mut total, mut counted_until) = (0, Micros::ZERO);
-        for cause in self
-            .causes
-            .iter()
-            .filter(|it| it.kind.can_cause(endpoint, outcome))
-        {
+        for cause in self.causes.iter().filter(|it| {
+            it.endpoint.is_none_or(|only| only == endpoint) && it.outcomes.contains(&outcome)
+        }) {
             // The series counts only whole buckets.
             let from = Micros(cause.window.from.0 / width * width);
             let until = Micros(
@@ -135,84 +117,5 @@ impl<'a> Attribution<'a> {
             }
         }
         total
-    }
-}
-
-fn causes(scenario: &Scenario, result: &RunResult) -> Vec<Cause> {
-    let mut causes = Vec::new();
-    if result.run.portal.is_none() {
-        let mut rules = BTreeMap::<String, Vec<_>>::new();
-        for injection in scenario.fault_rules() {
-            let effect = (injection.rule.fault.clone(), injection.rule.when.endpoint);
-            let effects = rules.entry(injection.rule.name.clone()).or_default();
-            if !effects.contains(&effect) {
-                effects.push(effect);
-            }
-        }
-        for period in scenario.fault_periods(result) {
-            let effects = rules.get(&period.name).into_iter().flatten();
-            causes.extend(effects.map(|(fault, endpoint)| Cause {
-                name: format!("`{}`", period.name),
-                window: period.window,
-                kind: CauseKind::Rule(fault.clone(), *endpoint),
-            }));
-        }
-    }
-    let end = result.run.window.until;
-    for (entry, step) in scenario.timeline.iter().zip(&result.timeline) {
-        let Some(from) = step
-            .outcome_at(end)
-            .filter(|it| it.refused == 0)
-            .map(|it| it.at)
-        else {
-            continue;
-        };
-        let (name, loses_data) = match entry.action {
-            Action::ResetPortal => ("portal reset", true),
-            Action::RestartPortal { with_data } => ("portal restart", !with_data),
-            _ => continue,
-        };
-        let cause = |until, kind| Cause {
-            name: name.to_owned(),
-            window: Window { from, until },
-            kind,
-        };
-        causes.push(cause(from, CauseKind::Restart));
-        causes.extend(loses_data.then(|| cause(end, CauseKind::DataLoss)));
-    }
-    causes
-}
-
-impl CauseKind {
-    fn can_cause(&self, endpoint: Endpoint, outcome: Outcome) -> bool {
-        // No fault exhausts the generator's resources or breaks name resolution.
-        let is_local = matches!(
-            outcome,
-            Outcome::ClientPorts | Outcome::ClientFiles | Outcome::Dns
-        );
-        let is_broken = outcome.class() == Class::Transport && !is_local;
-        let is_timeout = outcome.class() == Class::TimedOut;
-        match self {
-            Self::Restart => is_broken,
-            Self::DataLoss => outcome == Outcome::Problem(ProblemCode::UnknownAgent),
-            Self::Rule(_, Some(only)) if *only != endpoint => false,
-            Self::Rule(fault, _) => match fault {
-                Fault::Refuse | Fault::Partition | Fault::Framing(_) | Fault::FlipBit(_) => {
-                    is_broken || is_timeout
-                }
-                Fault::Reset(_) | Fault::Close(_) | Fault::Tls(_) => is_broken,
-                Fault::Pause | Fault::Hang(_) | Fault::Slow(_) => is_timeout,
-                Fault::Delay(cost) => is_timeout && longest(*cost) >= LONG_DELAY,
-                Fault::Problem(problem) => outcome == Outcome::Problem(problem.code),
-                _ => false,
-            },
-        }
-    }
-}
-
-fn longest(cost: Cost) -> Duration {
-    match cost {
-        Cost::Fixed(longest) | Cost::Uniform { to: longest, .. } => longest,
-        Cost::Normal(quantiles) | Cost::LogNormal(quantiles) => quantiles.p99,
     }
 }

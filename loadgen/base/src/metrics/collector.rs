@@ -20,6 +20,7 @@ mod pbx;
 #[cfg(feature = "portal")]
 mod process;
 mod requests;
+mod sent;
 mod states;
 mod syncs;
 #[cfg(test)]
@@ -37,7 +38,9 @@ use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId};
 use protocol::pbx::operation::OperationKind;
 use record::agents::{AgentLog, AgentName};
 use record::fleet::{Fleet, OperationEnd, Recovery};
-use record::internal::{Composition, Histories, RequestLog, RequestTrace, Traffic};
+use record::internal::{
+    Composition, Histories, InFlight, RequestLog, RequestTrace, SentRequests, Traffic,
+};
 use record::label::ByLabel;
 use record::micros::Window;
 use record::offenders::{Offenders, ViolationRule};
@@ -84,6 +87,8 @@ pub struct MetricsCollector {
     #[doc(hidden)]
     pub traffic: Traffic,
     breakdown: BreakdownRecorder,
+    sent: SentRequests,
+    in_flight: InFlight,
     cohorts: Vec<Cohort>,
     composition: Composition,
     /// The IDs of the requests in flight, by agent.
@@ -157,6 +162,8 @@ impl MetricsCollector {
             convergence_from: Micros::ZERO,
             traffic: Traffic::default(),
             breakdown: BreakdownRecorder::default(),
+            sent: SentRequests::default(),
+            in_flight: InFlight::default(),
             cohorts: Vec::new(),
             composition: Composition::default(),
             traces: BTreeMap::new(),
@@ -243,6 +250,8 @@ impl MetricsCollector {
             convergence_from: self.convergence_from,
             traffic: self.traffic.clone(),
             breakdown: BreakdownRecorder::default(),
+            sent: SentRequests::default(),
+            in_flight: InFlight::default(),
             cohorts: Vec::new(),
             composition: Composition::default(),
             traces: BTreeMap::new(),
@@ -310,6 +319,7 @@ impl MetricsCollector {
             clock_correction: None,
             exits: false,
             last_call: None,
+            failing: None,
             missed_manifest: false,
             violations: AgentViolations::default(),
             syncs_expected_since: None,

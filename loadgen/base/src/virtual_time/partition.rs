@@ -402,6 +402,9 @@ impl<'a> Partition<'a> {
         for collector in &collectors {
             collector.attach_histories_to(&mut operations);
             details.add(collector.version_details());
+            details
+                .sent
+                .add(collector.sent_requests(run_time(end_time)));
         }
         let report = Report {
             at: run_time(end_time),

@@ -105,8 +105,10 @@ impl Coordinator {
             period.extend_to(at, &sample.recent);
             period.observe_generator(&self.generator);
         });
-        self.dashboard
-            .send_modify(|dashboard| dashboard.generator = self.generator.clone());
+        self.dashboard.send_modify(|dashboard| {
+            dashboard.generator = self.generator.clone();
+            dashboard.waiting = sample.recent.waiting;
+        });
         snapshot.send_replace(Snapshot {
             at,
             duration: Micros::from(self.scenario.duration),

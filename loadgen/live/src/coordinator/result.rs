@@ -96,7 +96,7 @@ impl Coordinator {
             .filter(|it| *it > 0)
         {
             let seconds = cpu_us as f64 / 1e6;
-            self.notes.push(format!(
+            result.add_routine_note(format!(
                 "the embedded portal used {seconds:.1} s of CPU time"
             ));
         }
@@ -106,7 +106,7 @@ impl Coordinator {
         self.notes.extend(self.scenario.substitutions());
         if cfg!(debug_assertions) {
             let warning = "this is a debug build; --release uses less CPU time";
-            self.notes.push(warning.to_owned());
+            result.add_routine_note(warning.to_owned());
         }
         self.clean_up().await;
         join_all(self.shards.drain(..).map(ShardHandle::end)).await;
@@ -123,7 +123,7 @@ impl Coordinator {
         if let Some(lateness) = result.samples.lateness.quantile(0.99) {
             self.headroom.lateness.observe(Some(lateness));
         }
-        self.notes.push(self.headroom.to_string());
+        result.add_routine_note(self.headroom.to_string());
         result.notes.extend(self.notes);
         let panics = self.panics.redacted();
         result.notes.extend(panics.iter().map(ToString::to_string));

@@ -90,13 +90,19 @@ pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision),
         &mut merged.released.timeline,
         &merged.details.cancelled_steps,
     );
-    merged
-        .notes
-        .extend(notes.into_iter().map(|(note, shards)| match shards.len() {
+    let routine = std::mem::take(&mut merged.details.routine_notes);
+    for (note, shards) in notes {
+        let text = match shards.len() {
             1 => format!("shard {}: {note}", list(shards)),
             all if all == indexes.len() => format!("each shard: {note}"),
             _ => format!("each of the shards {}: {note}", list(shards)),
-        }));
+        };
+        if routine.contains(&note) {
+            merged.add_routine_note(text);
+        } else {
+            merged.notes.insert(text);
+        }
+    }
     let missing: Vec<u64> = (0..count).filter(|it| !indexes.contains(it)).collect();
     if !missing.is_empty() {
         merged

@@ -34,6 +34,7 @@ impl Command<Shard> for Look {
         for collector in &shard.collectors {
             let mut collector = lock(collector);
             sample.recent.add(&collector.recorder.recent());
+            sample.recent.waiting.add(collector.waiting(self.at));
             sample.account.add(&collector.recorder.metrics().account);
             collector.read_gauges(self.at);
             for (gauge, count) in collector.gauges.iter() {

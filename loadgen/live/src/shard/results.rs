@@ -10,7 +10,7 @@ use fleet_base::worker::Command;
 use protocol::id::OperationId;
 use protocol::pbx::operation::OperationKind;
 use record::fleet::OperationEnd;
-use record::internal::Details;
+use record::internal::{Details, SentRequests};
 use record::result::Generator;
 use record::{Fleet, Micros};
 use serde::{Deserialize, Serialize};
@@ -157,6 +157,22 @@ impl Command<Shard> for CollectDetails {
             }
         }
         details
+    }
+}
+
+/// Returns all requests of a run that ended at this time.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CollectSent(pub(crate) Micros);
+
+impl Command<Shard> for CollectSent {
+    type Response = SentRequests;
+
+    async fn run(self, shard: &mut Shard) -> SentRequests {
+        let mut sent = SentRequests::default();
+        for collector in &shard.collectors {
+            sent.add(lock(collector).sent_requests(self.0));
+        }
+        sent
     }
 }
 

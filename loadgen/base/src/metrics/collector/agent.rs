@@ -71,6 +71,8 @@ pub(super) struct AgentState {
     /// Whether the process is about to exit voluntarily, which is not a crash.
     pub(super) exits: bool,
     pub(super) last_call: Option<(Endpoint, Outcome)>,
+    /// When it sent its first and its latest failed request since its last sync.
+    pub(super) failing: Option<[Micros; 2]>,
     /// Whether the agent requested the manifest of an unpublished release.
     pub(super) missed_manifest: bool,
     pub(super) violations: AgentViolations,

@@ -245,7 +245,10 @@ impl MetricsCollector {
                     since: at,
                     agent_index: index,
                 };
-                self.operations.insert(operation.clone(), ended);
+                let previous = self.operations.insert(operation.clone(), ended);
+                let running = previous.filter(|it| it.end == OperationEnd::Unfinished);
+                self.sent
+                    .record_operation(kind.into(), running.map_or(at, |it| it.since), at);
                 self.set_operating(index, *state == OperationState::Running);
             }
             _ => {}

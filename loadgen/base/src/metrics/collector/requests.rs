@@ -20,6 +20,7 @@ impl MetricsCollector {
     pub fn started(&mut self, index: usize, endpoint: Endpoint, at: Micros) {
         self.list_error(index, None, None, None);
         self.agents[index].interference = Interference::default();
+        self.set_in_flight(index, false);
         self.agents[index].request_started = at;
         self.recorder.started(endpoint, at);
         self.set_in_flight(index, true);
@@ -35,6 +36,7 @@ impl MetricsCollector {
             true => Outcome::TimedOutAnswer,
             false => call.outcome,
         };
+        self.record_sent(index, &Sample { outcome, ..*call });
         let agent = &mut self.agents[index];
         // Moving the start by the injected delay keeps it out of the target's latency.
         let delay = agent.interference.delay;
@@ -188,6 +190,7 @@ impl MetricsCollector {
         else {
             return;
         };
+        super::sent::record_failure(&mut self.sent, agent, status);
         let injected = agent.interference.caused(outcome);
         let code = code.map(|text| self.redact_start(index, text, CODE_BYTES_MAX));
         let example = example.map(|text| self.redact_secrets(index, text));

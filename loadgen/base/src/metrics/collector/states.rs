@@ -100,6 +100,13 @@ impl MetricsCollector {
     pub(super) fn set_in_flight(&mut self, index: usize, in_flight: bool) {
         let previous = std::mem::replace(&mut self.agents[index].in_flight, in_flight);
         adjust_gauge(&mut self.gauges[Gauge::InFlight], previous, in_flight);
+        let started = self.agents[index].request_started;
+        if previous {
+            self.in_flight.end(started);
+        }
+        if in_flight {
+            self.in_flight.start(started);
+        }
     }
 
     pub(super) fn set_operating(&mut self, index: usize, operating: bool) {

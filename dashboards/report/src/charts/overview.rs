@@ -1,0 +1,117 @@
+//! The two charts of the first screen: what became of all requests, and how long they waited.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use record::internal::Details;
+use record::micros::Window;
+use record::summary::finding_title;
+use record::{Label as _, Outcome};
+use serde_json::{Value, json};
+
+use super::{TimeCharts, micros};
+use crate::marks::{self, Kind, Mark};
+use crate::plot::{COLORS, Line, Unit};
+
+/// Rows of labels that leave room for both charts.
+const LANES_MAX: usize = 5;
+
+impl TimeCharts<'_> {
+    /// Empty for the results of 0.4.0 and earlier.
+    pub(crate) fn overview(&self, details: &Details) -> Vec<Value> {
+        let sent = &details.sent;
+        if sent.is_empty() {
+            return Vec::new();
+        }
+        let points = sent.steps(self.run);
+        let marks = self.overview_marks(details);
+        let mut outcomes = sent.counts_by_outcome(&points);
+        outcomes.sort_by_key(|(name, counts)| {
+            (
+                name != Outcome::Ok.label(),
+                Reverse(counts.iter().sum::<u64>()),
+            )
+        });
+        if outcomes.len() > COLORS.len() - 2 {
+            let rare = outcomes.split_off(COLORS.len() - 3);
+            let sums =
+                (0..points.len()).map(|point| rare.iter().map(|(_, counts)| counts[point]).sum());
+            outcomes.push(("other".to_owned(), sums.collect()));
+        }
+        let mut rates = Vec::from_iter(outcomes.iter().map(|(name, counts)| {
+            Line {
+                name,
+                values: points
+                    .iter()
+                    .zip(counts)
+                    .map(|(point, count)| point.rate(*count))
+                    .collect(),
+            }
+        }));
+        // The third colour is green, which no failure may have.
+        rates.insert(
+            rates.len().min(2),
+            Line {
+                name: "",
+                values: Vec::new(),
+            },
+        );
+        let times = [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)].map(|(name, quantile)| Line {
+            name,
+            values: points
+                .iter()
+                .map(|it| sent.quantile(*it, quantile).map(micros))
+                .collect(),
+        });
+        let mut rates = self.plot(
+            "Requests sent per second, by outcome".to_owned(),
+            &points,
+            Unit::Number,
+            rates,
+            &marks,
+        );
+        let mut times = self.plot(
+            "Time until their response, failure or timeout".to_owned(),
+            &points,
+            Unit::Micros,
+            times.into(),
+            &marks,
+        );
+        // One set of labels serves both.
+        rates["lanes"] = marks::wide_lanes(&marks, self.run.until.as_seconds(), LANES_MAX);
+        times["lanes"] = json!({"rows": []});
+        vec![rates, times]
+    }
+
+    fn overview_marks(&self, details: &Details) -> Vec<Mark> {
+        let mut marks = self.marks.clone();
+        for (number, finding) in (1_usize..)
+            .zip(&details.findings)
+            .filter(|(_, it)| it.kind.is_incident())
+        {
+            marks.push(self.mark(
+                Kind::Finding,
+                format!("{number}. {}", finding_title(finding)),
+                &finding.periods,
+            ));
+        }
+        let mut steps = BTreeMap::<&str, Vec<Window>>::new();
+        for step in &self.result.timeline {
+            // A fault's band already marks the steps that start and end it.
+            if let Some(done) = step.outcome_at(self.run.until)
+                && !self.fault_edges.contains(&done.at)
+            {
+                steps.entry(&step.what).or_default().push(Window {
+                    from: done.at,
+                    until: done.at,
+                });
+            }
+        }
+        marks.extend(
+            steps
+                .iter()
+                .map(|(name, times)| self.mark(Kind::Step, name.replace('`', ""), times)),
+        );
+        marks
+    }
+}

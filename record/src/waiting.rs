@@ -1,0 +1,96 @@
+//! Requests that are still in flight after an unusually long time.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::micros::Micros;
+use crate::plural::pluralize;
+
+const LONG: Micros = Micros::from_seconds(1);
+/// Start times are rounded up to this, so that a wait is never overstated.
+const SLOT: Micros = Micros::from_ms(100);
+
+/// The requests that have been waiting for more than a second.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Waiting {
+    requests: u64,
+    longest: Micros,
+}
+
+impl Waiting {
+    pub fn add(&mut self, other: Self) {
+        self.requests += other.requests;
+        self.longest = self.longest.max(other.longest);
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.requests == 0
+    }
+}
+
+impl fmt::Display for Waiting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let requests = pluralize(self.requests, "request");
+        write!(
+            f,
+            "{requests} WAITING for up to {:.0} s",
+            self.longest.as_seconds()
+        )
+    }
+}
+
+/// Counts the requests in flight by their start, so that a sample need not visit every agent.
+#[derive(Debug, Clone, Default)]
+pub struct InFlight(Vec<(u64, u64)>);
+
+impl InFlight {
+    #[inline]
+    pub fn start(&mut self, at: Micros) {
+        let slot = at.0.div_ceil(SLOT.0);
+        match self.0.last_mut() {
+            Some((last, count)) if *last == slot => *count += 1,
+            _ => self.0.push((slot, 1)),
+        }
+    }
+
+    #[inline]
+    pub fn end(&mut self, started_at: Micros) {
+        let slot = started_at.0.div_ceil(SLOT.0);
+        if let Some(index) = self.0.iter().rposition(|it| it.0 == slot) {
+            self.0[index].1 -= 1;
+            if self.0[index].1 == 0 {
+                self.0.remove(index);
+            }
+        }
+    }
+
+    pub fn waiting(&self, now: Micros) -> Waiting {
+        let mut waiting = Waiting::default();
+        for &(slot, requests) in &self.0 {
+            let longest = now.since(Micros(slot * SLOT.0));
+            if longest >= LONG {
+                waiting.add(Waiting { requests, longest });
+            }
+        }
+        waiting
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_only_unfinished_requests_that_are_older_than_a_second() {
+        let mut in_flight = InFlight::default();
+        for ms in [10, 2_010, 2_020, 1_990, 2_030, 8_500] {
+            in_flight.start(Micros::from_ms(ms));
+        }
+        for ms in [10, 2_020] {
+            in_flight.end(Micros::from_ms(ms));
+        }
+        let waiting = in_flight.waiting(Micros::from_seconds(9));
+        assert_eq!(waiting.to_string(), "3 requests WAITING for up to 7 s");
+    }
+}

@@ -1,0 +1,130 @@
+//! What each fault can do to a request, so that the target is not blamed for it.
+
+use std::time::Duration;
+
+use protocol::limits::REQUEST_SECONDS_MAX;
+use protocol::problem::ProblemCode;
+use record::{Class, Outcome};
+
+use super::catalog::Fault;
+use crate::node::Cost;
+
+const TIMEOUT: Duration = Duration::from_secs(REQUEST_SECONDS_MAX);
+/// A shorter delay does not explain a timeout.
+const LONG_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const TIMEOUTS: [Outcome; 2] = [Outcome::TimedOutAnswer, Outcome::TimedOutConnect];
+
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    /// The failures that it can cause.
+    pub(crate) outcomes: Vec<Outcome>,
+    /// The longest time that it usually adds.
+    pub(crate) delay: Duration,
+    /// Whether the target itself sends those failures, as its correct response.
+    pub(crate) is_indirect: bool,
+    /// Whether the failures go on after it.
+    pub(crate) is_permanent: bool,
+}
+
+impl Effects {
+    pub(crate) fn failing(outcomes: &[Outcome]) -> Self {
+        Self {
+            outcomes: outcomes.to_vec(),
+            ..Self::default()
+        }
+    }
+
+    /// No fault exhausts the generator's resources or breaks name resolution.
+    pub(crate) fn breaking_connections(others: &[Outcome]) -> Self {
+        let mut effects = Self::failing(others);
+        effects.outcomes.extend(Outcome::ALL.iter().filter(|it| {
+            it.class() == Class::Transport
+                && !matches!(
+                    it,
+                    Outcome::ClientPorts | Outcome::ClientFiles | Outcome::Dns
+                )
+        }));
+        effects
+    }
+
+    pub(crate) fn rejecting_for_good(codes: &[ProblemCode]) -> Self {
+        Self {
+            outcomes: codes.iter().copied().map(Outcome::Problem).collect(),
+            delay: Duration::ZERO,
+            is_indirect: true,
+            is_permanent: true,
+        }
+    }
+
+    fn delaying(delay: Duration) -> Self {
+        let outcomes: &[_] = if delay >= LONG_DELAY { &TIMEOUTS } else { &[] };
+        Self {
+            delay,
+            ..Self::failing(outcomes)
+        }
+    }
+}
+
+impl Fault {
+    pub(crate) fn effects(&self) -> Effects {
+        use Outcome::{BrokenAnswer, Status3xx, StatusOther, TimedOutAnswer, TimedOutConnect};
+        match self {
+            Self::Refuse | Self::Partition => Effects::breaking_connections(&TIMEOUTS),
+            Self::Framing(_) | Self::FlipBit(_) => Effects::breaking_connections(&[
+                TimedOutAnswer,
+                TimedOutConnect,
+                BrokenAnswer,
+                Status3xx,
+                StatusOther,
+            ]),
+            Self::Reset(_) | Self::Close(_) | Self::Tls(_) => {
+                Effects::breaking_connections(&[BrokenAnswer])
+            }
+            Self::Pause => Effects::delaying(TIMEOUT),
+            // The end of the rule closes the connection.
+            Self::Hang(_) | Self::Slow(_) => Effects {
+                delay: TIMEOUT,
+                ..Effects::failing(&[
+                    TimedOutAnswer,
+                    TimedOutConnect,
+                    Outcome::ClosedEarly,
+                    Outcome::StaleConnection,
+                ])
+            },
+            Self::Delay(Cost::Fixed(longest) | Cost::Uniform { to: longest, .. }) => {
+                Effects::delaying(*longest)
+            }
+            Self::Delay(Cost::Normal(times) | Cost::LogNormal(times)) => {
+                Effects::delaying(times.p99)
+            }
+            Self::Problem(problem) => Effects::failing(&[
+                Outcome::Problem(problem.code),
+                Outcome::of_status(problem.code.status()),
+            ]),
+            Self::Page(200 | 304) => Effects::failing(&[BrokenAnswer, Status3xx]),
+            Self::Page(status) => Effects::failing(&[Outcome::of_check_in_status(*status as u16)]),
+            Self::Redirect(_) => Effects::failing(&[Status3xx]),
+            Self::ContentType(_)
+            | Self::Json(_)
+            | Self::Document(_)
+            | Self::Operation(_)
+            | Self::Manifest(_)
+            | Self::Snapshot(_) => Effects::failing(&[BrokenAnswer]),
+            Self::Revoke => Effects::rejecting_for_good(&[ProblemCode::Revoked]),
+            Self::Clock(_) | Self::NodeClock(_) => Effects {
+                is_indirect: true,
+                ..Effects::failing(&[Outcome::Problem(ProblemCode::ClockSkew)])
+            },
+            Self::Http(_)
+            | Self::DateOffsetMs(_)
+            | Self::ApiDown
+            | Self::Unhealthy
+            | Self::Task(_)
+            | Self::Crash(_)
+            | Self::Fetch(_)
+            | Self::Disk(_)
+            | Self::BootDelay(_)
+            | Self::K3s(_) => Effects::default(),
+        }
+    }
+}
