@@ -119,7 +119,7 @@ def test_second_restore_fences_servers_that_were_only_stopped(servers, saved, la
     lab.desire(host=lab.document["host"] | {"snapshot_retention": 7})
     restore(third, snapshot)
     until(lambda: not third.report()["restart_pending"] and third.is_ready(), 400)
-    first.wait_for_problem("pods still run on this fenced server (default/forgotten)")
+    first.wait_for_problem("default/forgotten), and the restored cluster may run them too")
     with third.untouched():
         for server in (first, second):
             server.wait_for_problem("k3s is fenced")
