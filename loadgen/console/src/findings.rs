@@ -122,7 +122,7 @@ mod tests {
         assert_eq!(lines(&findings), expected);
         let start = "x".repeat(76);
         assert_eq!(
-            wrap(&format!("{start} 480 ms.")),
+            wrap(&format!("{start} 480 ms."), WIDTH, INDENT),
             [start.as_str(), "  480 ms."]
         );
         assert_eq!(lines(&[]), [""; 0]);

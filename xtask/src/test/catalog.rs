@@ -346,13 +346,13 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "findings",
-        description: "loadgen diagnoses that portal's slow variants on PostgreSQL, and finds nothing in healthy ones",
+        description: "loadgen reports that portal's incidents and its slow variants on PostgreSQL, and finds nothing in healthy ones",
         inputs: &[PYTEST, LOADGEN, Files("e2e/reference_portal")],
         subject: subjects::FINDINGS,
         group: Alone,
-        minutes: 5,
+        minutes: 6,
         selection: Always,
-        min_count: 10,
+        min_count: 14,
         run: pytest::findings,
     },
     Tier {
@@ -409,7 +409,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Exclusive,
         minutes: 3,
         selection: Always,
-        min_count: 27,
+        min_count: 55,
         run: pytest::dashboards,
     },
     Tier {
@@ -505,7 +505,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Clusters,
         minutes: 25,
         selection: WhenDue,
-        min_count: 43,
+        min_count: 45,
         run: pytest::k3s,
     },
     Tier {

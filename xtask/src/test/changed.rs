@@ -133,7 +133,7 @@ mod tests {
             "loadgen/conformance/src/agent/catalog.rs",
             "docs/faults.md",
         ];
-        assert_eq!(minutes(&fault), 52);
+        assert_eq!(minutes(&fault), 53);
     }
 
     #[test]

@@ -20,6 +20,7 @@ const CLUSTER: &str = "e2e/cluster";
 const RELEASE: &str = "e2e/release";
 
 const FINDINGS: &str = "tests/test_findings.py";
+const INCIDENTS: &str = "tests/test_incidents.py";
 
 pub(super) fn lint(project: &Project) -> Result<Outcome> {
     let packages = [
@@ -68,6 +69,7 @@ pub(super) fn own_portal(project: &Project) -> Result<Outcome> {
         "--numprocesses=5",
         "--dist=worksteal",
         &format!("--ignore={REFERENCE_PORTAL}/{FINDINGS}"),
+        &format!("--ignore={REFERENCE_PORTAL}/{INCIDENTS}"),
         REFERENCE_PORTAL,
     ];
     with_reference_portal(project, "own-portal", &arguments)
@@ -94,7 +96,8 @@ pub(super) fn findings(project: &Project) -> Result<Outcome> {
     };
     let postgres = format!("--postgres={}", postgres.display());
     let tests = format!("{REFERENCE_PORTAL}/{FINDINGS}");
-    with_reference_portal(project, "findings", &[&postgres, &tests])
+    let incidents = format!("{REFERENCE_PORTAL}/{INCIDENTS}");
+    with_reference_portal(project, "findings", &[&postgres, &tests, &incidents])
 }
 
 fn with_reference_portal(project: &Project, name: &str, arguments: &[&str]) -> Result<Outcome> {

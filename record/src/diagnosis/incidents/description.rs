@@ -379,7 +379,13 @@ impl<'a> Description<'a> {
             .every
             .is_none()
             .then(|| "the next ones were normal".to_owned());
-        (Recovery::Recovered, Some(requests.seconds(span.end)), text)
+        // Nothing records when each agent has repeated a failed upload or download.
+        let has_failures = episode.symptoms.iter().any(|it| it.is_failure());
+        (
+            Recovery::Recovered,
+            (!has_failures).then(|| requests.seconds(span.end)),
+            text,
+        )
     }
 }
 
