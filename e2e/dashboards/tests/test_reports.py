@@ -36,7 +36,7 @@ def test_report_of_a_storm(loadgen, browser):
     assert [it.text for it in browser.all("#responses figcaption")] == ["sync", "manifest", "enroll"]
     assert "protocol_too_old" in browser.all("#load figure")[1].text
     assert any("Agents by version" in caption.text for caption in browser.all("figcaption"))
-    assert len(browser.all(".plot .fault")) == len(browser.all(".plot .warm-up")) == 7
+    assert len(browser.all(".plot .fault")) == len(browser.all(".plot .warm-up")) == 9
     first, second = browser.all("#responses figure:first-child .lane .fault span")
     assert [first.text, second.text] == ["tampered", "too-old, too-old-bad, too-old-none"]
     assert first.rect["y"] + first.rect["height"] <= second.rect["y"]
@@ -51,6 +51,23 @@ def test_report_of_a_storm(loadgen, browser):
     assert browser.execute_script("return performance.getEntriesByType('resource').length") == 0
     assert browser.get_log("browser") == []
     browser.check_layouts()
+
+
+@pytest.mark.parametrize("name", ["steady", "storm-426", "hostile-portal"])
+def test_first_screen_has_the_incidents_and_both_charts(loadgen, browser, name):
+    loadgen("sim", name, "--agents=100", "--out=out")
+    metrics = {"width": 1280, "height": 800, "deviceScaleFactor": 1, "mobile": False}
+    browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
+    try:
+        browser.get(Path("out/report.html").resolve().as_uri())
+        outcomes, times = (it.rect for it in browser.all("#overview .plot"))
+        assert (outcomes["x"], outcomes["width"]) == (times["x"], times["width"])
+        assert outcomes["y"] < times["y"] <= 800 - times["height"]
+        incidents = json.loads(Path("out/result.json").read_text())["details"].get("incidents", [])
+        assert [it.text for it in browser.all("#findings b")] == [f"{it['when']}." for it in incidents]
+        assert len(browser.all("#overview .plot .finding" if incidents else "#overview .plot .step")) == 2
+    finally:
+        browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
 
 
 def test_operations_table(loadgen, browser):
@@ -87,6 +104,7 @@ def test_failures_come_first_and_text_stays_text(loadgen, browser):
     result["expectations"][0]["text"] = result["timeline"][0]["what"] = HOSTILE
     result["notes"] = ["`<img src=x>` is code", "one ` stays"]
     result.setdefault("details", {})["findings"] = [{"kind": "slow_part", "text": HOSTILE + "</script>"}]
+    result["details"]["incidents"][0]["text"] = result["details"]["conclusion"]["sentence"] = HOSTILE
     Path("result.json").write_text(json.dumps(result))
     reports = {it: loadgen("report", ".", "--format", it).stdout for it in ("html", "junit", "markdown", "csv")}
     warning = loadgen("compare", "out", ".").stderr
