@@ -693,6 +693,24 @@ fn late_generator_is_named_above_every_view() {
 }
 
 #[test]
+fn waiting_requests_are_named_above_every_view() {
+    let mut in_flight = record::internal::InFlight::default();
+    in_flight.start(Micros::from_seconds(52));
+    let mut details = record::internal::Dashboard::default();
+    details.generator.lateness = Some(Micros::from_ms(2_300));
+    details.waiting = in_flight.waiting(Micros::from_seconds(60));
+    for view in ["1", "2", "3", "4", "5", "6"] {
+        let mut screen = press_keys(after_one_minute(COLORS), view);
+        screen.set_details(details.clone());
+        for (width, height) in [(40, 5), (60, 20), (80, 24), (160, 50)] {
+            let output = render(&screen, width, height);
+            let third_line = output.lines().nth(2).unwrap().trim();
+            assert_eq!(third_line, "1 request WAITING for up to 8 s", "{output}");
+        }
+    }
+}
+
+#[test]
 fn endpoints_show_whole_run_times_and_bytes() {
     let mut details = record::internal::Dashboard::default();
     for us in [400, 800, 800, 1_500] {

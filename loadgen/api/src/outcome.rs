@@ -187,10 +187,7 @@ impl fmt::Display for Outcome {
             .into_iter()
             .chain(notes)
             .chain(console::findings::with_incidents(&self.result.details))
-            .chain(
-                console::summary::conclusion(&self.result, &self.decision)
-                    .lines(self.result.verdict),
-            );
+            .chain(self.decision.line());
         for line in lines {
             writeln!(formatter, "{}", one_line(&scrub(&line)))?;
         }

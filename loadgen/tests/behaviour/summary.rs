@@ -150,3 +150,16 @@ fn progress_line_shows_hanging_requests_before_they_time_out() {
     assert!(text.contains("| 4 requests WAITING for up to "), "{text}");
     assert!(text.contains("Injected by fault `x`."), "{text}");
 }
+
+#[test]
+fn few_agents_are_named_in_the_order_in_which_they_failed() {
+    let later = "[[timeline]]\nat = '8m'\ndo.inject = { name = 'y', fault.hang = 'before', when.node = 'nodes-2', lasts = '2m' }";
+    let expected =
+        format!("share = {{ endpoint = 'sync', outcome = 'ok', at_least = 1.0 }}\n{later}");
+    let dir = with_fault("pbx", "fault.page = 502, when.node = 'nodes-9'", &expected);
+    let verdict = screen(&dir, "sim s.toml").pop().unwrap();
+    assert!(
+        verdict.ends_with("by nodes-9 in clu_nodes-9, nodes-2 in clu_nodes-2"),
+        "{verdict}"
+    );
+}
