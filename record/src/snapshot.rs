@@ -515,7 +515,7 @@ mod tests {
         };
         assert!(
             progress_line(&short).ends_with(
-                "| ok 0 | 1 passed, 1 no data | 33/s done | sync p50 3.97 ms p99 3.97 ms"
+                "| ok 0 | expectations: 1 passed, 1 no data | sync p50 3.97 ms p99 3.97 ms"
             ),
             "{}",
             progress_line(&short)
