@@ -29,7 +29,8 @@ pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
                 {
                     print_line(&format!("{file}: will end in NO_DATA: {reason}"));
                 }
-                for warning in scenario.fault_warnings() {
+                for warning in [scenario.fault_warnings(), scenario.unpublished_releases()].concat()
+                {
                     print_line(&format!("{file}: warning: {warning}"));
                 }
             }

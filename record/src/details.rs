@@ -88,7 +88,7 @@ pub struct Details {
     /// The incidents as text, followed by patterns in the portal's response times.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub findings: Vec<Finding>,
-    /// The metrics of each expectation that has an `agent_version`, by its index.
+    /// The metrics of the expectations that select versions or limit each agent, by the index of the first that uses them.
     #[serde(skip_serializing_if = "crate::is_default", with = "as_pairs")]
     #[schemars(schema_with = "as_pairs::schema")]
     pub cohorts: BTreeMap<usize, PopulationMetrics>,

@@ -176,6 +176,19 @@ impl Histogram {
         self.sum_below(counter_index(limit) + 1)
     }
 
+    /// The samples above `limit`, to three significant digits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn above(&self, limit: Micros) -> Self {
+        let mut above = Self::new();
+        for (index, count) in self.nonzero_counters() {
+            if index > counter_index(limit) {
+                *above.counter_mut(index) = count;
+            }
+        }
+        above
+    }
+
     /// The number of samples below `limit`, to three significant digits.
     pub fn count_below(&self, limit: Micros) -> u64 {
         self.sum_below(counter_index(limit))

@@ -30,4 +30,5 @@ pub use crate::request_log::{LoggedRequest, RequestLog, RequestTrace};
 pub use crate::result::complete::RunResult;
 pub use crate::sent::{Ending, Origin, SentRequests};
 pub use crate::step_span::StepSpan;
+pub use crate::unanswered::Unanswered;
 pub use crate::waiting::{InFlight, Waiting};

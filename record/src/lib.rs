@@ -66,6 +66,7 @@ pub mod statistics;
 mod step_span;
 pub mod summary;
 pub mod timeline;
+mod unanswered;
 pub mod verdict;
 mod waiting;
 pub mod worst;

@@ -13,6 +13,7 @@ use protocol::endpoint::Endpoint;
 use crate::bucket::Bucket;
 use crate::counters::RequestCounters;
 use crate::micros::{Micros, Window};
+use crate::outcome::Class;
 use crate::samples::{Sample, Samples, WindowMetrics};
 use crate::series::{Gauge, Series};
 use crate::snapshot::RecentMetrics;
@@ -101,6 +102,27 @@ impl Recorder {
     /// Records a finished request.
     #[inline]
     pub fn ended(&mut self, sample: &Sample) {
+        self.ended_without_wait(sample);
+        let is_unanswered = sample.outcome.class() != Class::Answered;
+        if is_unanswered && self.window.contains(sample.intended) {
+            self.metrics.samples.unanswered.record(sample, sample.ended);
+        }
+        for WindowMetrics {
+            window, samples, ..
+        } in &mut self.metrics.excerpts
+        {
+            if sample.intended < window.until && window.until <= sample.ended {
+                samples.unanswered.record(sample, window.until);
+            } else if is_unanswered && window.contains(sample.ended) {
+                samples.unanswered.record(sample, sample.ended);
+            }
+        }
+    }
+
+    /// Like [`Self::ended`], but a missing response does not count as a slow one.
+    #[doc(hidden)]
+    #[inline]
+    pub fn ended_without_wait(&mut self, sample: &Sample) {
         self.bucket_of(sample.ended).ended(sample);
         self.record_sample(sample, Samples::record);
     }
@@ -119,6 +141,11 @@ impl Recorder {
         for window_metrics in &mut self.metrics.excerpts {
             if window_metrics.window.contains(sample.ended) {
                 record(&mut window_metrics.samples, sample);
+            } else {
+                window_metrics
+                    .samples
+                    .unanswered
+                    .count_later_failure(sample, window_metrics.window);
             }
         }
     }

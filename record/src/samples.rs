@@ -22,6 +22,7 @@ use crate::histogram::Histogram;
 use crate::label::ByLabel;
 use crate::micros::{Micros, Window};
 use crate::outcome::Outcome;
+use crate::unanswered::Unanswered;
 
 pub use crate::deprecated::in_samples::*;
 
@@ -73,6 +74,8 @@ pub struct Samples {
     pub lateness: Histogram,
     /// Connections made.
     pub connections: Connections,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) unanswered: Unanswered,
 }
 
 /// Metrics for a time window that an expectation names.
@@ -159,6 +162,12 @@ impl Samples {
         }
         self.lateness.add(&other.lateness);
         self.connections.add(&other.connections);
+        self.unanswered.add(&other.unanswered);
+    }
+
+    #[doc(hidden)]
+    pub fn unanswered(&self) -> &Unanswered {
+        &self.unanswered
     }
 
     /// Empties the histograms of service times.

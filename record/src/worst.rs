@@ -34,6 +34,9 @@ pub struct WorstAgents {
     /// The agents without the problem, such as the enrolled ones. An upper limit names these.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     complement: Option<Box<WorstAgents>>,
+    /// For a limit on each agent's requests, the highest count of any agent.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    highest_count: u64,
 }
 
 /// An agent and the duration of its violation; zero if no duration applies.
@@ -91,6 +94,7 @@ impl WorstAgents {
     /// Merges another shard's ranking.
     pub fn add(&mut self, other: &WorstAgents) {
         self.agents += other.agents;
+        self.record_count(other.highest_count);
         self.since = earlier(self.since, other.since);
         self.named.extend(other.named.iter().cloned());
         self.sort_and_truncate();
@@ -100,6 +104,16 @@ impl WorstAgents {
         if let Some(theirs) = &other.complement {
             self.complement_mut().add(theirs);
         }
+    }
+
+    #[doc(hidden)]
+    pub fn record_count(&mut self, count: u64) {
+        self.highest_count = self.highest_count.max(count);
+    }
+
+    #[doc(hidden)]
+    pub fn highest_count(&self) -> u64 {
+        self.highest_count
     }
 
     /// Counts the version of an agent that was recorded.

@@ -108,7 +108,7 @@ impl Scenario {
                 percentile,
                 at_most,
                 ..
-            } if outcome.is_success() => Some(LatencyLimit {
+            } if outcome.is_none_or(|it| it.is_success()) => Some(LatencyLimit {
                 percentile,
                 at_most: at_most.into(),
             }),

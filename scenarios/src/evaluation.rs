@@ -61,6 +61,7 @@ impl Scenario {
         let unavailable = self.unavailable_in(result);
         let skips = self.skips(&unavailable);
         let mut coarse_peaks = Vec::new();
+        let mut omissions = Vec::new();
         let mut evaluations: Vec<_> = {
             let evidence = Evidence::from(&*result);
             let is_cut_short =
@@ -70,11 +71,24 @@ impl Scenario {
                 false => Expectation::evaluate,
             };
             let evaluate = |(index, expectation): (usize, &Expectation)| {
-                let evidence = evidence.of_expectation(index, expectation, &details.cohorts);
+                let evidence = self.evidence_for(index, &evidence, &details.cohorts);
                 let mut evaluation = evaluate(expectation, &evidence);
                 if !is_cut_short {
                     coarse_peaks.extend(expectation.decide_sparse_peak(&evidence, &mut evaluation));
                 }
+                if evaluation.verdict != Verdict::Fail
+                    && expectation.selected_nobody(&evidence)
+                    && let Some(reason) = self.unmatched_selector(expectation)
+                {
+                    evaluation.verdict = Verdict::NoData;
+                    evaluation.figure = None;
+                    evaluation.place = reason;
+                }
+                omissions.extend(
+                    expectation
+                        .omission(&evidence, &evaluation)
+                        .map(|it| (index, it)),
+                );
                 evaluation
             };
             self.expect.iter().enumerate().map(evaluate).collect()
@@ -132,9 +146,19 @@ impl Scenario {
         }
         evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));
         findings.no_data.extend(outcomes.untested_fleet(result));
+        // A run that has announced that it cannot pass does not pass.
+        if portal_kind_of(result) == PortalKind::Embedded && findings.no_data.is_empty() {
+            findings.no_data = self.impossible_expectations(skips);
+        }
+        omissions.retain(|(index, _)| evaluations[*index].verdict == Verdict::Pass);
         let mut decision = decide(&findings);
         let mut clauses = Vec::new();
         if decision.exit == Exit::Held {
+            clauses.extend(
+                omissions
+                    .iter()
+                    .map(|(index, omission)| format!("{}: {omission}", evaluations[*index].text)),
+            );
             clauses.extend(caveats(result, skipped, unchecked_content));
             clauses.extend(failures::describe(result));
             clauses.extend(coarse_peaks);
@@ -165,7 +189,11 @@ impl Scenario {
         details.conclusion = Some(match decision.exit {
             Exit::Held => {
                 clauses.extend(diagnosis::slowdown(details));
-                Conclusion::of_pass(&decision.reason, &clauses)
+                let mut conclusion = Conclusion::of_pass(&decision.reason, &clauses);
+                if let Some((_, omission)) = omissions.first() {
+                    conclusion.add_note(Exit::Held, &omission.brief());
+                }
+                conclusion
             }
             exit => {
                 let failures = self.failure_wordings(exit, &findings, &evaluations, details);
@@ -195,7 +223,7 @@ impl Scenario {
             .iter()
             .enumerate()
             .filter(|(_, it)| it.verdict == Verdict::Fail);
-        let failed = failed.map(|(index, it)| (self.expect.get(index).map(|it| &it.expected), it));
+        let failed = failed.map(|(index, it)| (self.expect.get(index), it));
         let failed = worst_failure::wordings(failed.collect(), &details.incidents);
         match exit {
             Exit::NotHeld => failed,
@@ -207,6 +235,12 @@ impl Scenario {
                 if let Some(first) = problems.first_mut() {
                     let evaluation = evaluations.iter().find(|it| first.contains(&it.message()));
                     first.extend(evaluation.and_then(worst_failure::undecided_wording));
+                    let expectation = self
+                        .expect
+                        .iter()
+                        .zip(evaluations)
+                        .find(|(_, it)| Some(*it) == evaluation);
+                    first.extend(expectation.and_then(|(it, _)| self.unmatched_selector(it)));
                 }
                 problems
             }

@@ -9,6 +9,9 @@
 //! - `budget`: whether a running test can still meet it.
 //! - `dependency`: which timeline steps an expectation relies on.
 //! - `measure`: the measured value, and the time and agents of a violation.
+//! - `latency`: the requests that a latency limit applies to.
+//! - `omission`: what a pass left out.
+//! - `cohort`: the expectations that need metrics of their own.
 //! - `significance`: whether a failure is significant in a small fleet.
 //! - `slow_agents`: whether a latency failure is about particular agents.
 //!
@@ -18,13 +21,16 @@
 //! fleet statistics cover the whole run, because they must agree with the request counters.
 
 mod budget;
+mod cohort;
 mod dependency;
 mod describe;
 mod evaluate;
 mod evidence;
 pub(crate) mod expectation;
+mod latency;
 mod limit;
 mod measure;
+mod omission;
 mod parse;
 mod parse_limit;
 mod repeated;

@@ -243,7 +243,7 @@ impl Scenario {
     }
 
     /// Whether the rule's names and labels include the agent. Its `share` and `probability` may still spare it.
-    fn may_select(&self, rule: &FaultRule, agent: &AgentName) -> bool {
+    pub(crate) fn may_select(&self, rule: &FaultRule, agent: &AgentName) -> bool {
         let prefix = agent.node.rsplit_once('-').map(|(prefix, _)| prefix);
         let mut populations = self.populations.iter();
         let population = populations.find(|it| Some(it.name.as_str()) == prefix);

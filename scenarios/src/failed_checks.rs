@@ -107,7 +107,19 @@ impl<'a> Outcomes<'a> {
                     endpoint, outcome, ..
                 },
                 Topic::SlowDuring(of, period),
-            ) => outcome.is_success() && applies(*endpoint, of) && is_evaluated(*period),
+            ) => {
+                outcome.is_none_or(Outcome::is_success)
+                    && applies(*endpoint, of)
+                    && is_evaluated(*period)
+            }
+            (
+                Expected::Latency {
+                    endpoint,
+                    outcome: None,
+                    ..
+                },
+                Topic::Failed(of, None),
+            ) => applies(*endpoint, of),
             (
                 Expected::Count { endpoint, .. } | Expected::Retries { endpoint, .. },
                 Topic::Failed(of, _),
@@ -125,8 +137,11 @@ impl<'a> Outcomes<'a> {
         }
         let is_declared =
             |name: &String| self.declarations.checks.iter().any(|it| it.name == *name);
-        let former = expectation.former_text_of(evaluation).filter(is_declared);
-        let name = former.unwrap_or_else(|| evaluation.text.clone());
+        let declared = expectation
+            .names_of(evaluation)
+            .into_iter()
+            .find(is_declared);
+        let name = declared.unwrap_or_else(|| evaluation.text.clone());
         self.record_evaluation(&name, evaluation, Some(exchanges))
     }
 

@@ -12,6 +12,7 @@ pub(crate) mod active;
 mod audit;
 pub(crate) mod catalog;
 mod describe;
+pub(crate) mod drops;
 pub(crate) mod effects;
 pub(crate) mod lifetime;
 mod names;

@@ -64,6 +64,8 @@ pub(crate) struct Reader {
     pub(crate) defers_overruns: bool,
     /// Whether an expectation that no step can make true is an error.
     pub(crate) rejects_impossible: bool,
+    /// Whether the text may come from the result of an earlier version, which accepted more.
+    pub(crate) is_stored: bool,
     pub(crate) overruns: Vec<crate::skip::overruns::Overrun>,
 }
 

@@ -3,9 +3,10 @@
 //! Not offered to other programs: anything here may change in any release.
 
 pub use crate::declarations::parse_declarations;
-pub use crate::expect::expectation::{Expectation, Expected};
+pub use crate::expect::expectation::{Expectation, Expected, Outcomes};
 pub use crate::fault::active::{ActiveRule, FaultRules, TriggeredFault};
 pub use crate::fault::catalog::{Fault, K3s as K3sFault};
+pub use crate::fault::drops::Drops;
 pub use crate::fault::rule::{FaultRule, Injection, When};
 pub use crate::obstacles::Obstacles;
 pub use crate::response_checks::{CheckedResponse, CompiledChecks, ResponseCheck};

@@ -13,7 +13,8 @@ use crate::expect::{Headcount, Limit};
 use crate::fault::catalog::Fault;
 use crate::invariants::PortalKind;
 use crate::scenario::validated::Scenario;
-use crate::timeline::entry::Action;
+use crate::skip::selection::Skips;
+use crate::timeline::entry::{Action, ReleaseSpec};
 
 /// The mean time between the syncs or check-ins of an agent, at tempo 1.
 const INTERVAL_SECONDS: f64 = 30.0;
@@ -47,25 +48,28 @@ impl Scenario {
         // An external target may publish releases and queue operations by itself.
         if portal == PortalKind::Embedded {
             reasons.extend(self.no_data_warnings(portal));
-            let evaluated = self.expect.iter().filter(|expectation| {
-                skips.expectation(expectation, true).is_none() && !self.is_declared(expectation)
-            });
-            reasons.extend(evaluated.filter_map(|expectation| {
-                Some(format!(
-                    "cannot pass: {} ({})",
-                    expectation.text(),
-                    self.impossibility(expectation)?
-                ))
-            }));
+            reasons.extend(self.impossible_expectations(skips));
         } else {
             reasons.extend(self.unexercised_invariants(skips));
         }
         Obstacles(reasons)
     }
 
+    /// Describes the expectations that no step can make true at the embedded portal.
+    pub(crate) fn impossible_expectations(&self, skips: Skips<'_, '_>) -> Vec<String> {
+        let evaluated = self.expect.iter().filter(|expectation| {
+            skips.expectation(expectation, true).is_none() && !self.is_declared(expectation)
+        });
+        let describe = |expectation: &Expectation| {
+            let reason = self.impossibility(expectation)?;
+            Some(format!("cannot pass: {} ({reason})", expectation.text()))
+        };
+        evaluated.filter_map(describe).collect()
+    }
+
     /// Whether the declarations expect it to fail.
     fn is_declared(&self, expectation: &Expectation) -> bool {
-        let names = [expectation.text(), expectation.former_text()];
+        let names = expectation.names();
         self.declarations
             .checks
             .iter()
@@ -114,24 +118,11 @@ impl Scenario {
                 .missing_update(to, needs_update)
                 .filter(|_| needs_update || !expectation.allow_empty);
         }
+        if let Some(reason) = self.unmatched_selector(expectation) {
+            return Some(reason);
+        }
         if expectation.allow_empty {
             return None;
-        }
-        if let Some(range) = &expectation.agent_version {
-            let first = self
-                .processes
-                .agent_version
-                .clone()
-                .unwrap_or_else(|| self.first_agent_version());
-            if !range.contains(&first)
-                && !self
-                    .releases()
-                    .any(|release| range.contains(&release.agent_version))
-            {
-                return Some(format!(
-                    "there are never any {range}, because they start with {first} and no `release` step has such a version"
-                ));
-            }
         }
         match &expectation.expected {
             Expected::Operations { kind, .. } if !self.may_queue(Some(kind)) => Some(format!(
@@ -149,6 +140,63 @@ impl Scenario {
             ),
             _ => None,
         }
+    }
+
+    /// Why the scenario gives no agent a version that the expectation selects.
+    pub(crate) fn unmatched_selector(&self, expectation: &Expectation) -> Option<String> {
+        let range = expectation.agent_version.as_ref()?;
+        let has_versions = self.populations.iter().any(|population| {
+            population.protocol == Protocol::Pbx
+                && expectation
+                    .population
+                    .as_ref()
+                    .is_none_or(|name| *name == population.name)
+        });
+        if !has_versions {
+            return Some(format!(
+                "there are never any {range}, because check-in agents report no version"
+            ));
+        }
+        let first = self
+            .processes
+            .agent_version
+            .clone()
+            .unwrap_or_else(|| self.first_agent_version());
+        let can_match = range.contains(&first)
+            || self
+                .releases()
+                .any(|release| range.contains(&release.agent_version));
+        (!can_match).then(|| format!(
+            "there are never any {range}, because they start with {first} and no `release` step has such a version"
+        ))
+    }
+
+    /// Describes the 426s after which no agent can update. A scenario may intend that.
+    pub fn unpublished_releases(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for injection in self.actions().filter_map(|action| match action {
+            Action::Inject(injection) => Some(injection),
+            _ => None,
+        }) {
+            let fault = &injection.rule.fault;
+            if let Fault::Problem(problem) = fault
+                && problem.code == ProblemCode::ProtocolTooOld
+                && !self.releases().any(|release| demands(fault, release))
+            {
+                let release = problem.release.as_ref().map_or_else(
+                    || "a newer release".to_owned(),
+                    |name| format!("release {name}"),
+                );
+                let warning = format!(
+                    "fault `{}` demands {release}, which no `release` step publishes, so its agents cannot update",
+                    injection.rule.name
+                );
+                if !warnings.contains(&warning) {
+                    warnings.push(warning);
+                }
+            }
+        }
+        warnings
     }
 
     /// Why no agent tries to update to `version`, or, if it `must_succeed`, why none stays with it.
@@ -177,9 +225,10 @@ impl Scenario {
             Action::Operation(operation) => operation.kind == OperationKind::ClusterUpgrade,
             _ => false,
         });
-        let is_demanded = self.has_fault(|fault| matches!(fault, Fault::Problem(problem) if problem.code == ProblemCode::ProtocolTooOld));
+        let is_demanded =
+            self.has_fault(|fault| releases.iter().any(|release| demands(fault, release)));
         (!is_named && !is_demanded).then(|| {
-            format!("nothing makes agents update to {version}; name it in a `set_document` step, or inject `protocol_too_old`")
+            format!("nothing makes agents update to {version}; name it in a `set_document` step, or inject `protocol_too_old` with release {}", releases[0].version)
         })
     }
 
@@ -216,6 +265,18 @@ impl Scenario {
             .iter()
             .any(|injection| matches(&injection.rule.fault))
     }
+}
+
+/// Whether the fault is a 426 that can name the release.
+fn demands(fault: &Fault, release: &ReleaseSpec) -> bool {
+    let Fault::Problem(problem) = fault else {
+        return false;
+    };
+    problem.code == ProblemCode::ProtocolTooOld
+        && problem
+            .release
+            .as_ref()
+            .is_none_or(|name| *name == release.version)
 }
 
 #[cfg(test)]

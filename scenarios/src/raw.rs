@@ -13,6 +13,7 @@ use record::result::Protocol;
 use record::series::Gauge;
 use record::timeline::Capability;
 
+use crate::expect::expectation::Outcomes;
 use crate::expect::written::WrittenExpectation;
 use crate::expect::{Headcount, Time};
 use crate::fault::Profile;
@@ -59,7 +60,8 @@ form! {
         portal: Portal, optional;
         /// Actions during the run.
         timeline: Vec<Located<Entry>>, optional;
-        /// The expectations that decide the verdict. Each may have a key `on_failure`, such as "did not update after a 426", with
+        /// The expectations that decide the verdict. Each may have a `title`, such as "updates after a 426", which is
+        /// always shown, and a key `on_failure`, such as "did not update after a 426", with
         /// which the message of its failure starts.
         expect: Vec<Located<WrittenExpectation>>, required;
         /// Your own checks on the status, headers and body of responses. They count in the verdict too.
@@ -421,7 +423,7 @@ choice! {
             Count(CountOf) = "count";
             /// The share of an endpoint's requests with an outcome.
             Share(ShareOf) = "share";
-            /// Successes per second.
+            /// Requests per second.
             Throughput(Throughput) = "throughput";
             /// The number of enrolled agents at the end. A revoked agent counts until it learns of the revocation.
             Enrolled(Enrolled) = "enrolled";
@@ -458,7 +460,8 @@ form! {
         of: Time, required;
         /// For service and response, the endpoint. Default all.
         endpoint: Endpoint, optional;
-        /// For service and response, the request outcome. Default ok.
+        /// For service and response, measures only requests with this outcome. Default: `ok`, and a request that
+        /// times out or fails after the limit has exceeded it too.
         outcome: Outcome, optional;
         /// The percentile, such as 99 or 99.9.
         percentile: Percentile, required;
@@ -490,6 +493,8 @@ form! {
         at_most: Number, optional;
         /// The exact number of requests, fleet-wide.
         exactly: Number, optional;
+        /// The maximum number of requests of any one agent.
+        at_most_per_agent: Number, optional;
         /// The start of the evaluated window, in whole seconds. Default: the start of the run.
         from: StartTime, optional;
         /// The end of the window. Default: the end of the run.
@@ -528,10 +533,12 @@ form! {
 }
 
 form! {
-    /// Successes per second.
+    /// Requests per second.
     pub(crate) struct Throughput {
         /// The endpoint.
         endpoint: Endpoint, required;
+        /// The outcome to count, or "all" to limit the load on the portal. Default: successes.
+        outcome: Outcomes, optional;
         /// The minimum requests per second, fleet-wide.
         at_least: Rate, optional;
         /// The maximum requests per second, fleet-wide.
@@ -668,8 +675,8 @@ form! {
     pub(crate) struct Recovery {
         /// The point in time, such as "90s" or "outage.end". Agents that start later, or that the scenario stopped, are excluded.
         after: StartTime, required;
-/// Whether to evaluate after every repetition of the step that `after` names. Default false.
-each: bool, optional;
+        /// Whether to evaluate after every repetition of the step that `after` names. Default false.
+        each: bool, optional;
         /// The share of agents that must sync in time. Default 1.
         share: Share, optional;
         /// The time limit after that point.

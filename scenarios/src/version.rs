@@ -116,7 +116,10 @@ impl FromToml for VersionRange {
         let examples = || Some(Suggestion::Write(EXAMPLES.to_owned()));
         match node.value {
             DeValue::Table(_) => {}
-            DeValue::String(text) if !text.contains(['<', '>', '=', '*', '^', '~']) => {
+            DeValue::String(text)
+                if !text.contains(['<', '>', '=', '*', '^', '~'])
+                    && (reader.is_stored || !has_wildcard(text)) =>
+            {
                 return AgentVersion::read(node, reader).map(Self::Exactly);
             }
             _ => {
@@ -153,6 +156,14 @@ impl FromToml for VersionRange {
     fn schema() -> Value {
         json!({ "oneOf": [AgentVersion::schema(), Bounds::schema()] })
     }
+}
+
+/// As in `1.4.x`, which is a valid version, but not one that an agent reports.
+fn has_wildcard(text: &str) -> bool {
+    let numbers = text.split(['-', '+']).next().unwrap_or(text);
+    numbers
+        .split('.')
+        .any(|part| part.eq_ignore_ascii_case("x"))
 }
 
 fn ordered(bound: Slot<AgentVersion>, reader: &mut Reader) -> Slot<AgentVersion> {

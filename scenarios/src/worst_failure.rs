@@ -3,7 +3,7 @@
 use record::internal::{FindingKind, Incident, Origin, Recovery};
 use record::{Endpoint, Evaluation, Verdict};
 
-use crate::expect::expectation::Expected;
+use crate::expect::expectation::{Expectation, Expected};
 
 /// What an expectation measures, as far as an incident can show it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +27,7 @@ fn subject(expected: &Expected) -> Subject {
         | Expected::SyncDeficit { .. }
         | Expected::Recovery { .. } => Subject::Progress,
         Expected::Convergence { .. }
+        | Expected::CountPerAgent { .. }
         | Expected::Operations { .. }
         | Expected::Updated { .. }
         | Expected::Results { .. }
@@ -38,9 +39,9 @@ fn subject(expected: &Expected) -> Subject {
 }
 
 /// The wordings of each failure, the worst failure first. That is the one which measures the worst of the `incidents`, and otherwise
-/// the first in the scenario. The scenario's own checks have no `Expected`.
+/// the first in the scenario. The scenario's own checks have no `Expectation`.
 pub(crate) fn wordings(
-    mut failed: Vec<(Option<&Expected>, &Evaluation)>,
+    mut failed: Vec<(Option<&Expectation>, &Evaluation)>,
     incidents: &[Incident],
 ) -> Vec<Vec<String>> {
     let incident = incidents
@@ -53,17 +54,17 @@ pub(crate) fn wordings(
                 .iter()
                 .all(|other| other.origin == Origin::Target || other.failures() <= it.failures())
     });
-    let rank = |expected: Option<&Expected>| {
+    let rank = |expected: Option<&Expectation>| {
         let incident = incident?;
         let affects =
             |endpoint: Option<Endpoint>| endpoint.is_none_or(|it| incident.endpoints.contains(&it));
-        match subject(expected?) {
+        match subject(&expected?.expected) {
             Subject::Outcomes(endpoint) => {
                 (affects(endpoint) && incident.failures() > 0).then_some(3)
             }
-            Subject::Durations(endpoint) => {
-                (affects(endpoint) && incident.kind == FindingKind::Slow).then_some(2)
-            }
+            Subject::Durations(endpoint) => (affects(endpoint)
+                && matches!(incident.kind, FindingKind::Slow | FindingKind::NoResponse))
+            .then_some(2),
             Subject::Progress => [Endpoint::Enroll, Endpoint::Sync, Endpoint::CheckIn]
                 .into_iter()
                 .any(|it| affects(Some(it)))
@@ -72,7 +73,12 @@ pub(crate) fn wordings(
         }
     };
     failed.sort_by_key(|(expected, _)| std::cmp::Reverse(rank(*expected)));
-    let mut wordings = Vec::from_iter(failed.iter().map(|(_, it)| it.short_messages()));
+    let mut wordings = Vec::from_iter(failed.iter().map(|(expectation, evaluation)| {
+        let title = expectation.and_then(|it| it.title.as_ref());
+        let mut messages = evaluation.short_messages();
+        messages.extend(title.map(|title| format!("not met: {title}")));
+        messages
+    }));
     if let (Some(incident), Some((expected, _)), Some(worst)) =
         (incident, failed.first(), wordings.first_mut())
         && rank(*expected).is_some()

@@ -57,11 +57,11 @@ const FAILING: &[(&str, &str)] = &[
     ),
     (
         r#"latency = { of = "service", endpoint = "sync", percentile = 99, at_most = "1us" }"#,
-        "99 % of sync requests end as `ok` within 1 µs of being sent: ",
+        "99 % of sync requests finish within 1 µs of being sent: ",
     ),
     (
         r#"latency = { of = "response", endpoint = "sync", percentile = 50, at_most = "1us" }"#,
-        "50 % of sync requests with outcome `ok` finish within 1 µs of being due: ",
+        "50 % of sync requests finish within 1 µs of being due: ",
     ),
     (
         r#"count = { endpoint = "sync", outcome = "ok", exactly = 0 }"#,

@@ -70,6 +70,7 @@ mod statistics;
 mod summary;
 mod tempo;
 mod trace;
+mod unearned_passes;
 mod verdicts;
 mod versions;
 mod wrong_verdicts;

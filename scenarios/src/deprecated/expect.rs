@@ -30,18 +30,6 @@ released_enum! {
     /// The kind of an expectation, with its parameters.
     #[derive(Debug, Clone, PartialEq)]
     pub enum Expected: internal::Expected {
-        /// An upper limit on a latency percentile.
-        Latency {
-            of: Time,
-            /// For service and response times, the endpoint. `None` means all.
-            endpoint: Option<Endpoint>,
-            /// For service and response times, the outcome of the measured requests.
-            outcome: Outcome,
-            /// The percentile, above 1 and at most 100.
-            percentile: f64,
-            at_most: Duration,
-            during: TimeRange,
-        },
         /// A limit on the number of requests with an outcome.
         Count {
             /// `None` means all endpoints.
@@ -55,13 +43,6 @@ released_enum! {
             endpoint: Endpoint,
             outcome: Outcome,
             limit: Limit<Share>,
-            during: TimeRange,
-        },
-        /// A limit on the rate of successful requests.
-        Throughput {
-            endpoint: Endpoint,
-            /// Successes per second.
-            limit: Limit<f64>,
             during: TimeRange,
         },
         /// A limit on the number of enrolled agents at the end of the run.
@@ -117,6 +98,43 @@ released_enum! {
         },
         /// An upper limit on the number of identities beyond one per agent.
         DuplicateIdentities { at_most: u64 },
+    }
+    changed {
+        /// An upper limit on a latency percentile.
+        Latency {
+            of: Time,
+            /// For service and response times, the endpoint. `None` means all.
+            endpoint: Option<Endpoint>,
+            /// For service and response times, the outcome of the measured requests.
+            outcome: Outcome,
+            /// The percentile, above 1 and at most 100.
+            percentile: f64,
+            at_most: Duration,
+            during: TimeRange,
+        },
+        /// A limit on the rate of successful requests.
+        Throughput {
+            endpoint: Endpoint,
+            /// Successes per second.
+            limit: Limit<f64>,
+            during: TimeRange,
+        },
+    }
+    into {
+        Expected::Latency { of, endpoint, outcome, percentile, at_most, during } => {
+            Self::Latency { of, endpoint, outcome: Some(outcome), percentile, at_most, during }
+        }
+        Expected::Throughput { endpoint, limit, during } => {
+            Self::Throughput { endpoint, outcomes: internal::Outcomes::Successes, limit, during }
+        }
+    }
+    from {
+        internal::Expected::Latency { of, endpoint, outcome, percentile, at_most, during } => {
+            Self::Latency { of, endpoint, outcome: outcome.unwrap_or(Outcome::Ok), percentile, at_most, during }
+        }
+        internal::Expected::Throughput { endpoint, outcomes: internal::Outcomes::Successes, limit, during } => {
+            Self::Throughput { endpoint, limit, during }
+        }
     }
 }
 

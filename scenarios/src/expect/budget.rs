@@ -8,7 +8,6 @@ use record::outcome::Outcome;
 use record::verdict::Verdict;
 
 use super::expectation::{Expectation, Expected};
-use super::measure::{durations, outcome_counts};
 use super::{Evidence, Limit};
 
 /// Safety factor on the rate of the remaining requests, relative to the observed or the planned
@@ -49,20 +48,16 @@ struct Failures {
 impl Expected {
     fn failures(&self, evidence: &Evidence<'_>) -> Option<Failures> {
         let (failed, total, allowed) = match self {
-            Expected::Latency {
-                of,
-                endpoint,
-                outcome,
-                percentile,
-                at_most,
-                ..
-            } => {
-                let all = durations(self.samples(evidence)?, *of, *endpoint, *outcome);
-                let slow = all.count() - all.count_within((*at_most).into());
-                (slow, all.count(), 1.0 - percentile / 100.0)
+            Expected::Latency { percentile, .. } => {
+                let latencies = self.latencies(evidence)?;
+                (
+                    latencies.slow(),
+                    latencies.total(),
+                    1.0 - percentile / 100.0,
+                )
             }
             Expected::Share { outcome, limit, .. } => {
-                let outcomes = outcome_counts(self.samples(evidence)?, self.endpoint());
+                let outcomes = self.outcome_counts(evidence)?;
                 let total = outcomes.total() - outcomes[Outcome::Aborted];
                 match limit {
                     Limit::AtMost(max) => (outcomes[*outcome], total, max.get()),

@@ -28,12 +28,17 @@ impl Expectation {
             Action::Release(_) => expected.measures_updates(),
             Action::SetSite { .. } => {
                 self.measures_convergence()
-                    || matches!(expected, Expected::Count { .. } | Expected::Share { .. })
+                    || matches!(
+                        expected,
+                        Expected::Count { .. }
+                            | Expected::CountPerAgent { .. }
+                            | Expected::Share { .. }
+                    )
             }
             // These can change any count or agent state.
             Action::Revoke { .. } | Action::ResetPortal | Action::RestartPortal { .. } => {
                 match expected {
-                    Expected::Latency { outcome, .. } => !outcome.is_success(),
+                    Expected::Latency { outcome, .. } => outcome.is_some_and(|it| !it.is_success()),
                     _ => true,
                 }
             }

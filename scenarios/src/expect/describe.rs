@@ -4,8 +4,9 @@ use protocol::endpoint::Endpoint;
 use record::evaluation::{Quantity, grouped};
 use record::label::Label as _;
 use record::micros::Micros;
+use record::outcome::Outcome;
 
-use super::expectation::Expected;
+use super::expectation::{Expected, Outcomes};
 use super::{Evidence, Headcount, Limit, PeakLimit, Time};
 use crate::share::Share;
 
@@ -24,6 +25,43 @@ impl Expected {
     /// The description up to version 0.2.0, by which a declarations file may still name the expectation.
     pub(super) fn former_text(&self) -> String {
         format!("{}{}", self.during(), self.general_text("end"))
+    }
+
+    /// The expectation as versions up to 0.4.0 read it.
+    pub(super) fn with_default_outcome(&self) -> Self {
+        let mut former = self.clone();
+        if let Expected::Latency { outcome, .. } = &mut former {
+            outcome.get_or_insert(Outcome::Ok);
+        }
+        former
+    }
+
+    /// Counts the requests that a reader might not expect in the measured value.
+    pub(super) fn explain_value(&self, evidence: &Evidence<'_>) -> Option<String> {
+        if let count @ 1.. = self.later_failures(evidence) {
+            return Some(format!(
+                "; including {} that started in this time and failed later",
+                grouped(count)
+            ));
+        }
+        let latencies = self.latencies(evidence)?;
+        let counts = [
+            (
+                latencies.unanswered,
+                "waited beyond the limit without a response",
+            ),
+            (
+                latencies.other_responses,
+                "got a slow response other than `ok`",
+            ),
+        ];
+        let total = grouped(latencies.total());
+        let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+        Some(
+            counts
+                .map(|(count, what)| format!("; {} of {total} {what}", grouped(count)))
+                .collect(),
+        )
     }
 
     /// The description where the general one reads badly, mostly because the limit means none, one or all.
@@ -54,13 +92,20 @@ impl Expected {
                 )
             }
             Expected::Throughput {
-                endpoint, limit, ..
+                endpoint,
+                outcomes,
+                limit,
+                ..
             } => {
                 let rate = limit.describe(|rate| Quantity::PerSecond(*rate).to_string());
-                format!(
-                    "the rate of successful {} is {rate}",
-                    requests(Some(*endpoint))
-                )
+                let requests = requests(Some(*endpoint));
+                match outcomes {
+                    Outcomes::Successes => format!("the rate of successful {requests} is {rate}"),
+                    Outcomes::Only(outcome) => {
+                        format!("the rate of {requests} that end as `{outcome}` is {rate}")
+                    }
+                    Outcomes::All => format!("the rate of all {requests} is {rate}"),
+                }
             }
             Expected::Enrolled { limit } => {
                 format!("{} enrolled", limit.with_noun("agent is", "agents are"))
@@ -137,19 +182,25 @@ impl Expected {
             } => {
                 let at_most = Micros::from(*at_most);
                 let requests = requests(*endpoint);
-                match of {
-                    Time::Lateness => {
+                match (of, outcome) {
+                    (Time::Lateness, _) => {
                         format!("{percentile} % of requests start at most {at_most} late")
                     }
-                    Time::Connect => {
+                    (Time::Connect, _) => {
                         format!("{percentile} % of connections are made within {at_most}")
                     }
-                    Time::Service => {
+                    (Time::Service, None) => format!(
+                        "{percentile} % of {requests} finish within {at_most} of being sent"
+                    ),
+                    (Time::Response, None) => {
+                        format!("{percentile} % of {requests} finish within {at_most} of being due")
+                    }
+                    (Time::Service, Some(outcome)) => {
                         format!(
                             "{percentile} % of {requests} {end} `{outcome}` within {at_most} of being sent"
                         )
                     }
-                    Time::Response => {
+                    (Time::Response, Some(outcome)) => {
                         format!(
                             "{percentile} % of {requests} with outcome `{outcome}` finish within {at_most} of being due"
                         )
@@ -189,6 +240,18 @@ impl Expected {
             Expected::Convergence { share, within } => {
                 let within = Micros::from(*within);
                 format!("{share} of the agents apply a new document within {within}")
+            }
+            Expected::CountPerAgent {
+                endpoint,
+                outcome,
+                at_most,
+                ..
+            } => {
+                let subject = Limit::AtMost(Headcount::Count(*at_most)).with_noun(
+                    &format!("{} ends", request(*endpoint)),
+                    &format!("{} end", requests(*endpoint)),
+                );
+                format!("for each agent, {subject} as `{outcome}`")
             }
             Expected::Staleness {
                 percentile,

@@ -1,5 +1,6 @@
 //! The verdict on one expectation, during and after a run.
 
+use protocol::limits::REQUEST_SECONDS_MAX;
 use record::evaluation::{Bound, Evaluation, Quantity, grouped};
 use record::fleet::{Kind, OperationEnd, PopulationMetrics};
 use record::micros::Micros;
@@ -10,14 +11,30 @@ use super::{Evidence, Limit, PeakLimit};
 use crate::share::Share;
 
 impl Expectation {
-    /// Describes the expectation, including its population.
+    /// Describes the expectation, including its title and its population.
     pub fn text(&self) -> String {
-        self.qualify(self.expected.text())
+        let measured = self.qualify(self.expected.text());
+        match &self.title {
+            Some(title) => format!("{title} [{measured}]"),
+            None => measured,
+        }
     }
 
-    /// The description up to version 0.2.0, by which a declarations file may still name the expectation.
+    /// The description up to version 0.2.0.
     pub fn former_text(&self) -> String {
-        self.qualify(self.expected.former_text())
+        self.qualify(self.expected.with_default_outcome().former_text())
+    }
+
+    /// The texts by which a declarations file may name the expectation, including those of earlier versions.
+    pub fn names(&self) -> Vec<String> {
+        let mut names = vec![
+            self.text(),
+            self.qualify(self.expected.text()),
+            self.qualify(self.expected.with_default_outcome().text()),
+            self.former_text(),
+        ];
+        names.extend(self.title.clone());
+        names
     }
 
     fn qualify(&self, text: String) -> String {
@@ -49,8 +66,8 @@ impl Expectation {
         evidence: &Evidence<'_>,
         read: impl FnOnce(&Evidence<'_>) -> T,
     ) -> T {
-        // The metrics of an expectation that selects versions cover only its population already.
-        let (Some(name), None) = (&self.population, &self.agent_version) else {
+        // The metrics of a cohort cover only its population already.
+        let (Some(name), false) = (&self.population, self.needs_cohort()) else {
             return read(evidence);
         };
         let empty = PopulationMetrics::default();
@@ -68,6 +85,12 @@ impl Expectation {
                 grouped(unfinished)
             );
         }
+        if bound.verdict(measured) == Verdict::Pass
+            && let Some(reason) = self.untested(evidence)
+        {
+            measured = None;
+            reason.clone_into(&mut period);
+        }
         let may_be_random = |it| self.expected.may_be_random(it, evidence, self.agents);
         let verdict = match bound.verdict(measured) {
             Verdict::Fail if measured.is_some_and(may_be_random) => Verdict::NoData,
@@ -75,6 +98,9 @@ impl Expectation {
         };
         if verdict == Verdict::Pass {
             period.extend(self.expected.explain_allowance(measured, bound));
+            period.extend(self.expected.omission(evidence).map(|it| format!("; {it}")));
+        } else if measured.is_some() {
+            period.extend(self.expected.explain_value(evidence));
         }
         Evaluation {
             text: self.text(),
@@ -88,6 +114,22 @@ impl Expectation {
                 _ => None,
             },
         }
+    }
+
+    /// Why a value within the limit shows nothing.
+    fn untested(&self, evidence: &Evidence<'_>) -> Option<&'static str> {
+        if let Expected::Operations {
+            kind,
+            state: OperationEnd::Failed,
+            ..
+        } = &self.expected
+        {
+            let states = &evidence.fleet.operations[Kind::from(kind)];
+            return (states[OperationEnd::Unfinished] == states.total())
+                .then_some("none of them finished");
+        }
+        (self.selected_nobody(evidence) && !self.expects_absence())
+            .then_some("no agent reported such a version")
     }
 
     /// Evaluates a run that ended early. A failure is `no_data` if the rest of the run could have
@@ -123,7 +165,18 @@ impl Expectation {
         let is_pending = match evaluation.verdict {
             Verdict::Fail => !self.expected.is_failure_final(&evaluation, now),
             Verdict::Pass if !matches!(self.expected, Expected::Recovery { .. }) => {
-                self.expected.during().to.is_none_or(|to| now < to.into())
+                // A request that outlasts the range is recorded only when it ends.
+                let counts_later_ends = self.expected.limits_failures()
+                    || matches!(self.expected, Expected::Latency { outcome: None, .. });
+                let lag = Micros::from_seconds(if counts_later_ends {
+                    REQUEST_SECONDS_MAX
+                } else {
+                    0
+                });
+                self.expected
+                    .during()
+                    .to
+                    .is_none_or(|to| now < Micros::from(to) + lag)
             }
             _ => self.expected.is_pending(now),
         };
@@ -166,7 +219,7 @@ impl Expected {
                 ..
             } => is_over(steady.to),
             _ if is_over(self.during().to) => true,
-            Expected::Count { .. } => is_exceeded,
+            Expected::Count { .. } | Expected::CountPerAgent { .. } => is_exceeded,
             Expected::Operations { state, .. } => is_exceeded && *state != OperationEnd::Unfinished,
             Expected::Latency { percentile, .. } | Expected::Staleness { percentile, .. } => {
                 *percentile >= 100.0
@@ -208,6 +261,7 @@ impl Expected {
                 !matches!(limit, Limit::AtMost(_))
             }
             Expected::Latency { .. }
+            | Expected::CountPerAgent { .. }
             | Expected::Share { .. }
             | Expected::Throughput { .. }
             | Expected::Staleness { .. }

@@ -1,16 +1,11 @@
 //! The recorded metrics of a run, as the input of an evaluation.
 
-use std::collections::BTreeMap;
-use std::sync::LazyLock;
-
 use record::counters::RequestCounters;
 use record::fleet::{Fleet, PopulationMetrics};
 use record::micros::Window;
 use record::result::{Protocol, RunResult};
 use record::samples::{Samples, WindowMetrics};
 use record::series::Series;
-
-use super::expectation::Expectation;
 
 /// The metrics on which expectations are evaluated.
 #[derive(Debug, Clone, Copy)]
@@ -43,23 +38,6 @@ impl<'a> Evidence<'a> {
             excerpts: &requests.excerpts,
             series: &requests.series,
             fleet,
-        }
-    }
-
-    /// The evidence on which to evaluate the scenario's expectation at `index`. One that selects versions has its own in `cohorts`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of_expectation(
-        &self,
-        index: usize,
-        expectation: &Expectation,
-        cohorts: &'a BTreeMap<usize, PopulationMetrics>,
-    ) -> Self {
-        static EMPTY: LazyLock<PopulationMetrics> = LazyLock::new(PopulationMetrics::default);
-        if expectation.agent_version.is_some() {
-            self.of_part(cohorts.get(&index).unwrap_or(&EMPTY))
-        } else {
-            *self
         }
     }
 }

@@ -25,8 +25,10 @@ pub struct Expectation {
     pub population: Option<String>,
     /// For `recovery` with `each`, the value of `after` in every repetition.
     pub each: Vec<Duration>,
-    /// The versions to evaluate. Such an expectation has metrics of its own; see [`Evidence::of_expectation`](super::Evidence::of_expectation).
+    /// The versions to evaluate.
     pub agent_version: Option<VersionRange>,
+    /// What it checks, in the words of the scenario.
+    pub title: Option<String>,
     /// The duty that a failure violates, in the words of the scenario.
     pub on_failure: Option<String>,
 }
@@ -41,6 +43,7 @@ impl Expectation {
             population: None,
             each: Vec::new(),
             agent_version: None,
+            title: None,
             on_failure: None,
         }
     }
@@ -54,8 +57,8 @@ pub enum Expected {
         of: Time,
         /// For service and response times, the endpoint. `None` means all.
         endpoint: Option<Endpoint>,
-        /// For service and response times, the outcome of the measured requests.
-        outcome: Outcome,
+        /// For service and response times, the outcome of the measured requests. `None` also counts slow failures.
+        outcome: Option<Outcome>,
         /// The percentile, above 1 and at most 100.
         percentile: f64,
         at_most: Duration,
@@ -69,6 +72,14 @@ pub enum Expected {
         limit: Limit<u64>,
         during: TimeRange,
     },
+    /// An upper limit on each agent's number of requests with an outcome.
+    CountPerAgent {
+        /// `None` means all endpoints.
+        endpoint: Option<Endpoint>,
+        outcome: Outcome,
+        at_most: u64,
+        during: TimeRange,
+    },
     /// A limit on the share of an endpoint's requests with an outcome.
     Share {
         endpoint: Endpoint,
@@ -76,10 +87,11 @@ pub enum Expected {
         limit: Limit<Share>,
         during: TimeRange,
     },
-    /// A limit on the rate of successful requests.
+    /// A limit on the rate of requests.
     Throughput {
         endpoint: Endpoint,
-        /// Successes per second.
+        outcomes: Outcomes,
+        /// Requests per second.
         limit: Limit<f64>,
         during: TimeRange,
     },
@@ -138,6 +150,24 @@ pub enum Expected {
     DuplicateIdentities { at_most: u64 },
 }
 
+/// The requests that a rate counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcomes {
+    Successes,
+    Only(Outcome),
+    All,
+}
+
+impl Outcomes {
+    pub(crate) fn contains(self, outcome: Outcome) -> bool {
+        match self {
+            Self::Successes => outcome.is_success(),
+            Self::Only(only) => outcome == only,
+            Self::All => true,
+        }
+    }
+}
+
 /// The kind of latency. The four kinds are recorded separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Time {
@@ -152,11 +182,36 @@ pub enum Time {
 }
 
 impl Expected {
+    /// The only endpoint that is measured, if there is one.
+    pub(crate) fn endpoint(&self) -> Option<Endpoint> {
+        match self {
+            Expected::Latency { endpoint, .. }
+            | Expected::Count { endpoint, .. }
+            | Expected::CountPerAgent { endpoint, .. }
+            | Expected::Retries { endpoint, .. } => *endpoint,
+            Expected::Share { endpoint, .. } | Expected::Throughput { endpoint, .. } => {
+                Some(*endpoint)
+            }
+            Expected::Enrolled { .. }
+            | Expected::Convergence { .. }
+            | Expected::Staleness { .. }
+            | Expected::SyncDeficit { .. }
+            | Expected::Operations { .. }
+            | Expected::Updated { .. }
+            | Expected::Results { .. }
+            | Expected::Recovery { .. }
+            | Expected::Agents { .. }
+            | Expected::Peak { .. }
+            | Expected::DuplicateIdentities { .. } => None,
+        }
+    }
+
     /// The expectation's time range. It is unbounded for kinds that cannot have one.
     pub(crate) fn during(&self) -> TimeRange {
         match self {
             Expected::Latency { during, .. }
             | Expected::Count { during, .. }
+            | Expected::CountPerAgent { during, .. }
             | Expected::Share { during, .. }
             | Expected::Throughput { during, .. }
             | Expected::Staleness { during, .. }
@@ -186,9 +241,9 @@ impl Expected {
             | Expected::Recovery { .. }
             | Expected::Retries { .. }
             | Expected::Peak { .. } => true,
-            Expected::Count { during, .. } | Expected::Staleness { during, .. } => {
-                !during.is_unbounded()
-            }
+            Expected::Count { during, .. }
+            | Expected::CountPerAgent { during, .. }
+            | Expected::Staleness { during, .. } => !during.is_unbounded(),
             Expected::Convergence { .. }
             | Expected::Enrolled { .. }
             | Expected::Operations { .. }

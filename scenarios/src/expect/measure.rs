@@ -2,7 +2,7 @@
 //!
 //! Request metrics use exact counts, for a time range as well as for the whole run. Agent states
 //! and the time of a violation come from the per-second series. A request belongs to the time range
-//! and the second in which it ended.
+//! and the second in which it ended; [`Expected::later_failures`] and the `latency` module have the exceptions.
 
 use std::time::Duration;
 
@@ -11,7 +11,6 @@ use record::agents::AgentName;
 use record::counters::EndpointCounters;
 use record::evaluation::{Bound, Quantity, ViolationDetails, grouped};
 use record::fleet::{Kind, OperationEnd, Recovery, Syncs};
-use record::histogram::Histogram;
 use record::label::ByLabel;
 use record::latencies::{LatencyKind, are_distinguishable};
 use record::micros::{Micros, Window};
@@ -32,17 +31,18 @@ impl Expected {
     pub(super) fn measure(&self, evidence: &Evidence<'_>) -> Option<Quantity> {
         let fleet = evidence.fleet;
         match self {
-            Expected::Latency {
-                of,
-                endpoint,
-                outcome,
-                percentile,
-                at_most,
-                ..
-            } => {
-                let durations = durations(self.samples(evidence)?, *of, *endpoint, *outcome);
-                let value = percentile_against(&durations, *percentile, (*at_most).into());
+            Expected::Latency { percentile, .. } => {
+                let value = self.latencies(evidence)?.percentile(*percentile);
                 value.map(Quantity::Micros)
+            }
+            Expected::CountPerAgent { during, .. } => {
+                let outcomes = if during.is_unbounded() {
+                    self.request_counters(evidence).ended
+                } else {
+                    self.outcome_counts(evidence)?
+                };
+                let highest = self.offenders(evidence)?.highest_count();
+                (outcomes.total() > 0).then_some(Quantity::Count(highest))
             }
             Expected::Count { during, .. } if during.is_unbounded() => {
                 let outcomes = self.request_counters(evidence).ended;
@@ -53,7 +53,7 @@ impl Expected {
             | Expected::Share { .. }
             | Expected::Throughput { .. }
             | Expected::Retries { .. } => {
-                let outcomes = outcome_counts(self.samples(evidence)?, self.endpoint());
+                let outcomes = self.outcome_counts(evidence)?;
                 let value = self.measure_outcomes(&outcomes, self.window(evidence.window));
                 value.or_else(|| self.zero_if_started(evidence))
             }
@@ -135,7 +135,9 @@ impl Expected {
                     }
                 })
             }
-            Expected::DuplicateIdentities { at_most } => Bound::AtMost(Quantity::Count(*at_most)),
+            Expected::DuplicateIdentities { at_most } | Expected::CountPerAgent { at_most, .. } => {
+                Bound::AtMost(Quantity::Count(*at_most))
+            }
         }
     }
 
@@ -179,7 +181,9 @@ impl Expected {
                     _ => ViolationDetails::from_agents(fleet.not_enrolled.complement()?),
                 };
             }
-            Expected::Staleness { .. } | Expected::Convergence { .. } => {
+            Expected::Staleness { .. }
+            | Expected::Convergence { .. }
+            | Expected::CountPerAgent { .. } => {
                 return ViolationDetails::from_agents(self.offenders(evidence)?);
             }
             Expected::Recovery { after, within, .. } => {
@@ -243,8 +247,12 @@ impl Expected {
                     sum > *max
                 })
             }
+            Expected::Latency { .. } if self.latencies(evidence)?.has_untracked() => return None,
             // The time series has the latencies of successes only.
-            Expected::Latency { outcome, .. } if *outcome != Outcome::Ok => None,
+            Expected::Latency {
+                outcome: Some(outcome),
+                ..
+            } if *outcome != Outcome::Ok => None,
             Expected::Latency { .. } => series.latencies().steps(window).find(violates),
             Expected::Peak { .. } => {
                 let peak = self.peak_limit(evidence)?;
@@ -286,20 +294,10 @@ impl Expected {
         offenders: &WorstAgents,
         evidence: &Evidence<'_>,
     ) -> Option<SlowRequests> {
-        let Expected::Latency {
-            of,
-            endpoint,
-            outcome,
-            at_most,
-            ..
-        } = *self
-        else {
-            return None;
-        };
-        let durations = durations(self.samples(evidence)?, of, endpoint, outcome);
+        let latencies = self.latencies(evidence)?;
         Some(SlowRequests {
-            slow: durations.count() - durations.count_within(at_most.into()),
-            requests: durations.count(),
+            slow: latencies.slow(),
+            requests: latencies.total(),
             slow_agents: offenders.agents(),
             agents: evidence.fleet.agents,
         })
@@ -327,8 +325,12 @@ impl Expected {
                 // Lateness is caused by the generator.
                 Time::Lateness => return None,
                 Time::Connect => ViolationKind::Connect(at_most.into()),
-                Time::Service => ViolationKind::Service(outcome, at_most.into()),
-                Time::Response => ViolationKind::Response(outcome, at_most.into()),
+                Time::Service => {
+                    ViolationKind::Service(outcome.unwrap_or(Outcome::Ok), at_most.into())
+                }
+                Time::Response => {
+                    ViolationKind::Response(outcome.unwrap_or(Outcome::Ok), at_most.into())
+                }
             },
             Expected::Count {
                 outcome,
@@ -339,7 +341,8 @@ impl Expected {
                 outcome,
                 limit: Limit::AtMost(_),
                 ..
-            } => ViolationKind::Ended(outcome),
+            }
+            | Expected::CountPerAgent { outcome, .. } => ViolationKind::Ended(outcome),
             Expected::Share { outcome, .. } if outcome.is_success() => ViolationKind::Unsuccessful,
             Expected::Retries { .. } => ViolationKind::Unsuccessful,
             Expected::Agents { state, limit, .. } => match limit {
@@ -352,9 +355,10 @@ impl Expected {
         };
         let during = match self {
             _ if !self.during().is_unbounded() => Period::Part(self.window(window)),
-            Expected::Count { .. } | Expected::Staleness { .. } | Expected::Convergence { .. } => {
-                Period::Run
-            }
+            Expected::Count { .. }
+            | Expected::CountPerAgent { .. }
+            | Expected::Staleness { .. }
+            | Expected::Convergence { .. } => Period::Run,
             _ => Period::Window,
         };
         Some(ViolationRule {
@@ -443,8 +447,13 @@ impl Expected {
             Expected::Share { outcome, .. } => (completed > 0)
                 .then(|| Quantity::Share(outcomes[*outcome] as f64 / completed as f64)),
             // `zero_if_started` handles the case in which no request ended.
-            Expected::Throughput { .. } if completed > 0 => {
-                window.rate(succeeded).map(Quantity::PerSecond)
+            Expected::Throughput {
+                outcomes: selected, ..
+            } if completed > 0 => {
+                let counted = outcomes.iter().filter(|(it, _)| selected.contains(*it));
+                window
+                    .rate(counted.map(|(_, count)| count).sum())
+                    .map(Quantity::PerSecond)
             }
             Expected::Retries { at_most, .. } => {
                 // Without a success, the first one needs at least one more request. That lower
@@ -477,6 +486,42 @@ impl Expected {
             _ => return None,
         };
         (self.request_counters(evidence).started > 0).then_some(zero)
+    }
+
+    /// The outcomes of the requests that the expectation selects.
+    pub(super) fn outcome_counts(&self, evidence: &Evidence<'_>) -> Option<ByLabel<Outcome, u64>> {
+        let mut counts = ByLabel::<Outcome, u64>::default();
+        for (endpoint, outcome, cell) in self.samples(evidence)?.cells() {
+            if self.endpoint().is_none_or(|it| it == endpoint) {
+                counts[outcome] += cell.count;
+            }
+        }
+        // It only matters that they are not successes.
+        counts[Outcome::TimedOutAnswer] += self.later_failures(evidence);
+        Some(counts)
+    }
+
+    /// The requests that count against it although they failed only after its time range.
+    pub(super) fn later_failures(&self, evidence: &Evidence<'_>) -> u64 {
+        let samples = self.samples(evidence).filter(|_| self.limits_failures());
+        let counts = samples
+            .into_iter()
+            .flat_map(|it| it.unanswered().failed_later.counted());
+        let selected =
+            counts.filter(|(endpoint, _)| self.endpoint().is_none_or(|it| it == *endpoint));
+        selected.map(|(_, count)| count).sum()
+    }
+
+    /// Whether every failed request counts against it.
+    pub(super) fn limits_failures(&self) -> bool {
+        match self {
+            Expected::Share {
+                outcome,
+                limit: Limit::AtLeast(_),
+                ..
+            } => outcome.is_success(),
+            other => matches!(other, Expected::Retries { .. }),
+        }
     }
 
     /// The request counters of the expectation's endpoint, or their total.
@@ -517,23 +562,12 @@ impl Expected {
         })
     }
 
-    /// The endpoint that is measured. `None` means all.
-    pub(super) fn endpoint(&self) -> Option<Endpoint> {
-        match self {
-            Expected::Latency { endpoint, .. }
-            | Expected::Count { endpoint, .. }
-            | Expected::Retries { endpoint, .. } => *endpoint,
-            Expected::Share { endpoint, .. } | Expected::Throughput { endpoint, .. } => {
-                Some(*endpoint)
-            }
-            _ => None,
-        }
-    }
-
     /// The period that the measured value covers, given the measurement `window`.
     pub(super) fn window(&self, window: Window) -> Window {
         self.during().resolve(match self {
-            Expected::Count { .. } | Expected::Staleness { .. } => Window {
+            Expected::Count { .. }
+            | Expected::CountPerAgent { .. }
+            | Expected::Staleness { .. } => Window {
                 from: Micros::ZERO,
                 ..window
             },
@@ -543,7 +577,7 @@ impl Expected {
 
     /// The period for which the recorder must store separate samples, if any, given the measurement
     /// `window`.
-    pub(crate) fn excerpt(&self, window: Window) -> Option<Window> {
+    pub fn excerpt(&self, window: Window) -> Option<Window> {
         let uses_series = matches!(self, Expected::Agents { .. } | Expected::Peak { .. });
         (!self.during().is_unbounded() && !uses_series).then(|| self.window(window))
     }
@@ -614,61 +648,5 @@ impl Evidence<'_> {
     fn recovery(&self, after: Duration) -> Option<&Recovery> {
         let mut recoveries = self.fleet.recoveries.iter();
         recoveries.find(|recovery| recovery.after == after.into())
-    }
-}
-
-/// The outcome counts of the requests in `samples`, for one endpoint or for all.
-pub(super) fn outcome_counts(
-    samples: &Samples,
-    endpoint: Option<Endpoint>,
-) -> ByLabel<Outcome, u64> {
-    let mut counts: ByLabel<Outcome, u64> = ByLabel::default();
-    let cells = samples.cells();
-    for (_, outcome, cell) in cells
-        .filter(|(cell_endpoint, ..)| endpoint.is_none_or(|selected| selected == *cell_endpoint))
-    {
-        counts[outcome] += cell.count;
-    }
-    counts
-}
-
-/// The latency histogram that an expectation selects.
-pub(super) fn durations(
-    samples: &Samples,
-    kind: Time,
-    endpoint: Option<Endpoint>,
-    outcome: Outcome,
-) -> Histogram {
-    match kind {
-        Time::Lateness => samples.lateness.clone(),
-        Time::Connect => {
-            let mut all = samples.connections.full.clone();
-            all.add(&samples.connections.resumed);
-            all
-        }
-        Time::Service | Time::Response => {
-            let mut all = Histogram::new();
-            let cells = samples.cells().filter(|(e, o, _)| {
-                endpoint.is_none_or(|endpoint| *e == endpoint) && *o == outcome
-            });
-            for (_, _, cell) in cells {
-                all.add(match kind {
-                    Time::Service => &cell.service,
-                    Time::Lateness | Time::Connect | Time::Response => &cell.response,
-                });
-            }
-            all
-        }
-    }
-}
-
-/// A percentile, capped at `limit` if it meets the limit, because the histogram rounds up in the
-/// third digit.
-fn percentile_against(durations: &Histogram, percentile: f64, limit: Micros) -> Option<Micros> {
-    let value = durations.quantile(percentile / 100.0)?;
-    let rank = (durations.count() as f64 * (percentile / 100.0)).ceil() as u64;
-    match durations.count_within(limit) >= rank {
-        true => Some(value.min(limit)),
-        false => Some(value),
     }
 }

@@ -6,12 +6,12 @@ use protocol::endpoint::Endpoint;
 use record::outcome::Outcome;
 use record::series::FULL_RESOLUTION_MAX;
 
-use super::expectation::{Expectation, Expected};
+use super::expectation::{Expectation, Expected, Outcomes};
 use super::parse_limit::{Bounded, check_can_fail, check_nonzero_share, exactly_one, parse_limit};
 use super::time_range::report_after_end;
 use super::written::WrittenExpectation;
 use super::{PeakLimit, Time, TimeRange};
-use crate::form::leaf::{Count, Percentile, Positive, Span, duration_text, impl_keyword};
+use crate::form::leaf::{Count, Percentile, Positive, Span, duration_text, impl_keyword, labels};
 use crate::form::{Located, Reader, Slot};
 use crate::population::AgentCounts;
 use crate::raw;
@@ -23,6 +23,7 @@ impl Expectation {
     pub(crate) fn from_raw(
         WrittenExpectation {
             kind: raw,
+            title,
             on_failure,
         }: WrittenExpectation,
         location: &Located<()>,
@@ -97,6 +98,7 @@ impl Expectation {
             each,
             expected,
             agent_version: agent_version.optional()?,
+            title,
             on_failure,
             allow_empty: allow_empty?,
             population,
@@ -122,9 +124,24 @@ impl Expected {
                 Expected::Latency {
                     of: spec.of.value()?,
                     endpoint: spec.endpoint.optional()?,
-                    outcome: spec.outcome.or(Outcome::Ok)?,
+                    outcome: spec.outcome.optional()?,
                     percentile: spec.percentile.value()?.0,
                     at_most: spec.at_most.value()?.0,
+                    during: during?,
+                }
+            }
+            Raw::Count(spec) if !matches!(spec.at_most_per_agent, Slot::Absent) => {
+                let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
+                let limits = vec![
+                    ("at_least", spec.at_least),
+                    ("at_most", spec.at_most),
+                    ("exactly", spec.exactly),
+                    ("at_most_per_agent", spec.at_most_per_agent),
+                ];
+                Expected::CountPerAgent {
+                    at_most: exactly_one(location, limits, reader)?.get(),
+                    endpoint: spec.endpoint.optional()?,
+                    outcome: spec.outcome.value()?,
                     during: during?,
                 }
             }
@@ -171,6 +188,7 @@ impl Expected {
                 );
                 Expected::Throughput {
                     endpoint: spec.endpoint.value()?,
+                    outcomes: spec.outcome.or(Outcomes::Successes)?,
                     limit: limit?.map(|rate| rate.0),
                     during: during?,
                 }
@@ -386,3 +404,12 @@ impl_keyword!(
         ("response", Time::Response),
     ]
 );
+
+impl_keyword!(Outcomes, "outcome", {
+    let single = labels::<Outcome>()
+        .into_iter()
+        .map(|(word, outcome)| (word, Outcomes::Only(outcome)));
+    std::iter::once(("all", Outcomes::All))
+        .chain(single)
+        .collect()
+});

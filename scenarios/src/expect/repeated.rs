@@ -51,14 +51,18 @@ impl Expectation {
         Some(worst)
     }
 
-    /// The text that this evaluation of the expectation had up to version 0.2.0.
-    pub(crate) fn former_text_of(&self, evaluation: &Evaluation) -> Option<String> {
+    /// The texts by which a declarations file may name this evaluation of the expectation.
+    pub(crate) fn names_of(&self, evaluation: &Evaluation) -> Vec<String> {
         let suffix = self.repetition_suffix();
         let evaluated = self
             .repetitions()
             .into_iter()
-            .find(|it| it.text() + &suffix == evaluation.text)?;
-        Some(evaluated.former_text() + &suffix)
+            .find(|it| it.text() + &suffix == evaluation.text);
+        let names = evaluated.iter().flat_map(Self::names);
+        names
+            .map(|name| name + &suffix)
+            .chain(self.title.clone())
+            .collect()
     }
 
     fn repetition_suffix(&self) -> String {

@@ -11,7 +11,6 @@ use record::outcome::Outcome;
 use record::verdict::Verdict;
 
 use super::expectation::{Expectation, Expected};
-use super::measure::{durations, outcome_counts};
 use super::{Evidence, Limit, PeakLimit};
 use crate::share::Share;
 
@@ -175,22 +174,16 @@ impl Expected {
             _ => None,
         };
         let (share, total, limit) = match self {
-            Expected::Latency {
-                of,
-                endpoint,
-                outcome,
-                percentile,
-                at_most,
-                ..
-            } => {
-                let durations = durations(self.samples(evidence)?, *of, *endpoint, *outcome);
-                let (within, total) =
-                    (durations.count_within((*at_most).into()), durations.count());
-                let limit = Limit::AtLeast(percentile / 100.0);
-                (within as f64 / total as f64, total, limit)
+            Expected::Latency { percentile, .. } => {
+                let latencies = self.latencies(evidence)?;
+                (
+                    1.0 - latencies.slow_share(),
+                    latencies.total(),
+                    Limit::AtLeast(percentile / 100.0),
+                )
             }
             Expected::Share { limit, .. } => {
-                let outcomes = outcome_counts(self.samples(evidence)?, self.endpoint());
+                let outcomes = self.outcome_counts(evidence)?;
                 let total = outcomes.total() - outcomes[Outcome::Aborted];
                 (share?, total, limit.map(Share::get))
             }

@@ -118,6 +118,7 @@ impl Run {
         };
         let expectation = Expectation {
             agent_version: None,
+            title: None,
             on_failure: None,
             each: Vec::new(),
             population: None,
@@ -133,7 +134,7 @@ fn latency_of(of: Time, percentile: f64, at_most_ms: u64) -> Expected {
     Expected::Latency {
         of,
         endpoint: Some(Endpoint::Sync),
-        outcome: Outcome::Ok,
+        outcome: Some(Outcome::Ok),
         percentile,
         at_most: Duration::from_millis(at_most_ms),
         during: TimeRange::default(),
@@ -163,6 +164,7 @@ fn rows() -> Vec<(Expected, Expected, &'static str)> {
         during,
     };
     let throughput = |limit| Expected::Throughput {
+        outcomes: super::expectation::Outcomes::Successes,
         endpoint: Endpoint::Sync,
         limit,
         during,
@@ -332,6 +334,7 @@ fn timeouts_count_as_failures_not_as_latency() {
 #[test]
 fn stalled_requests_give_zero_throughput() {
     let throughput = |limit| Expected::Throughput {
+        outcomes: super::expectation::Outcomes::Successes,
         endpoint: Endpoint::Sync,
         limit,
         during: TimeRange::default(),

@@ -6,25 +6,31 @@ use toml::de::DeValue;
 use crate::form::{FromToml, Node, Reader};
 use crate::raw;
 
+const TITLE: &str = "title";
 const ON_FAILURE: &str = "on_failure";
-const ON_FAILURE_CHARS_MAX: usize = 120;
+const CHARS_MAX: usize = 120;
 
 #[derive(Debug, Clone)]
 pub(crate) struct WrittenExpectation {
     pub(crate) kind: raw::Expect,
+    pub(crate) title: Option<String>,
     pub(crate) on_failure: Option<String>,
 }
 
 impl FromToml for WrittenExpectation {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let mut rest = node.value.clone();
-        let summary = match &mut rest {
-            DeValue::Table(table) => table.remove(ON_FAILURE),
-            _ => None,
+        let mut take = |key| {
+            let value = match &mut rest {
+                DeValue::Table(table) => table.remove(key),
+                _ => None,
+            };
+            value.map_or(Some(None), |value| {
+                read_line(&node.field(key, &value), reader).map(Some)
+            })
         };
-        let on_failure = summary
-            .as_ref()
-            .map(|value| read_summary(&node.field(ON_FAILURE, value), reader));
+        let title = take(TITLE);
+        let on_failure = take(ON_FAILURE);
         let kind = raw::Expect::read(
             &Node {
                 value: &rest,
@@ -34,34 +40,30 @@ impl FromToml for WrittenExpectation {
         )?;
         Some(Self {
             kind,
-            on_failure: match on_failure {
-                Some(summary) => Some(summary?),
-                None => None,
-            },
+            title: title?,
+            on_failure: on_failure?,
         })
     }
 
     fn schema() -> Value {
         let mut schema = raw::Expect::schema();
-        let summary = json!({
-            "type": "string",
-            "minLength": 1,
-            "maxLength": ON_FAILURE_CHARS_MAX,
-            "description": "The duty that a failure violates, in your own words. The message of a failure starts with it.",
+        let line = |description: &str| json!({ "type": "string", "minLength": 1, "maxLength": CHARS_MAX, "description": description });
+        let keys = json!({
+            format!("^{TITLE}$"): line("What the expectation checks, in your own words. Its line always starts with it."),
+            format!("^{ON_FAILURE}$"): line("The duty that a failure violates, in your own words. The message of a failure starts with it."),
         });
         for kind in schema["oneOf"].as_array_mut().into_iter().flatten() {
-            kind["patternProperties"] = json!({ format!("^{ON_FAILURE}$"): summary });
+            kind["patternProperties"] = keys.clone();
         }
         schema
     }
 }
 
-fn read_summary(node: &Node<'_>, reader: &mut Reader) -> Option<String> {
+fn read_line(node: &Node<'_>, reader: &mut Reader) -> Option<String> {
     let text = String::read(node, reader)?;
     let is_line = protocol::text::escape_controls(&text) == text;
-    if text.trim().is_empty() || text.chars().count() > ON_FAILURE_CHARS_MAX || !is_line {
-        let message =
-            format!("must be one line of 1 to {ON_FAILURE_CHARS_MAX} printable characters");
+    if text.trim().is_empty() || text.chars().count() > CHARS_MAX || !is_line {
+        let message = format!("must be one line of 1 to {CHARS_MAX} printable characters");
         reader.report(node, message, None);
         return None;
     }

@@ -65,7 +65,52 @@ impl Effects {
     }
 }
 
+/// How a fault can leave a request without a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Silence {
+    /// No wait would be long enough.
+    Drops,
+    /// The response comes too late.
+    Delays,
+}
+
 impl Fault {
+    pub(crate) fn silence(&self) -> Option<Silence> {
+        match self {
+            Self::Refuse
+            | Self::Partition
+            | Self::Framing(_)
+            | Self::FlipBit(_)
+            | Self::Reset(_)
+            | Self::Close(_)
+            | Self::Tls(_)
+            | Self::Hang(_) => Some(Silence::Drops),
+            Self::Pause | Self::Slow(_) | Self::Delay(_) => Some(Silence::Delays),
+            Self::Problem(_)
+            | Self::Page(_)
+            | Self::Redirect(_)
+            | Self::ContentType(_)
+            | Self::Json(_)
+            | Self::Document(_)
+            | Self::Operation(_)
+            | Self::Manifest(_)
+            | Self::Snapshot(_)
+            | Self::Revoke
+            | Self::Clock(_)
+            | Self::NodeClock(_)
+            | Self::Http(_)
+            | Self::DateOffsetMs(_)
+            | Self::ApiDown
+            | Self::Unhealthy
+            | Self::Task(_)
+            | Self::Crash(_)
+            | Self::Fetch(_)
+            | Self::Disk(_)
+            | Self::BootDelay(_)
+            | Self::K3s(_) => None,
+        }
+    }
+
     pub(crate) fn effects(&self) -> Effects {
         use Outcome::{BrokenAnswer, Status3xx, StatusOther, TimedOutAnswer, TimedOutConnect};
         match self {

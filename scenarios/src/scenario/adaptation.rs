@@ -300,6 +300,7 @@ impl Stretch {
         match expected {
             Expected::Latency { during, .. }
             | Expected::Count { during, .. }
+            | Expected::CountPerAgent { during, .. }
             | Expected::Share { during, .. }
             | Expected::SyncDeficit { during, .. }
             | Expected::Agents { during, .. }

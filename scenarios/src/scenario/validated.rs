@@ -252,7 +252,10 @@ impl Scenario {
             name,
             text,
             overrides,
-            deferring_reader(),
+            Reader {
+                is_stored: true,
+                ..deferring_reader()
+            },
         )
     }
 
@@ -374,9 +377,10 @@ impl Scenario {
 
     /// The time ranges for which expectations need separate samples.
     pub fn excerpts(&self) -> BTreeSet<Window> {
-        let expected = self.expect.iter().map(|expectation| &expectation.expected);
-        expected
-            .filter_map(|expected| expected.excerpt(self.window()))
+        self.expect
+            .iter()
+            .filter(|expectation| !expectation.needs_cohort())
+            .filter_map(|expectation| expectation.expected.excerpt(self.window()))
             .collect()
     }
 
@@ -395,11 +399,11 @@ impl Scenario {
     /// The per-agent behaviours that violate an expectation. They are tracked so that a failure can
     /// name the agents.
     pub fn violation_criteria(&self) -> Vec<ViolationRule> {
-        let unversioned = self
+        let without_cohort = self
             .expect
             .iter()
-            .filter(|expectation| expectation.agent_version.is_none());
-        let expected = unversioned.map(|expectation| &expectation.expected);
+            .filter(|expectation| !expectation.needs_cohort());
+        let expected = without_cohort.map(|expectation| &expectation.expected);
         let mut criteria: Vec<ViolationRule> = Vec::new();
         for criterion in expected.filter_map(|expected| expected.violation_criterion(self.window()))
         {

@@ -10,7 +10,7 @@ use record::internal::Scope;
 use record::series::Gauge;
 
 use crate::expect::Time;
-use crate::expect::expectation::{Expectation, Expected};
+use crate::expect::expectation::{Expectation, Expected, Outcomes};
 use crate::fault::RuleDuration;
 use crate::fault::catalog::Fault;
 use crate::invariants::InvariantId;
@@ -194,9 +194,16 @@ impl Processes {
 fn is_client_side(expected: &Expected) -> bool {
     match expected {
         Expected::Latency { of, outcome, .. } => {
-            matches!(of, Time::Lateness | Time::Connect) || !outcome.is_portal_response()
+            matches!(of, Time::Lateness | Time::Connect)
+                || outcome.is_some_and(|it| !it.is_portal_response())
         }
-        Expected::Count { outcome, .. } | Expected::Share { outcome, .. } => {
+        Expected::Count { outcome, .. }
+        | Expected::CountPerAgent { outcome, .. }
+        | Expected::Throughput {
+            outcomes: Outcomes::Only(outcome),
+            ..
+        }
+        | Expected::Share { outcome, .. } => {
             outcome.class() != record::outcome::Class::Answered
                 && !matches!(
                     outcome,
@@ -213,6 +220,10 @@ fn counts_failures(expected: &Expected) -> bool {
     matches!(
         expected,
         Expected::Share { .. }
+            | Expected::Throughput {
+                outcomes: Outcomes::All,
+                ..
+            }
             | Expected::Retries { .. }
             | Expected::Peak { .. }
             | Expected::Agents {

@@ -430,7 +430,7 @@ const OUTAGE_CASES: &[(&str, &str, &str)] = &[
     (
         r#"latency = { of = "response", endpoint = "sync", percentile = 100, at_most = "6ms", from = "62s" }"#,
         r#"latency = { of = "response", percentile = 90, at_most = "50ms", from = "55s", to = "65s" }"#,
-        "from 55 s to 65 s, 90 % of requests with outcome `ok` finish within 50 ms of being due: 95 ms (55 s to 65 s), violated first at 60 s",
+        "from 55 s to 65 s, 90 % of requests finish within 50 ms of being due: 95 ms (55 s to 65 s), violated first at 60 s",
     ),
     (
         r#"retries = { endpoint = "sync", at_most = 1, from = "60s" }"#,

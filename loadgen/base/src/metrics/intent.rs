@@ -1,9 +1,11 @@
 //! The reasons for which a scenario intends its agents to stop. An agent that stops for any other
 //! reason counts against every fleet statistic.
 
+use std::sync::Arc;
+
 use protocol::problem::ProblemCode;
 use record::Outcome;
-use scenario::internal::{Fault, Scenario};
+use scenario::internal::{Drops, Fault, Scenario};
 
 /// The stops and waits that a scenario's fault rules are meant to cause.
 #[derive(Debug, Clone, Default)]
@@ -11,6 +13,7 @@ pub(super) struct Intent {
     rejections: Vec<Outcome>,
     /// Whether a rule makes agents wait with `Retry-After`.
     pub(super) waits: bool,
+    pub(super) drops: Option<Arc<Drops>>,
 }
 
 impl Intent {
@@ -19,7 +22,10 @@ impl Intent {
             ImageMismatch, InvalidToken, Revoked, ServerMismatch, TokenExpired, TokenUsed,
             TooManyRequests,
         };
-        let mut intent = Self::default();
+        let mut intent = Self {
+            drops: Drops::of(scenario).map(Arc::new),
+            ..Self::default()
+        };
         for injection in scenario.fault_rules() {
             match &injection.rule.fault {
                 Fault::Revoke => intent.rejections.push(Outcome::Problem(Revoked)),

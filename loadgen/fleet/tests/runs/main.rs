@@ -3,3 +3,4 @@
 mod faults;
 mod herds;
 mod node_faults;
+mod worse_faults;

@@ -51,10 +51,11 @@ impl Coordinator {
         let rate = syncs_per_second(&self.scenario.populations);
         let has_failed = self.scenario.expect.iter().enumerate().any(|(index, it)| {
             skips.expectation(it, has_documents).is_none()
-                && !self.is_expected_to_fail(&it.text())
-                && !self.is_expected_to_fail(&it.former_text())
+                && !it.names().iter().any(|name| self.is_expected_to_fail(name))
                 && it.is_lost(
-                    &evidence.of_expectation(index, it, &details.cohorts),
+                    &self
+                        .scenario
+                        .evidence_for(index, &evidence, &details.cohorts),
                     self.window.until,
                     rate,
                 )

@@ -280,13 +280,7 @@ impl Coordinator {
     /// The sum of all shards' details. It is empty unless they are `wanted`, or an expectation needs them.
     pub(super) async fn details(&mut self, wanted: bool) -> Details {
         let mut details = Details::default();
-        if wanted
-            || self
-                .scenario
-                .expect
-                .iter()
-                .any(|expectation| expectation.agent_version.is_some())
-        {
+        if wanted || self.scenario.expect.iter().any(Expectation::needs_cohort) {
             let parts = self.broadcast(async |shard| shard.agents.send(CollectDetails).await);
             parts.await.into_iter().for_each(|part| details.add(part));
         }
@@ -335,9 +329,9 @@ impl Coordinator {
         let scenario = Arc::clone(&self.scenario);
         let skips = scenario.skips(&self.unavailable);
         let evaluate = |(index, expected): (usize, &Expectation)| {
-            let mut evaluation = expected.evaluate_so_far(&evidence.of_expectation(
+            let mut evaluation = expected.evaluate_so_far(&scenario.evidence_for(
                 index,
-                expected,
+                &evidence,
                 &details.cohorts,
             ));
             if let Some(skip) = skips.expectation(expected, true) {

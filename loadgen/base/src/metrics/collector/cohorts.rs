@@ -1,29 +1,35 @@
-//! Separate metrics for each expectation that selects agents by version.
+//! Separate metrics for the expectations that select agents by version, or limit each agent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::id::AgentVersion;
 use record::fleet::{Fleet, PopulationMetrics};
+use record::micros::Window;
 use record::offenders::{Offenders, ViolationRule};
 use record::series::Gauge;
 use record::{Label as _, Micros, Recorder, Sample};
-use scenario::internal::{Expected, Scenario, VersionRange};
+use scenario::internal::{Expectation, Expected, Scenario, VersionRange};
 
 use super::MetricsCollector;
 use super::agent::AgentViolations;
 
-/// The agents whose latest report has a version in the range of one expectation.
+/// The agents whose latest report has a version in a range, for all expectations that select it.
 #[derive(Debug, Clone)]
 pub(super) struct Cohort {
-    /// The index of that expectation.
-    expectation: usize,
-    range: VersionRange,
+    /// See [`Scenario::cohort_of`].
+    number: usize,
+    /// `None` selects all agents.
+    range: Option<VersionRange>,
     /// By agent. Missing entries are false.
     members: Vec<bool>,
     recorder: Recorder,
-    /// Whether the expectation is about states, and not about requests.
+    /// Whether the expectations are about states, and not about requests.
     counts_states: bool,
-    criterion: Option<ViolationRule>,
+    criteria: Vec<ViolationRule>,
+    /// How often each agent may meet the only criterion, if that is what the expectation limits.
+    allowance: Option<u64>,
+    /// By agent, how often it has used that allowance.
+    counts: BTreeMap<usize, u64>,
     /// By agent.
     violations: BTreeMap<usize, AgentViolations>,
 }
@@ -31,43 +37,89 @@ pub(super) struct Cohort {
 impl Cohort {
     /// The cohorts of a collector whose agents are in `scope`.
     pub(super) fn all(scenario: &Scenario, scope: Option<&str>) -> Vec<Self> {
-        let expectations = scenario.expect.iter().enumerate();
-        let in_scope = expectations.filter(|(_, expectation)| {
-            expectation.population.is_none() || expectation.population.as_deref() == scope
-        });
-        let cohorts = in_scope.filter_map(|(index, expectation)| {
-            Some(Self {
-                expectation: index,
-                range: expectation.agent_version.clone()?,
-                members: Vec::new(),
-                recorder: Recorder::new(scenario.window()).with_windows(scenario.excerpts()),
-                counts_states: matches!(expectation.expected, Expected::Agents { .. }),
-                criterion: expectation.expected.violation_criterion(scenario.window()),
-                violations: BTreeMap::new(),
-            })
-        });
-        cohorts.collect()
+        let mut by_number = BTreeMap::<usize, Vec<&Expectation>>::new();
+        for (index, expectation) in scenario.expect.iter().enumerate() {
+            let is_in_scope =
+                expectation.population.is_none() || expectation.population.as_deref() == scope;
+            if is_in_scope && let Some(number) = scenario.cohort_of(index) {
+                by_number.entry(number).or_default().push(expectation);
+            }
+        }
+        let new = |(number, expectations): (usize, Vec<_>)| {
+            Self::new(number, &expectations, scenario.window())
+        };
+        by_number.into_iter().map(new).collect()
+    }
+
+    fn new(number: usize, expectations: &[&Expectation], window: Window) -> Self {
+        let mut excerpts = BTreeSet::new();
+        let mut criteria = Vec::new();
+        for Expectation { expected, .. } in expectations {
+            excerpts.extend(expected.excerpt(window));
+            let criterion = expected
+                .violation_criterion(window)
+                .filter(|it| !criteria.contains(it));
+            criteria.extend(criterion);
+        }
+        let first = expectations[0];
+        Self {
+            number,
+            range: first.agent_version.clone(),
+            members: Vec::new(),
+            recorder: Recorder::new(window).with_windows(excerpts),
+            counts_states: matches!(first.expected, Expected::Agents { .. }),
+            criteria,
+            allowance: match first.expected {
+                Expected::CountPerAgent { at_most, .. } => Some(at_most),
+                _ => None,
+            },
+            counts: BTreeMap::new(),
+            violations: BTreeMap::new(),
+        }
     }
 
     fn has(&self, index: usize) -> bool {
-        self.members.get(index) == Some(&true)
+        self.range.is_none() || self.members.get(index) == Some(&true)
     }
 
-    /// The duration of the agent's violation, for the caller to update.
-    fn violation(&mut self, index: usize, at: Micros) -> &mut Micros {
-        self.violations.entry(index).or_default().record(0, at)
+    fn check_request(&mut self, index: usize, request: &Sample, window: Window) {
+        for (number, rule) in self.criteria.iter().enumerate() {
+            let Some(duration) = rule.check_request(request, window) else {
+                continue;
+            };
+            if let Some(allowance) = self.allowance {
+                let count = self.counts.entry(index).or_default();
+                *count += 1;
+                if *count <= allowance {
+                    continue;
+                }
+            }
+            let longest = self
+                .violations
+                .entry(index)
+                .or_default()
+                .record(number, request.ended);
+            *longest = duration.max(*longest);
+        }
     }
 }
 
 impl MetricsCollector {
     pub(super) fn assign_cohorts(&mut self, index: usize, version: &AgentVersion) {
         for cohort in &mut self.cohorts {
-            cohort.members.resize(self.agents.len(), false);
-            cohort.members[index] = cohort.range.contains(version);
+            if let Some(range) = &cohort.range {
+                cohort.members.resize(self.agents.len(), false);
+                cohort.members[index] = range.contains(version);
+            }
         }
     }
 
-    pub(super) fn record_in_cohorts(&mut self, index: usize, request: &Sample, is_injected: bool) {
+    pub(super) fn record_in_cohorts(
+        &mut self,
+        index: usize,
+        request: &Sample,
+        record_end: impl Fn(&mut Recorder),
+    ) {
         for cohort in self
             .cohorts
             .iter_mut()
@@ -75,18 +127,8 @@ impl MetricsCollector {
         {
             cohort.recorder.planned(request.endpoint, request.intended);
             cohort.recorder.started(request.endpoint, request.started);
-            if is_injected {
-                cohort.recorder.ended_injected(request);
-            } else {
-                cohort.recorder.ended(request);
-            }
-            if let Some(duration) = cohort
-                .criterion
-                .and_then(|rule| rule.check_request(request, self.window))
-            {
-                let longest = cohort.violation(index, request.ended);
-                *longest = duration.max(*longest);
-            }
+            record_end(&mut cohort.recorder);
+            cohort.check_request(index, request, self.window);
         }
     }
 
@@ -97,9 +139,12 @@ impl MetricsCollector {
             .iter_mut()
             .filter(|cohort| cohort.counts_states)
         {
-            let violating = cohort
-                .criterion
-                .and_then(|rule| rule.state(at, self.window));
+            let violating = Vec::from_iter(
+                cohort
+                    .criteria
+                    .iter()
+                    .map(|rule| rule.state(at, self.window)),
+            );
             let mut counts = record::label::ByLabel::<Gauge, u64>::default();
             for (index, agent) in self.agents.iter().enumerate() {
                 let is_member = cohort.has(index);
@@ -113,9 +158,15 @@ impl MetricsCollector {
                 for gauge in Gauge::all() {
                     counts[*gauge] += u64::from(matches(*gauge));
                 }
-                if violating.is_some_and(|(state, value)| matches(state) == value) {
-                    let duration = cohort.violation(index, at);
-                    *duration = *duration + Micros::from_seconds(1);
+                for (number, violating) in violating.iter().enumerate() {
+                    if violating.is_some_and(|(state, value)| matches(state) == value) {
+                        let duration = cohort
+                            .violations
+                            .entry(index)
+                            .or_default()
+                            .record(number, at);
+                        *duration = *duration + Micros::from_seconds(1);
+                    }
                 }
             }
             for (gauge, count) in counts.counted() {
@@ -124,26 +175,29 @@ impl MetricsCollector {
         }
     }
 
-    /// The metrics of each cohort so far, by the index of its expectation.
+    /// The metrics of each cohort so far, by its number.
     pub(super) fn cohort_metrics(&self) -> BTreeMap<usize, PopulationMetrics> {
         let metrics = |cohort: &Cohort| {
-            let mut offenders = cohort.criterion.map(Offenders::of);
-            if let Some(Offenders { agents, .. }) = &mut offenders {
-                for (index, violations) in &cohort.violations {
-                    let violation = violations.0[0];
+            let mut offenders = Vec::from_iter(cohort.criteria.iter().copied().map(Offenders::of));
+            for (index, violations) in &cohort.violations {
+                for violation in &violations.0 {
+                    let agents = &mut offenders[violation.number].agents;
                     agents.record_at(violation.since, violation.duration, || self.name(*index));
                 }
+            }
+            for Offenders { agents, .. } in &mut offenders {
+                agents.record_count(cohort.counts.values().copied().max().unwrap_or(0));
                 agents.attach_histories(&mut |name| self.history_of(name));
             }
             let mut fleet = Fleet {
                 agents: self.fleet.agents,
-                unwanted: Vec::from_iter(offenders),
+                unwanted: offenders,
                 ..Fleet::default()
             };
             // Without a document, no agent counts as converged or not.
             fleet.convergence.owed = self.fleet.convergence.owed;
             let requests = cohort.recorder.clone().metrics().clone();
-            (cohort.expectation, PopulationMetrics { requests, fleet })
+            (cohort.number, PopulationMetrics { requests, fleet })
         };
         self.cohorts.iter().map(metrics).collect()
     }

@@ -9,7 +9,7 @@ use protocol::problem::ProblemCode;
 use record::internal::LoggedRequest;
 use record::offenders::ViolationRule;
 use record::responses::{ErrorKind, Occurrences, Violation};
-use record::{Label as _, Micros, Outcome, Sample};
+use record::{Class, Label as _, Micros, Outcome, Recorder, Sample};
 
 use super::{Interference, MetricsCollector, Origin};
 use crate::evidence::Source;
@@ -47,10 +47,23 @@ impl MetricsCollector {
             ..*call
         };
         let is_injected = agent.interference.caused(outcome);
-        match is_injected {
-            true => self.recorder.ended_injected(call),
-            false => self.recorder.ended(call),
-        }
+        let is_dropped = outcome.class() != Class::Answered
+            && !self.is_external
+            && self
+                .intent
+                .drops
+                .as_ref()
+                .is_some_and(|drops| drops.contains(call, &agent.name()));
+        let record = |recorder: &mut Recorder| {
+            if is_injected {
+                recorder.ended_injected(call);
+            } else if is_dropped {
+                recorder.ended_without_wait(call);
+            } else {
+                recorder.ended(call);
+            }
+        };
+        record(&mut self.recorder);
         agent.unlisted_error = !outcome.is_success() && outcome != Outcome::Aborted;
         agent.rejection_expected |=
             (is_injected || !self.is_external) && self.intent.stops(outcome);
@@ -79,7 +92,7 @@ impl MetricsCollector {
                 self.check_latest(index, |it| it.request_ended(index, call));
             }
         }
-        self.record_in_cohorts(index, call, is_injected);
+        self.record_in_cohorts(index, call, record);
         self.export_request(call, is_injected);
         self.record_connection(call);
         // A failure is added together with the details of its response.

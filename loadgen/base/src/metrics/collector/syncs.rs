@@ -70,9 +70,9 @@ impl MetricsCollector {
         };
         for (window, syncs) in sync_windows(run, &mut self.fleet.syncs, &mut self.recorder) {
             if let Some(gap) = window.clamped_duration(since, at) {
-                // A healthy agent adds one gap per interval. A lost one must weigh as much, or percentiles would hide it.
+                // A healthy agent adds one gap per interval. One that never came back must weigh as much, or percentiles would hide it.
                 let overlap = at.min(window.until).since(since.max(window.from));
-                let weight = if agent.is_lost() {
+                let weight = if agent.is_lost() || at >= window.until {
                     overlap.0 / agent.interval.0.max(1)
                 } else {
                     1
