@@ -16,9 +16,11 @@ jobs:
 
   build:
     strategy:
+      fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
+    continue-on-error: ${{ endsWith(matrix.runner, '-arm') }}
     timeout-minutes: 180
     # The tools link glibc dynamically, so build them on Debian 12.
     container: rust:1.95-bookworm
@@ -37,6 +39,8 @@ jobs:
 
   draft:
     needs: [advisories, build]
+    # An arm64 build that timed out counts as cancelled. The download of the amd64 files decides instead.
+    if: ${{ !cancelled() && needs.advisories.result == 'success' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
@@ -45,6 +49,11 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/download-artifact@v5
         with:
+          name: ubuntu-24.04
+          path: dist
+      - uses: actions/download-artifact@v5
+        with:
+          pattern: "*-arm"
           path: dist
           merge-multiple: true
       - name: Draft the release

@@ -54,3 +54,5 @@ def test_release_script_lists_the_files_of_all_machines_once() -> None:
     notes = sh(f"mkdir files; touch files/amd64 files/arm64; {assemble} > /dev/null; {assemble}")
     assert "### Upgrade notes" in notes and "\n## " not in notes
     assert sh("cd files; sha256sum --check SHA256SUMS").splitlines() == ["amd64: OK", "arm64: OK"]
+    assert "no files for arm64" not in notes
+    assert sh(f"rm files/arm64; {assemble}").startswith("This release has no files for arm64.")
