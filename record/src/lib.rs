@@ -3,7 +3,8 @@
 //! Workers record into fixed-size structures that merge exactly in any order. [`result`] defines the file from which every
 //! summary and dashboard is produced. [`catalogue`] lists the metrics. This crate does no I/O.
 //!
-//! Start with [`RunResult::read`], which parses and validates the `result.json` of a run:
+//! Start with [`RunResult::read`], which parses and validates the `result.json` of a run. That type has neither
+//! findings nor incidents; read those from `details` in the JSON.
 //!
 //! ```
 //! # let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/pictures/example.json");
