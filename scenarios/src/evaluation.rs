@@ -141,15 +141,18 @@ impl Scenario {
                 continue;
             }
             if !outcomes.record_expectation(expectation, evaluation, result.run.window) {
-                count(evaluation, expectation.allow_empty, &mut findings);
+                // Only an external target can supply a version that the scenario lacks.
+                let can_match =
+                    result.run.portal.is_some() || self.unmatched_selector(expectation).is_none();
+                count(
+                    evaluation,
+                    expectation.allow_empty && can_match,
+                    &mut findings,
+                );
             }
         }
         evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));
         findings.no_data.extend(outcomes.untested_fleet(result));
-        // A run that has announced that it cannot pass does not pass.
-        if portal_kind_of(result) == PortalKind::Embedded && findings.no_data.is_empty() {
-            findings.no_data = self.impossible_expectations(skips);
-        }
         omissions.retain(|(index, _)| evaluations[*index].verdict == Verdict::Pass);
         let mut decision = decide(&findings);
         let mut clauses = Vec::new();

@@ -56,7 +56,7 @@ impl Scenario {
     }
 
     /// Describes the expectations that no step can make true at the embedded portal.
-    pub(crate) fn impossible_expectations(&self, skips: Skips<'_, '_>) -> Vec<String> {
+    fn impossible_expectations(&self, skips: Skips<'_, '_>) -> Vec<String> {
         let evaluated = self.expect.iter().filter(|expectation| {
             skips.expectation(expectation, true).is_none() && !self.is_declared(expectation)
         });

@@ -71,7 +71,7 @@ examples! {
         "retries = { endpoint = 'sync', at_most = 1.01 }",
         "retries = { endpoint = 'sync', at_most = 1.01, from = '4m', to = '325s' }",
     ],
-    Peak => ["peak = { at_most_of_fleet = 0.2, from = '13m', population = 'nodes' }"],
+    Peak => ["peak = { at_most_of_fleet = 0.2, from = '8m', population = 'nodes' }"],
     DuplicateIdentities => ["duplicate_identities.at_most = 0"],
 }
 
@@ -126,7 +126,7 @@ const SERIES: &[&[&str]] = &[
         "fault.task = 'fails'",
         DEAD,
     ],
-    &["fault = 'pause', when.after = '8m', lasts = '28s'", SILENT],
+    &["fault = 'pause', when.after = '3m', lasts = '208s'", SILENT],
 ];
 
 /// Whether the expectation is true again with this fault, because what it limits does not happen any more.
