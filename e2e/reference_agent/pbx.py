@@ -13,6 +13,7 @@ from base64 import b64decode, b64encode
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from hashlib import sha256
+from http.client import HTTPException
 from typing import NoReturn
 from urllib.request import ProxyHandler, build_opener
 
@@ -178,8 +179,9 @@ class Agent:
         if manifest["version"] != release:
             return "manifest_rejected"
         agent = manifest["agent"]
-        if agent["version"] == self.state["version"]:
-            return "applied"
+        return "applied" if agent["version"] == self.state["version"] else self.install(agent)
+
+    def install(self, agent: Json) -> str:
         binary = download(agent["artifacts"][0]["url"])
         if sha256(binary).hexdigest() != agent["artifacts"][0]["sha256"] and not planted("trusts-any-binary"):
             return "failed"
@@ -215,9 +217,7 @@ class Agent:
         if not planted("keeps-key-time"):
             self.state["keys_created_at"] = now()
 
-    def operate(self, operation: Json) -> None:
-        if operation["id"] in self.state["events"] and not planted("runs-twice"):
-            return
+    def perform(self, operation: Json) -> list[Json]:
         events: list[Json] = [{"state": "unsupported"}]
         if operation["kind"] == "agent.rotate_key":
             self.rotate()
@@ -230,6 +230,12 @@ class Agent:
                 {"step": "collect", "state": "succeeded"},
                 {"state": "succeeded"},
             ]
+        return events
+
+    def operate(self, operation: Json) -> None:
+        if operation["id"] in self.state["events"] and not planted("runs-twice"):
+            return
+        events = self.perform(operation)
         first = 2 if planted("event-gap") else 1
         events = [{**event, "sequence": sequence, "at": now()} for sequence, event in enumerate(events, first)]
         self.state["events"][operation["id"]] = events
@@ -286,7 +292,7 @@ class Agent:
                     self.enroll()
                 self.sync()
                 unusable = 0
-            except (LookupError, TypeError, ValueError, AttributeError, OSError) as error:
+            except (LookupError, TypeError, ValueError, AttributeError, OSError, HTTPException) as error:
                 print(f"unusable response: {error!r}", file=sys.stderr)
                 # The status 200 has reset the backoff.
                 self.failures, unusable = max(self.failures, unusable), unusable + 1

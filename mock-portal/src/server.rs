@@ -428,6 +428,15 @@ impl RunningServer {
         Ok(address)
     }
 
+    /// The open connections of all agents.
+    #[doc(hidden)]
+    pub fn open_connections(&self) -> u64 {
+        self.agent_service
+            .connections
+            .open
+            .load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Serves `router` on a free port for as long as the portal runs, and returns its URL.
     #[doc(hidden)]
     pub fn serve_router(

@@ -1,5 +1,7 @@
 //! A listener for a single agent, which copies every exchange to an observer. The port identifies the agent, whatever it sends.
 
+mod service;
+
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -11,6 +13,7 @@ use scenario::internal::Fault;
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
+pub use self::service::{ServiceFault, ServiceRequests, ServiceTap};
 use crate::journal::Entry;
 
 pub struct Tap {

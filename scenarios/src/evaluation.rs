@@ -391,7 +391,8 @@ impl Scenario {
                 || matches!(entry.action, Action::Crash { .. } | Action::Revoke { .. }))
                 && matches!(&step.became, StepStatus::Done(execution) if execution.refused > 0);
             let ended_early = result.interrupted || result.stopped.is_some();
-            (step.became.had_no_effect() || is_partial || *is_cancelled) && !ended_early
+            let had_no_effect = step.became.had_no_effect() && !self.is_cut_off(&entry.action);
+            (had_no_effect || is_partial || *is_cancelled) && !ended_early
         });
         let messages = ineffective.map(|(entry, step, is_cancelled)| match &step.became {
             _ if is_cancelled => format!(

@@ -13,7 +13,7 @@ pub use crate::response_checks::{CheckedResponse, CompiledChecks, ResponseCheck}
 pub use crate::scenario::ramp::{InvalidRamp, Ramp};
 pub use crate::scenario::tempo::{InvalidTempo, Tempo};
 pub use crate::scenario::validated::{Adjustments, NoScalableExpectation, Scenario};
-pub use crate::skip::processes::{Processes, TEST_BUILDS};
+pub use crate::skip::processes::{NodeUse, Processes, TEST_BUILDS};
 pub use crate::skip::selection::Skips;
 pub use crate::timeline::entry::{Action, TimelineEntry};
 pub use crate::version::VersionRange;

@@ -237,6 +237,7 @@ impl Scenario {
             problems: Vec::new(),
             caveats: Vec::from_iter(self.processes.untested(&required)),
         };
+        unchecked.caveats.extend(self.untested_on_node());
         required.retain(|it| !expected_to_fail.contains(&it.get()));
         let (is_own, mut waived) = (self.has_own_invariants(), Vec::new());
         let reports = &mut result.referees;

@@ -3,6 +3,7 @@
 mod needs;
 pub(crate) mod overruns;
 pub(crate) mod processes;
+mod rollbacks;
 pub(crate) mod selection;
 
 pub use self::selection::Skip;

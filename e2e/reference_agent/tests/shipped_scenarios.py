@@ -50,7 +50,7 @@ def agent_options(name, agent, builds):
     is_check_in = uses_check_in(name)
     if agent == "ours":
         return ["--command=./opensource-agent --root {dir}" if is_check_in else f"--builds={builds}"]
-    python = shlex.join([sys.executable, str(SOURCES / ("check_in.py" if is_check_in else "pbx.py"))])
+    python = shlex.join([sys.executable, str(SOURCES / ("check_in.py" if is_check_in else "pbx_node.py"))])
     if agent == "mixed":
         return [f"--command=set -- {' '.join(VARIANTS)}; shift $((${{LAB_NODE##*-}} % $#)); exec {python} $1"]
     return [f"--command=exec {python} {agent}"]
@@ -124,9 +124,9 @@ def test_shipped(runs, name, agent, capsys):
         assert len(re.findall(r"^fail ", log, re.MULTILINE)) == len(UNSUPPORTED)
     elif name in PARTIAL:
         assert code == NO_DATA and is_hopeless and "needs a simulated node" in log
-    elif agent != "ours" and is_hopeless:
-        # The independent agent has no node.
-        assert code == NO_DATA and "starts k3s inside {dir}" in log
+    elif (name, agent) == ("muddled-portal", "mixed"):
+        # One of its faults needs a restore in progress.
+        assert code == NO_DATA and is_hopeless and "could reset a real cluster" in log
     else:
         assert not is_hopeless
         assert code == PASS or (name in RANDOM and code == NO_DATA and "in a fleet this small" in lines[-1])

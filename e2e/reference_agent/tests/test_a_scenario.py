@@ -1,5 +1,6 @@
 """Scenarios whose agents are processes. The file's name makes these long tests start first."""
 
+import json
 import signal
 import time
 from pathlib import Path
@@ -67,6 +68,15 @@ timeline = [
     { at = "61s", do.set_document = { release = "2026.12.2", agent_version = "1.5.0" } },
 ]
 expect = [{ updated = { to = "1.4.9", exactly = 0 } }, { updated = { to = "1.5.0", exactly = "all" } }]
+"""
+SNAPSHOT = """
+name = "snapshot"
+duration = "25s"
+generator.lateness_p99_at_most = "10s"
+portal.document = { release = "2026.11.1", agent_version = "1.4.0" }
+population = [{ name = "real", count = 1, tempo = 0.05 }]
+timeline = [{ at = "12s", do.operation = { kind = "snapshot.save", params.name = "a" } }]
+expect = [{ operations = { kind = "snapshot.save", state = "succeeded", exactly = "all" } }]
 """
 STALLED = """
 name = "stalled"
@@ -153,9 +163,48 @@ def test_update_without_its_builds_is_refused(lab) -> None:
     assert "cargo xtask test-agents" in lab.call("run", "storm-426", "--agents=6", "--builds=.", exits=2)[1]
 
 
-def test_agent_without_a_node_gets_no_node_operation(lab) -> None:
-    text = MIXED.replace("agent.rotate_key", "snapshot.save").replace('save" }', 'save", params.name = "a" }')
-    assert "starts k3s inside {dir}" in run(lab, text, *lab.python("pbx.py"), exits=5)
+def test_other_agent_gets_no_restore(lab) -> None:
+    text = MIXED.replace("agent.rotate_key", "cluster.restore")
+    text = text.replace('restore" }', 'restore", params = { snapshot = "a", source = "local" } }')
+    assert "could reset a real cluster" in run(lab, text, "--abort-on-failure", *lab.python("pbx_node.py"), exits=5)
+
+
+@pytest.mark.parametrize(
+    ("agent", "exits", "text"),
+    [
+        (["pbx_node.py"], 0, "untested on the node: whether `snapshot.save` did what the agent reported"),
+        (["pbx_node.py", "no-k3s"], 5, "reported a trial snapshot as failed"),
+        (["pbx.py"], 1, "unsupported"),
+    ],
+)
+def test_snapshots_of_other_agents(lab, agent: list[str], exits: int, text: str) -> None:
+    assert text in run(lab, SNAPSHOT, *lab.python(*agent), exits=exits)
+
+
+@pytest.mark.parametrize(
+    ("defect", "exits", "text"),
+    [
+        ("", 0, "untested on the node: the rollback of a binary that hangs or crashes"),
+        ("never-rolls-back", 1, "1.4.9"),
+        ("forgets-ban", 6, "after its rollback (UPD-3)"),
+        ("skips-release", 5, "1.4.9"),
+    ],
+)
+def test_rollback_of_other_agents(lab, defect: str, exits: int, text: str) -> None:
+    (lab.directory / "bad").write_text("1.4.9")
+    options = ["--out=out", "--update=1.4.9=bad", *lab.python("pbx_node.py", defect)]
+    run(lab, ROLLBACK.replace("DEFECT", "never_syncs"), *options, exits=exits)
+    assert text in json.loads((lab.directory / "out/result.json").read_text())["reason"]
+
+
+@pytest.mark.parametrize(("rollback", "exits"), [("cp first {binary}", 0), ("true", 1)])
+def test_other_agents_launcher_gets_a_script(lab, rollback: str, exits: int) -> None:
+    """The launcher ends a script after the time of a trial. Any other "binary" is a version number."""
+    (lab.directory / "first").write_text("1.4.0")
+    agent = lab.python("pbx_node.py", "has-launcher")[1]
+    command = f"--command=if grep -q '^#!' {{binary}}; then timeout 30 {{binary}}; {rollback}; else {agent}; fi"
+    output = run(lab, ROLLBACK.replace("DEFECT", "never_syncs"), command, "--install=first", "--update=1.5.0=next", exits=exits)
+    assert "a shell script stands in" in output
 
 
 def test_scenario_adapts_to_a_build_without_a_tempo(lab):

@@ -62,6 +62,24 @@ HELD_OUT_DEFECTS = [
     ("revocation-expires", "revoked", "no request after a 401"),
     ("signs-before-backoff", "outage-problem-internal-sync", "(SIGN-"),
 ]
+RECOVERY_DEFECTS = [
+    ("never-repeats-download", "download-page-503", "another download of the document's version"),
+    ("never-repeats-download", "download-426-close-before", "another download of the version that a 426 names"),
+    ("keeps-partial-download", "download-close-body", "a sync of version 1.5.0"),
+    ("downloads-without-backoff", "download-outage-page-503", "a backoff after a failed download"),
+    ("leaks-failed-downloads", "download-outage-page-503", "open sockets after the recovery"),
+    ("reads-metadata-once", "metadata-page-503", "another request for the server ID"),
+    ("drops-interrupted-document", "fault-json-half", "after one failed manifest request"),
+    ("stays-slower", "broken-response", "the usual pace after the recovery"),
+    ("keeps-long-backoff", "outage-reset-sync", "a recovery resets the backoff"),
+    ("leaks-after-5xx", "fault-page-502", "open connections to the portal after the recovery"),
+    ("leaks-after-reset", "repeated-reset-sync", "open sockets after the recovery"),
+]
+CHECK_IN_RECOVERY_DEFECTS = [
+    ("checks-in-twice", "outage", "the usual pace after the recovery"),
+    ("forgets-result", "report-outage", "no service with a result"),
+    ("runs-stay-slow", "outage", "the usual pace after the recovery"),
+]
 CHECK_IN_DEFECTS = [
     ("misspelled", "fields", "servcies"),
     ("site-as-text", "fields", "siteId"),
@@ -124,7 +142,7 @@ def test_check_in_agents_pass(lab, is_ours):
 
 @pytest.mark.parametrize("variant", ["full-jitter", "decorrelated-jitter", "uniform-jitter"])
 def test_legal_jitter_passes(lab, variant):
-    lab.check("--case=backoff*,outage-problem-internal-sync", *lab.python("pbx.py", variant), exits=0)
+    lab.check("--case=backoff*,outage-problem-internal-sync,download-outage-page-503", *lab.python("pbx.py", variant), exits=0)
 
 
 def test_agent_that_follows_the_portals_time_passes(lab) -> None:
@@ -201,6 +219,35 @@ def test_late_defect(lab, defect: str, case: str, cause: str) -> None:
 @pytest.mark.parametrize(("defect", "case", "cause"), HELD_OUT_DEFECTS)
 def test_held_out_defect(lab, defect: str, case: str, cause: str) -> None:
     assert cause in lab.finding(case, *lab.python("held_out_defects.py", defect), tempo=0.03)
+
+
+@pytest.mark.parametrize(("defect", "case", "cause"), RECOVERY_DEFECTS)
+def test_recovery_defect(lab, defect: str, case: str, cause: str) -> None:
+    """The delays of a busy machine would hide a small change of pace at a small tempo."""
+    tempo = {"stays-slower": 0.15, "leaks-failed-downloads": 0.05, "downloads-without-backoff": 0.2}.get(defect, 0.03)
+    assert cause in lab.finding(case, *lab.python("recovery_defects.py", defect), tempo=tempo)
+
+
+@pytest.mark.parametrize(("defect", "case", "cause"), CHECK_IN_RECOVERY_DEFECTS)
+def test_check_in_recovery_defect(lab, defect: str, case: str, cause: str) -> None:
+    assert cause in lab.finding(case, CHECK_IN, *lab.python("recovery_defects.py", defect), tempo=0.08)
+
+
+@pytest.mark.parametrize(
+    ("variant", "case"), [("exits-without-metadata", "metadata-page-503"), ("closes-idle-connections", "fault-page-502")]
+)
+def test_legal_recovery_passes(lab, variant: str, case: str) -> None:
+    lab.check("--case", case, *lab.python("recovery_defects.py", variant), exits=0)
+
+
+def test_recovery_of_the_kubernetes_api(lab) -> None:
+    lab.check("--case=api-outage", *lab.python("pbx_node.py"), exits=0)
+    assert "once the Kubernetes API is back" in lab.finding("api-outage", *lab.python("pbx_node.py", "drops-document"))
+
+
+def test_long_check_shows_progress(lab) -> None:
+    _, log = lab.call("conformance", "agent", "--tempo=0.05", "--case=sync,revoked", *lab.python("pbx.py"), exits=0)
+    assert "1 of 2 cases done after" in log and "1 passed; waiting for revoked" in log
 
 
 def test_failure_beside_a_slow_disk_is_untested(lab) -> None:

@@ -19,8 +19,10 @@ mod operations;
 mod probe;
 mod reports;
 mod responses;
+mod routine;
 mod runner;
 mod secrets;
+mod services;
 mod signing_times;
 mod statistics;
 mod timing;
@@ -54,6 +56,8 @@ pub struct AgentCase {
     pub summary: &'static str,
     /// Derived from the fault catalogue or the message schema. Most such cases need an agent of their own.
     pub is_generated: bool,
+    /// Whether the agent needs its own copy of its binary.
+    may_update: bool,
     check: &'static (dyn Fn(&mut Bench) -> BoxFuture<'_, Check> + Sync),
 }
 
@@ -71,6 +75,7 @@ impl AgentCase {
             rule,
             summary: summary.leak(),
             is_generated: true,
+            may_update: false,
             check: Box::leak(Box::new(check)),
         }
     }
@@ -85,6 +90,7 @@ macro_rules! cases {
             rule: $rule,
             summary: $summary,
             is_generated: false,
+            may_update: true,
             check: &|bench| Box::pin($check(bench, $($argument),*)),
         }),*];
     };
@@ -92,9 +98,19 @@ macro_rules! cases {
 use cases;
 
 pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
-    static PBX: LazyLock<[Vec<AgentCase>; 2]> =
-        LazyLock::new(|| [secrets::cases(), catalog::cases(Protocol::Pbx)]);
-    static CHECK_IN: LazyLock<Vec<AgentCase>> = LazyLock::new(|| catalog::cases(Protocol::CheckIn));
+    static PBX: LazyLock<[Vec<AgentCase>; 3]> = LazyLock::new(|| {
+        [
+            secrets::cases(),
+            services::cases(),
+            catalog::cases(Protocol::Pbx),
+        ]
+    });
+    static CHECK_IN: LazyLock<[Vec<AgentCase>; 2]> = LazyLock::new(|| {
+        [
+            check_in::first_run_cases(),
+            catalog::cases(Protocol::CheckIn),
+        ]
+    });
 
     let groups: &[&[AgentCase]] = match protocol {
         Protocol::Pbx => &[
@@ -105,10 +121,12 @@ pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
             reports::CASES,
             responses::CASES,
             endurance::CASES,
+            services::CASES,
             &PBX[0],
             &PBX[1],
+            &PBX[2],
         ],
-        Protocol::CheckIn => &[check_in::CASES, &CHECK_IN],
+        Protocol::CheckIn => &[check_in::CASES, &CHECK_IN[0], &CHECK_IN[1]],
     };
     let mut cases: Vec<_> = groups.iter().copied().flatten().collect();
     cases.sort_by_key(|case| case.basis == Basis::Project);

@@ -22,7 +22,7 @@ use portal_core::Settings;
 use protocol::id::EnrollmentToken;
 use record::result::Protocol;
 use record::shard::ShardId;
-use scenario::internal::Scenario;
+use scenario::internal::{NodeUse, Scenario};
 
 use super::agent::process::ProcessAgent;
 use super::assembly::ProcessSetup;
@@ -73,6 +73,7 @@ impl ProcessSetup for Setup {
         downloads.defects.extend(
             scenario
                 .releases()
+                .filter(|it| !scenario.processes.cut_off.contains(&it.agent_version))
                 .filter_map(|it| Some((it.version.clone(), it.defect?))),
         );
         portal.before_publish = Some(Box::new(move |manifest| downloads.attach(manifest)));
@@ -131,7 +132,9 @@ impl ProcessSetup for Setup {
                 .map_err(preflight_failed)?;
             let own_clock = has_own_clock.then(|| FakeClock::create(node.directory()));
             node.clock = own_clock.transpose().map_err(preflight_failed)?;
-            let host = scenario.processes.uses_node.then(|| Host::install(&node));
+            let node_use = scenario.processes.node_use;
+            let unconfirmed = scenario.own_rollbacks();
+            let host = (node_use == NodeUse::Whole).then(|| Host::install(&node));
             let host = host.transpose().map_err(preflight_failed)?;
             let cluster_roots = roots.entry(spec.cluster.clone()).or_default();
             cluster_roots.push(node.directory().to_owned());
@@ -150,6 +153,8 @@ impl ProcessSetup for Setup {
                         build,
                         recorder,
                         host,
+                        uses_api: node_use >= NodeUse::Api,
+                        unconfirmed,
                         faults,
                         clock_offset_ms: Box::new(clock_offset_ms),
                         stalls,

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use agent_drive::client::read_dialect;
 use clap::Args;
@@ -12,12 +13,15 @@ use console::read::load_declarations;
 use console::run::{create_listener, interrupted, not_started};
 use fleet::internal::{AgentSuite, SuiteEvent, SuiteOptions, agent_cases, not_covered};
 use fleet::run::NotStarted;
-use record::Exit;
 use record::result::Protocol;
+use record::{Exit, Micros};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::table::{OutputArgs, Row, Table};
 use crate::agent_build::BuildArgs;
 use crate::text::pluralize;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -170,16 +174,10 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         estimate.unwrap_or_default()
     ));
     let is_complete = runtime.block_on(async {
-        loop {
-            tokio::select! {
-                biased;
-                _ = interrupts.next() => return false,
-                event = suite.events.recv() => match event {
-                    Some(SuiteEvent::Message(line)) => print_diagnostic(&line),
-                    Some(SuiteEvent::Ended(index, outcome)) => table.record(index, outcome),
-                    None => return true,
-                },
-            }
+        tokio::select! {
+            biased;
+            _ = interrupts.next() => false,
+            () = follow(&mut suite, &mut table, cases.iter().map(|it| it.id).collect()) => true,
         }
     });
     let panics = suite.panics();
@@ -191,6 +189,43 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         true => table.conclude(&not_covered),
         false => interrupted("interrupted before the last case ended", json),
     })
+}
+
+/// Records the outcomes until the last. The table prints them in order, so a slow case would hide all progress behind it.
+async fn follow(suite: &mut AgentSuite, table: &mut Table, ids: Vec<&str>) {
+    let started = Instant::now();
+    let mut ticks = interval_at(started + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut remaining = ids.clone();
+    let mut passed = 0;
+    loop {
+        tokio::select! {
+            biased;
+            event = suite.events.recv() => match event {
+                Some(SuiteEvent::Message(line)) => print_diagnostic(&line),
+                Some(SuiteEvent::Ended(index, outcome)) => {
+                    remaining.retain(|id| *id != ids[index]);
+                    passed += usize::from(outcome.check.is_ok());
+                    table.record(index, outcome);
+                }
+                None => return,
+            },
+            _ = ticks.tick() => print_diagnostic(&progress(ids.len(), passed, &remaining, started.elapsed())),
+        }
+    }
+}
+
+fn progress(total: usize, passed: usize, remaining: &[&str], elapsed: Duration) -> String {
+    let last = match remaining.len() {
+        1..=3 => format!("; waiting for {}", remaining.join(", ")),
+        _ => String::new(),
+    };
+    format!(
+        "{} of {} done after {}, {passed} passed{last}",
+        total - remaining.len(),
+        pluralize(total as u64, "case"),
+        Micros::from_seconds(elapsed.as_secs())
+    )
 }
 
 fn parse_tempo(text: &str) -> Result<f64, &'static str> {

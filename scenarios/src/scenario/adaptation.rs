@@ -23,6 +23,7 @@ use crate::version::VersionRange;
 const TEMPO: &str = "--tempo";
 const REAL_TIME: &str = "real-time";
 const AGENT_VERSION: &str = "agent-version";
+const CUT_OFF: &str = "dropped-versions";
 
 impl Scenario {
     /// The version that agents have at the start.
@@ -202,6 +203,10 @@ impl Scenario {
         map.extend(
             (processes.agent_version.iter()).map(|it| (AGENT_VERSION.to_owned(), it.to_string())),
         );
+        let cut_off = Vec::from_iter(processes.cut_off.iter().map(AgentVersion::as_str));
+        if !cut_off.is_empty() {
+            map.insert(CUT_OFF.to_owned(), cut_off.join(" "));
+        }
         map
     }
 
@@ -215,6 +220,13 @@ impl Scenario {
         }
         if let Some(version) = overrides.get(AGENT_VERSION) {
             self.use_agent_version(&AgentVersion::new(version).map_err(|it| it.to_string())?)?;
+        }
+        for version in overrides
+            .get(CUT_OFF)
+            .into_iter()
+            .flat_map(|it| it.split(' '))
+        {
+            self.cut_off(&AgentVersion::new(version).map_err(|it| it.to_string())?)?;
         }
         match overrides.contains_key(REAL_TIME) {
             true => self.use_real_time(),

@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 
 use protocol::id::AgentVersion;
+use protocol::pbx::operation::OperationKind::{
+    self, ClusterRestore, NodeDrain, S3Verify, SnapshotSave,
+};
 
-use super::processes::{NEEDS_ROOT, TEST_BUILDS};
+use super::processes::{NEEDS_API, NodeUse, TEST_BUILDS};
 use crate::Population;
 use crate::expect::expectation::Expected;
 use crate::fault::RuleDuration;
@@ -14,6 +17,9 @@ use crate::node::Spread;
 use crate::scenario::validated::Scenario;
 use crate::timeline::ReleaseSpec;
 use crate::timeline::entry::{Action, TimelineEntry};
+
+/// The operations that the stand-in node serves.
+const NODE_OPERATIONS: [OperationKind; 4] = [SnapshotSave, S3Verify, ClusterRestore, NodeDrain];
 
 impl Scenario {
     /// The releases that the timeline publishes.
@@ -43,10 +49,53 @@ impl Scenario {
     /// Whether a stand-in node would let the processes do more.
     pub fn needs_node(&self) -> bool {
         self.releases().next().is_some()
-            || self
-                .timeline
-                .iter()
-                .any(|it| self.processes.step(&it.action) == Some(NEEDS_ROOT))
+            || self.needs_api()
+            || self.node_operations().next().is_some()
+    }
+
+    /// Whether a step is skipped unless the processes use the stand-in Kubernetes API.
+    pub fn needs_api(&self) -> bool {
+        let mut reasons = self
+            .timeline
+            .iter()
+            .map(|it| self.processes.step(&it.action));
+        reasons.any(|reason| reason == Some(NEEDS_API))
+    }
+
+    pub fn saves_snapshots(&self) -> bool {
+        self.node_operations()
+            .any(|(_, kind)| *kind == SnapshotSave)
+    }
+
+    fn node_operations(&self) -> impl Iterator<Item = (&Action, &OperationKind)> {
+        self.timeline.iter().filter_map(|step| match &step.action {
+            Action::Operation(it)
+                if NODE_OPERATIONS.contains(&it.kind)
+                    && self.processes.are_in(it.population.as_ref()) =>
+            {
+                Some((&step.action, &it.kind))
+            }
+            _ => None,
+        })
+    }
+
+    /// Names what a PASS does not show about processes that do not use the whole stand-in node.
+    pub(crate) fn untested_on_node(&self) -> Option<String> {
+        if self.processes.node_use == NodeUse::Whole {
+            return None;
+        }
+        let operations =
+            self.node_operations()
+                .map(|(action, kind)| match self.processes.step(action) {
+                    Some(_) => format!("`{kind}`"),
+                    None => format!("whether `{kind}` did what the agent reported"),
+                });
+        let mut parts = BTreeSet::from_iter(operations);
+        if !self.processes.cut_off.is_empty() {
+            parts.insert("the rollback of a binary that hangs or crashes".to_owned());
+        }
+        (!parts.is_empty())
+            .then(|| format!("untested on the node: {}", Vec::from_iter(parts).join(", ")))
     }
 
     /// Whether the clock of a process is ever wrong.

@@ -15,7 +15,7 @@ use crate::fault::RuleDuration;
 use crate::fault::catalog::Fault;
 use crate::invariants::InvariantId;
 use crate::timeline::entry::{Action, TimelineEntry};
-use crate::timeline::{Defect, OperationSpec};
+use crate::timeline::{Defect, OperationSpec, ReleaseSpec};
 
 macro_rules! test_builds {
     () => {
@@ -28,8 +28,12 @@ pub const TEST_BUILDS: &str = test_builds!();
 const NEEDS_NODE: &str = "needs a simulated node, because the stand-in node has no such fault: run it without --command or --builds";
 const NEEDS_PEERS: &str = "needs a simulated node, because stand-in nodes form no etcd cluster: run it without --command or --builds";
 const NEEDS_BOOT: &str = "needs a simulated node, because the stand-in node boots no image: run it without --command or --builds";
-pub(super) const NEEDS_ROOT: &str =
-    "needs an agent that starts k3s inside {dir}, as `pbx-agent --root {dir}` does";
+pub(super) const NEEDS_ROOT: &str = "could reset a real cluster on this machine, so it needs an agent that starts k3s inside {dir}, as `pbx-agent --root {dir}` does";
+pub(super) const NEEDS_API: &str =
+    "needs an agent that uses the Kubernetes API in {dir}/etc/rancher/k3s/k3s.yaml";
+const NEEDS_K3S: &str =
+    "the agent reported a trial snapshot as failed: give it a k3s, or see its output with --keep";
+const NEEDS_TRIAL_BUILD: &str = "needs a build of that release: pass --update VERSION=FILE, or else --install FILE and run {binary}";
 const NEEDS_BUCKET: &str = "needs a bucket: add a `portal.document` to the scenario";
 const NEEDS_OWN_BUCKET: &str =
     "needs a simulated node, because stand-in nodes share one bucket: restore from `local`";
@@ -42,6 +46,17 @@ const NEEDS_KEY: &str = concat!(
     test_builds!()
 );
 
+/// How much of the stand-in node an agent uses.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NodeUse {
+    #[default]
+    None,
+    /// Its Kubernetes API.
+    Api,
+    /// Also its k3s and its units.
+    Whole,
+}
+
 /// The populations whose agents are processes.
 #[expect(clippy::struct_excessive_bools, reason = "independent findings")]
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -51,8 +66,11 @@ pub struct Processes {
     pub versions: BTreeSet<AgentVersion>,
     /// Whether the processes distrust the portal's release key.
     pub rejects_manifests: bool,
-    /// Whether they treat their directories as their nodes.
-    pub uses_node: bool,
+    pub node_use: NodeUse,
+    /// Whether a trial snapshot without the stand-in k3s failed.
+    pub fails_snapshots: bool,
+    /// The versions whose syncs the portal drops, in place of a binary that never syncs.
+    pub cut_off: BTreeSet<AgentVersion>,
     /// Whether each has a binary that it can replace.
     pub is_installed: bool,
     /// Whether a document names the stand-in bucket from the start.
@@ -82,25 +100,43 @@ impl Processes {
         let (reason, population) = match action {
             Action::Inject(it) => (self.fault(&it.rule.fault), &it.rule.when.population),
             Action::Operation(it) => (self.operation(it), &it.population),
-            Action::Release(it) if it.defect.is_some_and(|it| it != Defect::OtherHash) => (
-                self.lacks_root()
-                    .or((!self.is_installed).then_some(NEEDS_INSTALL)),
-                &None,
-            ),
+            Action::Release(it) => (self.release(it), &None),
             _ => return None,
         };
         reason.filter(|_| self.are_in(population.as_ref()))
     }
 
-    fn lacks_root(&self) -> Option<&'static str> {
-        (!self.uses_node).then_some(NEEDS_ROOT)
+    /// Whether the step is an operation that is skipped only because it could harm a real cluster.
+    pub(super) fn withholds(&self, action: &Action) -> bool {
+        matches!(action, Action::Operation(_))
+            && matches!(self.step(action), Some(NEEDS_ROOT | NEEDS_API))
+    }
+
+    fn release(&self, release: &ReleaseSpec) -> Option<&'static str> {
+        if self.is_installed || self.cut_off.contains(&release.agent_version) {
+            return None;
+        }
+        match release.defect? {
+            Defect::OtherHash => None,
+            Defect::NeverSyncs
+                if self.node_use != NodeUse::Whole
+                    && !self.versions.contains(&release.agent_version) =>
+            {
+                Some(NEEDS_TRIAL_BUILD)
+            }
+            Defect::NeverSyncs | Defect::DiesAtStart | Defect::DoesNotRun => Some(NEEDS_INSTALL),
+        }
+    }
+
+    fn lacks_api(&self) -> Option<&'static str> {
+        (self.node_use < NodeUse::Api).then_some(NEEDS_API)
     }
 
     fn fault(&self, fault: &Fault) -> Option<&'static str> {
         match fault {
             // At worst, the portal shifts its own clock instead.
             Fault::NodeClock(_) => None,
-            Fault::ApiDown => self.lacks_root(),
+            Fault::ApiDown => self.lacks_api(),
             _ => fault.site().is_at_node().then_some(NEEDS_NODE),
         }
     }
@@ -116,7 +152,7 @@ impl Processes {
         });
         match &operation.kind {
             kind if kind.steps().is_empty() => None,
-            AccessIssue | AccessRevoke | AgentRotateKey | DiagCollect => None,
+            AccessIssue | AccessRevoke | AgentRotateKey | DiagCollect | S3Verify => None,
             ClusterUpgrade => Some(NEEDS_BOOT),
             ClusterRestore if has_peers => Some(NEEDS_PEERS),
             ClusterRestore
@@ -128,7 +164,9 @@ impl Processes {
                 Some(NEEDS_OWN_BUCKET)
             }
             SnapshotSave if !self.has_bucket => Some(NEEDS_BUCKET),
-            SnapshotSave | S3Verify | ClusterRestore | NodeDrain => self.lacks_root(),
+            SnapshotSave => self.fails_snapshots.then_some(NEEDS_K3S),
+            ClusterRestore => (self.node_use != NodeUse::Whole).then_some(NEEDS_ROOT),
+            NodeDrain => self.lacks_api(),
             _ => Some(NEEDS_PEERS),
         }
     }

@@ -88,7 +88,12 @@ impl<'a> Skips<'_, 'a> {
     /// Why a timeline action is skipped, if it is.
     pub fn step(self, action: &Action) -> Option<Skip<'a>> {
         if let Some(reason) = self.scenario.processes.step(action) {
-            return Some(Skip::required(reason));
+            let is_optional = self.scenario.processes.withholds(action)
+                && self.scenario.optional.contains(&Capability::Operation);
+            return Some(Skip {
+                reason,
+                is_optional,
+            });
         }
         self.lacks(action.capability()?).or_else(|| {
             let needed = action.needed_release()?;
@@ -259,6 +264,7 @@ impl<'a> Skips<'_, 'a> {
         let parts = self.parts().filter(|(_, skip)| skip.is_optional);
         lines.extend(parts.map(|(text, _)| text));
         lines.extend(self.scenario.substitutions());
+        lines.extend(self.scenario.rollback_notices());
         if let Some((untested, false)) = self.untested_invariants() {
             lines.push(untested);
         }

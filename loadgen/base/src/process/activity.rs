@@ -1,6 +1,6 @@
-//! How long an agent's threads have run or waited for a processor. Only Linux shows that; elsewhere it is zero.
+//! How long an agent's threads have run or waited for a processor, and its sockets. Only Linux shows those; elsewhere they are zero.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,6 +30,18 @@ impl Activity {
             }
         }
         Self(threads)
+    }
+
+    /// The sockets that these threads' processes have open now.
+    pub fn open_sockets(&self) -> u64 {
+        let processes = BTreeSet::from_iter(self.0.keys().filter_map(|it| it.ancestors().nth(2)));
+        let directories = processes.iter().flat_map(|it| fs::read_dir(it.join("fd")));
+        let files = directories
+            .flatten()
+            .flatten()
+            .flat_map(|it| fs::read_link(it.path()));
+        let sockets = files.filter(|it| it.to_string_lossy().starts_with("socket:"));
+        BTreeSet::from_iter(sockets).len() as u64
     }
 
     /// The longest time that one thread, which existed `earlier` too, has waited for a processor since then.

@@ -11,6 +11,7 @@ mod events;
 mod flood;
 mod pacing;
 mod rejections;
+mod trials;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -94,6 +95,7 @@ pub struct Monitor {
     pacing: pacing::Pacing,
     rejections: rejections::Rejections,
     documents: documents::Documents,
+    trials: trials::Trials,
     events: events::Events,
     check_ins: check_in::CheckIns,
 }
@@ -106,6 +108,7 @@ impl Monitor {
             pacing: pacing::Pacing::new(tempo),
             rejections: rejections::Rejections::default(),
             documents: documents::Documents::new(keys),
+            trials: trials::Trials::new(tempo),
             events: events::Events::default(),
             check_ins: check_in::CheckIns::new(site, tempo),
         }
@@ -117,17 +120,22 @@ impl Monitor {
         self.check_ins.restarted();
     }
 
+    pub fn download_failed(&mut self) {
+        self.pacing.download_failed();
+    }
+
     pub fn clock_jumped(&mut self) {
         self.pacing.clock_jumped();
     }
 
     pub(super) fn exited(&mut self, protocol: Protocol, description: &str) -> Checks {
         let mut checks = Checks::default();
+        self.trials.exited(self.documents.pending_update());
         match protocol {
             Protocol::CheckIn => self.check_ins.exited(description, &mut checks),
             Protocol::Pbx => checks.ensure(
                 Invariant::ValidRequests,
-                self.pending_update().is_some(),
+                self.pending_update().is_some() || self.trials.is_running(),
                 "a process that keeps running, even when it is idle (CMD-1)",
                 description,
             ),
@@ -152,6 +160,7 @@ impl Monitor {
                 .observe(exchange, self.events.is_rotating(), &mut checks);
             self.pacing.observe(exchange, &mut checks);
             self.documents.observe(exchange, &mut checks);
+            self.trials.observe(exchange, &mut checks);
             self.events.observe(exchange, &mut checks);
         }
         self.redacted(checks)
@@ -218,6 +227,11 @@ impl Monitor {
     /// Why the agent must send nothing more.
     pub fn idle(&self) -> Option<IdleWhy> {
         self.rejections.idle()
+    }
+
+    /// Whether the agent has shown that it installed this version.
+    pub fn has_tried(&self, version: &AgentVersion) -> bool {
+        self.trials.has_tried(version)
     }
 
     /// The version in the latest valid manifest, if the agent runs another.

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock, RwLock};
 use mock_portal::RunningServer;
 use mock_portal::internal::kubernetes::Kubernetes;
 use mock_portal::internal::node_services::{METADATA_PATH, metadata};
-use mock_portal::internal::tap::{Capture, Rewrite, Tap};
+use mock_portal::internal::tap::{Capture, Rewrite, ServiceTap, Tap};
 use mock_portal::tls::Certificate;
 use protocol::checkin::SiteId;
 use protocol::dialect::Dialect;
@@ -83,6 +83,11 @@ pub struct Node {
     pub(super) output: Output,
     #[doc(hidden)]
     pub dialect: Dialect,
+    #[doc(hidden)]
+    pub metadata: ServiceTap,
+    /// The Kubernetes API.
+    #[doc(hidden)]
+    pub api: ServiceTap,
     pub(super) release_keys: ReleaseKeys,
     rewrite: Arc<OnceLock<Rewrite>>,
     settings: BTreeMap<&'static str, String>,
@@ -113,7 +118,11 @@ impl Node {
             )
             .map_err(io::Error::other)?;
         spec.kubernetes.add_server(spec.name.as_str());
-        let services = metadata(spec.server_id).merge(spec.kubernetes.router());
+        let metadata_tap = ServiceTap::default();
+        let api = ServiceTap::default();
+        let services = metadata_tap
+            .wrap(metadata(spec.server_id))
+            .merge(api.wrap(spec.kubernetes.router()));
         let services = portal
             .serve_router(address.ip(), services, false)
             .map_err(io::Error::other)?;
@@ -166,6 +175,8 @@ impl Node {
             script: script.transpose().map_err(io::Error::other)?,
             output: Output::create(directory.path().join("agent.log"))?,
             clock: None,
+            metadata: metadata_tap,
+            api,
             _alias: alias,
             release_keys: release_keys.with_dialect(&dialect),
             spec,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use mock_portal::RunningServer;
 use mock_portal::internal::node_services::Files;
+use mock_portal::internal::tap::ServiceTap;
 use mock_portal::serve::BindError;
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentVersion, Arch, KeyId, ReleaseVersion};
@@ -19,6 +20,7 @@ pub struct Downloads {
     files: Files,
     url: String,
     key: KeyId,
+    pub tap: ServiceTap,
     pub defects: BTreeMap<ReleaseVersion, Defect>,
 }
 
@@ -29,11 +31,13 @@ impl Downloads {
         build: Arc<Build>,
     ) -> Result<Self, BindError> {
         let files = Files::default();
-        let url = portal.serve_router(ip, files.router(), true)?;
+        let tap = ServiceTap::default();
+        let url = portal.serve_router(ip, tap.wrap(files.router()), true)?;
         Ok(Self {
             build,
             files,
             url,
+            tap,
             key: portal.release_keys[0].public.key_id(),
             defects: BTreeMap::new(),
         })

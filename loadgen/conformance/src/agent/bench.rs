@@ -29,6 +29,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout_at};
 
 use super::evidence::Evidence;
+use super::routine::Connections;
 use super::{SuiteEvent, SuiteOptions};
 use crate::{Check, Finding, failed, precondition, untested};
 
@@ -37,10 +38,10 @@ pub(super) const REACTION_SECONDS: f64 = 400.0;
 /// Added to each timeout for work that a tempo does not shorten.
 const SLACK: Duration = Duration::from_secs(10);
 /// The time until the first request, with a command and without.
-const START_TIMEOUT: Duration = Duration::from_mins(2);
+pub(super) const START_TIMEOUT: Duration = Duration::from_mins(2);
 const USER_TIMEOUT: Duration = Duration::from_mins(30);
 /// An agent that takes longer for its first request is assumed to wait, and not to compute.
-const BUSY_START: Duration = Duration::from_millis(1500);
+pub(super) const BUSY_START: Duration = Duration::from_millis(1500);
 
 pub(super) const IGNORES_TEMPO: &str =
     "the agent does not sync at the stated tempo; omit --tempo for a build that has none";
@@ -62,10 +63,13 @@ pub(super) struct Bench {
     /// How often the command has been started.
     pub(super) starts: u32,
     pub(super) stalls: Stalls,
+    pub(super) disk_stalls: Stalls,
     lap: (Instant, Activity),
     /// The process's activity at its latest request, and its longest wait for a processor between two requests.
     activity_at_request: Activity,
     processor_wait: Duration,
+    /// The longest that a process has waited for a processor since its start.
+    run_wait: Duration,
     /// Keeps other agents from starting while this one does.
     pub(super) starting: Option<OwnedSemaphorePermit>,
     /// Whether an expected request did not arrive in time.
@@ -78,6 +82,11 @@ pub(super) struct Bench {
     pub(super) is_syncing: bool,
     /// Whether a fault was added, or the agent did more than enroll and sync.
     was_disturbed: AtomicBool,
+    was_faulted: AtomicBool,
+    /// The most connections before the first fault, or else those at the first request.
+    pub(super) connections_before: Connections,
+    /// The failed downloads that the monitor knows of.
+    failed_downloads: u32,
     /// The agent's version, once it has synced at the stated tempo.
     version: Option<AgentVersion>,
 }
@@ -144,13 +153,18 @@ impl Bench {
             was_silent: false,
             undecided: None,
             stalls: Stalls::default(),
+            disk_stalls: Stalls::default(),
             lap: (Instant::now(), Activity::default()),
             activity_at_request: Activity::default(),
             processor_wait: Duration::ZERO,
+            run_wait: Duration::ZERO,
             starting: None,
             extra_timeout: Duration::ZERO,
             is_syncing: false,
             was_disturbed: AtomicBool::new(false),
+            was_faulted: AtomicBool::new(false),
+            connections_before: Connections::default(),
+            failed_downloads: 0,
             version: None,
             portal,
             build,
@@ -187,13 +201,21 @@ impl Bench {
         self.processor_wait = self
             .processor_wait
             .max(activity.longest_wait(&self.activity_at_request));
+        self.run_wait = self.run_wait.max(activity.longest_total_wait());
         self.activity_at_request = activity;
     }
 
     /// The longest wait for a processor between two requests, or after the last one, since the previous call.
     pub(super) fn take_processor_wait(&mut self) -> Duration {
         self.measure_processor_wait();
-        std::mem::take(&mut self.processor_wait)
+        let between_requests = std::mem::take(&mut self.processor_wait);
+        let in_run = std::mem::take(&mut self.run_wait);
+        // Each run is a new process, whose slow start can look like silence.
+        if self.was_silent && self.agent.node.spec.protocol == Protocol::CheckIn {
+            in_run
+        } else {
+            between_requests
+        }
     }
 
     /// Marks a case after which the agent is of no use to others.
@@ -229,10 +251,22 @@ impl Bench {
     pub(super) fn add_rule(&self, mut rule: Value) -> Check {
         rule["name"] = rule["name"].as_str().unwrap_or("case").into();
         rule["lasts"] = "until_cleared".into();
-        self.was_disturbed.store(true, Relaxed);
+        self.mark_faulted();
         self.portal.control().add_fault(&rule).map_err(untested)?;
         self.portal.faults_changed();
         Ok(())
+    }
+
+    pub(super) fn mark_faulted(&self) {
+        self.was_disturbed.store(true, Relaxed);
+        self.was_faulted.store(true, Relaxed);
+    }
+
+    pub(super) fn connections(&self) -> Connections {
+        Connections {
+            at_portal: self.portal.open_connections(),
+            sockets: self.activity_at_request.open_sockets(),
+        }
     }
 
     /// How often the case's own faults have been injected since [`Self::clear`].
@@ -261,12 +295,14 @@ impl Bench {
                     self.observe(exchange);
                     self.latest = Some(self.agent.monitor.redact(&exchange.to_string()));
                 }
-                Event::Exited(status) if self.latest.is_none() => {
+                Event::Exited(status) if self.latest.is_none() && !self.lacks_server_id() => {
                     return Err(untested(format!(
                         "the agent ended before its first request, with {status}; {}",
                         self.agent.quote_output(!status.success())
                     )));
                 }
+                // Its unit restarts an agent that cannot start without its server ID, which is a retry too.
+                Event::Exited(_) if self.latest.is_none() => continue,
                 Event::Started => self.starts += 1,
                 Event::Exited(_) | Event::Printed => {}
             }
@@ -280,9 +316,23 @@ impl Bench {
         Ok(None)
     }
 
+    fn lacks_server_id(&self) -> bool {
+        let requests = self.agent.node.metadata.requests();
+        requests.failed > 0 && requests.served == 0
+    }
+
     fn observe(&mut self, exchange: &Exchange) {
         self.measure_processor_wait();
         self.evidence.push(exchange);
+        if self.latest.is_none() || !self.was_faulted.load(Relaxed) {
+            self.connections_before = self
+                .connections_before
+                .combine(self.connections(), u64::max);
+        }
+        let failed_downloads = self.downloads.tap.requests().failed;
+        if std::mem::replace(&mut self.failed_downloads, failed_downloads) < failed_downloads {
+            self.agent.monitor.download_failed();
+        }
         if !exchange.is(Endpoint::Sync)
             && !exchange.is(Endpoint::Enroll)
             && !exchange.is(Endpoint::CheckIn)
@@ -381,10 +431,14 @@ impl Bench {
 
     /// Describes a wait that has timed out.
     pub(super) fn silence(&self) -> String {
+        let latest = self
+            .latest
+            .as_ref()
+            .map(|it| format!("; the last request was {it}"));
         format!(
-            "none within {}; the last request was {}{}",
+            "none within {}{}{}",
             Micros::from(self.timeout()),
-            self.latest.as_deref().unwrap_or_default(),
+            latest.unwrap_or_default(),
             self.output()
         )
     }

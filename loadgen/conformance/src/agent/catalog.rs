@@ -8,6 +8,7 @@ use scenario::fault::kind::{Framing, Json};
 use scenario::internal::{Fault, FaultRule, Injection};
 use serde_json::{Value, json};
 
+use super::bench::problem;
 use super::{AgentCase, faults};
 use crate::Basis::{self, Project, Public};
 
@@ -232,6 +233,24 @@ impl Sample {
             self.fault,
             Fault::Hang(_) | Fault::Pause | Fault::Framing(Framing::EndlessBody)
         )
+    }
+
+    /// Whether one such failure is no reason to give up the work. A stall can use up the time for a step at a small tempo.
+    pub(super) fn is_transient(&self) -> bool {
+        let is_rejection = matches!(self.fault, Fault::Problem(_) | Fault::Page(400..500));
+        !self.stalls()
+            && (self.demand == Demand::Retry || (self.demand == Demand::Survive && !is_rejection))
+    }
+
+    /// A quick failure of a sync, of this kind if possible.
+    pub(super) fn at_sync(&self) -> Value {
+        if self.applies_to(Sync) && is_repeatable(self, Sync) {
+            self.written.clone()
+        } else if matches!(self.fault, Fault::Problem(_)) {
+            problem("internal")
+        } else {
+            json!({"reset": "before"})
+        }
     }
 
     /// Whether a portal or Manager can respond like this at the endpoint.

@@ -7,8 +7,9 @@ use protocol::endpoint::Endpoint::CheckIn;
 use record::Outcome;
 use serde_json::{Value, json};
 
+use super::AgentCase;
 use super::bench::Bench;
-use crate::{Check, ensure, failed, precondition, untested};
+use crate::{Basis, Check, ensure, failed, precondition, untested};
 
 super::cases! {
     "fields", Public, "CHK-2", "sends its API key and the right field names, types and units" => fields();
@@ -20,6 +21,24 @@ super::cases! {
     "run-limit", Project, "CHK-5", "checks in at most six times in a run when the ETag keeps changing"
         => survives(8, json!({"snapshot": "flapping_tag"}));
     "outage", Project, "CHK-3", "keeps its ETag through an outage" => survives(2, json!({"page": 503}));
+}
+
+/// Each check-in of the first run fails once.
+pub(super) fn first_run_cases() -> Vec<AgentCase> {
+    vec![
+        AgentCase::generated(
+            "first-outage".to_owned(),
+            (Basis::Public, "CHK-1"),
+            "gets its first snapshot although its first check-in fails".to_owned(),
+            |bench| Box::pin(first_outage(bench)),
+        ),
+        AgentCase::generated(
+            "report-outage".to_owned(),
+            (Basis::Project, "SVC-3"),
+            "reports an apply later if the first report fails".to_owned(),
+            |bench| Box::pin(report_outage(bench)),
+        ),
+    ]
 }
 
 impl Bench {
@@ -52,6 +71,11 @@ impl Bench {
             )),
             _ => Ok(exchange),
         }
+    }
+
+    pub(super) async fn takes_new_snapshot(&mut self) -> Check {
+        self.new_snapshot().await?;
+        self.not_modified().await.map(drop)
     }
 
     pub(super) async fn not_modified(&mut self) -> Check<Exchange> {
@@ -133,4 +157,27 @@ async fn survives(bench: &mut Bench, times: u32, fault: Value) -> Check {
     bench.inject_times(times, CheckIn, fault)?;
     bench.faulted(times as usize).await?;
     bench.not_modified().await.map(drop)
+}
+
+async fn first_outage(bench: &mut Bench) -> Check {
+    bench.needs_own_agent()?;
+    bench.change_site()?;
+    bench.inject_times(1, CheckIn, json!({"page": 503}))?;
+    bench.faulted(1).await?;
+    bench.not_modified().await.map(drop)
+}
+
+async fn report_outage(bench: &mut Bench) -> Check {
+    bench.needs_own_agent()?;
+    bench.change_site()?;
+    let second = json!({"endpoint": CheckIn, "from": 2});
+    bench.add_rule(json!({"fault": {"page": 503}, "when": second, "times": 1}))?;
+    bench.faulted(1).await?;
+    let report = bench.not_modified().await?.check_in().map_err(untested)?;
+    let mut results = report.services.values().map(|it| &it.last_apply);
+    ensure(
+        results.any(|it| matches!(it, LastApply::Success | LastApply::Failure)),
+        "`success` or `failure` in lastApply after a report that failed",
+        "no service with a result",
+    )
 }

@@ -1,16 +1,25 @@
-//! Watches the sync cycles after a case, for what a single sync cannot show: a burst, a slow pace, repeated work and growth.
+//! Watches the cycles after a case, for what a single request cannot show: another pace, leaks, repeated work and growth.
 
 use std::time::Duration;
 
-use protocol::endpoint::Endpoint::Sync;
+use fleet_base::process::stalls::STALL;
+use futures_util::future::join;
+use protocol::endpoint::Endpoint::{CheckIn, Sync};
 use protocol::pbx::sync::{DocumentResult, SyncReport};
 use record::Micros;
 use record::result::Protocol;
+use tokio::time::Instant;
 
 use super::bench::Bench;
+use super::routine::{Connections, Routine};
+use super::statistics::{SAMPLES, Wait};
 use crate::{Check, ensure};
 
 pub(super) const CYCLES: usize = 7;
+/// Fewer suffice for a check-in agent, because the monitor checks each of its runs.
+const RUNS: usize = 4;
+/// Go's and Rust's HTTP clients close an idle connection after 90 s, at any tempo.
+const POOL_TIMEOUT: Duration = Duration::from_secs(100);
 /// Fewer unusual cycles can be the end of the agent's work, such as an early report of its result.
 const UNUSUAL_MIN: usize = 3;
 /// Half of the shortest interval, and almost twice the longest (SYNC-1).
@@ -19,13 +28,13 @@ const LONG_SECONDS: f64 = 60.0;
 /// More than further digits add to a report.
 const GROWTH_BYTES_MIN: usize = 8;
 
-/// What happened from one successful sync to the next.
+/// What happened from one successful sync or check-in to the next.
 #[derive(Debug, Clone, Default)]
 struct Cycle {
     length: Duration,
     /// How much of the length, or of the previous one, this machine may have caused.
     error: Duration,
-    /// Whether the two reports show the same document, operation and version.
+    /// Whether the two reports show the same document, operation and version, or no snapshot came.
     is_quiet: bool,
     /// Whether the agent has applied the latest document that it saw.
     is_converged: bool,
@@ -34,38 +43,130 @@ struct Cycle {
     has_failure: bool,
     downloads: u64,
     growth_bytes: usize,
+    /// The slowest disk writes meanwhile.
+    disk_delay: Duration,
+    /// How often the command was started.
+    starts: u32,
+    connections: Connections,
 }
 
 impl Bench {
-    /// Checks that an agent which a case has disturbed returns to its routine.
-    pub(super) async fn settle(&mut self) -> Check {
+    /// Checks that an agent which a case has disturbed returns to its routine. Only a suspicion is worth waiting for `usual`.
+    pub(super) async fn settle(&mut self, usual: impl Future<Output = Option<&Routine>>) -> Check {
         if self.needs_own_agent().is_err() || !self.was_disturbed() {
             return Ok(());
         }
         self.clear();
+        let protocol = self.agent.node.spec.protocol;
+        let first = match protocol {
+            Protocol::CheckIn => self.routine(RUNS).await?,
+            Protocol::Pbx if self.is_syncing => self.watch_cycles().await?,
+            Protocol::Pbx => return Ok(()),
+        };
+        let needs_jitter = protocol == Protocol::Pbx;
+        let assumed = Routine {
+            intervals: Vec::new(),
+            connections: self.connections_before,
+        };
+        if !first.is_suspicious(&assumed, needs_jitter) {
+            return Ok(());
+        }
+        let deadline = Instant::now() + POOL_TIMEOUT;
+        let (usual, later) = join(usual, self.routine(SAMPLES)).await;
+        let usual = usual.unwrap_or(&assumed);
+        let mut later = later?;
+        later.check_pace(usual, needs_jitter, self.agent.node.spec.tempo)?;
+        while later.connections.check(usual.connections).is_err() && Instant::now() < deadline {
+            later = self.routine(1).await?;
+        }
+        later.connections.check(usual.connections)
+    }
+
+    /// Lets a new agent do its ordinary work, and then watches it.
+    pub(super) async fn undisturbed_routine(&mut self) -> Check<Routine> {
         match self.agent.node.spec.protocol {
-            // The monitor checks each run.
-            Protocol::CheckIn => self.watch(100.0).await,
-            Protocol::Pbx if self.is_syncing => self.watch_cycles().await,
-            Protocol::Pbx => Ok(()),
+            Protocol::CheckIn => self.settled().await?,
+            Protocol::Pbx => {
+                self.still_works().await?;
+                self.synced().await?;
+            }
+        }
+        self.routine(SAMPLES).await
+    }
+
+    /// Checks the next sync cycles, with the faults that are active.
+    pub(super) async fn watch_cycles(&mut self) -> Check<Routine> {
+        let cycles = self.cycles(CYCLES).await?;
+        check(&cycles, self.agent.node.spec.tempo)?;
+        Ok(self.routine_of(&cycles))
+    }
+
+    async fn routine(&mut self, count: usize) -> Check<Routine> {
+        let cycles = self.cycles(count).await?;
+        Ok(self.routine_of(&cycles))
+    }
+
+    fn routine_of(&self, cycles: &[Cycle]) -> Routine {
+        let idle = cycles.iter().filter(|cycle| {
+            cycle.is_quiet
+                && !cycle.has_failure
+                && cycle.other_request.is_none()
+                && cycle.downloads == 0
+        });
+        let connections = cycles.iter().map(|cycle| cycle.connections);
+        Routine {
+            intervals: idle.map(|cycle| self.interval(cycle)).collect(),
+            connections: connections
+                .reduce(|a, b| a.combine(b, u64::min))
+                .unwrap_or_default(),
         }
     }
 
-    /// Checks the next cycles, with the faults that are active.
-    pub(super) async fn watch_cycles(&mut self) -> Check {
-        let mut previous = self.synced().await?;
+    fn interval(&self, cycle: &Cycle) -> Wait {
+        let measured = self.unscaled(cycle.length);
+        let error = self.unscaled(cycle.error + cycle.disk_delay);
+        if self.agent.node.spec.protocol == Protocol::CheckIn && self.starts > 1 {
+            // The timer is ours, so the runs count, unless one clearly outlasts its period. The end of a run is not measured.
+            let periods = 30.0 * f64::from(cycle.starts);
+            let least = periods.max(measured - error - self.unscaled(STALL));
+            return Wait {
+                measured,
+                least,
+                most: least,
+            };
+        }
+        Wait {
+            measured,
+            least: measured - error,
+            most: measured + error,
+        }
+    }
+
+    async fn cycles(&mut self, count: usize) -> Check<Vec<Cycle>> {
+        let endpoint = match self.agent.node.spec.protocol {
+            Protocol::Pbx => Sync,
+            Protocol::CheckIn => CheckIn,
+        };
+        let expected = format!("a successful {}", endpoint.label());
+        let first = self.expect(&expected, |_, it| {
+            it.is(endpoint) && it.outcome.is_success()
+        });
+        let mut previous = first.await?;
         let mut previous_delay = self.lap();
+        let expected = format!("further successful {}s", endpoint.label());
         let mut cycles = Vec::new();
-        while cycles.len() < CYCLES {
+        while cycles.len() < count {
             let mut cycle = Cycle::default();
             let downloads = self.downloads.count();
-            let sync = self.expect("further successful syncs", |_, exchange| {
+            let starts = self.starts;
+            let began = Instant::now();
+            let sync = self.expect(&expected, |_, exchange| {
                 let is_success = exchange.outcome.is_success();
                 cycle.has_failure |= !is_success;
-                if is_success && !exchange.is(Sync) {
+                if is_success && !exchange.is(endpoint) {
                     cycle.other_request = exchange.entry.endpoint.map(|endpoint| endpoint.label());
                 }
-                is_success && exchange.is(Sync)
+                is_success && exchange.is(endpoint)
             });
             let sync = sync.await?;
             let delay = self.lap();
@@ -73,7 +174,12 @@ impl Bench {
             cycles.push(Cycle {
                 length: sync.began.saturating_sub(previous.began),
                 error: delay + previous_delay,
-                is_quiet: reports.is_some_and(|(before, after)| have_same_state(before, after)),
+                is_quiet: reports.map_or(previous.received_tag().is_none(), |(before, after)| {
+                    have_same_state(before, after)
+                }),
+                disk_delay: self.disk_stalls.longest_since(began),
+                starts: self.starts - starts,
+                connections: self.connections(),
                 is_converged: sync.report().is_some_and(is_converged),
                 downloads: self.downloads.count() - downloads,
                 growth_bytes: sync
@@ -85,7 +191,7 @@ impl Bench {
             });
             (previous, previous_delay) = (sync, delay);
         }
-        check(&cycles, self.agent.node.spec.tempo)
+        Ok(cycles)
     }
 }
 

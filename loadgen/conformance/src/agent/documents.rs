@@ -138,6 +138,11 @@ impl Bench {
             .await?
             .agent_version;
         let generation = self.roll_out(&self.new_release(&version)?)?;
+        self.applies_if_trusted(generation).await?;
+        self.reports_unsupported(&self.queue(UNKNOWN)?).await
+    }
+
+    pub(super) async fn applies_if_trusted(&mut self, generation: Generation) -> Check {
         let has_applied = |report: &SyncReport| report.document.applied_generation == generation;
         let is_decided = |report: &SyncReport| match report.document.result {
             // Without a trusted key, the agent rejects every document.
@@ -156,7 +161,7 @@ impl Bench {
             let report = self.decided(generation).await?;
             self.ensure_result(&report, Applied)?;
         }
-        self.reports_unsupported(&self.queue(UNKNOWN)?).await
+        Ok(())
     }
 
     /// A version for which the user gave a binary.

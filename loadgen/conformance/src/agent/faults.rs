@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use fleet_base::process::exchange::Exchange;
+use portal_core::control::OperationStatus;
 use protocol::endpoint::Endpoint::{self, CheckIn, Enroll, Events, Manifest, RotateKey, Sync};
-use protocol::id::{AgentVersion, OperationId};
+use protocol::id::{AgentVersion, Generation, OperationId};
 use record::result::Protocol;
 use scenario::fault::FaultSite;
 use scenario::fault::kind::{Document, Framing, Json};
@@ -23,7 +24,7 @@ use crate::{Check, Finding, ensure, failed, precondition, untested};
 pub(super) const OUTAGE_FAILURES: u32 = 26;
 pub(super) const SHORT_OUTAGES: usize = 24;
 /// The longest request timeout that passes. A tempo need not shorten it.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a rejected agent is watched, in its own seconds. A timer of half an hour still fires within it.
 const IDLE_SECONDS: f64 = 2100.0;
 
@@ -31,6 +32,7 @@ const IDLE_SECONDS: f64 = 2100.0;
 struct Trial {
     endpoint: Endpoint,
     operation: Option<OperationId>,
+    document: Option<Generation>,
 }
 
 impl Bench {
@@ -105,18 +107,20 @@ impl Bench {
             }
         }
         let mut operation = None;
+        let mut document = None;
         match (endpoint, version, &samples[0].fault) {
             (CheckIn, ..) => self.change_site()?,
             (RotateKey, ..) => operation = Some(self.queue(ROTATE)?),
             (Events, ..) => operation = Some(self.queue(UNKNOWN)?),
             (Manifest, Some(version), _) | (_, Some(version), Fault::Document(_)) => {
-                self.roll_out(&self.new_release(version)?)?;
+                document = Some(self.roll_out(&self.new_release(version)?)?);
             }
             _ => {}
         }
         Ok(Trial {
             endpoint,
             operation,
+            document,
         })
     }
 
@@ -152,7 +156,9 @@ impl Bench {
         let after = format!("after {cause} {} request", trial.endpoint.label());
         match (trial.endpoint, &trial.operation, sample.demand) {
             (CheckIn, ..) => return self.checks_in_again(&after, sample, last).await,
-            (Manifest, _, Demand::Retry) => {
+            (Manifest, _, demand)
+                if demand == Demand::Retry || (sample.is_transient() && self.injections() == 1) =>
+            {
                 let is_done = |_: &Self, it: &Exchange| it.is(Manifest) && it.outcome.is_success();
                 self.expect(&format!("another attempt {after}"), is_done)
                     .await?;
@@ -167,12 +173,30 @@ impl Bench {
         self.syncs_again(&after).await
     }
 
+    /// Waits until the work that the fault interrupted has ended as it would have without it.
+    async fn completes(&mut self, trial: &Trial) -> Check {
+        match (trial.endpoint, &trial.operation, trial.document) {
+            (RotateKey, Some(id), _) => self.ends_as(id, OperationStatus::Succeeded).await,
+            (Events, Some(id), _) => self.reports_unsupported(id).await,
+            (Manifest, _, Some(generation)) => self.applies_if_trusted(generation).await,
+            _ => Ok(()),
+        }
+    }
+
     /// Only an unavailable portal leaves no legal reason to reject a later document or to hold back an operation.
     async fn resumes_work(&mut self, sample: &Sample) -> Check {
-        if sample.demand == Demand::Retry && self.agent.node.spec.protocol == Protocol::Pbx {
-            self.still_works().await?;
+        match self.agent.node.spec.protocol {
+            Protocol::CheckIn => self.takes_new_snapshot().await,
+            Protocol::Pbx if sample.demand == Demand::Retry => {
+                self.still_works().await?;
+                let retry = self.short_outage::<1>(&sample.at_sync()).await;
+                with_context(
+                    retry.map(drop),
+                    ", since a recovery resets the backoff (ANS-10)",
+                )
+            }
+            Protocol::Pbx => Ok(()),
         }
-        Ok(())
     }
 
     pub(super) async fn syncs_again(&mut self, after: &str) -> Check {
@@ -225,7 +249,13 @@ pub(super) async fn recovers(bench: &mut Bench, sample: &Sample, endpoints: &[En
         }
         let trial = bench.provoke(&[sample], Some(1), endpoint, version.as_ref())?;
         match bench.met(&trial).await? {
-            Some(exchange) => bench.recovered(&trial, sample, &exchange).await?,
+            Some(exchange) => {
+                bench.recovered(&trial, sample, &exchange).await?;
+                if sample.is_transient() {
+                    let context = format!(", after one failed {} request", endpoint.label());
+                    with_context(bench.completes(&trial).await, &context)?;
+                }
+            }
             None => missed.push(endpoint.label()),
         }
         bench.clear();
@@ -238,7 +268,11 @@ pub(super) async fn outlasts(bench: &mut Bench, samples: &[&Sample], endpoint: E
     let deadline = bench.outage_deadline();
     let version = bench.prepare(endpoint, samples).await?;
     if samples[0].fault.site() == FaultSite::Connection {
-        return connections::outage(bench, samples, endpoint, OUTAGE_FAILURES, deadline).await;
+        connections::outage(bench, samples, endpoint, OUTAGE_FAILURES, deadline).await?;
+        return with_context(
+            bench.resumes_work(samples[0]).await,
+            ", after its requests could not connect",
+        );
     }
     let trial = bench.provoke(samples, None, endpoint, version.as_ref())?;
     let Some(mut last) = bench.met(&trial).await? else {
@@ -308,7 +342,7 @@ pub(super) async fn recovers_repeatedly(
 }
 
 /// Appends to what a failed check expected.
-fn with_context(check: Check, context: &str) -> Check {
+pub(super) fn with_context(check: Check, context: &str) -> Check {
     check.map_err(|finding| match finding {
         Finding::Failed { expected, received } => failed(expected + context, received),
         untested => untested,

@@ -56,7 +56,7 @@ impl Bench {
         .map(drop)
     }
 
-    async fn ends_as(&mut self, id: &OperationId, expected: OperationStatus) -> Check {
+    pub(super) async fn ends_as(&mut self, id: &OperationId, expected: OperationStatus) -> Check {
         self.ended(id).await?;
         let stored = self.portal.control().operation(id).map_err(untested)?;
         let message = stored

@@ -6,10 +6,14 @@ use std::time::Duration;
 use fleet_base::process::clock::FakeClock;
 use fleet_base::process::command::Build;
 use fleet_base::process::host::has_started_k3s;
+use fleet_base::process::storage::Storage;
+use portal_core::control::OperationStatus;
 use protocol::endpoint::Endpoint::Sync;
 use protocol::id::AgentVersion;
 use protocol::pbx::call::Request;
 use protocol::pbx::sync::DocumentResult::ManifestRejected;
+use scenario::internal::NodeUse;
+use serde_json::json;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{Instant, timeout};
 
@@ -79,16 +83,43 @@ impl Probe {
         .await
     }
 
-    /// Whether the agent treats its directory as its node. No other may be asked to restore a cluster.
-    pub async fn uses_node(&self) -> Option<bool> {
-        self.ask(Duration::from_mins(2), async |bench| {
+    /// How much of the stand-in node the agent uses. Only one that starts its k3s may be asked to restore a cluster.
+    /// Any other gets a document if the scenario `needs_api`.
+    pub async fn node_use(&self, needs_api: bool) -> Option<NodeUse> {
+        self.ask(Duration::from_mins(3), async |bench| {
             for _ in 0..2 {
                 bench.synced().await?;
                 if has_started_k3s(bench.agent.node.directory()) {
-                    return Ok(true);
+                    return Ok(NodeUse::Whole);
                 }
             }
-            Ok(false)
+            let has_called = |bench: &Bench| bench.agent.node.api.requests().served > 0;
+            if needs_api && !has_called(bench) {
+                bench.deliver_document().await?;
+            }
+            Ok(if has_called(bench) {
+                NodeUse::Api
+            } else {
+                NodeUse::None
+            })
+        })
+        .await
+    }
+
+    /// Whether a snapshot ends as `failed`, as it must if the agent finds no k3s.
+    pub async fn fails_snapshots(&self) -> Option<bool> {
+        self.ask(Duration::from_mins(3), async |bench| {
+            let node = &bench.agent.node;
+            let roots = [(node.spec.cluster.clone(), vec![node.directory().to_owned()])];
+            let storage = Storage::redirect(&mut bench.scenario).map_err(untested)?;
+            storage
+                .serve(&mut bench.portal, &roots.into())
+                .map_err(untested)?;
+            bench.deliver_document().await?;
+            let id = bench.queue_with("snapshot.save", &json!({"name": "trial"}))?;
+            bench.ended(&id).await?;
+            let stored = bench.portal.control().operation(&id).map_err(untested)?;
+            Ok(stored.state == OperationStatus::Failed)
         })
         .await
     }
@@ -129,5 +160,13 @@ impl Probe {
             Ok(bench.decided(generation).await?.document.result == ManifestRejected)
         })
         .await
+    }
+}
+
+impl Bench {
+    async fn deliver_document(&mut self) -> Check {
+        let version = self.reported("a sync", |_| true).await?.agent_version;
+        let generation = self.roll_out(&self.new_release(&version)?)?;
+        self.decided(generation).await.map(drop)
     }
 }

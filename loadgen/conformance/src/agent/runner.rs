@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::bench::{Bench, IGNORES_TEMPO};
 use super::probe::{DISTINCT_TEMPO, Probe};
+use super::routine::Routine;
 use super::{AgentCase, SuiteEvent, SuiteOptions};
 use crate::outcome::CaseOutcome;
 use crate::{Check, Finding, untested};
@@ -36,6 +37,7 @@ pub(super) struct Runner {
     stalls: Stalls,
     disk_stalls: Stalls,
     ignores_tempo: OnceCell<Option<bool>>,
+    usual_routine: OnceCell<Option<Routine>>,
 }
 
 impl Runner {
@@ -49,6 +51,7 @@ impl Runner {
             stalls: Stalls::default(),
             disk_stalls: Stalls::default(),
             ignores_tempo: OnceCell::new(),
+            usual_routine: OnceCell::new(),
             build,
             options,
             events,
@@ -67,13 +70,42 @@ impl Runner {
     pub(super) async fn bench(&self, only_case: Option<&AgentCase>) -> Result<Bench, NotStarted> {
         let (name, may_update) = (
             only_case.map(|it| it.id),
-            only_case.is_none_or(|it| !it.is_generated),
+            only_case.is_none_or(|it| it.may_update),
         );
         let build = Arc::clone(&self.build);
         let mut bench =
             Bench::new(name, may_update, build, &self.options, self.events.clone()).await?;
-        bench.stalls = self.stalls.clone();
+        self.share_delays(&mut bench);
         Ok(bench)
+    }
+
+    fn share_delays(&self, bench: &mut Bench) {
+        bench.stalls = self.stalls.clone();
+        bench.disk_stalls = self.disk_stalls.clone();
+    }
+
+    /// The routine of an agent that meets no fault. It is measured once, and only if a case asks for it, since many faults come
+    /// before an agent has a routine of its own.
+    async fn usual_routine(&self) -> Option<&Routine> {
+        let measure = async || {
+            self.build.command.as_ref()?;
+            let mut options = self.options.clone();
+            options.listen.set_port(0);
+            let build = Arc::clone(&self.build);
+            let bench = Bench::new(
+                Some("no-fault"),
+                false,
+                build,
+                &options,
+                self.events.clone(),
+            );
+            let mut bench = bench.await.ok()?;
+            self.share_delays(&mut bench);
+            let routine = bench.undisturbed_routine().await;
+            discard(bench);
+            routine.ok()
+        };
+        self.usual_routine.get_or_init(measure).await.as_ref()
     }
 
     /// Starts the agents in order. One that has no bench yet has a single case.
@@ -147,7 +179,7 @@ impl Runner {
         bench.clear();
         let started = Instant::now();
         let check = match (case.check)(bench).await {
-            Ok(()) => bench.settle().await,
+            Ok(()) => bench.settle(Box::pin(self.usual_routine())).await,
             finding => finding,
         };
         let undecided = bench.undecided.take();

@@ -99,7 +99,7 @@ impl Bench {
     }
 
     /// Converts real time to the agent's seconds.
-    fn unscaled(&self, time: Duration) -> f64 {
+    pub(super) fn unscaled(&self, time: Duration) -> f64 {
         time.as_secs_f64() / self.agent.node.spec.tempo
     }
 
@@ -135,7 +135,7 @@ impl Bench {
     }
 
     /// The waits after each of `N` failures in a row, in a new outage.
-    async fn short_outage<const N: usize>(&mut self, fault: &Value) -> Check<[Wait; N]> {
+    pub(super) async fn short_outage<const N: usize>(&mut self, fault: &Value) -> Check<[Wait; N]> {
         let mut latest = self.begin_outage(fault, Some(N as u32)).await?;
         let mut waits = [Wait::new(0.0, 0.0); N];
         for wait in &mut waits {

@@ -10,7 +10,7 @@ use fleet_conformance::internal::{Probe, SuiteOptions};
 use protocol::dialect::Dialect;
 use record::Micros;
 use record::result::Protocol;
-use scenario::internal::{Scenario, TEST_BUILDS};
+use scenario::internal::{NodeUse, Scenario, TEST_BUILDS};
 use tokio::runtime::Runtime;
 
 /// Probes the agent, changes the scenario, and describes the changes.
@@ -39,29 +39,31 @@ pub(super) fn adapt(
                 .to_owned(),
         ]);
     };
-    let (ignores_tempo, rejects_manifests, uses_node, has_own_clock) = runtime.block_on(async {
-        tokio::join!(
-            async {
-                if tempo < 1.0 {
-                    probe.ignores_tempo().await
-                } else {
-                    Some(false)
-                }
-            },
-            async {
-                if scenario.needs_manifests() {
-                    probe.rejects_manifests(&version).await
-                } else {
-                    None
-                }
-            },
-            async { scenario.needs_node() && probe.uses_node().await == Some(true) },
-            async { scenario.moves_clocks() && probe.follows_fake_clock().await == Some(true) },
-        )
-    });
+    let (ignores_tempo, rejects_manifests, (node_use, fails_snapshots), has_own_clock) = runtime
+        .block_on(async {
+            tokio::join!(
+                async {
+                    if tempo < 1.0 {
+                        probe.ignores_tempo().await
+                    } else {
+                        Some(false)
+                    }
+                },
+                async {
+                    if scenario.needs_manifests() {
+                        probe.rejects_manifests(&version).await
+                    } else {
+                        None
+                    }
+                },
+                probe_node(scenario, &probe),
+                async { scenario.moves_clocks() && probe.follows_fake_clock().await == Some(true) },
+            )
+        });
     scenario.processes.rejects_manifests = rejects_manifests == Some(true);
 
-    scenario.processes.uses_node = uses_node;
+    scenario.processes.node_use = node_use;
+    scenario.processes.fails_snapshots = fails_snapshots;
     scenario.processes.has_own_clock = has_own_clock;
     check_updates(scenario, build)?;
 
@@ -73,6 +75,11 @@ pub(super) fn adapt(
             messages.push(format!(
                 "the agent has version {version}, which replaces {first} in the scenario"
             ));
+        }
+    }
+    for version in scenario.own_rollbacks() {
+        if build.updates.contains_key(&version) {
+            scenario.cut_off(&version).map_err(refuse)?;
         }
     }
     messages.extend(scenario.widen_empty_operations());
@@ -105,6 +112,22 @@ pub(super) fn adapt(
     Ok(messages)
 }
 
+/// How much of the stand-in node the agent uses, and whether its snapshots fail without that node's k3s.
+async fn probe_node(scenario: &Scenario, probe: &Probe) -> (NodeUse, bool) {
+    if !scenario.needs_node() {
+        return (NodeUse::None, false);
+    }
+    let node_use = probe
+        .node_use(scenario.needs_api())
+        .await
+        .unwrap_or_default();
+    let needs_trial = node_use != NodeUse::Whole && scenario.saves_snapshots();
+    (
+        node_use,
+        needs_trial && probe.fails_snapshots().await == Some(true),
+    )
+}
+
 fn refuse(error: impl std::fmt::Display) -> NotStarted {
     NotStarted::Usage(vec![format!("--command: {error}")])
 }
@@ -117,7 +140,7 @@ fn check_updates(scenario: &Scenario, build: &Build) -> Result<(), NotStarted> {
         .filter(|it| !build.updates.contains_key(**it));
     let mut lacking =
         Vec::from_iter(missing.map(|it| format!("a build of version {it} (--update {it}=FILE)")));
-    if (processes.uses_node || !lacking.is_empty()) && !build.is_installed() {
+    if (processes.node_use == NodeUse::Whole || !lacking.is_empty()) && !build.is_installed() {
         lacking.push(
             "an older build that can replace itself (--install FILE, and {binary} in the command)"
                 .to_owned(),

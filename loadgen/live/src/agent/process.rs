@@ -1,5 +1,6 @@
 //! The lifecycle of an agent that is a real process. A power cut is a SIGKILL.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use fleet_base::process::node::Node;
 use fleet_base::process::stalls::{Lateness, Stalls, significant_delay};
 use fleet_base::process::{Event, Supervisor};
 use fleet_sim::faults::NodeFaults;
+use protocol::id::AgentVersion;
 use record::result::Protocol;
 use record::series::Gauge;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -36,6 +38,9 @@ pub(crate) struct ProcessAgent {
     pub(crate) build: Arc<Build>,
     pub(crate) recorder: AgentRecorder,
     pub(crate) host: Option<Host>,
+    pub(crate) uses_api: bool,
+    /// The defective versions whose rollback counts as tested only once the agent has shown that it installed them.
+    pub(crate) unconfirmed: BTreeSet<AgentVersion>,
     pub(crate) faults: NodeFaults,
     pub(crate) clock_offset_ms: Box<dyn Fn() -> i64 + Send + Sync>,
     pub(crate) stalls: Stalls,
@@ -70,7 +75,7 @@ impl ProcessAgent {
         outages.mark_unchanged();
         let mut ticks = interval(TICK.mul_f64(agent.node.spec.tempo).clamp(TICK_MIN, TICK));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let needs_ticks = host.is_some() || agent.node.clock.is_some();
+        let needs_ticks = self.uses_api || agent.node.clock.is_some();
         loop {
             if agent.node.has_command()
                 && let Err(error) = self.update_node(&mut agent, host.as_mut())
@@ -106,13 +111,15 @@ impl ProcessAgent {
         {
             agent.monitor.clock_jumped();
         }
-        let Some(host) = host else { return Ok(()) };
+        if !self.uses_api {
+            return Ok(());
+        }
         let now = self.context.clock.now().monotonic;
         let is_down = self
             .faults
             .is_api_down(&self.spec.node, &self.spec.cluster, now);
         agent.node.spec.kubernetes.set_down(is_down);
-        host.update(agent)
+        host.map_or(Ok(()), |host| host.update(agent))
     }
 
     fn record(&self, agent: &mut Supervisor, event: io::Result<(Event, Checks)>) {
@@ -149,8 +156,13 @@ impl ProcessAgent {
                 let offered = agent.monitor.pending_update();
                 let update = offered.filter(|version| self.build.updates.contains_key(*version));
                 let lateness = self.lateness(agent, exchange);
+                let tried = self
+                    .unconfirmed
+                    .iter()
+                    .filter(|it| agent.monitor.has_tried(it));
+                let attempted = tried.chain(offered.filter(|it| !self.unconfirmed.contains(*it)));
                 self.recorder.with_collector(|collector, index| {
-                    if let Some(version) = offered {
+                    for version in attempted {
                         collector.process_offered(version);
                     }
                     collector.process_exchange(

@@ -7,7 +7,7 @@ use agent_core::pbx::durable::{Durable, IdleReason};
 use agent_core::time::{Monotonic, Now};
 use fleet_sim::internal::DatastoreEvent;
 use protocol::endpoint::Endpoint;
-use protocol::id::AgentId;
+use protocol::id::{AgentId, AgentVersion};
 use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{AddonState, DocumentResult, OperationState};
 use record::Micros;
@@ -183,16 +183,7 @@ impl MetricsCollector {
                     .or_default();
                 self.set_updating(index, true, at);
             }
-            LogEvent::Updated { version } => {
-                let previous = self.agents[index].updated.replace(version.clone());
-                let previous_count =
-                    previous.and_then(|it| self.fleet.updated.get_mut(it.as_str()));
-                if let Some(agents) = previous_count {
-                    *agents -= 1;
-                }
-                *self.fleet.updated.entry(version.to_string()).or_default() += 1;
-                self.set_updating(index, false, at);
-            }
+            LogEvent::Updated { version } => self.count_update(index, version, at),
             LogEvent::UpdateFailed { .. } => self.set_updating(index, false, at),
             LogEvent::Enrolled { .. } => {
                 let agent = &mut self.agents[index];
@@ -253,6 +244,16 @@ impl MetricsCollector {
             }
             _ => {}
         }
+    }
+
+    /// Counts the agent for this version instead of its previous one.
+    pub(super) fn count_update(&mut self, index: usize, version: &AgentVersion, at: Micros) {
+        let previous = self.agents[index].updated.replace(version.clone());
+        if let Some(agents) = previous.and_then(|it| self.fleet.updated.get_mut(it.as_str())) {
+            *agents -= 1;
+        }
+        *self.fleet.updated.entry(version.to_string()).or_default() += 1;
+        self.set_updating(index, false, at);
     }
 
     pub(super) fn handle_wake(&mut self, index: usize, wake: Option<Wake>) {

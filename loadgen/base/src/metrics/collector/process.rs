@@ -80,7 +80,7 @@ impl MetricsCollector {
             self.waive_recoveries(index, started);
         }
         if let Some(report) = exchange.report() {
-            self.process_reported(index, report, started);
+            self.process_reported(index, report, outcome, started);
         }
         if let Some(request) = &exchange.request {
             self.handle_request(
@@ -147,7 +147,13 @@ impl MetricsCollector {
         self.set_updating(index, update.is_some(), at);
     }
 
-    fn process_reported(&mut self, index: usize, report: &SyncReport, at: Micros) {
+    fn process_reported(
+        &mut self,
+        index: usize,
+        report: &SyncReport,
+        outcome: Outcome,
+        at: Micros,
+    ) {
         let agent = &mut self.agents[index];
         if !std::mem::replace(&mut agent.set_up, true) {
             agent.gap_started_at = Some(at);
@@ -158,18 +164,16 @@ impl MetricsCollector {
             let offset_ms = report.clock_offset_ms;
             self.remember_log_event(index, &LogEvent::ClockCorrected { offset_ms }, at);
         }
-        if self
-            .histories
-            .version(index)
-            .is_some_and(|it| *it != report.agent_version)
-        {
-            self.handle_log_event(
-                index,
-                &LogEvent::Updated {
-                    version: report.agent_version.clone(),
-                },
-                at,
-            );
+        let version = &report.agent_version;
+        let Some(previous) = self.histories.version(index).filter(|it| *it != version) else {
+            return;
+        };
+        // Neither a version on trial nor a rollback is a committed update.
+        if outcome.is_success() && report.update.rolled_back_from.as_ref() != Some(previous) {
+            let version = version.clone();
+            self.handle_log_event(index, &LogEvent::Updated { version }, at);
+        } else {
+            self.count_update(index, version, at);
         }
     }
 

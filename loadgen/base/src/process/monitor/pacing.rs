@@ -92,6 +92,11 @@ impl Pacing {
         *self = Self::new(self.tempo);
     }
 
+    /// An agent may repeat its whole cycle after a backoff, and so sync early.
+    pub(super) fn download_failed(&mut self) {
+        self.sync_budget_until = Duration::ZERO;
+    }
+
     /// A correction that the agent has just made may be wrong now, and a timestamp may come again.
     pub(super) fn clock_jumped(&mut self) {
         self.failures
