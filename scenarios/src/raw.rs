@@ -537,7 +537,7 @@ form! {
     pub(crate) struct Throughput {
         /// The endpoint.
         endpoint: Endpoint, required;
-        /// The outcome to count, or "all" to limit the load on the portal. Default: successes.
+        /// An outcome as in `count`, or "all" to limit the load on the portal. Default: successes.
         outcome: Outcomes, optional;
         /// The minimum requests per second, fleet-wide.
         at_least: Rate, optional;

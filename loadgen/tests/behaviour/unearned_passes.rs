@@ -64,6 +64,20 @@ fn a_timeout_exceeds_a_latency_limit_unless_the_scenario_dropped_the_response() 
 }
 
 #[test]
+fn quick_errors_alone_do_not_meet_a_latency_limit() {
+    let steps = inject("proxy", "3m", "fault.page = 502")
+        + &inject("slow", "3m", "fault.delay = '5s', when.node = 'a-1'");
+    let dir = scenario(
+        &steps,
+        &[
+            "latency = { of = 'response', percentile = 50, at_most = '1s', from = '185s', to = '5m' }",
+        ],
+    );
+    dir.call(SIM);
+    assert_eq!(verdicts(&dir), [NoData]);
+}
+
+#[test]
 fn a_live_portal_that_stops_responding_fails_a_latency_limit() {
     let dir = TestDir::with_scenario(&small_scenario(
         "[[timeline]]\nat = '1s'\ndo.inject = { name = 'slow', fault.delay = '40s' }\n\

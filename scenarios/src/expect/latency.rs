@@ -65,12 +65,13 @@ impl Latencies {
 }
 
 impl Expected {
-    /// `None` if this is not a latency expectation, or its time range is empty.
+    /// `None` if this is not a latency expectation, or it has no requests.
     pub(super) fn latencies(&self, evidence: &Evidence<'_>) -> Option<Latencies> {
         let Expected::Latency {
             of,
             endpoint,
             outcome,
+            percentile,
             at_most,
             ..
         } = *self
@@ -82,24 +83,26 @@ impl Expected {
         let select = |is_selected: &dyn Fn(Outcome) -> bool| {
             Latencies::new(durations(samples, of, endpoint, is_selected), limit)
         };
-        let mut worst = select(&|it| it == outcome.unwrap_or(Outcome::Ok));
+        let narrow = select(&|it| it == outcome.unwrap_or(Outcome::Ok));
         if outcome.is_some() {
-            return Some(worst);
+            return Some(narrow);
         }
-        let slow_successes = worst.slow();
         let overdue = waits(samples, of, endpoint).above(limit);
-        for mut wider in [
-            select(&Outcome::is_success),
-            select(&|it| it.class() == Class::Answered),
-        ] {
-            wider.other_responses = wider.slow() - slow_successes;
+        let widen = |mut wider: Latencies| {
+            wider.other_responses = wider.slow() - narrow.slow();
             wider.unanswered = overdue.count();
             wider.durations.add(&overdue);
-            if wider.slow_share() > worst.slow_share() {
-                worst = wider;
-            }
-        }
-        Some(worst)
+            wider
+        };
+        let successes = widen(select(&Outcome::is_success));
+        let responses = widen(select(&|it| it.class() == Class::Answered));
+        // Errors can only cause a failure. Without any success, there is no data.
+        let responses = Some(responses).filter(|it| it.percentile(percentile) > Some(limit));
+        let sets = responses
+            .into_iter()
+            .chain([successes, narrow])
+            .filter(|it| it.total() > 0);
+        sets.max_by(|a, b| a.slow_share().total_cmp(&b.slow_share()))
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use record::outcome::Outcome;
 use record::series::FULL_RESOLUTION_MAX;
+use serde_json::{Value, json};
 
 use super::expectation::{Expectation, Expected, Outcomes};
 use super::parse_limit::{Bounded, check_can_fail, check_nonzero_share, exactly_one, parse_limit};
@@ -12,7 +13,7 @@ use super::time_range::report_after_end;
 use super::written::WrittenExpectation;
 use super::{PeakLimit, Time, TimeRange};
 use crate::form::leaf::{Count, Percentile, Positive, Span, duration_text, impl_keyword, labels};
-use crate::form::{Located, Reader, Slot};
+use crate::form::{FromToml as _, Located, Reader, Slot};
 use crate::population::AgentCounts;
 use crate::raw;
 use crate::share::Share;
@@ -405,11 +406,20 @@ impl_keyword!(
     ]
 );
 
-impl_keyword!(Outcomes, "outcome", {
-    let single = labels::<Outcome>()
-        .into_iter()
-        .map(|(word, outcome)| (word, Outcomes::Only(outcome)));
-    std::iter::once(("all", Outcomes::All))
-        .chain(single)
-        .collect()
-});
+impl_keyword!(
+    Outcomes,
+    "outcome",
+    {
+        let single = labels::<Outcome>()
+            .into_iter()
+            .map(|(word, outcome)| (word, Outcomes::Only(outcome)));
+        std::iter::once(("all", Outcomes::All))
+            .chain(single)
+            .collect()
+    },
+    outcomes_schema
+);
+
+fn outcomes_schema() -> Value {
+    json!({ "anyOf": [{ "const": "all" }, Outcome::schema()] })
+}
