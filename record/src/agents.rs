@@ -45,9 +45,13 @@ pub struct AgentName {
 }
 
 impl std::fmt::Display for AgentName {
-    /// `n-7 in clu_n-7`. A node's name is unique only within its cluster.
+    /// `n-7 in clu_a`, because a node's name is unique only within its cluster. A cluster that is named after the node is left out.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} in {}", self.node, self.cluster)
+        if self.cluster.strip_prefix("clu_") == Some(&self.node) {
+            f.write_str(&self.node)
+        } else {
+            write!(f, "{} in {}", self.node, self.cluster)
+        }
     }
 }
 

@@ -124,6 +124,12 @@ impl Composition {
         }
     }
 
+    /// The version, if no agent has reported another.
+    pub fn only_version(&self) -> Option<&str> {
+        let first = self.versions.keys().next()?;
+        (self.versions.len() == 1).then_some(first)
+    }
+
     /// The title and the groups of each property that varies.
     pub fn charts(&self) -> Vec<(&'static str, Vec<(&str, &GroupSizes)>)> {
         let mut versions = Vec::from_iter(

@@ -45,9 +45,18 @@ pub struct HistoryEvent {
     pub kind: HistoryEventKind,
     /// A description, without secrets.
     pub text: String,
-    /// For a request or a wait, the duration of the longest occurrence.
+    /// For a request or a wait, the duration of the longest occurrence. For a clock correction, the largest offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub longest: Option<Micros>,
+    /// For a failed request, the longest backoff that followed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backoff: Option<Micros>,
+    /// For a failed request, the longest wait that its `Retry-After` caused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_after: Option<Micros>,
+    /// Whether the agent's version, clock or keys changed. A history drops such an event last.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub milestone: bool,
 }
 
 /// The kind of an event in a history.
@@ -75,7 +84,18 @@ impl HistoryEvent {
             kind,
             text,
             longest: None,
+            backoff: None,
+            retry_after: None,
+            milestone: false,
         }
+    }
+
+    fn absorb(&mut self, repeat: &Self) {
+        self.until = self.until.max(repeat.until);
+        self.count = self.count.saturating_add(repeat.count);
+        self.longest = self.longest.max(repeat.longest);
+        self.backoff = self.backoff.max(repeat.backoff);
+        self.retry_after = self.retry_after.max(repeat.retry_after);
     }
 
     /// The time of the first occurrence, as `62.5 s` or `3 min 2.5 s`.
@@ -103,12 +123,23 @@ impl fmt::Display for HistoryEvent {
             grouped(self.count),
             self.until.format_precisely()
         );
-        match (self.count, self.longest) {
+        let up_to = if self.count > 1 { "up to " } else { "" };
+        if let Some(offset) = self.longest.filter(|_| self.milestone) {
+            write!(f, " by {up_to}{}", offset.format_span())?;
+        }
+        match (self.count, self.longest.filter(|_| !self.milestone)) {
             (0 | 1, None) => Ok(()),
             (0 | 1, Some(duration)) => write!(f, " ({duration})"),
             (_, None) => write!(f, " ({repeats})"),
             (_, Some(longest)) => write!(f, " ({repeats}, longest {longest})"),
+        }?;
+        if let Some(wait) = self.backoff {
+            write!(f, "; backing off for {up_to}{wait}")?;
         }
+        if let Some(wait) = self.retry_after {
+            write!(f, "; waiting {up_to}{wait} for Retry-After")?;
+        }
+        Ok(())
     }
 }
 
@@ -123,35 +154,90 @@ impl AgentHistory {
         }
     }
 
-    /// `n-7 in clu_n-7`, followed by the number of omitted events if there are any.
+    /// The agent's name, followed by the number of omitted events if there are any.
     pub fn title(&self) -> String {
-        let AgentName { cluster, node } = &self.agent;
         match self.omitted {
-            0 => format!("{node} in {cluster}"),
-            omitted => format!("{node} in {cluster} (events omitted: {})", grouped(omitted)),
+            0 => self.agent.to_string(),
+            omitted => format!("{} (events omitted: {})", self.agent, grouped(omitted)),
         }
     }
 
-    /// A copy with at most `limit` entries. It prefers the last two, then problems and timeline steps from both ends, then the
-    /// latest changes of state, then the latest of the rest.
+    /// A copy with at most `limit` entries. It counts a repeated problem on one line. It then prefers changes of version, clock and
+    /// keys, the last two entries, problems and timeline steps from both ends, the latest changes of state, and the latest of the rest.
     #[must_use]
     pub fn abridged(&self, limit: usize) -> Self {
+        self.condensed(limit).selection(limit)
+    }
+
+    /// Like [`Self::abridged`], but longer if milestones would take more than half of the entries.
+    pub(crate) fn brief(&self, limit: usize) -> Self {
+        let condensed = self.condensed(limit);
+        condensed.selection(limit.max(condensed.milestones() + limit / 2))
+    }
+
+    fn milestones(&self) -> usize {
+        self.events.iter().filter(|event| event.milestone).count()
+    }
+
+    /// If there are more than `limit` entries, merges equal problems that no milestone or timeline step separates. Equal milestones are
+    /// merged only if there are many.
+    fn condensed(&self, limit: usize) -> Self {
+        if self.events.len() <= limit {
+            return self.clone();
+        }
+        let merges_milestones = self.milestones() > limit / 2;
+        let mut events = Vec::<HistoryEvent>::new();
+        let mut period_start = 0;
+        for event in &self.events {
+            let candidates = match event.kind {
+                _ if event.milestone && merges_milestones => &mut events[..],
+                HistoryEventKind::Problem => &mut events[period_start..],
+                _ => &mut [],
+            };
+            if let Some(first) = candidates
+                .iter_mut()
+                .find(|it| it.kind == event.kind && it.text == event.text)
+            {
+                first.absorb(event);
+                continue;
+            }
+            events.push(event.clone());
+            if event.milestone || event.kind == HistoryEventKind::Timeline {
+                period_start = events.len();
+            }
+        }
+        Self::new(self.agent.clone(), events, self.omitted)
+    }
+
+    fn selection(&self, limit: usize) -> Self {
         let length = self.events.len();
-        let (mut notable, mut rest): (Vec<usize>, Vec<usize>) = (0..length.saturating_sub(2))
-            .partition(|index| {
-                matches!(
-                    self.events[*index].kind,
-                    HistoryEventKind::Problem | HistoryEventKind::Timeline
+        let is_last = |index: usize| index + 2 >= length;
+        // Ranking them separately keeps many steps from displacing all problems.
+        let [problems, steps] =
+            [HistoryEventKind::Problem, HistoryEventKind::Timeline].map(|kind| {
+                Vec::from_iter(
+                    (0..length)
+                        .filter(|index| !is_last(*index) && self.events[*index].kind == kind),
                 )
             });
-        let room = limit.saturating_sub(2);
-        if notable.len() > room {
-            notable.drain(room.div_ceil(2)..notable.len() - room / 2);
-        }
-        rest.sort_by_key(|index| self.events[*index].kind == HistoryEventKind::State);
-        rest.drain(..rest.len().saturating_sub(room - notable.len()));
-        let last = length.saturating_sub(limit.min(2))..length;
-        let mut shown: Vec<usize> = notable.into_iter().chain(rest).chain(last).collect();
+        let mut shown = Vec::from_iter(0..length);
+        shown.sort_by_key(|&index| {
+            let event = &self.events[index];
+            let from_end = length - index;
+            let notable = if event.kind == HistoryEventKind::Problem {
+                &problems
+            } else {
+                &steps
+            };
+            match notable.binary_search(&index) {
+                _ if event.milestone => (0, from_end),
+                _ if is_last(index) => (1, from_end),
+                Ok(position) => (2, position.min(notable.len() - 1 - position)),
+                Err(_) if event.kind == HistoryEventKind::State => (3, from_end),
+                Err(_) => (4, from_end),
+            }
+        });
+        shown.truncate(limit);
         shown.sort_unstable();
         let hidden = (0..length).filter(|index| shown.binary_search(index).is_err());
         Self {
@@ -218,7 +304,7 @@ mod tests {
                 } else {
                     Routine
                 };
-                HistoryEvent::new(Micros(at), kind, String::new())
+                HistoryEvent::new(Micros(at), kind, at.to_string())
             };
             let agent = AgentName {
                 cluster: "c".to_owned(),
@@ -237,5 +323,35 @@ mod tests {
         updated.events[5].kind = HistoryEventKind::State;
         assert_eq!(times(updated.abridged(5)), [3, 5, 17, 18, 19]);
         assert_eq!(history(&[3]).abridged(20), history(&[3]));
+    }
+
+    #[test]
+    fn brief_history_keeps_every_milestone_among_many_problems() {
+        let events = (0..20).flat_map(|number| {
+            let at = Micros::from_seconds(number);
+            let milestone = |text| HistoryEvent {
+                milestone: true,
+                ..HistoryEvent::new(at, HistoryEventKind::State, text)
+            };
+            [
+                HistoryEvent::new(at, Problem, format!("failure {number}")),
+                milestone(format!("runs agent 1.{number}.0")),
+                HistoryEvent {
+                    longest: Some(at),
+                    ..milestone("clock is behind".to_owned())
+                },
+            ]
+        });
+        let agent = AgentName {
+            cluster: "c".to_owned(),
+            node: "n".to_owned(),
+        };
+        let brief = AgentHistory::new(agent, events.collect(), 0).brief(12);
+        assert_eq!((brief.milestones(), brief.omitted), (21, 14));
+        assert_eq!(brief.events[0].text, "failure 0");
+        assert_eq!(
+            brief.events[2].to_string(),
+            "clock is behind by up to 19 s (20 times until 19.0 s)"
+        );
     }
 }

@@ -31,6 +31,9 @@ const KINDS: [HistoryEventKind; 3] = [
     HistoryEventKind::Problem,
 ];
 
+/// Encoded in place of an index into [`KINDS`].
+const MILESTONE: usize = KINDS.len();
+
 /// The histories of a collector's agents, by index. An agent that is not registered has no history, and its events are ignored:
 /// the copy of a collector for an interim evaluation has the agents without their histories.
 #[derive(Debug, Clone, Default)]
@@ -74,6 +77,15 @@ pub struct Event<'a> {
     pub duration: Micros,
     /// Whether other agents are likely to have the same text.
     pub is_common: bool,
+    /// See [`HistoryEvent::milestone`]. Its kind is `State`.
+    pub is_milestone: bool,
+}
+
+/// An agent's wait after a failed request.
+#[derive(Debug, Clone, Copy)]
+pub enum Wait {
+    Backoff(Micros),
+    RetryAfter(Micros),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +106,9 @@ struct Entry<'a> {
     last: u64,
     count: u64,
     longest: u64,
+    backoff: u64,
+    retry_after: u64,
+    is_milestone: bool,
 }
 
 impl Histories {
@@ -141,8 +156,35 @@ impl Histories {
         };
         self.push(
             index,
-            Entry::new(event.at, event.kind, text, event.duration),
+            Entry {
+                is_milestone: event.is_milestone,
+                ..Entry::new(event.at, event.kind, text, event.duration)
+            },
         );
+    }
+
+    /// Adds a wait to the request that failed at `failed_at`. Returns `false` if the history has no such request.
+    pub fn add_wait(&mut self, index: usize, failed_at: Micros, wait: Wait) -> bool {
+        let Some(history) = self.agents.get_mut(index) else {
+            return false;
+        };
+        let bytes = history.bytes.clone();
+        let mut entries = Vec::from_iter(decode(&bytes));
+        // The agent's warnings about a response have its time, but no duration.
+        let Some(failure) = entries.iter_mut().rfind(|entry| {
+            entry.kind == HistoryEventKind::Problem
+                && entry.last == failed_at.0 / 1_000
+                && entry.longest > 0
+        }) else {
+            return false;
+        };
+        let (longest, duration) = match wait {
+            Wait::Backoff(duration) => (&mut failure.backoff, duration),
+            Wait::RetryAfter(duration) => (&mut failure.retry_after, duration),
+        };
+        *longest = duration.0.div_ceil(1_000).max(*longest);
+        history.store(entries, &mut self.scratch);
+        true
     }
 
     fn push(&mut self, index: usize, entry: Entry<'_>) {
@@ -188,7 +230,11 @@ impl Histories {
             };
             let mut event = HistoryEvent::new(Micros::from_ms(entry.first), entry.kind, text);
             (event.until, event.count) = (Micros::from_ms(entry.last), entry.count);
-            event.longest = (entry.longest > 0).then(|| Micros::from_ms(entry.longest));
+            let duration = |ms| (ms > 0).then(|| Micros::from_ms(ms));
+            event.longest = duration(entry.longest);
+            event.backoff = duration(entry.backoff);
+            event.retry_after = duration(entry.retry_after);
+            event.milestone = entry.is_milestone;
             event
         });
         Some((events.collect(), history.omitted.into()))
@@ -220,12 +266,13 @@ impl History {
         let repeats = std::mem::take(&mut self.repeats);
         if let Some(request) = repeats.request.filter(|_| repeats.count > 0) {
             let entry = Entry {
-                kind: HistoryEventKind::Routine,
-                text: Text::Request(request.into()),
-                first: repeats.last,
-                last: repeats.last,
                 count: repeats.count.into(),
-                longest: repeats.longest.into(),
+                ..Entry::new(
+                    Micros::from_ms(repeats.last),
+                    HistoryEventKind::Routine,
+                    Text::Request(request.into()),
+                    Micros::from_ms(repeats.longest.into()),
+                )
             };
             self.append(entry, scratch);
         }
@@ -243,9 +290,14 @@ impl History {
                 return self.bytes[tail..].copy_from_slice(scratch);
             }
         }
-        let mut entries: Vec<Entry<'_>> = decode(&self.bytes).collect();
+        let bytes = std::mem::take(&mut self.bytes);
+        let mut entries: Vec<Entry<'_>> = decode(&bytes).collect();
         entries.push(new);
         while collapse_cycle(&mut entries) {}
+        self.store(entries, scratch);
+    }
+
+    fn store(&mut self, mut entries: Vec<Entry<'_>>, scratch: &mut Vec<u8>) {
         let mut tail = encode(&entries, scratch);
         if scratch.len() > BYTES_MAX {
             while scratch.len() > BYTES_AFTER_SHRINKING {
@@ -279,7 +331,7 @@ fn collapse_cycle(entries: &mut Vec<Entry<'_>>) -> bool {
 }
 
 /// Removes one entry, and returns the number of events that are lost. It prefers to count an old entry with an equal one, then to
-/// drop the oldest routine entry, and then the one in the middle. The first problems and the latest events remain.
+/// drop the oldest routine entry, and then the one in the middle. The first problem, the last event and the milestones go last.
 fn shrink(entries: &mut Vec<Entry<'_>>) -> u64 {
     let old = &entries[..entries.len().saturating_sub(RECENT)];
     let duplicate = old.iter().enumerate().find_map(|(index, entry)| {
@@ -295,11 +347,15 @@ fn shrink(entries: &mut Vec<Entry<'_>>) -> u64 {
         .iter()
         .map(|it| it.kind == HistoryEventKind::Problem);
     let first_problem = problems.position(|is_problem| is_problem);
-    let middle = match entries.len() / 2 {
-        middle if Some(middle) == first_problem => middle.saturating_sub(1),
-        middle => middle,
-    };
-    entries.remove(routine.unwrap_or(middle)).count
+    let middle = (0..entries.len()).min_by_key(|&index| {
+        let is_end = Some(index) == first_problem || index + 1 == entries.len();
+        (
+            is_end,
+            entries[index].is_milestone,
+            index.abs_diff(entries.len() / 2),
+        )
+    });
+    entries.remove(routine.or(middle).unwrap_or(0)).count
 }
 
 impl<'a> Entry<'a> {
@@ -311,6 +367,9 @@ impl<'a> Entry<'a> {
             last: at.0 / 1_000,
             count: 1,
             longest: duration.0.div_ceil(1_000),
+            backoff: 0,
+            retry_after: 0,
+            is_milestone: false,
         }
     }
 
@@ -323,6 +382,8 @@ impl<'a> Entry<'a> {
         self.last = self.last.max(other.last);
         self.count += other.count;
         self.longest = self.longest.max(other.longest);
+        self.backoff = self.backoff.max(other.backoff);
+        self.retry_after = self.retry_after.max(other.retry_after);
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -331,7 +392,11 @@ impl<'a> Entry<'a> {
             Text::Shared(number) => (1, number, &[][..]),
             Text::Inline(bytes) => (2, bytes.len(), bytes),
         };
-        let kind = KINDS.iter().position(|it| *it == self.kind).unwrap_or(0);
+        let kind = if self.is_milestone {
+            MILESTONE
+        } else {
+            KINDS.iter().position(|it| *it == self.kind).unwrap_or(0)
+        };
         write_number(out, ((number << 4) | (form << 2) | kind) as u64);
         out.extend_from_slice(inline);
         for number in [self.first, self.longest, self.count] {
@@ -339,6 +404,10 @@ impl<'a> Entry<'a> {
         }
         if self.count > 1 {
             write_number(out, self.last - self.first);
+        }
+        if KINDS.get(kind) == Some(&HistoryEventKind::Problem) {
+            write_number(out, self.backoff);
+            write_number(out, self.retry_after);
         }
     }
 }
@@ -373,13 +442,21 @@ fn decode(mut bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
             1 => 0,
             _ => read_number(&mut bytes)?,
         };
+        let kind = *KINDS.get(header & 3).unwrap_or(&HistoryEventKind::State);
+        let mut read_wait = || match kind {
+            HistoryEventKind::Problem => read_number(&mut bytes),
+            _ => Some(0),
+        };
         Some(Entry {
-            kind: *KINDS.get(header & 3)?,
+            kind,
             text,
             first,
             last: first + span,
             count,
             longest,
+            backoff: read_wait()?,
+            retry_after: read_wait()?,
+            is_milestone: header & 3 == MILESTONE,
         })
     })
 }
@@ -429,6 +506,7 @@ mod tests {
                 text,
                 duration: Micros::ZERO,
                 is_common: true,
+                is_milestone: text.starts_with("runs agent"),
             };
             self.0.event(0, event);
             assert!(self.bytes() <= 1_000, "{} bytes", self.bytes());
@@ -517,5 +595,18 @@ mod tests {
         assert!(lines.last().unwrap().starts_with("1999 é"));
         assert_eq!(agent.count(), 2_001);
         assert_eq!(agent.0.texts.len(), SHARED_TEXTS_MAX);
+    }
+
+    #[test]
+    fn failures_do_not_push_out_milestones() {
+        let mut agent = Agent::new();
+        for number in 0..1_000 {
+            agent.event(Problem, &format!("{number} {}", "x".repeat(150)));
+            if number % 100 == 50 {
+                agent.event(State, &format!("runs agent 1.{number}.0"));
+            }
+        }
+        let (events, _) = agent.0.events(0).unwrap();
+        assert_eq!(events.iter().filter(|it| it.milestone).count(), 10);
     }
 }

@@ -21,8 +21,9 @@ pub use crate::har::{
     HAR_ENTRIES_MAX, HarEntry, HarMessage, RECORDED_BODY_BYTES_MAX, RecordedExchange,
     RecordedMessage, har,
 };
-pub use crate::history_store::{Event, Histories};
+pub use crate::history_store::{Event, Histories, Wait};
 pub use crate::invariant::table::{Definition, Invariant, Precondition, Scope};
+pub use crate::micros::describe_offset;
 pub use crate::panic::Panic;
 pub use crate::plural::pluralize;
 pub use crate::progress_period::ProgressPeriod;

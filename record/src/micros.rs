@@ -152,6 +152,17 @@ impl Micros {
         }
     }
 
+    /// Like `Display`, with days and years for a long time.
+    #[doc(hidden)]
+    pub fn format_span(self) -> String {
+        let days = self.as_seconds() / 86_400.0;
+        match days {
+            730.0.. => three_digits(days / 365.25, "years"),
+            2.0.. => three_digits(days, "days"),
+            _ => self.to_string(),
+        }
+    }
+
     /// Formats a time within a run. Unlike `Display`, it includes seconds even with hours:
     /// `2 h 0 min 10 s`.
     pub fn format_elapsed(self) -> String {
@@ -164,6 +175,17 @@ impl Micros {
             _ => self.to_string(),
         }
     }
+}
+
+/// A clock's offset, as `10 min 28 s ahead` or `3 days behind`.
+#[doc(hidden)]
+pub fn describe_offset(ms: i64) -> String {
+    let size = Micros(ms.unsigned_abs().saturating_mul(1_000));
+    format!(
+        "{} {}",
+        size.format_span(),
+        if ms < 0 { "behind" } else { "ahead" }
+    )
 }
 
 fn three_digits(value: f64, unit: &str) -> String {
@@ -255,5 +277,12 @@ mod tests {
         assert_eq!(Micros(7).since(Micros(5)), Micros(2));
         assert_eq!(Micros(u64::MAX) + Micros(1), Micros(u64::MAX));
         assert_eq!(Micros::from(Duration::MAX), Micros(u64::MAX));
+    }
+
+    #[test]
+    fn offsets_have_a_direction_and_a_fitting_unit() {
+        assert_eq!(describe_offset(628_153), "10 min 28 s ahead");
+        assert_eq!(describe_offset(-259_200_000), "3 days behind");
+        assert_eq!(describe_offset(-1_796_000_523_000), "56.9 years behind");
     }
 }

@@ -35,7 +35,7 @@ pub fn brief_histories(result: &RunResult) -> Vec<String> {
     firsts
         .filter(|(_, history)| seen.insert(history.agent.clone()))
         .take(BRIEF_HISTORIES)
-        .flat_map(|(it, history)| history_lines(&it.text, &history.abridged(BRIEF_EVENTS)))
+        .flat_map(|(it, history)| history_lines(&it.text, &history.brief(BRIEF_EVENTS)))
         .collect()
 }
 

@@ -597,7 +597,7 @@ fn arrivals_can_be_paused_until_all_started() {
     let mut held = snapshot_at(10);
     held.arrivals = Arrivals::Held;
     screen.update(held);
-    for (width, banner) in [(80, "RAMP-UP PAUSED 10 s/2 min"), (40, "PAUSED 10 s/2 min")] {
+    for (width, banner) in [(80, "RAMP-UP PAUSED 0:10/2:00"), (40, "PAUSED 0:10/2:00")] {
         let output = render(&screen, width, 12);
         assert!(output.contains(banner), "{output}");
     }
@@ -740,6 +740,7 @@ fn overview_charts_versions_and_clock_offsets_that_vary() {
     }
     let mut screen = after_one_minute(COLORS);
     screen.set_details(details.clone());
+    insta::assert_snapshot!("versions_at_80x24", render(&screen, 80, 24));
     for (width, height) in [(50, 60), (80, 24), (160, 50)] {
         let output = render(&screen, width, height);
         assert!(
@@ -950,7 +951,7 @@ fn filters_revoked_agents_and_shows_clusters_when_wide() {
     let revoked = press_and_respond(after_one_minute(COLORS), &char_keys("4/revoked"));
     let output = render(&revoked, 80, 24);
     assert!(output.contains("Agents: 30 with /revoked_"), "{output}");
-    assert!(output.contains("nodes-8      revoked"), "{output}");
+    assert!(output.contains("nodes-8     revoked"), "{output}");
     assert!(!output.contains("clu_nodes-8"), "{output}");
     let wide = render(&revoked, 120, 24);
     assert!(wide.contains("clu_nodes-8"), "{wide}");
@@ -979,14 +980,14 @@ fn follow_waits_for_filtered_list() {
 fn frozen_screen_ignores_updates_until_unfrozen() {
     let mut screen = press_keys(after_one_minute(COLORS), "f");
     let frozen = render(&screen, 80, 24);
-    assert!(frozen.contains("FROZEN 60 s/2 min"), "{frozen}");
+    assert!(frozen.contains("FROZEN 1:00/2:00"), "{frozen}");
     screen.update(snapshot_at(61));
     assert_eq!(render(&screen, 80, 24), frozen);
     // Other views show the same frozen snapshot.
     let endpoints = render(&press_keys(screen.clone(), "2"), 80, 24);
-    assert!(endpoints.contains("[2 Endpoints]") && endpoints.contains(" 60 s/2 min"));
+    assert!(endpoints.contains("[2 Endpoints]") && endpoints.contains(" 1:00/2:00"));
     let thawed = render(&press_keys(screen, "f"), 80, 24);
-    assert!(thawed.contains(" 61 s/2 min") && !thawed.contains("FROZEN"));
+    assert!(thawed.contains(" 1:01/2:00") && !thawed.contains("FROZEN"));
 }
 
 #[test]
@@ -1005,7 +1006,7 @@ fn next_key_closes_help() {
 fn ending_run_shows_status() {
     let mut screen = after_one_minute(COLORS);
     screen.set_ending();
-    assert!(render(&screen, 80, 24).contains("ENDING 60 s/2 min"));
+    assert!(render(&screen, 80, 24).contains("ENDING 1:00/2:00"));
 }
 
 #[test]

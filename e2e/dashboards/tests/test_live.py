@@ -104,7 +104,7 @@ def test_portal_page_describes_rules_in_words(start, browser):
     browser.get(page)
     browser.shows("#faults tbody", "response with Content-Type <img src=x>")
     rows = list(zip(*(column(browser, "#faults", number) for number in (4, 5)), strict=True))
-    words = "delay of 1s to 3s on sync requests for nodes n1, web-*, with probability 7 %, up to 2 times per agent"
+    words = "delay of 1 s to 3 s on sync requests for nodes n1, web-*, with probability 7 %, up to 2 times per agent"
     assert (words, "5m") in rows
     assert len(rows) > 20 and browser.all("img") == []
     assert [row for row in rows if re.search(r"[{}]|undefined|NaN|\[object", " ".join(row))] == []

@@ -137,7 +137,7 @@ def test_own_checks_count_across_merged_shards(lab):
     [it.join() for it in shards]
     done = lab.call("loadgen", "merge", "shard0", "shard1", "--out=out")
     assert done.returncode == 1 and "pass    check `json`" in done.stdout
-    assert ": 3 of 4 (whole run)" in done.stdout.splitlines()[-1] and "by nodes-4 in clu_nodes-4" in done.stdout
+    assert ": 3 of 4 (whole run)" in done.stdout.splitlines()[-1] and "by nodes-4" in done.stdout
     (entry,) = json.loads(lab.read("out/failed-1-not-last.har"))["log"]["entries"]
     assert entry["_requestId"] in done.stdout and '"nodes-4"' in entry["request"]["postData"]["text"]
 

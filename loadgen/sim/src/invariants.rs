@@ -120,9 +120,11 @@ impl CheckRecorder<'_> {
         stats.violations += 1;
         if stats.messages.len() < VIOLATION_EXAMPLES_MAX {
             let at_ms = self.now.monotonic.as_ms();
-            stats
-                .messages
-                .insert(format!("{} at {at_ms} ms: {violation}", self.location));
+            stats.messages.insert(format!(
+                "{} at {}: {violation}",
+                self.location,
+                record::Micros::from_ms(at_ms).format_precisely()
+            ));
         }
     }
 }

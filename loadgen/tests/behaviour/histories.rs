@@ -31,7 +31,7 @@ fn output_explains_update_without_release() {
         let output = dir.call(&[command, &["s.toml", "--out", "out"]].concat());
         let verdict = output.assert_verdict(1, "FAIL");
         for part in [
-            "by nodes-1 in clu_nodes-1, ",
+            "by nodes-1, ",
             "no release has agent version 1.5.0",
             "5 agents run 1.4.0",
         ] {
@@ -40,7 +40,7 @@ fn output_explains_update_without_release() {
         let view = dir.call(&["view", "out"]).stdout;
         let page = fs::read_to_string(dir.path("out/report.html")).unwrap();
         for text in [&output.stdout, &view, &page] {
-            for part in ["nodes-1 in clu_nodes-1", "sync: HTTP 426 protocol_too_old"] {
+            for part in ["nodes-1", "sync: HTTP 426 protocol_too_old"] {
                 assert!(text.contains(part), "{part}: {text}");
             }
         }
@@ -128,4 +128,43 @@ fn passing_result_stores_no_history() {
     dir.call(&["sim", "s.toml", "--out", "out"])
         .assert_verdict(0, "PASS");
     assert!(!dir.result().to_text().contains(r#""histor"#));
+}
+
+#[test]
+fn summary_has_one_line_for_a_failure_and_every_change_of_version_clock_and_keys() {
+    let dir = TestDir::with_scenario(
+        r#"
+name = "changes"
+duration = "20m"
+population = [{ name = "nodes", count = 1, node.clock_offset = "-10m" }]
+timeline = [
+  { at = "2m", do.operation = { kind = "agent.rotate_key" } },
+  { at = "4m", do.release = { version = "2026.12.1", agent_version = "1.5.0" } },
+  { at = "5m", do.inject = { name = "old", fault.problem.code = "protocol_too_old", when.endpoint = "sync", lasts = "2m" } },
+  { at = "15m", do.inject = { name = "busy", fault.problem = { code = "too_many_requests", retry_after = "40" } } },
+]
+expect = [{ enrolled = { exactly = 0 } }]
+"#,
+    );
+    let output = dir.call(&["sim", "s.toml", "--out", "out"]);
+    output.assert_verdict(1, "FAIL");
+    for part in [
+        "history of nodes-1 (",
+        "its own clock is behind by 10 min",
+        "keys rotated",
+        "now runs agent 1.5.0 instead of 1.4.0",
+        " for Retry-After",
+    ] {
+        assert!(output.stdout.contains(part), "{part}: {}", output.stdout);
+    }
+    let history = history_text(&dir.result(), 0);
+    assert!(history.contains("naming release 2026.12.1"), "{history}");
+    for line in history.lines().filter(|line| line.contains(" ! ")) {
+        assert!(line.contains("! sync: HTTP 4"), "{history}");
+        assert_eq!(
+            line.contains("HTTP 426"),
+            line.contains("; backing off for "),
+            "{history}"
+        );
+    }
 }

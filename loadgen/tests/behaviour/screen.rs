@@ -276,7 +276,7 @@ fn interrupt_restores_terminal_and_prints_report_130() {
     let check = |trigger: &str| {
         let (dir, mut pty, running) = start_long_run();
         pty.wait_for_screen("[1 Overview]");
-        pty.wait_for_screen("1 s/10 min");
+        pty.wait_for_screen("1/10:00");
         match trigger.strip_prefix('-') {
             Some(_) => running.signal(trigger),
             None => pty.press(trigger),
@@ -305,7 +305,7 @@ fn interrupt_restores_terminal_and_prints_report_130() {
 fn suspend_restores_terminal_and_resume_redraws() {
     let check = |signal: &str, is_catchable: bool| {
         let (_dir, mut pty, running) = start_long_run();
-        pty.wait_for_screen("1 s/10 min");
+        pty.wait_for_screen("1/10:00");
         pty.press("2");
         pty.wait_for_screen("[2 ");
         for _ in 0..2 {
@@ -321,7 +321,7 @@ fn suspend_restores_terminal_and_resume_redraws() {
             pty.clear_output();
             running.signal("-CONT");
             pty.wait_for_output(ENTER_SCREEN);
-            pty.wait_for_screen("/10 min");
+            pty.wait_for_screen("/10:00");
             pty.wait_for_screen("[2 ");
             pty.clear_output();
         }
@@ -342,7 +342,7 @@ fn suspend_restores_terminal_and_resume_redraws() {
 fn fatal_signals_restore_terminal() {
     for (name, signal) in [("-QUIT", Signal::QUIT), ("-ABRT", Signal::ABORT)] {
         let (_dir, mut pty, running) = start_long_run();
-        pty.wait_for_screen("1 s/10 min");
+        pty.wait_for_screen("1/10:00");
         running.signal(name);
         assert_eq!(running.wait_for_signal(), Some(signal.as_raw()), "{name}");
         pty.assert_restored();
@@ -356,13 +356,13 @@ fn fatal_signals_restore_terminal() {
 fn pasted_text_is_discarded() {
     let (_dir, mut pty, running) = start_long_run();
     pty.wait_for_output("\u{1b}[?2004h");
-    pty.wait_for_screen("1 s/10 min");
+    pty.wait_for_screen("1/10:00");
     // This exceeds the terminal's input buffer.
     let pasted = "q2\rQ\n".repeat(3_000);
     pty.press(&format!("\u{1b}[200~{pasted}\u{1b}[201~"));
     pty.press("3");
     pty.wait_for_screen("[3 ");
-    pty.wait_for_screen("/10 min");
+    pty.wait_for_screen("/10:00");
     pty.press("Qrm everything\r");
     let (code, last) = running.wait();
     assert_eq!((code, last.as_str()), (Some(130), INTERRUPTED));
@@ -406,7 +406,7 @@ fn closed_terminal_does_not_end_run_0() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"4s\""));
     let mut pty = Pty::new(80, 24);
     let running = pty.start(&mut dir.loadgen(&RUN));
-    pty.wait_for_screen("1 s/4 s");
+    pty.wait_for_screen("0:01/0:04");
     drop(pty);
     let (code, last) = running.wait();
     assert_eq!((code, &last[..5]), (Some(0), "PASS "), "{last}");
@@ -431,7 +431,7 @@ fn stalled_terminal_does_not_block_result_file() {
 #[test]
 fn snapshot_key_saves_file_next_to_result() {
     let (dir, mut pty, running) = start_long_run();
-    pty.wait_for_screen("1 s/10 min");
+    pty.wait_for_screen("1/10:00");
     // The confirmation appears both in the current view and in the log.
     pty.press("s");
     pty.wait_for_screen("s.json is in out");
@@ -457,18 +457,18 @@ fn follows_agent_and_pauses_arrivals() {
     ));
     let mut pty = Pty::new(80, 24);
     let running = pty.start(&mut dir.loadgen(&[&RUN[..], &["--shards", "2"]].concat()));
-    pty.wait_for_screen("1 s/10 min");
+    pty.wait_for_screen("1/10:00");
     pty.press("4");
     pty.wait_for_screen("Agents: 5");
     // This agent is in the second shard.
     pty.press("/des-5\r");
     pty.wait_for_screen("Agents: 1 with /des-5");
     pty.press("\r");
-    pty.wait_for_screen("Events of nodes-5 in clu_nodes-5");
+    pty.wait_for_screen("Events of nodes-5");
     pty.press("/\u{7f}\u{7f}\u{7f}\u{7f}\u{7f}\u{7f}\r");
     pty.wait_for_screen("Agents: 5 ");
     pty.press("\r");
-    pty.wait_for_screen("Events of nodes-1 in clu_nodes-1");
+    pty.wait_for_screen("Events of nodes-1");
     pty.wait_for_screen("s sync: ok (");
     pty.press("p");
     pty.wait_for_screen("RAMP-UP PAUSED");
@@ -767,15 +767,15 @@ fn start_replay(columns: u16, rows: u16) -> (TestDir, Pty, Running) {
 #[test]
 fn replay_starts_paused_at_end() {
     let (_dir, mut pty, running) = start_replay(80, 24);
-    pty.wait_for_screen("PAUSED 2 s/2 s");
+    pty.wait_for_screen("PAUSED 0:02/0:02");
     pty.wait_for_screen("Expectations: PASS 1 expectation passed");
     pty.wait_for_screen("all agents are enrolled");
     pty.press(" ");
-    pty.wait_for_screen("PLAYING 1 s/2 s");
+    pty.wait_for_screen("PLAYING 0:01/0:02");
     // Playback pauses at the end.
-    pty.wait_for_screen("PAUSED 2 s/2 s");
+    pty.wait_for_screen("PAUSED 0:02/0:02");
     pty.press("\u{1b}[H");
-    pty.wait_for_screen("PAUSED 1 s/2 s");
+    pty.wait_for_screen("PAUSED 0:01/0:02");
     pty.press("\u{1b}[C?");
     pty.wait_for_screen("play and pause");
     // The first key only closes the help, and the second takes effect.

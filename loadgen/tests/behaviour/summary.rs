@@ -158,8 +158,5 @@ fn few_agents_are_named_in_the_order_in_which_they_failed() {
         format!("share = {{ endpoint = 'sync', outcome = 'ok', at_least = 1.0 }}\n{later}");
     let dir = with_fault("pbx", "fault.page = 502, when.node = 'nodes-9'", &expected);
     let verdict = screen(&dir, "sim s.toml").pop().unwrap();
-    assert!(
-        verdict.ends_with("by nodes-9 in clu_nodes-9, nodes-2 in clu_nodes-2"),
-        "{verdict}"
-    );
+    assert!(verdict.ends_with("by nodes-9, nodes-2"), "{verdict}");
 }

@@ -309,15 +309,11 @@ pub(crate) fn admit(
             1
         };
     if ahead.unsigned_abs() > skew_max && !mutant!("takes-any-clock") {
-        let expected = format!(
-            "a timestamp within {CLOCK_SKEW_SECONDS_MAX} s of {}",
-            now.time.unix_seconds()
-        );
+        let expected =
+            format!("a timestamp within {CLOCK_SKEW_SECONDS_MAX} s of the portal's time");
         let actual = format!(
-            "{}, {} s {}",
-            verified.at,
-            ahead.unsigned_abs(),
-            if ahead > 0 { "ahead" } else { "behind" }
+            "one that is {}",
+            record::internal::describe_offset(ahead.saturating_mul(1_000))
         );
         let mut rejection = Rejection::new(ProblemCode::ClockSkew, "SIGN-4", expected, actual);
         rejection.problem.portal_time =

@@ -485,10 +485,10 @@ pub(super) struct AddFault {
     /// The rule's name.
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// The fault, such as `refuse` or `reset = "before"`; see `fault kinds`.
-    #[arg(value_name = "FAULT")]
+    /// The fault, such as `refuse`, `delay=2s` or `reset=before`; see `fault kinds`.
+    #[arg(value_name = "FAULT[=VALUE]")]
     pub fault: String,
-    /// Affected requests, such as `endpoint = "sync", share = 0.3` [default: all].
+    /// Affected requests, such as `endpoint=sync,share=0.3` [default: all].
     #[arg(
         long,
         value_name = "WHEN",

@@ -39,27 +39,88 @@ pub(super) fn run(command: FaultCommand) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Follows every error in a rule.
+const FORMS: &str = "examples: refuse, delay=2s, problem.code=internal, --when endpoint=sync,share=0.3; see `mock-portal fault kinds`";
+
 /// Assembles the options into a rule in the control API's JSON form.
 fn rule_json(options: &AddFault) -> anyhow::Result<Value> {
-    let is_bare_name = |text: &str| text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
-    let fault = match options.fault.trim() {
-        name if is_bare_name(name) => format!("\"{name}\""),
-        key => format!("{{ {key} }}"),
+    let parse = |fault: &str, when: &str| {
+        let fault = if fault.contains('=') {
+            inline_table(fault)
+        } else {
+            json!(fault.trim().trim_matches('"')).to_string()
+        };
+        let times = options.times.map(|times| format!("times = {times}\n"));
+        let text = format!(
+            "name = {}\nfault = {fault}\nwhen = {}\nlasts = {}\n{}",
+            json!(options.name),
+            inline_table(when),
+            json!(options.lasts),
+            times.unwrap_or_default(),
+        );
+        Injection::parse("rule", &text)
     };
-    let times = options.times.map(|times| format!("times = {times}\n"));
-    let text = format!(
-        "name = {}\nfault = {fault}\nwhen = {{ {} }}\nlasts = {}\n{}",
-        json!(options.name),
-        options.when,
-        json!(options.lasts),
-        times.unwrap_or_default(),
-    );
-    Injection::parse("rule", &text)
+    parse(&options.fault, &options.when)
+        .or_else(|_| parse(&quote_values(&options.fault), &quote_values(&options.when)))
         .map(|injection| injection.written)
         .map_err(|errors| {
+            // A syntax error has no key, and describes the assembled text.
+            if errors.iter().all(|error| error.key.is_empty()) {
+                return anyhow!("expected KEY=VALUE in the fault and in --when, with commas between several; {FORMS}");
+            }
             let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            anyhow!("{}; see `mock-portal fault kinds`", messages.join("; "))
+            anyhow!("{}; {FORMS}", messages.join("; "))
         })
+}
+
+/// Adds the braces, unless they were copied from a scenario file.
+fn inline_table(keys: &str) -> String {
+    if keys.trim_start().starts_with('{') {
+        keys.to_owned()
+    } else {
+        format!("{{ {keys} }}")
+    }
+}
+
+/// Quotes each bare value in TOML that is neither a number nor a boolean. A shell removes the quotes of `delay="2s"`.
+fn quote_values(mut text: &str) -> String {
+    let is_separator = |c: char| c.is_whitespace() || "=,{}[]\"'".contains(c);
+    let mut quoted = String::new();
+    let mut follows_key = false;
+    while let Some(first) = text.chars().next() {
+        let length = match first {
+            '"' | '\'' => string_length(text, first),
+            _ if is_separator(first) => Some(first.len_utf8()),
+            _ => text.find(is_separator),
+        };
+        let (token, rest) = text.split_at(length.unwrap_or(text.len()));
+        follows_key |= first == '=';
+        let ends_value = matches!(
+            rest.trim_start().chars().next(),
+            None | Some(',' | '}' | ']')
+        );
+        let is_literal = token.parse::<bool>().is_ok()
+            || token.replace('_', "").parse().is_ok_and(f64::is_finite);
+        if follows_key && ends_value && !is_separator(first) && !is_literal {
+            quoted += &json!(token).to_string();
+        } else {
+            quoted += token;
+        }
+        text = rest;
+    }
+    quoted
+}
+
+/// The length of the string at the start of `text`, with both quotes.
+fn string_length(text: &str, quote: char) -> Option<usize> {
+    let mut characters = text.char_indices().skip(1);
+    loop {
+        match characters.next()? {
+            (_, '\\') if quote == '"' => characters.next()?,
+            (end, character) if character == quote => return Some(end + 1),
+            _ => continue,
+        };
+    }
 }
 
 /// Formats one line per rule. `cleared` marks the rules as removed.
@@ -91,4 +152,39 @@ fn format_rules(response: &Value, cleared: bool) -> String {
         );
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::quote_values;
+
+    #[test]
+    fn quotes_only_bare_text_values() {
+        for (text, expected) in [
+            ("delay=2s", r#"delay="2s""#),
+            (
+                "delay.uniform = [1s, 1.5s]",
+                r#"delay.uniform = ["1s", "1.5s"]"#,
+            ),
+            (
+                "problem={code=internal,empty=true}",
+                r#"problem={code="internal",empty=true}"#,
+            ),
+            (
+                "node=é-*,share=0.3,agent_version=1.4.0",
+                r#"node="é-*",share=0.3,agent_version="1.4.0""#,
+            ),
+        ] {
+            assert_eq!(quote_values(text), expected);
+        }
+        for unchanged in [
+            "refuse",
+            "clock.offset_ms=-90_000",
+            r#"a="b\"=c,d", e='f=g,\'"#,
+            "a=\"open",
+            "",
+        ] {
+            assert_eq!(quote_values(unchanged), unchanged);
+        }
+    }
 }

@@ -56,7 +56,7 @@ fn history(result: &RunResult) -> Option<Vec<String>> {
     failed.find_map(|it| {
         Some(history_lines(
             &it.text,
-            &it.histories().first()?.abridged(BRIEF_EVENTS),
+            &it.histories().first()?.brief(BRIEF_EVENTS),
         ))
     })
 }

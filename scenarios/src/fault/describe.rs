@@ -1,6 +1,10 @@
 //! Describes a fault rule in words: what happens, with its main parameter, and to which requests or nodes.
 
+use std::time::Duration;
+
+use record::Micros;
 use record::evaluation::grouped;
+use record::internal::describe_offset;
 
 use super::catalog::Fault;
 use super::catalog::{
@@ -9,7 +13,6 @@ use super::catalog::{
 };
 use super::rule::{FaultRule, Pattern};
 use super::{FaultSite, NamePatterns};
-use crate::form::leaf::duration_text;
 use crate::node::Cost;
 use crate::validation::sanitize;
 
@@ -67,8 +70,7 @@ impl FaultRule {
                 1 => "once per agent".to_owned(),
                 _ => format!("up to {} times per agent", grouped(times)),
             }),
-            (!when.after.is_zero())
-                .then(|| format!("starting after {}", duration_text(when.after))),
+            (!when.after.is_zero()).then(|| format!("starting after {}", span(when.after))),
         ];
         for limit in limits.into_iter().flatten() {
             text += &format!(", {limit}");
@@ -90,7 +92,7 @@ fn effect(fault: &Fault) -> String {
                 ResponsePart::Head => "response headers",
                 ResponsePart::Body => "response body",
             };
-            let (piece, every) = (bytes(slow.bytes), duration_text(slow.every));
+            let (piece, every) = (bytes(slow.bytes), span(slow.every));
             return format!("slow {part} ({piece} every {every})");
         }
         Fault::FlipBit(Bit::OfByte(byte)) => return format!("flipped bit in response byte {byte}"),
@@ -107,7 +109,7 @@ fn effect(fault: &Fault) -> String {
         Fault::ContentType(it) => return format!("response with Content-Type `{}`", sanitize(it)),
         Fault::Clock(it) => return format!("portal clock {}", clock(it)),
         Fault::NodeClock(it) => return format!("node clock {}", clock(it)),
-        Fault::DateOffsetMs(ms) => return format!("Date header {}", offset(*ms)),
+        Fault::DateOffsetMs(ms) => return format!("Date header {}", describe_offset(*ms)),
         Fault::FlipBit(Bit::Anywhere) => "flipped bit in a random response byte",
         Fault::Refuse => "portal refuses connections",
         Fault::Revoke => "agent revoked",
@@ -166,8 +168,12 @@ fn problem(problem: &Problem) -> String {
             RetryAfter::Lines(lines) => format!("Retry-After {}", list(lines.clone())),
             RetryAfter::Date(..) => "Retry-After as a date".to_owned(),
         }),
-        (problem.portal_time_offset_ms != 0)
-            .then(|| format!("portal time {}", offset(problem.portal_time_offset_ms))),
+        (problem.portal_time_offset_ms != 0).then(|| {
+            format!(
+                "portal time {}",
+                describe_offset(problem.portal_time_offset_ms)
+            )
+        }),
         problem.empty.then(|| "no body".to_owned()),
     ];
     let details: Vec<_> = details.into_iter().flatten().collect();
@@ -180,10 +186,10 @@ fn problem(problem: &Problem) -> String {
 
 fn delay(cost: Cost) -> String {
     match cost {
-        Cost::Fixed(duration) => duration_text(duration),
-        Cost::Uniform { from, to } => format!("{} to {}", duration_text(from), duration_text(to)),
+        Cost::Fixed(duration) => span(duration),
+        Cost::Uniform { from, to } => format!("{} to {}", span(from), span(to)),
         Cost::Normal(it) | Cost::LogNormal(it) => {
-            let [median, p99] = [it.median, it.p99].map(duration_text);
+            let [median, p99] = [it.median, it.p99].map(span);
             format!("about {median} (p99 {p99})")
         }
     }
@@ -206,17 +212,28 @@ fn bytes(count: u64) -> String {
     }
 }
 
-fn offset(ms: i64) -> String {
-    let size = duration_text(std::time::Duration::from_millis(ms.unsigned_abs()));
-    format!("{size} {}", if ms < 0 { "behind" } else { "ahead" })
+/// A duration in a sentence, in the same form as the times of a run.
+fn span(duration: Duration) -> String {
+    Micros::from(duration).format_elapsed()
 }
 
 fn clock(clock: &Clock) -> String {
     match (clock.offset_ms, clock.drift_ppm) {
-        (ms, 0) => offset(ms),
-        (0, ppm) => format!("drifting by {ppm} ppm"),
-        (ms, ppm) => format!("{} and drifting by {ppm} ppm", offset(ms)),
+        (ms, 0) => describe_offset(ms),
+        (0, ppm) => drift(ppm),
+        (ms, ppm) => format!("{} and {}", describe_offset(ms), drift(ppm)),
     }
+}
+
+/// Uses the shortest period in which the clock gains or loses a second.
+fn drift(ppm: i64) -> String {
+    let change = |seconds: u64| Micros(ppm.unsigned_abs().saturating_mul(seconds));
+    let (period, seconds) = [("second", 1), ("minute", 60), ("hour", 3_600)]
+        .into_iter()
+        .find(|(_, seconds)| change(*seconds) >= Micros::from_seconds(1))
+        .unwrap_or(("day", 86_400));
+    let verb = if ppm < 0 { "losing" } else { "gaining" };
+    format!("{verb} {} per {period}", change(seconds))
 }
 
 fn patterns(noun: &str, patterns: &NamePatterns) -> String {
@@ -251,7 +268,7 @@ mod tests {
             ),
             (
                 "fault = 'refuse'\nwhen.after = '5s'",
-                "portal refuses connections, starting after 5s",
+                "portal refuses connections, starting after 5 s",
             ),
             (
                 "fault.page = 502\nwhen = { share = 0.5, node = 'a-*', probability = 0.1 }",
@@ -259,7 +276,7 @@ mod tests {
             ),
             (
                 "fault.delay.uniform = ['1s', '90s']\nwhen = { from = 2, to = 9, every = 3 }",
-                "delay of 1s to 1m30s, requests 2 to 9, 1 in 3 requests",
+                "delay of 1 s to 90 s, requests 2 to 9, 1 in 3 requests",
             ),
             (
                 "fault.reset.byte = 1\nwhen.cluster = ['a', 'b', 'c#', 'd', 'e']",
@@ -267,7 +284,15 @@ mod tests {
             ),
             (
                 "fault.node_clock = { offset_ms = -90000, drift_ppm = 50 }\nwhen.node = 'a-1'",
-                "node clock 1m30s behind and drifting by 50 ppm for node `a-1`",
+                "node clock 90 s behind and gaining 4.32 s per day for node `a-1`",
+            ),
+            (
+                "fault.node_clock.drift_ppm = 5000000",
+                "node clock gaining 5 s per second",
+            ),
+            (
+                "fault.clock.drift_ppm = -100000",
+                "portal clock losing 6 s per minute",
             ),
             (
                 "fault.disk = 'full'\nwhen.from = 3\ntimes = 2",
@@ -279,7 +304,7 @@ mod tests {
                 .unwrap()
                 .rule;
             assert_eq!(rule.description(), expected);
-            assert_eq!(rule.text(), format!("fault `x`: {expected}, for 10m"));
+            assert_eq!(rule.text(), format!("fault `x`: {expected}, for 10 min"));
         }
     }
 

@@ -643,7 +643,9 @@ impl FaultRule {
     /// A human-readable description.
     pub fn text(&self) -> String {
         let lasts = match self.lasts {
-            RuleDuration::For(duration) => format!("for {}", duration_text(duration)),
+            RuleDuration::For(duration) => {
+                format!("for {}", record::Micros::from(duration).format_elapsed())
+            }
             RuleDuration::UntilCleared => "until it is cleared".to_owned(),
         };
         format!("fault `{}`: {}, {lasts}", self.name, self.description())

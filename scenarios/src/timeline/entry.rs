@@ -19,7 +19,7 @@ use record::series::Gauge;
 use record::{Outcome, RequestCounters};
 
 use crate::fault::rule::Injection;
-use crate::form::leaf::{Count, Name, Span, duration_text, impl_keyword};
+use crate::form::leaf::{Count, Name, Span, impl_keyword};
 use crate::form::{Located, Reader, Slot, choice, table};
 use crate::population::{Population, PopulationIndex};
 use crate::portal::{DocumentSpec, SiteSpec};
@@ -472,7 +472,7 @@ impl Action {
             Action::Crash { share, lasts } => {
                 let lasts = match lasts.is_zero() {
                     true => "briefly".to_owned(),
-                    false => format!("for {}", duration_text(*lasts)),
+                    false => format!("for {}", record::Micros::from(*lasts).format_elapsed()),
                 };
                 format!(
                     "{}{} lose power {lasts}",

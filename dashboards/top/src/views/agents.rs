@@ -130,7 +130,7 @@ pub(super) fn lines(scene: &Scene<'_>, body: Rect) -> Vec<Line<'static>> {
     let mut lines = list(scene, page, width, height);
     if let Some(log) = &page.followed {
         lines.resize(usize::from(height), Line::default());
-        let heading = format!("Events of {} in {}", log.name.node, log.name.cluster);
+        let heading = format!("Events of {}", log.name);
         lines.push(rule(scene.theme, width, &heading));
         let event_rows = usize::from(body.height - height).saturating_sub(1);
         let first = log.events.len().saturating_sub(event_rows);
@@ -225,8 +225,8 @@ impl Column {
         (Column::State, 16, 18),
         (Column::Version, 8, 12),
         (Column::Synced, 9, 9),
-        (Column::Document, 6, 6),
-        (Column::Clock, 10, 10),
+        (Column::Document, 4, 6),
+        (Column::Clock, 13, 13),
         (Column::LastRequest, 15, 30),
         (Column::Cluster, 20, 40),
     ];
@@ -238,7 +238,7 @@ impl Column {
             Column::Version => "version",
             Column::Synced => "last sync",
             Column::Document => "doc",
-            Column::Clock => "skew",
+            Column::Clock => "initial skew",
             Column::LastRequest => "last request",
             Column::Cluster => "cluster",
         }
@@ -279,7 +279,10 @@ impl Column {
             },
             Column::Clock => match row.clock_offset_ms {
                 0 => "0 s".to_owned(),
-                ms => format!("{:+.1} s", ms as f64 / 1e3),
+                ms => {
+                    let size = record::Micros::from_ms(ms.unsigned_abs());
+                    format!("{}{}", if ms < 0 { '-' } else { '+' }, size.format_span())
+                }
             },
             Column::LastRequest => row.last_call.map_or_else(
                 || "-".to_owned(),
@@ -317,7 +320,17 @@ impl Columns {
                 false => {
                     // Leave two spaces after a number, and one after a text.
                     let before = usize::from(*column == Column::LastRequest) * 2;
-                    let text = fit_width(scene.theme, &text, width - before - 1);
+                    let room = width - before - 1;
+                    // `sync 409` reads better than `sync 409 cl…`.
+                    let status = text
+                        .rsplit_once(' ')
+                        .map(|(start, _)| start)
+                        .filter(|start| {
+                            *column == Column::LastRequest
+                                && text.len() > room
+                                && start.ends_with(|c: char| c.is_ascii_digit())
+                        });
+                    let text = fit_width(scene.theme, status.unwrap_or(&text), room);
                     format!("{:before$}{text} ", "")
                 }
             }

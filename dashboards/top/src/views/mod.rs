@@ -192,52 +192,68 @@ fn format_seconds(at: Micros) -> String {
     Micros::from_seconds(at.0 / 1_000_000).format_elapsed()
 }
 
-/// Formats the run's progress, such as `30 s/2 min`.
-fn progress(now: &Snapshot) -> String {
-    format!("{}/{}", format_seconds(now.at), now.duration)
+/// Formats a time as `2:05` or `1:02:05`.
+fn format_clock(at: Micros) -> String {
+    let seconds = at.0 / 1_000_000;
+    match seconds / 3_600 {
+        0 => format!("{}:{:02}", seconds / 60, seconds % 60),
+        hours => format!("{hours}:{:02}:{:02}", seconds / 60 % 60, seconds % 60),
+    }
 }
 
-/// The right side of the title bar: the progress, preceded by as many status labels as fit beside
-/// the view's name.
-fn right_title(scene: &Scene<'_>, width: usize) -> String {
+/// The right side of the title bar: the progress, preceded by as many status labels as fit beside the view's name. The labels are
+/// shortened if that leaves `tabs_width` columns.
+fn right_title(scene: &Scene<'_>, width: usize, tabs_width: usize) -> String {
     let frozen = if scene.frozen { "FROZEN" } else { "" };
     let paused = match scene.now.arrivals {
         Arrivals::Held => ["RAMP-UP PAUSED", "PAUSED"],
         Arrivals::GoOn | Arrivals::Over => ["", ""],
     };
-    let progress = progress(scene.now);
-    let labels = [
-        [frozen, paused[0], scene.status, &progress],
-        [frozen, paused[1], scene.status, &progress],
-        [frozen, "", "", &progress],
-        ["", "", "", &progress],
-    ];
-    let variants = labels.map(|labels| {
-        let labels: Vec<&str> = labels
-            .into_iter()
-            .filter(|label| !label.is_empty())
-            .collect();
+    let elapsed = format_clock(scene.now.at);
+    let progress = format!("{elapsed}/{}", format_clock(scene.now.duration));
+    let join = |labels: [&str; 4]| {
+        let labels = Vec::from_iter(labels.into_iter().filter(|label| !label.is_empty()));
         format!(" {} ", labels.join(" "))
-    });
-    let name = scene.view.name().len() + 3;
-    first_fitting(variants, width.saturating_sub(name))
+    };
+    let long = join([frozen, paused[0], scene.status, &progress]);
+    let short = join([frozen, paused[1], scene.status, &progress]);
+    let shortest = join([frozen, paused[1], scene.status, &elapsed]);
+    let fits = |text: &&String| tabs_width + text.chars().count() <= width;
+    if let Some(text) = [&long, &short, &shortest].into_iter().find(fits) {
+        return text.clone();
+    }
+    let variants = [
+        long,
+        short,
+        join([frozen, "", "", &progress]),
+        join(["", "", "", &progress]),
+    ];
+    first_fitting(variants, width.saturating_sub(scene.view.name().len() + 3))
 }
 
 fn draw_title_bar(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
-    let right = right_title(scene, usize::from(area.width));
-    let tab = |(number, view): (usize, View)| match view == scene.view {
-        true => format!("[{number} {}]", view.name()),
-        false => format!(" {number} {} ", view.name()),
+    let tabs = |other: fn(usize, &str) -> String| {
+        View::ALL.map(|view| {
+            let number = view as usize + 1;
+            if view == scene.view {
+                format!("[{number} {}]", view.name())
+            } else {
+                other(number, view.name())
+            }
+        })
     };
-    let tabs: String = (1..).zip(View::ALL).map(tab).collect();
-    let number = |(number, view): (usize, View)| match view == scene.view {
-        true => format!("[{number} {}]", view.name()),
-        false => format!(" {number} "),
-    };
-    let numbers: String = (1..).zip(View::ALL).map(number).collect();
+    let padded = tabs(|number, name| format!(" {number} {name} ")).concat();
+    let names = tabs(|_, name| name.to_owned()).join(" ");
+    let right = right_title(scene, area.width.into(), names.len());
     let left_width = usize::from(area.width).saturating_sub(right.chars().count());
     // Use the longest variant that fits, to avoid truncated names.
-    let variants = [format!(" loadgen {}", tabs.trim_end()), tabs, numbers];
+    let variants = [
+        format!(" loadgen {}", padded.trim_end()),
+        padded,
+        tabs(|number, name| format!("{number} {name}")).join(" "),
+        names,
+        tabs(|number, _| format!(" {number} ")).concat(),
+    ];
     let fits = |left: &String| left.chars().count() <= left_width;
     let left = variants.into_iter().find(fits).unwrap_or_else(|| {
         let current = format!(" {} {}", scene.view as usize + 1, scene.view.name());

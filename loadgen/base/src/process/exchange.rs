@@ -209,9 +209,9 @@ impl fmt::Display for Exchange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} at {:.1} s, ended `{}`",
+            "{} at {}, ended `{}`",
             self.name(),
-            self.began.as_secs_f64(),
+            record::Micros::from(self.began).format_precisely(),
             self.outcome
         )?;
         if let Some(SyncReport {

@@ -218,8 +218,12 @@ impl PacingChecker {
             let early = failure.not_before.as_ms().saturating_sub(now.as_ms());
             recorder.record(
                 Invariant::Pacing,
-                (early > 0)
-                    .then(|| format!("{endpoint} is sent {early} ms before its wait is over")),
+                (early > 0).then(|| {
+                    format!(
+                        "{endpoint} is sent {} before its wait is over",
+                        record::Micros::from_ms(early)
+                    )
+                }),
             );
         }
         if endpoint == Endpoint::Sync
@@ -235,7 +239,12 @@ impl PacingChecker {
             let early = earliest.as_ms().saturating_sub(now.as_ms());
             recorder.record(
                 Invariant::Pacing,
-                (early > 0).then(|| format!("a sync is sent {early} ms before one may be due")),
+                (early > 0).then(|| {
+                    format!(
+                        "a sync is sent {} before one may be due",
+                        record::Micros::from_ms(early)
+                    )
+                }),
             );
         }
         if let Some(stamp) = &call.stamp {
@@ -435,10 +444,9 @@ impl PacingChecker {
         recorder.record(
             Invariant::Pacing,
             (!fits).then(|| {
-                let (at, from) = (at.as_ms(), from.as_ms());
-                format!(
-                    "waits until {at} for {reason:?}, which is not {low} to {high} ms after {from}"
-                )
+                let [wait, low, high] = [at.as_ms().saturating_sub(from.as_ms()), low, high]
+                    .map(record::Micros::from_ms);
+                format!("waits {wait} for {reason:?}, which is not {low} to {high}")
             }),
         );
     }

@@ -428,7 +428,7 @@ fn invariant_6_checks_bounds_of_every_wait() {
         if is_valid {
             run.assert_passed(6);
         } else {
-            run.assert_violated(6, "waits until");
+            run.assert_violated(6, "which is not");
         }
     }
 }
@@ -442,7 +442,7 @@ fn invariant_6_requires_syncs_25_to_35_seconds_apart() {
         if is_valid {
             run.assert_passed(6);
         } else {
-            run.assert_violated(6, "waits until");
+            run.assert_violated(6, "which is not");
         }
     }
     // The send time is checked regardless of the announced wake-up.
@@ -451,7 +451,7 @@ fn invariant_6_requires_syncs_25_to_35_seconds_apart() {
     run.at(25).succeed(&sync_request(2));
     run.assert_passed(6);
     run.at(49).succeed(&sync_request(3));
-    run.assert_violated(6, "a sync is sent 1000 ms before one may be due");
+    run.assert_violated(6, "a sync is sent 1 s before one may be due");
 }
 
 #[test]
@@ -465,7 +465,7 @@ fn invariant_6_enforces_retry_after() {
     run.assert_passed(6);
     let call = run.at(159).call(&manifest_request());
     run.emit(Event::Sent(call));
-    run.assert_violated(6, "1000 ms before its wait is over");
+    run.assert_violated(6, "1 s before its wait is over");
 }
 
 #[test]

@@ -25,10 +25,15 @@ const PANEL_WIDTH_MIN: u16 = 68;
 /// The height of the smallest chart: a heading, a legend, three rows and the time axis.
 const CHART_HEIGHT_MIN: usize = 7;
 
+/// Below this height of the body, a chart of versions or clock offsets takes the place of the latency chart.
+const TWO_CHART_ROWS_HEIGHT: u16 = 30;
+
 /// The sections from top to bottom. In the large layout, the errors and faults are beside the fleet.
 #[derive(Debug, Clone, Copy)]
 enum Section {
     Charts,
+    /// The latest latencies, if they have no chart.
+    Latency,
     Fleet,
     /// Versions and clock offsets.
     Composition,
@@ -38,8 +43,8 @@ enum Section {
 }
 
 /// Grants each request for a section's total height in turn, as far as rows remain.
-fn allocate(height: u16, requests: &[(Section, usize)]) -> [u16; 6] {
-    let (mut heights, mut remaining) = ([0; 6], height);
+fn allocate(height: u16, requests: &[(Section, usize)]) -> [u16; 7] {
+    let (mut heights, mut remaining) = ([0; 7], height);
     for (section, wanted) in requests {
         let height = &mut heights[*section as usize];
         let wanted = u16::try_from(*wanted).unwrap_or(u16::MAX);
@@ -62,7 +67,7 @@ fn split(area: Rect, right_width: u16) -> [Rect; 2] {
 }
 
 pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
-    use Section::{Charts, Composition, Errors, Expectations, Faults, Fleet};
+    use Section::{Charts, Composition, Errors, Expectations, Faults, Fleet, Latency};
     let theme = scene.theme;
     let is_large = body.width >= LARGE.0 && body.height >= LARGE.1;
     let panel_width = match is_large {
@@ -85,7 +90,15 @@ pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
         true => (Fleet, 1 + activity.len() + all(&errors) + fault_rows(rows)),
         false => (Faults, fault_rows(rows)),
     };
-    let composition = charts::composition(scene);
+    let mut composition = charts::composition(scene);
+    let mut pair = [charts::latency(scene), charts::requests(scene)];
+    let latency = (body.height < TWO_CHART_ROWS_HEIGHT && !composition.is_empty())
+        .then(|| std::mem::replace(&mut pair[0], composition.remove(0)));
+    // The legend of clock offsets needs more than half of 80 columns for two items in a row.
+    let right_width = body.width / 2 - if latency.is_some() { 3 } else { 0 };
+    // Equally high legends keep the two plots aligned.
+    let left_legend = pair[0].legend(theme, body.width - right_width).len();
+    let legend_rows = left_legend.max(pair[1].legend(theme, right_width).len());
     let composition_width = body.width / composition.len().max(1) as u16;
     let composition_legends = composition
         .iter()
@@ -99,14 +112,16 @@ pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
     };
     let requests = [
         (Charts, CHART_HEIGHT_MIN),
+        (Latency, usize::from(latency.is_some())),
         (Fleet, all(&states)),
         (Expectations, up_to(&expectations, 1)),
         fleet_chart(CHART_HEIGHT_MIN + 2),
         faults_request(1),
         (Errors, if is_large { 0 } else { all(&errors) }),
+        composition_rows(0),
+        (Charts, CHART_HEIGHT_MIN - 1 + legend_rows),
         faults_request(4),
         (Expectations, up_to(&expectations, 2)),
-        composition_rows(0),
         composition_rows(CHART_HEIGHT_MIN - 2),
         (Charts, 9),
         (Expectations, up_to(&expectations, 4)),
@@ -129,6 +144,7 @@ pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
     };
     let [
         charts_area,
+        latency_area,
         fleet_area,
         composition_area,
         mut errors_area,
@@ -136,11 +152,12 @@ pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
         expectations_area,
     ] = allocate(body.height, &requests).map(next);
 
-    let pair = [charts::latency(scene), charts::requests(scene)];
-    // Equally high legends keep the two plots aligned.
-    let legend_rows = pair.iter().map(|it| it.legend(theme, body.width / 2).len());
-    let legend_rows = legend_rows.max().unwrap_or(0);
-    for (chart, area) in pair.iter().zip(split(charts_area, body.width / 2)) {
+    if let Some(latency) = latency {
+        let values = list(latency.series.iter().map(|it| &it.legend));
+        let heading = rule(theme, body.width, &format!("{} {values}", latency.title));
+        draw_lines(theme, buffer, latency_area, &[heading]);
+    }
+    for (chart, area) in pair.iter().zip(split(charts_area, right_width)) {
         draw_chart(scene, buffer, area, chart, legend_rows);
     }
     for (index, chart) in (0..).zip(&composition) {

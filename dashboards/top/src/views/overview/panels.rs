@@ -140,8 +140,12 @@ pub(super) fn states(scene: &Scene<'_>, width: u16) -> Panel {
     let chart = charts::fleet(scene, false);
     let items = chart.series.into_iter();
     let items = items.map(|it| span(scene.theme, it.tone, it.legend));
+    let version = scene.details.composition.only_version();
     Panel {
-        heading: chart.title,
+        heading: match version {
+            Some(version) => format!("{}, version {version}", chart.title),
+            None => chart.title,
+        },
         rows: flow(items.collect(), width),
     }
 }
@@ -150,7 +154,8 @@ pub(super) fn states(scene: &Scene<'_>, width: u16) -> Panel {
 pub(super) fn activity(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     let gauge = |name: &str, gauge| format!("{name} {}", grouped(scene.now.gauges[gauge]));
     let mut items = vec![
-        gauge("converged", Gauge::Converged),
+        // An agent keeps its document while the portal rejects it, so "converged" would say too much.
+        gauge("document applied", Gauge::Converged),
         gauge("in operation", Gauge::Operating),
         gauge("in flight", Gauge::InFlight),
     ];
@@ -168,7 +173,12 @@ pub(super) fn activity(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
 pub(super) fn expectations(scene: &Scene<'_>, width: u16) -> Panel {
     let theme = scene.theme;
     let mut sorted: Vec<&Evaluation> = scene.now.judgements.iter().collect();
-    sorted.sort_by_key(|evaluation| severity(evaluation.verdict).0);
+    sorted.sort_by_key(|evaluation| {
+        let is_within_limit = evaluation
+            .figure
+            .is_none_or(|it| evaluation.bound.holds(it));
+        (severity(evaluation.verdict).0, is_within_limit)
+    });
     let cells = |evaluation: &&Evaluation| {
         let limit = match evaluation.bound {
             Bound::AtMost(limit) => format!("≤ {limit}"),

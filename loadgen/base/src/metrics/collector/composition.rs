@@ -24,9 +24,13 @@ impl MetricsCollector {
             previous.map(AgentVersion::as_str),
             version.as_str(),
         );
+        let text = match previous {
+            Some(previous) => format!("now runs agent {version} instead of {previous}"),
+            None => format!("runs agent {version}"),
+        };
         self.assign_cohorts(index, version);
         Arc::make_mut(&mut self.histories).set_version(index, version);
-        self.remember_milestone(index, &format!("runs agent {version}"), at);
+        self.remember_milestone(index, &text, at);
     }
 
     /// Notes the `clock_offset_ms` in a report.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use agent_core::checkin::log_event::{LogEvent as CheckInEvent, RunOutcome};
 use agent_core::log_event::{LogEvent, Severity};
+use protocol::id::ReleaseVersion;
 use record::agents::AgentName;
 use record::history::HistoryEventKind::{Problem, Routine, State};
 use record::history::{AgentHistory, HistoryEventKind, visit_rankings};
-use record::internal::Event;
+use record::internal::{Event, Wait};
 use record::series::Gauge;
 use record::{Fleet, Micros};
 
@@ -22,6 +23,14 @@ fn event(at: Micros, kind: HistoryEventKind, text: &str) -> Event<'_> {
         text,
         duration: Micros::ZERO,
         is_common: true,
+        is_milestone: false,
+    }
+}
+
+fn milestone(at: Micros, text: &str) -> Event<'_> {
+    Event {
+        is_milestone: true,
+        ..event(at, State, text)
     }
 }
 
@@ -59,6 +68,7 @@ impl MetricsCollector {
         status: Option<u16>,
         code: Option<&str>,
         detail: Option<&str>,
+        release: Option<&ReleaseVersion>,
     ) {
         let agent = &self.agents[index];
         let Some((endpoint, outcome)) = agent.last_call else {
@@ -72,7 +82,8 @@ impl MetricsCollector {
         };
         let detail = detail.filter(|it| *it != code);
         let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
-        let text = format!("{endpoint}: {status}{code}{injected}{detail}");
+        let release = release.map_or_else(String::new, |it| format!(", naming release {it}"));
+        let text = format!("{endpoint}: {status}{code}{release}{injected}{detail}");
         let failure = Event {
             duration: agent.request_duration(),
             ..event(agent.request_ended, Problem, &text)
@@ -87,20 +98,40 @@ impl MetricsCollector {
         }
     }
 
-    /// Adds an event that a full history keeps longer than its requests.
+    /// Adds a change of the agent's version or keys.
     pub(super) fn remember_milestone(&mut self, index: usize, text: &str, at: Micros) {
-        self.remember(index, event(at, State, text));
+        self.remember(index, milestone(at, text));
+    }
+
+    fn last_request_failed(&self, index: usize) -> bool {
+        let last_call = self.agents[index].last_call;
+        last_call.is_some_and(|(_, outcome)| !outcome.is_success())
+    }
+
+    /// Returns `true` if the line of the agent's failed request covers the event, after adding any wait to that line.
+    fn merge_into_failure(&mut self, index: usize, logged: &LogEvent) -> bool {
+        let wait = match logged {
+            _ if !self.last_request_failed(index) => return false,
+            LogEvent::BackedOff { wait_ms, .. } => Wait::Backoff(Micros::from_ms(*wait_ms)),
+            LogEvent::PortalWait { wait_ms, .. } => Wait::RetryAfter(Micros::from_ms(*wait_ms)),
+            LogEvent::ProtocolTooOld { .. }
+            | LogEvent::RequestRefused { .. }
+            | LogEvent::SignedAgain { .. } => return true,
+            _ => return false,
+        };
+        let failed_at = self.agents[index].request_ended;
+        let is_merged = Arc::make_mut(&mut self.histories).add_wait(index, failed_at, wait);
+        self.refresh_followed(index);
+        is_merged
     }
 
     /// Adds a log event, without the counters and IDs that would keep repeats from collapsing.
     pub(super) fn remember_log_event(&mut self, index: usize, logged: &LogEvent, at: Micros) {
-        let last_call = self.agents[index].last_call;
-        let has_failed = last_call.is_some_and(|(_, outcome)| !outcome.is_success());
+        if self.merge_into_failure(index, logged) {
+            return;
+        }
         let mut kind = kind_of(logged.severity());
         let (text, wait_ms) = match logged {
-            LogEvent::BackedOff { wait_ms, .. } if has_failed => {
-                ("backing off".to_owned(), *wait_ms)
-            }
             LogEvent::BackedOff { why, wait_ms, .. } => (format!("backing off: {why}"), *wait_ms),
             LogEvent::PortalWait { wait_ms, .. } => {
                 ("waiting for Retry-After".to_owned(), *wait_ms)
@@ -109,7 +140,9 @@ impl MetricsCollector {
                 (format!("cannot save the state: {message}"), 0)
             }
             LogEvent::Enrolled { .. } => ("enrolled".to_owned(), 0),
-            LogEvent::KeysRotated { .. } => ("keys rotated".to_owned(), 0),
+            LogEvent::KeysRotated { .. } => {
+                return self.remember_milestone(index, "keys rotated", at);
+            }
             LogEvent::StepEnded {
                 step, succeeded, ..
             } => {
@@ -117,11 +150,25 @@ impl MetricsCollector {
                 let outcome = if *succeeded { "succeeded" } else { "failed" };
                 (format!("operation step {step} {outcome}"), 0)
             }
-            LogEvent::ClockCorrected { .. } if kind == Routine => {
-                kind = State;
-                (logged.to_string(), 0)
+            LogEvent::ClockCorrected { offset_ms } => {
+                let text = match offset_ms {
+                    ..0 => "adopts the portal's time: its own clock is ahead",
+                    0 => "adopts the portal's time: its own clock agrees",
+                    1.. => "adopts the portal's time: its own clock is behind",
+                };
+                let duration = Micros::from_ms(offset_ms.unsigned_abs());
+                return self.remember(
+                    index,
+                    Event {
+                        duration,
+                        ..milestone(at, text)
+                    },
+                );
             }
-            LogEvent::UpdateBegun { .. } | LogEvent::Updated { .. } => {
+            LogEvent::Updated { .. } | LogEvent::OtherKeyTried => {
+                return self.remember_milestone(index, &logged.to_string(), at);
+            }
+            LogEvent::UpdateBegun { .. } => {
                 kind = State;
                 (logged.to_string(), 0)
             }
@@ -131,9 +178,7 @@ impl MetricsCollector {
             duration: Micros::from_ms(wait_ms),
             is_common: !matches!(
                 logged,
-                LogEvent::OperationAccepted { .. }
-                    | LogEvent::OperationEnded { .. }
-                    | LogEvent::ClockCorrected { .. }
+                LogEvent::OperationAccepted { .. } | LogEvent::OperationEnded { .. }
             ),
             ..event(at, kind, &text)
         };
@@ -143,6 +188,7 @@ impl MetricsCollector {
     pub(super) fn remember_check_in(&mut self, index: usize, logged: &CheckInEvent, at: Micros) {
         let text = match logged {
             CheckInEvent::Leaves(RunOutcome::Finished) => return,
+            CheckInEvent::Leaves(_) if self.last_request_failed(index) => return,
             CheckInEvent::NewSnapshot { .. } => "new snapshot".to_owned(),
             _ => logged.to_string(),
         };

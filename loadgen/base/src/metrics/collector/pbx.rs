@@ -156,6 +156,7 @@ impl MetricsCollector {
     pub(super) fn handle_enrollment(&mut self, index: usize, identity: &AgentId, at: Micros) {
         let previous = self.replace_identity(index, identity, at);
         if previous.is_some_and(|previous| previous != *identity) {
+            self.remember_milestone(index, "gets a new identity", at);
             let agent = &mut self.agents[index];
             agent.replaced_identities += 1;
             if agent.replaced_identities == 1 {

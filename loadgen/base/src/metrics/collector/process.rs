@@ -179,6 +179,9 @@ impl MetricsCollector {
 
     fn process_received(&mut self, index: usize, response: &ResponseBody, at: Micros) {
         self.handle_response(index, response, at);
+        if matches!(response, ResponseBody::RotateKey(_)) {
+            self.remember_milestone(index, "the portal accepts its new keys", at);
+        }
         if let ResponseBody::Sync(sync) = response
             && let Some(offer) = &sync.operation
             && !self.operations.contains_key(&offer.id)

@@ -158,11 +158,12 @@ impl MetricsCollector {
     pub(super) fn list_portal_error(&mut self, index: usize, reply: &Result<Reply, Unreachable>) {
         match reply {
             Ok(Reply::Done(_)) => {}
-            Ok(Reply::Refused(error)) => self.list_error(
+            Ok(Reply::Refused(error)) => self.list_error_with_release(
                 index,
                 Some(error.status),
                 error.raw_code.as_deref(),
                 error.detail.as_deref(),
+                error.release.as_ref(),
             ),
             Ok(Reply::Broken { status, why: error }) => {
                 self.list_error(index, Some(*status), None, Some(&error.to_string()));
@@ -197,6 +198,18 @@ impl MetricsCollector {
         code: Option<&str>,
         example: Option<&str>,
     ) {
+        self.list_error_with_release(index, status, code, example, None);
+    }
+
+    /// `release` is the one that a 426 names.
+    fn list_error_with_release(
+        &mut self,
+        index: usize,
+        status: Option<u16>,
+        code: Option<&str>,
+        example: Option<&str>,
+        release: Option<&protocol::id::ReleaseVersion>,
+    ) {
         let agent = &mut self.agents[index];
         let (true, Some((endpoint, outcome))) =
             (std::mem::take(&mut agent.unlisted_error), agent.last_call)
@@ -207,7 +220,7 @@ impl MetricsCollector {
         let injected = agent.interference.caused(outcome);
         let code = code.map(|text| self.redact_start(index, text, CODE_BYTES_MAX));
         let example = example.map(|text| self.redact_secrets(index, text));
-        self.remember_error(index, status, code.as_deref(), example.as_deref());
+        self.remember_error(index, status, code.as_deref(), example.as_deref(), release);
         self.fleet.responses.error(
             ErrorKind {
                 injected,

@@ -184,7 +184,10 @@ impl Pacing {
                     Invariant::ValidRequests,
                     error <= CLOCK_ERROR_SECONDS_MAX,
                     "the portal's time in the signature after `clock_skew` (ANS-5)",
-                    format_args!("{name} with a time that is {error} s off"),
+                    format_args!(
+                        "{name} with a time that is {} off",
+                        Micros::from_seconds(error).format_span()
+                    ),
                 );
             }
             Duty::None | Duty::BackOff => {}
