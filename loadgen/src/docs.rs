@@ -8,7 +8,7 @@ use console::Usage;
 use console::options::SCENARIO;
 use console::output::{print_bytes, print_line};
 use record::Exit;
-use scenario::shipped::shipped;
+use scenario::internal::shipped::shipped;
 
 use crate::cli::{self, Cli, CompletionsOptions, ManOptions, SchemaKind, SchemaOptions};
 

@@ -5,7 +5,7 @@ use console::output::{print_bytes, print_line};
 use record::evaluation::grouped;
 use record::{Exit, Micros};
 use scenario::internal::Scenario;
-use scenario::shipped;
+use scenario::internal::shipped;
 use serde::Serialize;
 
 use crate::cli::{ListOptions, ShowOptions};

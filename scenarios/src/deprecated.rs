@@ -8,6 +8,7 @@ pub(crate) mod expect;
 pub(crate) mod fault;
 pub(crate) mod rules;
 pub(crate) mod scenario;
+pub(crate) mod shipped;
 pub(crate) mod timeline;
 
 use crate::DocumentSpec;

@@ -192,7 +192,8 @@ fn inline(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Overrides, shipped};
+    use crate::Overrides;
+    use crate::internal::shipped;
 
     #[test]
     fn shipped_scenarios_survive_rendering_with_their_overrides() {

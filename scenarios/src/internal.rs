@@ -17,3 +17,9 @@ pub use crate::skip::processes::{NodeUse, Processes, TEST_BUILDS};
 pub use crate::skip::selection::Skips;
 pub use crate::timeline::entry::{Action, TimelineEntry};
 pub use crate::version::VersionRange;
+
+/// The current version of each shipped scenario.
+pub mod shipped {
+    pub use crate::shipped::Shipped;
+    pub use crate::shipped::current::{SHIPPED, find, shipped};
+}

@@ -16,8 +16,8 @@ use crate::expect::expectation::{Expectation, Expected};
 use crate::fault::catalog::Fault;
 use crate::form::leaf::Count;
 use crate::form::{FromToml, Node, Reader};
+use crate::internal::shipped;
 use crate::scenario::validated::Scenario;
-use crate::shipped;
 use crate::skip::selection::{Skip, Skips};
 use crate::timeline::entry::Action;
 

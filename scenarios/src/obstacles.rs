@@ -282,8 +282,8 @@ fn demands(fault: &Fault, release: &ReleaseSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::internal::shipped::{self, SHIPPED};
     use crate::scenario::Overrides;
-    use crate::shipped::{self, SHIPPED};
 
     const RELEASE: &str =
         "{ at = '10s', do.release = { version = '2026.12.1', agent_version = '1.5.0' } }";

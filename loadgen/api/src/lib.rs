@@ -6,10 +6,19 @@
 //! use load_test::{LoadTest, Target};
 //!
 //! # fn main() -> Result<(), load_test::Error> {
+//! let scenario = r#"
+//! name = "smoke"
+//! duration = "10s"
+//! population = [{ name = "nodes", count = 20, tempo = 0.05, arrival.ramp.over = "2s" }]
+//! expect = [
+//!   { enrolled = { exactly = "all" } },
+//!   { share = { endpoint = "sync", outcome = "ok", at_least = 0.99 } },
+//! ]
+//! "#;
 //! let portal = Target::portal("http://127.0.0.1:8470")
 //!     .control("http://127.0.0.1:8471/_lab/v1")
 //!     .release_key("release.pub");
-//! let outcome = LoadTest::shipped("steady")?.agents(100).run(&portal)?;
+//! let outcome = LoadTest::from_toml(scenario).run(&portal)?;
 //! outcome.save("target/load-test")?;
 //! outcome.assert_passed();
 //! # Ok(())
@@ -29,10 +38,12 @@
 
 mod error;
 mod outcome;
+mod statistics;
 mod target;
 mod test;
 
 pub use self::error::{Error, ErrorKind};
 pub use self::outcome::{Finding, Outcome, ReportFormat, Verdict};
+pub use self::statistics::{Expectation, Requests};
 pub use self::target::Target;
 pub use self::test::LoadTest;

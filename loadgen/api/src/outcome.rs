@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use agent_drive::secrets::scrub;
 use console::output::one_line;
 use console::reports::Format;
-use console::run::{SavedResult, create_result_directory, summary_lines};
+use console::run::{SavedResult, create_result_directory, result_json, summary_lines};
 use record::internal::RunResult;
 use record::label::Label as _;
 use record::{Decision, Exit};
 
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, Expectation, Requests};
 
 /// The result of a finished run. `Display` gives the summary that `loadgen run` prints, which ends with the verdict.
 #[must_use = "a run that fails is no error; call `assert_passed`, or read the verdict"]
@@ -144,6 +144,48 @@ impl Outcome {
             kind: finding.kind.label(),
             text: one_line(&scrub(&finding.text)),
         })
+    }
+
+    /// The requests to `enroll`, `sync`, `manifest`, `events`, `rotate-key` or `check-in` in the whole run, including the warm-up. `None`
+    /// if there were none.
+    ///
+    /// ```
+    /// # let outcome = load_test::LoadTest::shipped("steady")?.agents(10).simulate()?;
+    /// let syncs = outcome.requests("sync").unwrap();
+    /// assert!(syncs.p99.unwrap().as_millis() < 250);
+    /// # Ok::<(), load_test::Error>(())
+    /// ```
+    pub fn requests(&self, endpoint: &str) -> Option<Requests> {
+        let rows = record::requests::whole_run(&self.result);
+        rows.iter()
+            .find(|row| row.endpoint.label() == endpoint)
+            .map(Requests::new)
+    }
+
+    /// The result of each expectation, in the order of the scenario.
+    ///
+    /// ```
+    /// # let outcome = load_test::LoadTest::shipped("steady")?.agents(10).simulate()?;
+    /// assert!(outcome.expectations().all(|it| it.verdict == load_test::Verdict::Pass));
+    /// # Ok::<(), load_test::Error>(())
+    /// ```
+    pub fn expectations(&self) -> impl Iterator<Item = Expectation> {
+        self.result
+            .expectations
+            .iter()
+            .map(|evaluation| Expectation::new(evaluation, self.verdict()))
+    }
+
+    /// The text of `result.json`, which has every number of the run.
+    ///
+    /// ```
+    /// # let outcome = load_test::LoadTest::shipped("steady")?.agents(10).simulate()?;
+    /// let result: serde_json::Value = serde_json::from_str(&outcome.to_json()).unwrap();
+    /// assert_eq!(result["fleet"]["enrolled"], 10);
+    /// # Ok::<(), load_test::Error>(())
+    /// ```
+    pub fn to_json(&self) -> String {
+        result_json(&self.result)
     }
 
     /// Renders a report.

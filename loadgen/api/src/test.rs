@@ -1,15 +1,16 @@
 //! A scenario with its adjustments, and its runs.
 
 use std::panic::resume_unwind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, thread};
 
 use console::options::in_process_options;
 use fleet::run::{Options, PreparedRun, prepare_run};
 use fleet::virtual_time::{self, Processors, Progress, Wire, simulate_scenario};
+use scenario::internal::shipped;
 use scenario::internal::{Adjustments, Ramp, Scenario, Tempo};
-use scenario::{Overrides, ValidationErrors, shipped};
+use scenario::{Overrides, ValidationErrors};
 
 use crate::{Error, ErrorKind, Outcome, Target};
 
@@ -28,6 +29,7 @@ pub struct LoadTest {
     overrides: Overrides,
     ramp: Option<Duration>,
     tempo: Option<f64>,
+    declarations: Option<PathBuf>,
     aborts_on_failure: bool,
 }
 
@@ -89,6 +91,7 @@ impl LoadTest {
             overrides: Overrides::default(),
             ramp: None,
             tempo: None,
+            declarations: None,
             aborts_on_failure: false,
         }
     }
@@ -147,6 +150,17 @@ impl LoadTest {
     /// ```
     pub fn tempo(mut self, factor: f64) -> Self {
         self.tempo = Some(factor);
+        self
+    }
+
+    /// Reads the portal's expected failures and shared secrets from a file, as `loadgen run --declarations` does.
+    ///
+    /// ```
+    /// let test = load_test::LoadTest::shipped("steady")?.declarations("tests/declarations.toml");
+    /// # Ok::<(), load_test::Error>(())
+    /// ```
+    pub fn declarations(mut self, file: impl Into<PathBuf>) -> Self {
+        self.declarations = Some(file.into());
         self
     }
 
@@ -236,7 +250,11 @@ impl LoadTest {
         let tempo = self.tempo.map(Tempo::try_from).transpose();
         let tempo = tempo.map_err(|error| Error::input(format!("tempo: {error}")))?;
         let adjustments = Adjustments::new(self.overrides.clone(), ramp);
-        let scenario = parser(&self.source, &self.text, adjustments).map_err(Error::input)?;
+        let mut scenario = parser(&self.source, &self.text, adjustments).map_err(Error::input)?;
+        if let Some(file) = &self.declarations {
+            scenario.declarations =
+                console::read::load_declarations(file).map_err(|usage| Error::input(usage.0))?;
+        }
         Ok(scenario.with_tempo(tempo))
     }
 }

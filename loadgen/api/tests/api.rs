@@ -190,3 +190,82 @@ fn unwritable_directory_is_an_error() {
         ErrorKind::Output
     );
 }
+
+#[test]
+fn runs_that_start_together_get_different_ids() {
+    let threads =
+        [(); 4].map(|()| std::thread::spawn(|| [(); 5].map(|()| fleet::distributed::run_id())));
+    let ids = threads
+        .into_iter()
+        .flat_map(|thread| thread.join().unwrap());
+    assert_eq!(std::collections::BTreeSet::from_iter(ids).len(), 20);
+}
+
+#[test]
+fn outcome_has_the_numbers_of_the_run() {
+    let test = LoadTest::from_toml(
+        r#"
+name = "numbers"
+duration = "5m"
+population = [{ name = "nodes", count = 4 }]
+timeline = [
+  { at = "0s", do.inject = { name = "slow", fault.delay = "2s", when.endpoint = "enroll" } },
+  { at = "2m", do.inject = { name = "error", fault.page = 502, when.endpoint = "sync", times = 1 } },
+]
+expect = [
+  { enrolled = { exactly = "all" } },
+  { latency = { of = "response", endpoint = "enroll", percentile = 50, at_most = "500ms" } },
+]
+"#,
+    );
+    let outcome = test.simulate().unwrap();
+    let enrollments = outcome.requests("enroll").unwrap();
+    assert_eq!((enrollments.count, enrollments.errors), (4, 0));
+    assert_eq!(enrollments.p50.unwrap().as_secs(), 2);
+    assert_eq!(outcome.requests("sync").unwrap().errors, 4);
+    assert_eq!(outcome.requests("check-in"), None);
+    let results = outcome
+        .expectations()
+        .map(|it| (it.verdict, it.value.unwrap().round(), it.limit));
+    assert_eq!(
+        Vec::from_iter(results),
+        [(Verdict::Pass, 4.0, 4.0), (Verdict::Fail, 2.0, 0.5)]
+    );
+    assert_eq!(outcome.to_json().parse::<Value>().unwrap(), saved(&outcome));
+}
+
+#[test]
+fn declared_failure_passes() {
+    let test = LoadTest::from_toml(format!("{SMALL}[[expect]]\nenrolled = {{ exactly = 0 }}"));
+    assert_eq!(test.simulate().unwrap().verdict(), Verdict::Fail);
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("declarations.toml");
+    let test = test.declarations(&file);
+    assert_eq!(test.simulate().unwrap_err().kind(), ErrorKind::Input);
+    let declaration =
+        r#"expected_failure = [{ check = "no agents are enrolled", reason = "They enroll." }]"#;
+    std::fs::write(file, declaration).unwrap();
+    for outcome in [test.simulate().unwrap(), test.run(&Target::mock()).unwrap()] {
+        outcome.assert_passed();
+        assert!(outcome.reason().contains("1 expected failure"), "{outcome}");
+        assert_eq!(
+            outcome.expectations().last().unwrap().verdict,
+            Verdict::NoData
+        );
+    }
+}
+
+#[test]
+fn scenarios_that_are_frozen_for_the_released_parser_still_pass() {
+    let current = scenario::internal::shipped::SHIPPED;
+    for frozen in scenario::shipped::SHIPPED
+        .iter()
+        .filter(|it| !current.contains(it))
+    {
+        LoadTest::from_toml(frozen.text)
+            .agents(60)
+            .simulate()
+            .unwrap()
+            .assert_passed();
+    }
+}

@@ -4,6 +4,7 @@
 //! Values are read from procfs on demand, so they cost nothing between samples. An unreadable value
 //! counts as zero, because a missing measurement must not end a run.
 
+mod cgroup;
 #[doc(hidden)]
 pub mod contention;
 mod portable;
@@ -158,12 +159,25 @@ pub fn open_files() -> u64 {
     }
 }
 
-/// The memory that is available without swapping, if the kernel reports it.
+/// The memory that is available without swapping and within the limits of this process's cgroups, if the kernel reports it.
 pub fn memory_bytes_available() -> Option<u64> {
     let text = fs::read_to_string("/proc/meminfo").ok()?;
-    match kilobytes(&text, "MemAvailable:") {
-        0 => None,
-        kilobytes => Some(kilobytes * 1024),
+    let on_machine = Some(kilobytes(&text, "MemAvailable:") * 1024).filter(|bytes| *bytes > 0);
+    let read = |path: &str| fs::read_to_string(path).ok();
+    let own_bytes = kilobytes(&read("/proc/self/status").unwrap_or_default(), "RssAnon:") * 1024;
+    on_machine
+        .into_iter()
+        .chain(cgroup::memory_bytes_available(own_bytes, &read))
+        .min()
+}
+
+/// The cores that this process can use. Unlike the number of CPUs, this does not round the quota of a cgroup.
+#[doc(hidden)]
+pub fn cores_available() -> f64 {
+    let machine = contention::Contention::read();
+    match machine.throttling {
+        Some(limit) => limit.cores.min(machine.cores.max(1).into()),
+        None => host_info().cpus.into(),
     }
 }
 

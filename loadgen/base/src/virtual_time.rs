@@ -430,6 +430,7 @@ impl<'a> RunTotals<'a> {
     fn evaluate(self, partitions: usize) -> outcome::SimulationOutcome {
         let digest = Digest::of_parts(self.digests.values().copied());
         let mut result = self.merger.finish();
+        result.details.declarations = self.scenario.declarations.clone();
         result.interrupted =
             self.digests.len() < partitions || self.reached < self.scenario.duration;
         result.generator = Generator {
@@ -481,7 +482,7 @@ fn ms(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use scenario::shipped;
+    use scenario::internal::shipped;
 
     use super::*;
 

@@ -1,11 +1,13 @@
 //! The command-line options of a run. Each is also available as an environment variable.
 
+use std::ffi::OsStr;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use agent_drive::client::ClientOptions;
 use clap::builder::FalseyValueParser;
+use clap::parser::ValueSource;
 use clap::{Args, ValueEnum};
 use fleet::credentials::{TokenCommand, TokenSource};
 use fleet::run::{ControlSource, ExternalOptions, ExternalPortal, Options, Sharding};
@@ -83,9 +85,10 @@ pub struct PaceOptions {
         long,
         value_name = "FACTOR",
         allow_negative_numbers = true,
-        env = "LOADGEN_TEMPO"
+        env = "LOADGEN_TEMPO",
+        value_parser = TempoParser
     )]
-    tempo: Option<Tempo>,
+    tempo: Option<(Tempo, ValueSource)>,
     /// Time in which all agents start, such as 10m. The warm-up, the timeline and the end of the run move with it.
     #[arg(
         long,
@@ -103,7 +106,40 @@ impl PaceOptions {
 
     /// The value of `--tempo`.
     pub fn get(self) -> Option<Tempo> {
-        self.tempo
+        self.tempo.map(|(tempo, _)| tempo)
+    }
+
+    pub(crate) fn tempo_from_environment(self) -> Option<Tempo> {
+        let (tempo, source) = self.tempo?;
+        (source == ValueSource::EnvVariable).then_some(tempo)
+    }
+}
+
+/// Parses a tempo, and records whether the flag or the variable gave it.
+#[derive(Clone)]
+struct TempoParser;
+
+impl clap::builder::TypedValueParser for TempoParser {
+    type Value = (Tempo, ValueSource);
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        argument: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<Self::Value, clap::Error> {
+        self.parse_ref_(command, argument, value, ValueSource::CommandLine)
+    }
+
+    fn parse_ref_(
+        &self,
+        command: &clap::Command,
+        argument: Option<&clap::Arg>,
+        value: &OsStr,
+        source: ValueSource,
+    ) -> Result<Self::Value, clap::Error> {
+        let tempo = str::parse::<Tempo>.parse_ref(command, argument, value)?;
+        Ok((tempo, source))
     }
 }
 

@@ -7,13 +7,15 @@ use std::path::Path;
 
 use record::internal::Declarations;
 use record::result::Protocol;
-use scenario::internal::{Adjustments, Scenario, parse_declarations};
+use scenario::internal::shipped;
+use scenario::internal::{Adjustments, Scenario, Tempo, parse_declarations};
 use scenario::scenario::BYTES_MAX;
-use scenario::{Overrides, ValidationErrors, shipped};
+use scenario::{Overrides, ValidationErrors};
 use serde_json::{Value, json};
 
 use crate::Usage;
 use crate::options::{PaceOptions, RunOptions, ScenarioOptions};
+use crate::output::print_diagnostic;
 
 pub use crate::deprecated::in_read::*;
 pub use crate::deprecated::results_and_scenarios::{scenario, scenario_with_source};
@@ -109,28 +111,54 @@ pub fn load_live_scenario(
     Ok((scenario, source))
 }
 
+type Parser = fn(&str, &str, Adjustments) -> Result<Scenario, ValidationErrors>;
+type Finder = fn(&str) -> Result<shipped::Shipped, String>;
+
 fn load(
     options: &ScenarioOptions,
     pace: PaceOptions,
-    parse: fn(&str, &str, Adjustments) -> Result<Scenario, ValidationErrors>,
+    parse: Parser,
+) -> Result<(Scenario, String), LoadError> {
+    load_from(shipped::find, options, pace, parse)
+}
+
+pub(crate) fn load_from(
+    find: Finder,
+    options: &ScenarioOptions,
+    pace: PaceOptions,
+    parse: Parser,
 ) -> Result<(Scenario, String), LoadError> {
     let overrides = Overrides {
         agents: options.agents,
         duration: options.duration.clone(),
         seed: options.seed,
     };
-    let text = read_source(&options.scenario).map_err(LoadError::Unreadable)?;
+    let text = read_source(&options.scenario, find).map_err(LoadError::Unreadable)?;
     let scenario = parse(
         &options.scenario,
         &text,
         Adjustments::new(overrides, pace.ramp()),
-    );
-    Ok((
-        scenario
-            .map_err(LoadError::Mistakes)?
-            .with_tempo(pace.get()),
-        text,
-    ))
+    )
+    .map_err(LoadError::Mistakes)?;
+    if let Some(note) = pace
+        .tempo_from_environment()
+        .and_then(|tempo| tempo_note(&scenario, tempo))
+    {
+        print_diagnostic(&note);
+    }
+    Ok((scenario.with_tempo(pace.get()), text))
+}
+
+/// The variable may have been exported for `conformance agent`, and forgotten.
+fn tempo_note(scenario: &Scenario, tempo: Tempo) -> Option<String> {
+    let mut replaced = Vec::from_iter(scenario.populations.iter().map(|it| it.tempo));
+    replaced.retain(|own| Tempo::try_from(*own) != Ok(tempo));
+    replaced.sort_by(f64::total_cmp);
+    replaced.dedup();
+    let replaced = Vec::from_iter(replaced.iter().map(f64::to_string)).join(" and ");
+    (!replaced.is_empty()).then(|| {
+        format!("note: LOADGEN_TEMPO changes the scenario's tempo from {replaced} to {tempo}, and so its request rate")
+    })
 }
 
 /// Reads the file of `--declarations`.
@@ -145,13 +173,13 @@ pub fn load_declarations(path: &Path) -> Result<Declarations, Usage> {
 /// Reads `name` as a file if it looks like a path or is an existing file, and otherwise as a
 /// shipped scenario. A directory with that name is ignored, because it may hold the scenario's
 /// results.
-fn read_source(name: &str) -> Result<String, String> {
+fn read_source(name: &str, find: Finder) -> Result<String, String> {
     let path = Path::new(name);
     let exists = path.exists() && !path.is_dir();
     let is_path = name.contains(['/', '\\']) || name.ends_with(".toml") || exists;
     match is_path {
         true => read_file(path, "a scenario file").map_err(|reason| format!("{name}: {reason}")),
-        false => shipped::find(name).map(|shipped| shipped.text.to_owned()),
+        false => find(name).map(|shipped| shipped.text.to_owned()),
     }
 }
 

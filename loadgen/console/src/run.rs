@@ -491,6 +491,12 @@ fn without_credentials(result: String) -> String {
     }
 }
 
+/// The content of `result.json`.
+#[doc(hidden)]
+pub fn result_json(result: &record::internal::RunResult) -> String {
+    without_credentials(result.to_text()) + "\n"
+}
+
 /// The outcome of writing the result file.
 #[derive(Debug)]
 pub struct SavedResult {
@@ -507,7 +513,7 @@ impl SavedResult {
         let file = out.join(RESULT);
         // A result that appeared since this run started belongs to a concurrent run.
         set_result_aside(out);
-        let text = without_credentials(result.to_text()) + "\n";
+        let text = result_json(result);
         let written = replace(&file, 0o666, text.as_bytes(), Durability::PowerLoss);
         let mut har_files = Vec::new();
         let mut has_reports = written.is_ok();

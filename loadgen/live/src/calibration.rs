@@ -65,7 +65,13 @@ enum TrialError {
 pub fn measure_resources(scenario: &Scenario, requirements: Requirements) -> ResourcePlan {
     let available = available_resources();
     let cpu_lines = forecast_cpu(scenario, requirements, available);
-    fit_with_cpu(scenario, requirements, available, cpu_lines)
+    fit_with_cpu(
+        scenario,
+        requirements,
+        available,
+        usage::cores_available(),
+        cpu_lines,
+    )
 }
 
 /// The preflight's lines about the CPU. There are none for a small run, or if the trial lacks a portal or its connections.
@@ -74,7 +80,10 @@ pub(super) fn forecast_cpu(
     requirements: Requirements,
     available: HostResources,
 ) -> Vec<String> {
-    let is_small = requirements.agents < MEASURED_AGENTS_MIN
+    let cores = usage::cores_available();
+    // A part of a core is full sooner. The trial itself would be too slow for still smaller runs.
+    let scale = cores.clamp(0.25, 1.0);
+    let is_small = (requirements.agents as f64) < scale * MEASURED_AGENTS_MIN as f64
         && requirements.syncs_a_second < MEASURED_SYNCS_PER_SECOND_MIN;
     if is_small || !cfg!(feature = "portal") || available.files < FILES {
         return Vec::new();
@@ -85,7 +94,7 @@ pub(super) fn forecast_cpu(
     };
     let measured = measure(Protocol::Pbx).and_then(|pbx| {
         Ok(Machine {
-            cores: available.cpus,
+            cores,
             share_of_fleet: requirements.agents as f64 / scenario.agents() as f64,
             pbx,
             check_in: measure(Protocol::CheckIn)?,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use fleet_base::outlook::count_selected_agents;
 use fleet_base::plan::forecast::{arrival_duration, sync_interval, sync_rate};
+use fleet_base::plan::preflight::describe_cores;
 use record::Micros;
 use record::evaluation::grouped;
 use record::result::Protocol;
@@ -43,7 +44,7 @@ pub(super) struct Costs {
 /// The costs on this machine, and the part of the fleet that runs here.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Machine {
-    pub(super) cores: u64,
+    pub(super) cores: f64,
     pub(super) share_of_fleet: f64,
     pub(super) pbx: Costs,
     pub(super) check_in: Costs,
@@ -123,8 +124,7 @@ impl<'a> Demand<'a> {
     }
 
     /// Whether `cores` keep up with `scale` times this demand. The warm-up may be late, as long as nothing times out.
-    fn fits(&self, cores: u64, scale: f64) -> bool {
-        let capacity = cores as f64;
+    fn fits(&self, cores: f64, scale: f64) -> bool {
         let warm_up = self.scenario.warm_up.as_secs_f64();
         let window = self.scenario.duration.as_secs_f64() - warm_up;
         let allowed = self
@@ -136,7 +136,7 @@ impl<'a> Demand<'a> {
         let mut backlog: f64 = 0.0;
         let mut late_seconds = 0.0;
         for period in &self.periods {
-            let growth = scale * period.total() / capacity - 1.0;
+            let growth = scale * period.total() / cores - 1.0;
             let crosses_limit_at = (period.from + (allowed - backlog) / growth)
                 .max(period.from)
                 .min(period.until);
@@ -369,7 +369,7 @@ fn boot_seconds(population: &Population, share: f64) -> f64 {
 /// The preflight's lines: the peak, and the remedies if the run does not fit.
 pub(super) fn describe(scenario: &Scenario, machine: &Machine) -> Vec<String> {
     let demand = Demand::new(scenario, machine);
-    let available = record::internal::pluralize(machine.cores, "core");
+    let available = describe_cores(machine.cores);
     let Some(peak) = demand.peak() else {
         return vec![format!("CPU: under 1 % of a core, {available} available")];
     };
@@ -404,14 +404,15 @@ pub(super) fn describe(scenario: &Scenario, machine: &Machine) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use scenario::{Overrides, shipped};
+    use scenario::Overrides;
+    use scenario::internal::shipped;
 
     use super::*;
 
     /// Two cores, on which a start takes `start_ms`, and a sync `sync_ms`.
     fn machine(start_ms: f64, sync_ms: f64) -> Machine {
         Machine {
-            cores: 2,
+            cores: 2.0,
             share_of_fleet: 1.0,
             pbx: Costs {
                 start: start_ms / 1e3,
@@ -475,7 +476,7 @@ mod tests {
         let machine = machine(5.0, 0.3);
         let scenario = large_fleet(None, None);
         let demand = Demand::new(&scenario, &machine);
-        assert!(!demand.fits(2, 1.0));
+        assert!(!demand.fits(2.0, 1.0));
         let agents = demand.largest_fleet(&machine).unwrap();
         let ramp = demand.shortest_ramp(&machine).unwrap();
         assert!((50_000..100_000).contains(&agents), "{agents}");
@@ -508,5 +509,16 @@ mod tests {
             ..machine(5.0, 0.3)
         };
         assert_eq!(describe(&large_fleet(None, None), &half).len(), 1);
+    }
+
+    #[test]
+    fn a_quarter_of_a_core_is_not_a_whole_one() {
+        let limited = Machine {
+            cores: 0.25,
+            ..machine(5.0, 1.0)
+        };
+        let lines = describe(&fleet(RAMP, ""), &limited);
+        assert!(lines[0].ends_with("0.25 cores available"), "{lines:?}");
+        assert!(lines[1].contains("not keep up"), "{lines:?}");
     }
 }

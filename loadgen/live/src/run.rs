@@ -92,7 +92,13 @@ pub(super) fn prepare_part(
         return Err(NotStarted::Preflight(missing));
     }
     let cpu_forecast = forecast_cpu(&scenario, requirements, available);
-    let resources = fit_with_cpu(&scenario, requirements, available, cpu_forecast.clone());
+    let resources = fit_with_cpu(
+        &scenario,
+        requirements,
+        available,
+        fleet_base::usage::cores_available(),
+        cpu_forecast.clone(),
+    );
     check_thread_capacity(runtime_threads()).map_err(preflight_failed)?;
     let panics = PanicLog::default();
     let _attachment = panics.attach_temporarily();

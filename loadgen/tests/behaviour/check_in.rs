@@ -2,7 +2,7 @@
 
 use protocol::endpoint::Endpoint;
 use record::{Exit, Outcome, RunResult};
-use scenario::shipped;
+use scenario::internal::shipped;
 
 use super::live_vs_sim::{assert_same_verdicts, assert_similar_counts, run_live_and_simulated};
 use super::pauses::repeat_after_pauses;

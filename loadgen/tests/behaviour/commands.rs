@@ -42,8 +42,8 @@ fn list_matches_shipped_scenario_files() {
     let listed = json(&["list", "--json"]);
     let listed = listed.as_array().unwrap();
     let text = stdout_of(&["list"]);
-    assert_eq!(listed.len(), scenario::shipped::shipped().len());
-    for (entry, shipped) in listed.iter().zip(scenario::shipped::shipped()) {
+    assert_eq!(listed.len(), scenario::internal::shipped::shipped().len());
+    for (entry, shipped) in listed.iter().zip(scenario::internal::shipped::shipped()) {
         let scenario = scenario::internal::Scenario::parse(shipped.name, shipped.text).unwrap();
         assert_eq!(entry["name"], shipped.name);
         assert_eq!(entry["agents"], scenario.agents());
@@ -221,7 +221,7 @@ fn show_prints_valid_scenario() {
 #[test]
 fn shipped_scenarios_match_schema() {
     let schema = schema("scenario");
-    for shipped in scenario::shipped::shipped() {
+    for shipped in scenario::internal::shipped::shipped() {
         assert_eq!(
             schema_errors(&schema, shipped.text),
             [""; 0],

@@ -90,3 +90,27 @@ fn duration_ignores_only_the_steps_that_are_skipped() {
     assert_eq!(result.account.endpoint(Endpoint::Enroll).started, 5);
     assert_eq!(dir.call(&["view", "out"]).status.code(), Some(0));
 }
+
+#[test]
+fn run_reports_only_a_tempo_that_the_variable_changed() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    for (value, arguments, notes) in [
+        ("0.005", &["run", "s.toml", "--shards=2"][..], 1),
+        ("0.005", &["sim", "s.toml"], 1),
+        ("0.005", &["sim", "s.toml", "--tempo=0.005"], 0),
+        ("0.01", &["sim", "s.toml"], 0),
+    ] {
+        let output = dir
+            .loadgen(arguments)
+            .env("LOADGEN_TEMPO", value)
+            .output()
+            .unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        let note = format!("LOADGEN_TEMPO changes the scenario's tempo from 0.01 to {value}");
+        assert_eq!(
+            stderr.matches(&note).count(),
+            notes,
+            "{arguments:?}: {stderr}"
+        );
+    }
+}

@@ -353,7 +353,7 @@ impl Stretch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shipped::SHIPPED;
+    use crate::internal::shipped::SHIPPED;
 
     /// A scenario whose times are `n` times those at a tempo of 0.2.
     fn scenario(n: u32, version: &str) -> Scenario {

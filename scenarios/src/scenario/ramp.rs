@@ -161,8 +161,9 @@ fn periods(arrival: &mut Slot<raw::Arrival>) -> Vec<&mut Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Overrides;
+    use crate::internal::shipped;
     use crate::internal::{Adjustments, Scenario};
-    use crate::{Overrides, shipped};
 
     fn with_ramp(text: &str, ramp: &str, duration: Option<&str>) -> Result<Scenario, String> {
         let overrides = Overrides {

@@ -136,7 +136,7 @@ impl Scenario {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shipped::find;
+    use crate::internal::shipped::find;
 
     #[test]
     fn invalid_values_name_the_remedy() {

@@ -5,6 +5,7 @@ mod evaluation;
 mod invariants_page;
 mod parsing;
 mod populations;
+mod released;
 mod response_checks;
 mod schedule;
 mod trends;

@@ -12,8 +12,8 @@ use std::time::Duration;
 use protocol::pbx::sync::DesiredState;
 use protocol::seal::Sealed;
 use record::micros::Micros;
+use scenario::internal::shipped::{find, shipped};
 use scenario::internal::{Action, Scenario};
-use scenario::shipped::{find, shipped};
 use scenario::{Arrival, InvariantId, Overrides, PortalKind, Profile, schema};
 use serde_json::Value;
 

@@ -201,13 +201,14 @@ pub(super) const TIERS: &[Tier] = &[
         inputs: &[
             Program("loadgen/api"),
             Files("e2e/git-dependency"),
+            Files("docs/own-portal.md"),
             Files("xtask/src/test/git_dependency.rs"),
         ],
         subject: subjects::GIT_DEPENDENCY,
         group: Exclusive,
         minutes: 8,
         selection: WhenDue,
-        min_count: 2,
+        min_count: 3,
         run: git_dependency::check,
     },
     Tier {

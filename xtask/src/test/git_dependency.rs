@@ -1,14 +1,18 @@
 //! The `git-dependency` tier: a package outside the workspace depends on `load-test` through git, and runs a load test.
 //!
-//! It has neither our profiles nor `.cargo/config.toml`, and only the features that the crates themselves ask for.
+//! It has neither our profiles nor `.cargo/config.toml`, and only the features that the crates themselves ask for. Its dependencies
+//! and one of its tests are those that the manual prints, with the addresses of this run's repository and mock portal.
 
 use std::fs;
-use std::process::Command;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Command, Stdio};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
 
 use super::api::recreate;
 use super::{Outcome, count};
+use crate::binaries::Build;
 use crate::project::Project;
 
 /// Commits the working tree to the repository in `$0`. With fixed dates, the same files give the same commit, which cargo has built.
@@ -34,10 +38,25 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
     let source = project.root.join("e2e/git-dependency");
     let package = tempfile::tempdir()?;
     let manifest = fs::read_to_string(source.join("Cargo.toml.in"))?;
-    let url = format!("file://{}", repository.display());
+    let manual = fs::read_to_string(project.root.join("docs/own-portal.md"))?;
+    let url = format!("\"file://{}\"", repository.display());
     fs::write(
         package.path().join("Cargo.toml"),
-        manifest.replace("@REPOSITORY@", &url),
+        manifest + &code_block(&manual, "toml", &[("\"URL\"", &url)])?,
+    )?;
+    let (_portal, ready) = MockPortal::start(project)?;
+    let address = |field: &str| {
+        ready[field]
+            .as_str()
+            .with_context(|| format!("the mock portal printed no {field}"))
+    };
+    let addresses = [
+        ("http://127.0.0.1:8470", address("manager_url")?),
+        ("http://127.0.0.1:8471/_lab/v1", address("lab_url")?),
+    ];
+    fs::write(
+        package.path().join("manual.rs"),
+        code_block(&manual, "rust", &addresses)?,
     )?;
     fs::copy(source.join("load.rs"), package.path().join("load.rs"))?;
     // The result must not depend on what the registry has published since.
@@ -55,4 +74,57 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
         .ensure_success("the package's tests failed")?;
     let count = count::cargo_test(&output.text).map_err(anyhow::Error::msg)?;
     Ok(Outcome::Ran(count))
+}
+
+/// The manual's example in `language`, with each placeholder replaced.
+fn code_block(manual: &str, language: &str, replacements: &[(&str, &str)]) -> Result<String> {
+    let (code, _) = manual
+        .split_once("## From cargo test")
+        .and_then(|(_, section)| section.split_once(&format!("```{language}\n")))
+        .and_then(|(_, block)| block.split_once("```"))
+        .with_context(|| format!("the manual has no {language} example for `cargo test`"))?;
+    let mut code = code.to_owned();
+    for (placeholder, value) in replacements {
+        ensure!(
+            code.contains(placeholder),
+            "the manual's example lacks {placeholder}"
+        );
+        code = code.replace(placeholder, value);
+    }
+    Ok(code)
+}
+
+/// Runs on free ports until it is dropped.
+struct MockPortal(Child);
+
+impl MockPortal {
+    /// Also returns the line that has its addresses.
+    fn start(project: &Project) -> Result<(Self, Value)> {
+        let mut serve = Command::new(Build::Plain.binary(project, "mock-portal")?);
+        serve.args([
+            "serve",
+            "--listen=127.0.0.1:0",
+            "--lab=127.0.0.1:0",
+            "--log=error",
+        ]);
+        let mut portal = Self(serve.stdout(Stdio::piped()).spawn()?);
+        let mut line = String::new();
+        BufReader::new(
+            portal
+                .0
+                .stdout
+                .as_mut()
+                .context("no pipe from the mock portal")?,
+        )
+        .read_line(&mut line)?;
+        let ready = serde_json::from_str(&line).context("the mock portal did not start")?;
+        Ok((portal, ready))
+    }
+}
+
+impl Drop for MockPortal {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }

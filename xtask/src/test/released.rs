@@ -1,5 +1,5 @@
 //! The `released` tier: compiles code that was written against each release with today's libraries. Unlike `api`, it notices a
-//! changed type and a call that became ambiguous.
+//! changed type and a call that became ambiguous. It also runs the released parser on every shipped scenario.
 //!
 //! In a copy of the workspace, the release's tests, examples and programs replace today's. Unlike other programs, they also use hidden
 //! items, so `xtask/released/COMMIT.sed` applies the later renames of those.
@@ -8,12 +8,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use cargo_metadata::{MetadataCommand, Package};
 
 use super::Outcome;
 use super::api::{RELEASES, export, recreate};
-use super::count::Count;
+use super::count::{self, Count};
 use crate::binaries::ensure_compiled;
 use crate::project::Project;
 
@@ -74,11 +74,27 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
             &format!("code of {release} no longer compiles"),
         )?;
     }
+    parse_shipped_scenarios(project)?;
     Ok(Outcome::Ran(Count {
         passed: RELEASES.len(),
         failed: 0,
         description: format!("releases: {}", RELEASES.join(", ")),
     }))
+}
+
+/// Compiling cannot show that the released parser still accepts what the released `shipped` functions return.
+fn parse_shipped_scenarios(project: &Project) -> Result<()> {
+    let mut test = Command::new("cargo");
+    test.args(["test", "--workspace", "--test=files", "released::"]);
+    let output = project
+        .run("released scenarios", &mut test)?
+        .ensure_success("the released parser rejects a shipped scenario")?;
+    let count = count::cargo_test(&output.text).map_err(anyhow::Error::msg)?;
+    ensure!(
+        count.passed > 0,
+        "the test of the shipped scenarios did not run"
+    );
+    Ok(())
 }
 
 fn rename_hidden_items(project: &Project, release: &str, source: &Path) -> Result<()> {

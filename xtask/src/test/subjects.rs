@@ -84,6 +84,7 @@ pub(super) const RELEASED: Subject = Paths(&[
     "xtask/src/test/api.rs",
     "xtask/src/test/released",
     "xtask/released",
+    "scenarios",
     "xtask/rustc/released",
 ]);
 pub(super) const GIT_DEPENDENCY: Subject = Paths(&[
@@ -91,6 +92,7 @@ pub(super) const GIT_DEPENDENCY: Subject = Paths(&[
     "build-id",
     "Cargo.toml",
     "e2e/git-dependency",
+    "docs/own-portal.md",
     "xtask/src/test/git_dependency",
 ]);
 /// The dependencies, and the code that calls the operating system.

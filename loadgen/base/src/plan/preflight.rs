@@ -103,7 +103,13 @@ pub fn available_resources() -> HostResources {
 
 /// Decides whether a run can start, and how many shards it uses.
 pub fn fit(requirements: Requirements, available: HostResources) -> ResourcePlan {
-    fit_with(requirements, 0, available, Vec::new())
+    fit_with(
+        requirements,
+        0,
+        available,
+        available.cpus as f64,
+        Vec::new(),
+    )
 }
 
 /// Like [`fit`], including the memory for a scenario's steps and expectations.
@@ -113,15 +119,22 @@ pub fn fit_scenario(
     requirements: Requirements,
     available: HostResources,
 ) -> ResourcePlan {
-    fit_with_cpu(scenario, requirements, available, Vec::new())
+    fit_with_cpu(
+        scenario,
+        requirements,
+        available,
+        available.cpus as f64,
+        Vec::new(),
+    )
 }
 
-/// Like [`fit_scenario`]. Any `cpu_lines`, which come from a measurement, replace the lower bound of the CPU time.
+/// Like [`fit_scenario`], with a fractional number of `cores`. Any `cpu_lines`, which come from a measurement, replace the lower bound of the CPU time.
 #[doc(hidden)]
 pub fn fit_with_cpu(
     scenario: &Scenario,
     requirements: Requirements,
     available: HostResources,
+    cores: f64,
     cpu_lines: Vec<String>,
 ) -> ResourcePlan {
     // A histogram grows by a page for each sample, until their usual range is covered.
@@ -142,13 +155,14 @@ pub fn fit_with_cpu(
     });
     let bytes = copies * (per_agent_times + windows.sum::<u64>())
         + scenario.timeline.len() as u64 * STEP_BYTES;
-    fit_with(requirements, bytes, available, cpu_lines)
+    fit_with(requirements, bytes, available, cores, cpu_lines)
 }
 
 fn fit_with(
     requirements: Requirements,
     scenario_bytes: u64,
     available: HostResources,
+    cores: f64,
     cpu_lines: Vec<String>,
 ) -> ResourcePlan {
     let mut plan = ResourcePlan::default();
@@ -156,7 +170,7 @@ fn fit_with(
     plan.check_ports(requirements);
     plan.check_memory(requirements, scenario_bytes, available);
     if cpu_lines.is_empty() {
-        plan.check_cpu(requirements, available);
+        plan.check_cpu(requirements, cores);
     }
     plan.told.extend(cpu_lines);
     plan
@@ -296,7 +310,7 @@ impl ResourcePlan {
         ));
         if bytes > free {
             self.missing.push(format!(
-                "{} agents need about {} MiB of memory and {} MiB are free: run fewer (`--agents N`)",
+                "{} agents need about {} MiB of memory and {} MiB are free: run fewer (`--agents N`), or give the machine or container more",
                 requirements.agents,
                 mib(bytes),
                 mib(free)
@@ -304,7 +318,7 @@ impl ResourcePlan {
         }
     }
 
-    fn check_cpu(&mut self, requirements: Requirements, available: HostResources) {
+    fn check_cpu(&mut self, requirements: Requirements, available: f64) {
         let sync_us = SYNC_US
             + if requirements.embedded {
                 PORTAL_SYNC_US
@@ -312,19 +326,31 @@ impl ResourcePlan {
                 0
             };
         let cores = requirements.syncs_a_second * sync_us as f64 / 1e6;
-        let warning = match cores > available.cpus as f64 {
-            true => ": it will be late; run fewer agents, or a slower tempo",
-            false => "",
+        let warning = if cores > available {
+            ": it will be late; run fewer agents, or a slower tempo"
+        } else {
+            ""
         };
         let share = match cores * 100.0 {
             percent if percent < 1.0 => "under 1".to_owned(),
             percent => format!("at least {percent:.0}"),
         };
         self.told.push(format!(
-            "CPU: {share} % of a core for {:.0} syncs per second, {} cores{warning}",
-            requirements.syncs_a_second, available.cpus
+            "CPU: {share} % of a core for {:.0} syncs per second, {}{warning}",
+            requirements.syncs_a_second,
+            describe_cores(available)
         ));
     }
+}
+
+/// `1 core`, `2 cores` or `0.25 cores`.
+#[doc(hidden)]
+pub fn describe_cores(cores: f64) -> String {
+    let rounded = (cores * 1e3).round() / 1e3;
+    format!(
+        "{rounded} {}",
+        if rounded == 1.0 { "core" } else { "cores" }
+    )
 }
 
 fn describe_processes(shards: u64, embedded: bool) -> String {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -368,11 +369,8 @@ fn unavailable(
 
 /// A short ID that differs between runs, even if they have the same seed.
 pub fn run_id() -> String {
-    let unique = format!(
-        "{} {}",
-        SystemClock::start().now().wall.unix_ms(),
-        std::process::id()
-    );
+    // Tests start together in one process, and containers have equal process IDs. Each `RandomState` has its own random keys.
+    let unique = RandomState::new().hash_one(()).to_string();
     Sha256Hex::of(unique.as_bytes()).to_string()[..8].to_owned()
 }
 

@@ -1,7 +1,8 @@
 //! Reads the kernel's counters of what competes with the generator for CPU time.
 
 use std::fs;
-use std::path::Path;
+
+use super::cgroup::{directories, field};
 
 /// Counters since the boot, for the cores on which this process may run. Without procfs, all are zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -54,48 +55,28 @@ impl Contention {
 }
 
 impl Throttling {
-    /// The lowest limit of this process's cgroup and its ancestors. A container may see its own cgroup as the root.
+    /// The lowest limit of this process's cgroup and its ancestors.
     fn tightest(read: &impl Fn(&str) -> Option<String>) -> Option<Self> {
-        let memberships = read("/proc/self/cgroup")?;
-        let groups = memberships.lines().filter_map(|line| {
-            let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-            let has_cpu = controllers
-                .split(',')
-                .any(|it| it.is_empty() || it == "cpu");
-            has_cpu.then(|| {
-                Path::new(group)
-                    .ancestors()
-                    .map(move |it| (controllers, it))
-            })
-        });
-        let limits = groups.flatten().filter_map(|(controllers, group)| {
-            let mount = if controllers.is_empty() { "" } else { "/cpu" };
-            let read = |file| {
-                read(&format!(
-                    "/sys/fs/cgroup{mount}{}",
-                    group.join(file).display()
-                ))
-            };
-            let limit = read("cpu.max")
-                .or_else(|| Some(read("cpu.cfs_quota_us")? + " " + &read("cpu.cfs_period_us")?))?;
-            // Without a limit, the quota is `max` in cgroup v2 and -1 in v1.
-            let [quota, period] = numbers(&limit, ' ')[..] else {
-                return None;
-            };
-            let stat = read("cpu.stat")?;
-            Some(Self {
-                cores: quota as f64 / period as f64,
-                periods: field(&stat, "nr_periods ")?.parse().ok()?,
-                throttled: field(&stat, "nr_throttled ")?.parse().ok()?,
-            })
-        });
+        let limits = directories("cpu", read)
+            .into_iter()
+            .filter_map(|directory| {
+                let read = |file| read(&format!("{directory}/{file}"));
+                let limit = read("cpu.max").or_else(|| {
+                    Some(read("cpu.cfs_quota_us")? + " " + &read("cpu.cfs_period_us")?)
+                })?;
+                // Without a limit, the quota is `max` in cgroup v2 and -1 in v1.
+                let [quota, period] = numbers(&limit, ' ')[..] else {
+                    return None;
+                };
+                let stat = read("cpu.stat")?;
+                Some(Self {
+                    cores: quota as f64 / period as f64,
+                    periods: field(&stat, "nr_periods ")?.parse().ok()?,
+                    throttled: field(&stat, "nr_throttled ")?.parse().ok()?,
+                })
+            });
         limits.min_by(|one, other| one.cores.total_cmp(&other.cores))
     }
-}
-
-fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    text.lines()
-        .find_map(|it| Some(it.strip_prefix(name)?.trim()))
 }
 
 fn numbers(text: &str, separator: char) -> Vec<u64> {

@@ -5,8 +5,8 @@ use std::path::Path;
 use record::{Decision, Exit, RunResult};
 use scenario::Scenario;
 
-use crate::options::ScenarioOptions;
-use crate::read::{LoadError, load_scenario_with_source};
+use crate::options::{PaceOptions, ScenarioOptions};
+use crate::read::{LoadError, load_from};
 use crate::run::{SavedResult, conclude_run, print_summary};
 
 /// Loads and validates the scenario, and applies the command-line overrides.
@@ -16,7 +16,13 @@ pub fn scenario(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
 
 /// Like [`scenario()`], and also returns the source text including its secrets.
 pub fn scenario_with_source(options: &ScenarioOptions) -> Result<(Scenario, String), LoadError> {
-    let (scenario, source) = load_scenario_with_source(options)?;
+    let find = scenario::shipped::find;
+    let (scenario, source) = load_from(
+        find,
+        options,
+        PaceOptions::default(),
+        scenario::internal::Scenario::parse_with,
+    )?;
     Ok((scenario.try_into().map_err(LoadError::Mistakes)?, source))
 }
 

@@ -12,7 +12,7 @@ use fleet_sim::simulation::{Nodes, Settings, Simulation};
 use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{SyncReport, SyncResponse};
 use scenario::internal::Scenario;
-use scenario::shipped;
+use scenario::internal::shipped;
 
 /// Returns the scenario whose fleet and document are measured.
 pub(crate) fn steady() -> Result<Scenario> {

@@ -312,7 +312,7 @@ mod tests {
             ("service", (1, 0)),
             ("connect", (0, 1)),
         ] {
-            let steady = scenario::shipped::find("steady").unwrap().text;
+            let steady = scenario::internal::shipped::find("steady").unwrap().text;
             let text = format!(
                 "{steady}\n[[expect]]\nlatency = {{ of = '{time}', percentile = 99, at_most = '1s' }}\n"
             );

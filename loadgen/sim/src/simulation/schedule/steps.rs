@@ -426,7 +426,7 @@ impl Builder {
 
 #[cfg(test)]
 mod tests {
-    use scenario::shipped;
+    use scenario::internal::shipped;
 
     use super::*;
 
