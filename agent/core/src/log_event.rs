@@ -15,8 +15,6 @@ use protocol::pbx::operation::{OperationKind, Reason, Step};
 use protocol::pbx::sync::{AddonReport, AddonState, DocumentResult, OperationState};
 use protocol::problem::ProblemCode;
 use record::Metric;
-use record::Micros;
-use record::internal::describe_offset;
 
 use crate::checkin::log_event::LogEvent as CheckInEvent;
 use crate::effect::FieldPath;
@@ -200,6 +198,10 @@ impl fmt::Display for DetailSuffix<'_> {
     }
 }
 
+fn seconds(ms: u64) -> f64 {
+    ms as f64 / 1_000.0
+}
+
 impl fmt::Display for LogEvent {
     /// Formats the event as a log message.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -233,9 +235,9 @@ impl fmt::Display for LogEvent {
                 let status = status
                     .map(|status| format!(" {status}"))
                     .unwrap_or_default();
-                let wait = Micros::from_ms(*wait_ms);
+                let wait = seconds(*wait_ms);
                 format!(
-                    "{endpoint} failed{status}: {why}; retrying in {wait} (consecutive failures: {failures})"
+                    "{endpoint} failed{status}: {why}; retrying in {wait} s (consecutive failures: {failures})"
                 )
             }
             Self::PortalWait {
@@ -244,8 +246,8 @@ impl fmt::Display for LogEvent {
                 raw_seconds,
                 wait_ms,
             } => format!(
-                "{endpoint} {status}: Retry-After is {raw_seconds} s; retrying in {}",
-                Micros::from_ms(*wait_ms)
+                "{endpoint} {status}: Retry-After is {raw_seconds} s; retrying in {} s",
+                seconds(*wait_ms)
             ),
             Self::UnreadableRetryAfter { raw } => {
                 format!("ignoring an invalid Retry-After: {raw:?}")
@@ -263,10 +265,7 @@ impl fmt::Display for LogEvent {
                 format!("{endpoint}: signing again with the next timestamp")
             }
             Self::ClockCorrected { offset_ms } => {
-                format!(
-                    "the portal's clock is {}; using the portal's time",
-                    describe_offset(*offset_ms)
-                )
+                format!("the portal's clock differs by {offset_ms} ms; using the portal's time")
             }
             Self::OtherKeyTried => {
                 "the current key was rejected; trying the other stored key".into()
@@ -372,8 +371,8 @@ impl fmt::Display for LogEvent {
                 failures,
                 wait_ms,
             } => format!(
-                "cannot save the state (attempt {failures}): {message}; retrying in {}",
-                Micros::from_ms(*wait_ms)
+                "cannot save the state (attempt {failures}): {message}; retrying in {} s",
+                seconds(*wait_ms)
             ),
             Self::StoreRecovered => "the state can be saved again".into(),
             Self::UpdateBegun { wanted } => format!("updating the agent to {wanted}"),
