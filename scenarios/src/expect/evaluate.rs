@@ -178,6 +178,12 @@ impl Expectation {
                     .to
                     .is_none_or(|to| now < Micros::from(to) + lag)
             }
+            // The warm-up has not ended yet.
+            _ if self.expected.covers_partial_run()
+                && now <= self.expected.window(evidence.window).from =>
+            {
+                true
+            }
             _ => self.expected.is_pending(now),
         };
         if is_pending {

@@ -1015,4 +1015,5 @@ fn window_that_has_not_begun_shows_its_start() {
     result.run.window.until = Micros::from_seconds(5);
     let evaluation = scenario().expect[1].evaluate_so_far(&Evidence::from(&result.released));
     assert_eq!(evaluation.place, "starts at 10 s");
+    assert_eq!(evaluation.verdict, Verdict::SoFar);
 }
