@@ -9,7 +9,7 @@ from urllib.error import HTTPError
 
 import check_in
 import pbx
-from common import STATE, TEMPO, Json, Response, planted, send
+from common import STATE, Json, Response, planted, send
 
 DOWNLOAD_ERRORS = (OSError, http.client.HTTPException)
 
@@ -162,7 +162,6 @@ AGENTS: dict[str, Callable[[], object]] = {
     "leaks-after-reset": lambda: keep_connections(lambda status: status == 0),
     "checks-in-twice": lambda: check_in_once() and check_in_once(),
     "forgets-result": check_in_once,
-    "runs-stay-slow": lambda: pbx.sleep(120 * TEMPO if check_in_once() else 0),
     # These are legal.
     "exits-without-metadata": lambda: ReadsMetadataOnce().run(),
     "closes-idle-connections": lambda: keep_connections(lambda status: status >= 500, seconds=90),

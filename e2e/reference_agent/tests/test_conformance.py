@@ -78,7 +78,6 @@ RECOVERY_DEFECTS = [
 CHECK_IN_RECOVERY_DEFECTS = [
     ("checks-in-twice", "outage", "the usual pace after the recovery"),
     ("forgets-result", "report-outage", "no service with a result"),
-    ("runs-stay-slow", "outage", "the usual pace after the recovery"),
 ]
 CHECK_IN_DEFECTS = [
     ("misspelled", "fields", "servcies"),

@@ -18,6 +18,8 @@ use crate::{Check, ensure};
 pub(super) const CYCLES: usize = 7;
 /// Fewer suffice for a check-in agent, because the monitor checks each of its runs.
 const RUNS: usize = 4;
+/// How often the sync cycles are watched again while delays obscure their pace.
+const EXTRA_SERIES: usize = 2;
 /// Go's and Rust's HTTP clients close an idle connection after 90 s, at any tempo.
 const POOL_TIMEOUT: Duration = Duration::from_secs(100);
 /// Fewer unusual cycles can be the end of the agent's work, such as an early report of its result.
@@ -58,7 +60,7 @@ impl Bench {
         }
         self.clear();
         let protocol = self.agent.node.spec.protocol;
-        let first = match protocol {
+        let mut first = match protocol {
             Protocol::CheckIn => self.routine(RUNS).await?,
             Protocol::Pbx if self.is_syncing => self.watch_cycles().await?,
             Protocol::Pbx => return Ok(()),
@@ -68,6 +70,11 @@ impl Bench {
             intervals: Vec::new(),
             connections: self.connections_before,
         };
+        for _ in 0..EXTRA_SERIES {
+            if protocol == Protocol::Pbx && first.is_obscured() {
+                first = self.routine(CYCLES).await?;
+            }
+        }
         if !first.is_suspicious(&assumed, needs_jitter) {
             return Ok(());
         }

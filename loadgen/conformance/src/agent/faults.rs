@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use fleet_base::process::exchange::Exchange;
+use fleet_base::process::stalls::significant_delay;
 use portal_core::control::OperationStatus;
 use protocol::endpoint::Endpoint::{self, CheckIn, Enroll, Events, Manifest, RotateKey, Sync};
 use protocol::id::{AgentVersion, Generation, OperationId};
+use record::Micros;
 use record::result::Protocol;
 use scenario::fault::FaultSite;
 use scenario::fault::kind::{Document, Framing, Json};
@@ -358,8 +360,26 @@ pub(super) async fn stops(bench: &mut Bench, sample: &Sample, endpoint: Endpoint
     }
 }
 
-/// Goes through every endpoint with the fault in every response.
 pub(super) async fn accepts(bench: &mut Bench, sample: &Sample) -> Check {
+    let began = Instant::now();
+    let check = works_under(bench, sample).await;
+    // Each of the hundreds of pauses in a slow response can be that late, which adds up to a legal timeout.
+    let lateness = bench.stalls.longest_since(began);
+    if matches!(sample.fault, Fault::Slow(_))
+        && bench.was_silent
+        && lateness > significant_delay(bench.agent.node.spec.tempo)
+    {
+        bench.undecided = Some(untested(format!(
+            "this machine's timers were up to {} late, which may have slowed a response beyond the agent's timeout; try fewer --jobs or an idle machine",
+            Micros::from(lateness)
+        )));
+        return precondition("a slow response", check);
+    }
+    check
+}
+
+/// Goes through every endpoint with the fault in every response.
+async fn works_under(bench: &mut Bench, sample: &Sample) -> Check {
     bench.needs_own_agent()?;
     bench.add_rule(json!({"fault": sample.written}))?;
     if sample.fault == Fault::Json(Json::OtherTexts) {

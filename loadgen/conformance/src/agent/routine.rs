@@ -73,6 +73,16 @@ impl Routine {
             || self.connections.check(usual.connections).is_err()
     }
 
+    /// Whether the pace looks unusual, but the delays of this machine can explain that.
+    pub(super) fn is_obscured(&self) -> bool {
+        let intervals = self.intervals.iter().map(|it| Wait::new(it.measured, 0.0));
+        let as_measured = Self {
+            intervals: intervals.collect(),
+            ..Self::default()
+        };
+        as_measured.leaves(&INTERVAL_SECONDS) && !self.leaves(&INTERVAL_SECONDS)
+    }
+
     pub(super) fn check_pace(&self, usual: &Self, needs_jitter: bool, tempo: f64) -> Check {
         let real = |seconds: f64| Micros::from(Duration::from_secs_f64(seconds * tempo));
         let lengths = self
