@@ -157,9 +157,10 @@ impl Bench {
                 is_decided,
             )
             .await?;
-        if has_applied(&report) {
-            let report = self.decided(generation).await?;
-            self.ensure_result(&report, Applied)?;
+        // On a busy machine, a part of the apply can time out and succeed at the next attempt.
+        let is_complete = |it: &SyncReport| has_applied(it) && it.document.result == Applied;
+        if has_applied(&report) && !is_complete(&report) {
+            self.reported("the result `applied`", is_complete).await?;
         }
         Ok(())
     }
