@@ -505,6 +505,10 @@ impl Bench {
             if self.agent.node.spec.tempo >= 1.0 || since.elapsed() <= self.scaled(35.0) + SLACK {
                 return precondition("the second sync", report);
             }
+            // After a timeout, the rest of the same interval would look like a short one.
+            if report.is_err() && self.reported("a second sync", |_| true).await.is_err() {
+                break;
+            }
         }
         Err(untested(IGNORES_TEMPO))
     }
