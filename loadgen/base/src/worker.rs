@@ -297,10 +297,14 @@ impl WorkerProcess {
         &mut self,
         line: &impl Serialize,
     ) -> Result<T, WorkerLost> {
+        let line = serde_json::to_string(line).map_err(|error| self.lost_error(error))?;
+        let response = self.request_text(line).await?;
+        parse_line(&response).map_err(|error| self.lost_error(error))
+    }
+
+    async fn request_text(&mut self, line: String) -> Result<String, WorkerLost> {
         match timeout(RESPONSE_TIMEOUT, self.exchange(line)).await {
-            Ok(Ok(response)) => {
-                serde_json::from_str(&response).map_err(|error| self.lost_error(error))
-            }
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => {
                 let reason = self
                     .wait_for_exit()
@@ -315,8 +319,7 @@ impl WorkerProcess {
         }
     }
 
-    async fn exchange(&mut self, line: &impl Serialize) -> io::Result<String> {
-        let mut text = serde_json::to_string(line)?;
+    async fn exchange(&mut self, mut text: String) -> io::Result<String> {
         text.push('\n');
         self.commands.write_all(text.as_bytes()).await?;
         loop {
@@ -328,7 +331,7 @@ impl WorkerProcess {
             if let Some(log) = &self.panics {
                 log.record(Panic {
                     worker: Some(self.label.clone()),
-                    ..serde_json::from_str(panic)?
+                    ..parse_line(panic)?
                 });
             }
         }
@@ -349,6 +352,11 @@ impl WorkerProcess {
             .ok()?;
         Some(format!("its process exited ({})", describe_exit(status)))
     }
+}
+
+/// Parses bytes, as `record` does. `from_str` would compile a second deserializer for each of its types.
+fn parse_line<T: DeserializeOwned>(line: &str) -> serde_json::Result<T> {
+    serde_json::from_slice(line.as_bytes())
 }
 
 fn describe_exit(status: ExitStatus) -> String {
@@ -402,7 +410,7 @@ fn serve_lines<W: Service>(runtime: &Runtime) -> io::Result<()> {
     let Some(setup) = lines.next() else {
         return Ok(());
     };
-    let mut worker = match runtime.block_on(W::launch(serde_json::from_str(&setup?)?)) {
+    let mut worker = match runtime.block_on(W::launch(parse_line(&setup?)?)) {
         Ok((worker, ready)) => {
             write_line(&serde_json::to_string(&Ok::<_, String>(ready))?)?;
             worker
@@ -410,7 +418,7 @@ fn serve_lines<W: Service>(runtime: &Runtime) -> io::Result<()> {
         Err(error) => return write_line(&serde_json::to_string(&Err::<(), _>(error.to_string()))?),
     };
     for line in lines {
-        let response = match serde_json::from_str(&line?)? {
+        let response = match parse_line(&line?)? {
             InputLine::Order(command) => runtime.block_on(worker.execute(command)),
             InputLine::Usage { count_files } => serde_json::to_string(&usage::process(count_files)),
         };

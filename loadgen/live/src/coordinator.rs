@@ -29,7 +29,7 @@ use fleet_base::timeline::interpreter::{StepResult, initial_actions};
 use fleet_base::usage;
 use fleet_base::worker::WorkerLost;
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use protocol::time::Timestamp;
 use record::exposition::Exposition;
 use record::internal::{Dashboard, GeneratorStatus, ProgressPeriod, RunResult, StepSpan};
@@ -260,45 +260,40 @@ impl Coordinator {
         &mut self,
         request: impl AsyncFn(&mut ShardHandle) -> Result<T, WorkerLost>,
     ) -> Vec<T> {
+        let request = &request;
         let mut responses = Vec::new();
-        let results = self.shards.iter_mut().map(|shard| {
+        responses.resize_with(self.shards.len(), || None);
+        let mut pending = Vec::new();
+        for (shard, response) in self.shards.iter_mut().zip(&mut responses) {
             let number = shard.number;
-            let (mut interrupted, clock) = (self.interrupted.clone(), self.clock);
-            let deadline = async move {
-                match interrupted.wait_for(|interrupt| *interrupt == Interrupt::AtOnce).await {
-                    Ok(_) => {
-                        let until = clock.now().monotonic.plus_ms(INTERRUPT_TIMEOUT_MS);
-                        clock.sleep_until(until).await;
-                    }
-                    Err(_) => std::future::pending().await,
-                }
-            };
-            let pending = AssertUnwindSafe(request(shard)).catch_unwind();
-            async move {
-                tokio::select! {
-                    biased;
-                    response = pending => {
-                        response.unwrap_or_else(|_| Err(WorkerLost::in_shard(number, "it panicked")))
-                    }
-                    () = deadline => Err(WorkerLost::in_shard(number, "it did not respond immediately")),
-                }
-            }
-        });
-        let results = join_all(results).await;
+            // Boxed, so that the waiting is compiled once instead of for each caller.
+            let exchange = Box::pin(async move {
+                *response = Some(request(shard).await?);
+                Ok(())
+            });
+            pending.push(wait_for_shard(
+                number,
+                exchange,
+                self.interrupted.clone(),
+                self.clock,
+            ));
+        }
+        let results = join_all(pending).await;
+        self.remove_lost_shards(results);
+        responses.into_iter().flatten().collect()
+    }
+
+    /// Takes one result for each shard, in order.
+    fn remove_lost_shards(&mut self, results: Vec<Result<(), WorkerLost>>) {
         let mut results = results.into_iter();
         self.shards.retain(|_| match results.next() {
-            Some(Ok(response)) => {
-                responses.push(response);
-                true
-            }
             Some(Err(lost)) => {
                 self.notes.push(lost.to_string());
                 self.lost_shards += 1;
                 false
             }
-            None => true,
+            Some(Ok(())) | None => true,
         });
-        responses
     }
 
     /// The number of agents on this machine.
@@ -367,4 +362,32 @@ fn elapsed(clock: SystemClock) -> Micros {
 
 fn wall_time(clock: SystemClock) -> Timestamp {
     Timestamp::from_unix_ms(clock.now().wall.unix_ms())
+}
+
+/// Waits for an exchange with shard `number`. The shard is lost if it panics, or delays an immediate stop.
+async fn wait_for_shard(
+    number: usize,
+    exchange: LocalBoxFuture<'_, Result<(), WorkerLost>>,
+    mut interrupted: watch::Receiver<Interrupt>,
+    clock: SystemClock,
+) -> Result<(), WorkerLost> {
+    let deadline = async move {
+        match interrupted
+            .wait_for(|interrupt| *interrupt == Interrupt::AtOnce)
+            .await
+        {
+            Ok(_) => {
+                let until = clock.now().monotonic.plus_ms(INTERRUPT_TIMEOUT_MS);
+                clock.sleep_until(until).await;
+            }
+            Err(_) => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        result = AssertUnwindSafe(exchange).catch_unwind() => {
+            result.unwrap_or_else(|_| Err(WorkerLost::in_shard(number, "it panicked")))
+        }
+        () = deadline => Err(WorkerLost::in_shard(number, "it did not respond immediately")),
+    }
 }
