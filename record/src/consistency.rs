@@ -400,8 +400,11 @@ fn push_field(path: &mut String, name: &str) {
     path.push_str(name);
 }
 
+/// Converts through text, because `to_value` would compile a second serializer for each type of a result.
 fn to_json(part: &impl Serialize) -> Value {
-    serde_json::to_value(part).expect("a result always serializes to JSON")
+    serde_json::to_vec(part)
+        .and_then(|text| serde_json::from_slice(&text))
+        .expect("a result always serializes to JSON")
 }
 
 #[cfg(test)]

@@ -105,6 +105,11 @@ impl ExchangePool {
 
     /// The exchanges of the first groups whose topic `is_wanted` accepts, each once and in the order in which they were sent.
     pub fn select(&self, is_wanted: impl Fn(&Topic) -> bool) -> Vec<RecordedExchange> {
+        self.select_dyn(&is_wanted)
+    }
+
+    /// Not generic, so that the sort is compiled once.
+    fn select_dyn(&self, is_wanted: &dyn Fn(&Topic) -> bool) -> Vec<RecordedExchange> {
         let groups = self.0.iter().filter(|it| is_wanted(&it.topic));
         let groups = groups.take(2 * GROUPS_PER_TOPIC);
         let mut exchanges = Vec::from_iter(groups.flat_map(|it| it.exchanges.iter().cloned()));

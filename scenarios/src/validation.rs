@@ -206,11 +206,16 @@ impl fmt::Display for Suggestion {
 
 /// Suggests the entry of `known` that is closest to `input`, or lists all of them if none is close.
 pub(crate) fn suggest<'a>(input: &str, known: impl IntoIterator<Item = &'a str>) -> Suggestion {
+    suggest_among(input, &mut known.into_iter())
+}
+
+/// Not generic, so that it is compiled once.
+fn suggest_among(input: &str, known: &mut dyn Iterator<Item = &str>) -> Suggestion {
     // An input with at least half of its letters right is treated as a typo.
     const SIMILARITY_MIN: f64 = 0.5;
     // A scenario can define thousands of names.
     const CANDIDATES_MAX: usize = 200;
-    let known: Vec<&str> = known.into_iter().take(CANDIDATES_MAX).collect();
+    let known: Vec<&str> = known.take(CANDIDATES_MAX).collect();
     // No name is similar to a longer input, and comparing takes time and memory in proportion to both lengths.
     let input: String = input
         .chars()
