@@ -339,7 +339,7 @@ fn failing_seeds_print_command_to_reproduce() {
         );
         assert!(line.ends_with(&format!("; again: {command}")), "{line}");
     }
-    assert!(lines[3].starts_with("reason: FAIL seed 7: "), "{output:#?}");
+    assert_eq!(lines[3..], [last]);
     let first = dir.result();
     assert_eq!(first.run.seed, 7);
     // Running the seed again gives the same result.

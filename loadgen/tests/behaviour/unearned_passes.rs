@@ -92,7 +92,7 @@ fn a_live_portal_that_stops_responding_fails_a_latency_limit() {
 }
 
 #[test]
-fn a_limit_on_successes_says_when_all_requests_exceed_it() {
+fn a_limit_on_successes_warns_when_all_requests_exceed_it() {
     let storm = inject(
         "storm",
         "2m",
