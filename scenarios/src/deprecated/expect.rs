@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
-use protocol::internal::{Unrepresentable, released_enum};
+use protocol::internal::Unrepresentable;
 use protocol::pbx::operation::OperationKind;
 use record::fleet::OperationEnd;
 use record::series::Gauge;
@@ -26,116 +26,151 @@ pub struct Expectation {
     pub population: Option<String>,
 }
 
-released_enum! {
-    /// The kind of an expectation, with its parameters.
-    #[derive(Debug, Clone, PartialEq)]
-    pub enum Expected: internal::Expected {
-        /// A limit on the number of requests with an outcome.
-        Count {
-            /// `None` means all endpoints.
-            endpoint: Option<Endpoint>,
-            outcome: Outcome,
-            limit: Limit<u64>,
-            during: TimeRange,
-        },
-        /// A limit on the share of an endpoint's requests with an outcome.
-        Share {
-            endpoint: Endpoint,
-            outcome: Outcome,
-            limit: Limit<Share>,
-            during: TimeRange,
-        },
-        /// A limit on the number of enrolled agents at the end of the run.
-        Enrolled { limit: Limit<Headcount> },
-        /// At least `share` of the agents apply each document `within` this time after it is set.
-        Convergence { share: Share, within: Duration },
-        /// An upper limit on the gaps between an agent's successful syncs.
-        Staleness {
-            /// The percentile of the gaps.
-            percentile: f64,
-            at_most: Duration,
-            during: TimeRange,
-        },
-        /// An upper limit on the share of expected syncs that is missing.
-        SyncDeficit { at_most: Share, during: TimeRange },
-        /// A limit on the number of operations of one kind that end in `state`.
-        Operations {
-            kind: OperationKind,
-            state: OperationEnd,
-            limit: Limit<Headcount>,
-        },
-        /// A limit on the number of agents that updated to version `to` and did not roll back.
-        Updated {
-            to: AgentVersion,
-            limit: Limit<Headcount>,
-        },
-        /// The number of operation results that reach the portal exactly once.
-        Results { once: Headcount },
-        /// At least `share` of the agents sync successfully `within` this time after a given point.
-        Recovery {
-            /// The point in time, since the start of the run.
-            after: Duration,
-            share: Share,
-            within: Duration,
-        },
-        /// A limit on the share of agents in `state`, which applies to every second.
-        Agents {
-            state: Gauge,
-            limit: Limit<Share>,
-            during: TimeRange,
-        },
-        /// An upper limit on the number of requests per success.
-        Retries {
-            /// `None` means all endpoints.
-            endpoint: Option<Endpoint>,
-            at_most: f64,
-            during: TimeRange,
-        },
-        /// An upper limit on the number of requests in the busiest second.
-        Peak {
-            at_most: PeakLimit,
-            during: TimeRange,
-        },
-        /// An upper limit on the number of identities beyond one per agent.
-        DuplicateIdentities { at_most: u64 },
-    }
-    changed {
-        /// An upper limit on a latency percentile.
-        Latency {
-            of: Time,
-            /// For service and response times, the endpoint. `None` means all.
-            endpoint: Option<Endpoint>,
-            /// For service and response times, the outcome of the measured requests.
-            outcome: Outcome,
-            /// The percentile, above 1 and at most 100.
-            percentile: f64,
-            at_most: Duration,
-            during: TimeRange,
-        },
-        /// A limit on the rate of successful requests.
-        Throughput {
-            endpoint: Endpoint,
-            /// Successes per second.
-            limit: Limit<f64>,
-            during: TimeRange,
-        },
-    }
-    into {
-        Expected::Latency { of, endpoint, outcome, percentile, at_most, during } => {
-            Self::Latency { of, endpoint, outcome: Some(outcome), percentile, at_most, during }
+/// The kind of an expectation, with its parameters.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Expected {
+    /// An upper limit on a latency percentile.
+    Latency {
+        of: Time,
+        /// For service and response times, the endpoint. `None` means all.
+        endpoint: Option<Endpoint>,
+        /// For service and response times, the outcome of the measured requests.
+        outcome: Outcome,
+        /// The percentile, above 1 and at most 100.
+        percentile: f64,
+        at_most: Duration,
+        during: TimeRange,
+    },
+    /// A limit on the number of requests with an outcome.
+    Count {
+        /// `None` means all endpoints.
+        endpoint: Option<Endpoint>,
+        outcome: Outcome,
+        limit: Limit<u64>,
+        during: TimeRange,
+    },
+    /// A limit on the share of an endpoint's requests with an outcome.
+    Share {
+        endpoint: Endpoint,
+        outcome: Outcome,
+        limit: Limit<Share>,
+        during: TimeRange,
+    },
+    /// A limit on the rate of successful requests.
+    Throughput {
+        endpoint: Endpoint,
+        /// Successes per second.
+        limit: Limit<f64>,
+        during: TimeRange,
+    },
+    /// A limit on the number of enrolled agents at the end of the run.
+    Enrolled { limit: Limit<Headcount> },
+    /// At least `share` of the agents apply each document `within` this time after it is set.
+    Convergence { share: Share, within: Duration },
+    /// An upper limit on the gaps between an agent's successful syncs.
+    Staleness {
+        /// The percentile of the gaps.
+        percentile: f64,
+        at_most: Duration,
+        during: TimeRange,
+    },
+    /// An upper limit on the share of expected syncs that is missing.
+    SyncDeficit { at_most: Share, during: TimeRange },
+    /// A limit on the number of operations of one kind that end in `state`.
+    Operations {
+        kind: OperationKind,
+        state: OperationEnd,
+        limit: Limit<Headcount>,
+    },
+    /// A limit on the number of agents that updated to version `to` and did not roll back.
+    Updated {
+        to: AgentVersion,
+        limit: Limit<Headcount>,
+    },
+    /// The number of operation results that reach the portal exactly once.
+    Results { once: Headcount },
+    /// At least `share` of the agents sync successfully `within` this time after a given point.
+    Recovery {
+        /// The point in time, since the start of the run.
+        after: Duration,
+        share: Share,
+        within: Duration,
+    },
+    /// A limit on the share of agents in `state`, which applies to every second.
+    Agents {
+        state: Gauge,
+        limit: Limit<Share>,
+        during: TimeRange,
+    },
+    /// An upper limit on the number of requests per success.
+    Retries {
+        /// `None` means all endpoints.
+        endpoint: Option<Endpoint>,
+        at_most: f64,
+        during: TimeRange,
+    },
+    /// An upper limit on the number of requests in the busiest second.
+    Peak {
+        at_most: PeakLimit,
+        during: TimeRange,
+    },
+    /// An upper limit on the number of identities beyond one per agent.
+    DuplicateIdentities { at_most: u64 },
+}
+
+/// Writes both conversions, given the unchanged variants. `released_enum!` would move the changed ones to the end.
+macro_rules! conversions {
+    ($($Variant:ident { $($field:ident),+ },)+) => {
+        #[doc(hidden)]
+        impl From<Expected> for internal::Expected {
+            fn from(released: Expected) -> Self {
+                match released {
+                    $(Expected::$Variant { $($field),+ } => Self::$Variant { $($field),+ },)+
+                    Expected::Latency { of, endpoint, outcome, percentile, at_most, during } => {
+                        Self::Latency { of, endpoint, outcome: Some(outcome), percentile, at_most, during }
+                    }
+                    Expected::Throughput { endpoint, limit, during } => {
+                        Self::Throughput { endpoint, outcomes: internal::Outcomes::Successes, limit, during }
+                    }
+                }
+            }
         }
-        Expected::Throughput { endpoint, limit, during } => {
-            Self::Throughput { endpoint, outcomes: internal::Outcomes::Successes, limit, during }
+
+        #[doc(hidden)]
+        impl TryFrom<internal::Expected> for Expected {
+            type Error = Unrepresentable;
+
+            fn try_from(successor: internal::Expected) -> Result<Self, Unrepresentable> {
+                Ok(match successor {
+                    $(internal::Expected::$Variant { $($field),+ } => Self::$Variant { $($field),+ },)+
+                    internal::Expected::Latency { of, endpoint, outcome, percentile, at_most, during } => {
+                        Self::Latency { of, endpoint, outcome: outcome.unwrap_or(Outcome::Ok), percentile, at_most, during }
+                    }
+                    internal::Expected::Throughput { endpoint, outcomes: internal::Outcomes::Successes, limit, during } => {
+                        Self::Throughput { endpoint, limit, during }
+                    }
+                    other => return Err(Unrepresentable::new("Expected", &other)),
+                })
+            }
         }
-    }
-    from {
-        internal::Expected::Latency { of, endpoint, outcome, percentile, at_most, during } => {
-            Self::Latency { of, endpoint, outcome: outcome.unwrap_or(Outcome::Ok), percentile, at_most, during }
-        }
-        internal::Expected::Throughput { endpoint, outcomes: internal::Outcomes::Successes, limit, during } => {
-            Self::Throughput { endpoint, limit, during }
-        }
-    }
+    };
+}
+
+conversions! {
+    Count { endpoint, outcome, limit, during },
+    Share { endpoint, outcome, limit, during },
+    Enrolled { limit },
+    Convergence { share, within },
+    Staleness { percentile, at_most, during },
+    SyncDeficit { at_most, during },
+    Operations { kind, state, limit },
+    Updated { to, limit },
+    Results { once },
+    Recovery { after, share, within },
+    Agents { state, limit, during },
+    Retries { endpoint, at_most, during },
+    Peak { at_most, during },
+    DuplicateIdentities { at_most },
 }
 
 #[doc(hidden)]
