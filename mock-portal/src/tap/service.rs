@@ -20,6 +20,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 /// Lets the first half of a body leave before its connection is closed.
 const FLUSH: Duration = Duration::from_millis(200);
+/// Longer than any run. `Duration::MAX` would overflow a deadline.
+const ENDLESS: Duration = Duration::from_hours(365 * 24);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServiceFault {
@@ -116,7 +118,7 @@ impl ServiceFault {
             Self::CloseBefore => Body::new(BrokenBody::default()),
             Self::CloseInBody => Body::new(half(FLUSH)),
             Self::HangBefore => pending().await,
-            Self::HangInBody => Body::new(half(Duration::MAX)),
+            Self::HangInBody => Body::new(half(ENDLESS)),
             Self::WrongByte => {
                 let mut content = content.to_vec();
                 if let Some(last) = content.last_mut() {
