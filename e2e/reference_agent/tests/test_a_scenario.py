@@ -232,7 +232,7 @@ def run(lab, text, *arguments, exits):
 
 
 def test_processes_beside_engines(lab):
-    assert "valid-requests" in run(lab, MIXED, *lab.pbx_agent(), exits=0)
+    assert "valid-requests" in run(lab, MIXED, "--summary=full", *lab.pbx_agent(), exits=0)
 
 
 def test_defect_violates_an_invariant(lab):
