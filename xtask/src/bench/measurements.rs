@@ -80,8 +80,32 @@ const LARGER_FLEET: &[Metric] = &[
 /// All measurements, in the order of the page.
 pub(super) const MEASUREMENTS: &[Measurement] = &[
     Measurement {
+        name: "real-pace",
+        title: "Signed syncs at the real pace",
+        runs: 1,
+        subject: Subject::LoadgenAndPeers,
+        method: "`loadgen run large-fleet --shards 1` with 12,000 agents. Each syncs every 30 s over its own TLS connection. CPU \
+                 time is measured for 70 s after all have enrolled, and includes Lease renewals, checks and progress reports. Then \
+                 each other program posts a report, unsigned, over as many TLS connections and at the same rate to a server that \
+                 returns a fixed response, for 60 s. These costs decide how large a fleet fits on a machine.",
+        metrics: &[
+            metric("sync_us", "`loadgen`, per signed sync", "µs"),
+            metric("portal_us", "Mock portal, per signed sync", "µs"),
+            metric("oha_us", "oha 1.16.0, per unsigned request", "µs"),
+            metric("k6_us", "k6 1.2.3, per unsigned request", "µs"),
+            metric(
+                "oha_ratio",
+                "A signed sync against a request of oha",
+                "times",
+            ),
+            metric("k6_ratio", "A signed sync against a request of k6", "times"),
+            metric("errors", "Failed requests", "").at_most(0.0),
+            metric("lateness_p99_ms", "Lateness, p99 (wall time)", "ms").at_most(15.0),
+        ],
+    },
+    Measurement {
         name: "live",
-        title: "Signed syncs and other load generators",
+        title: "Signed syncs in a closed loop",
         runs: 5,
         subject: Subject::LoadgenAndPeers,
         method: "`loadgen run --shards 1` with the 1,000 agents and the document of `steady`. Each agent syncs over its own TLS \

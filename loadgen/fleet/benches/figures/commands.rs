@@ -10,7 +10,7 @@ use record::micros::Window;
 use record::{Micros, Outcome};
 
 use crate::loadgen::{finish, modified, only_syncs, run, start, syncs};
-use crate::machine::{ProcessTree, resident_kib, threads_of, uptime_seconds, wait};
+use crate::machine::{ProcessTree, has_thread, uptime_seconds, wait};
 use crate::peers::{self, Peer};
 use crate::{Measurements, named, signature};
 
@@ -27,7 +27,30 @@ pub(crate) fn virtual_time(loadgen: &str) -> Result<Measurements> {
     ]))
 }
 
-/// A live signed sync against the unsigned requests of other load generators.
+/// A signed sync at the real pace, against the unsigned requests of other load generators with the same connections and rate.
+pub(crate) fn real_pace(loadgen: &str, peers: [Peer<'_>; 2]) -> Result<Measurements> {
+    const AGENTS: u64 = 12_000;
+    let keys = format!(
+        r#"
+        duration = "210s"
+        warm_up = "90s"
+        population = [{{ name = "nodes", count = {AGENTS}, arrival.ramp.over = "30s" }}]
+        "#
+    );
+    let file = modified("large-fleet", &keys, |_| {})?;
+    let mut measurements = fleet(loadgen, &[&file.path().to_string_lossy(), "--shards=1"])?;
+    let sync_us = measurements["sync_us"];
+    for peer in peers {
+        let request_us = peers::measure_at_real_pace(peer, AGENTS)?;
+        measurements.extend([
+            (format!("{}_us", peer.name()), request_us),
+            (format!("{}_ratio", peer.name()), sync_us / request_us),
+        ]);
+    }
+    Ok(measurements)
+}
+
+/// A signed sync in a closed loop, against the unsigned requests of other load generators.
 pub(crate) fn live(loadgen: &str, peers: [Peer<'_>; 3]) -> Result<Measurements> {
     // A sync is due 60 ms after the previous one, which two cores cannot keep up with.
     let file = only_syncs(1_000, 0.002)?;
@@ -59,7 +82,7 @@ pub(crate) fn live(loadgen: &str, peers: [Peer<'_>; 3]) -> Result<Measurements> 
 /// `large-fleet` with other `keys`: more agents, and more time for them to start.
 pub(crate) fn larger_fleet(loadgen: &str, keys: &str) -> Result<Measurements> {
     let file = modified("large-fleet", keys, |_| {})?;
-    fleet(loadgen, &file.path().to_string_lossy())
+    fleet(loadgen, &[&file.path().to_string_lossy()])
 }
 
 pub(crate) const AGENTS_150K: &str = r#"
@@ -83,27 +106,23 @@ population = [{ name = "nodes", count = 200000, arrival = { stages = [
 "#;
 
 /// A live run of a scenario whose last two minutes are measured.
-pub(crate) fn fleet(loadgen: &str, scenario: &str) -> Result<Measurements> {
+pub(crate) fn fleet(loadgen: &str, arguments: &[&str]) -> Result<Measurements> {
     let out = tempfile::tempdir()?;
-    let mut process = start(loadgen, &["run", scenario], out.path())?;
+    let mut process = start(loadgen, &[&["run"], arguments].concat(), out.path())?;
     // The CPU seconds of the generator and of the portals, and the portals' memory, every second.
     let mut samples = Vec::new();
     while process.try_wait()?.is_none() {
-        let (mut cpu_seconds, mut portal_kib) = ([0.0; 2], 0.0);
-        for id in ProcessTree::of(process.id())?.processes {
-            let threads = threads_of(id);
-            let is_portal = threads
-                .iter()
-                .any(|it| it.name.starts_with(ThreadGroup::Portal.thread_name()));
-            cpu_seconds[usize::from(is_portal)] += threads
-                .iter()
-                .map(|it| it.on_cpu_ns as f64 / 1e9)
-                .sum::<f64>();
-            portal_kib += resident_kib(&id.to_string())
-                .ok()
-                .filter(|_| is_portal)
-                .unwrap_or(0.0);
+        let all = ProcessTree::of(process.id())?;
+        let mut portal_seconds = 0.0;
+        let mut portal_kib = 0.0;
+        for id in all.processes {
+            if has_thread(id, ThreadGroup::Portal.thread_name()) {
+                let portal = ProcessTree::of(id)?;
+                portal_seconds += portal.cpu_seconds;
+                portal_kib += portal.resident_kib;
+            }
         }
+        let cpu_seconds = [all.cpu_seconds - portal_seconds, portal_seconds];
         samples.push((uptime_seconds(), cpu_seconds, portal_kib));
         wait(Duration::from_secs(1));
     }
@@ -113,9 +132,9 @@ pub(crate) fn fleet(loadgen: &str, scenario: &str) -> Result<Measurements> {
     let [first, last] = [100, 30].map(|ago| samples[samples.len().saturating_sub(ago)]);
     let cores = |part: usize| (last.1[part] - first.1[part]) / (last.0 - first.0);
     let agents = result.fleet.agents as f64;
-    let response = result.figures.endpoints[Endpoint::Sync]
-        .response
-        .context("no sync was measured")?;
+    let sync = &result.figures.endpoints[Endpoint::Sync];
+    let response = sync.response.context("no sync was measured")?;
+    let rate = sync.successes_per_second.context("no sync was measured")?;
     let lateness = result.figures.lateness.context("no request was measured")?;
     let latencies = result.series.latencies();
     let p99_ms = |window: Window| {
@@ -140,6 +159,8 @@ pub(crate) fn fleet(loadgen: &str, scenario: &str) -> Result<Measurements> {
         ("portal_kib", last.2 / agents),
         ("generator_cores", cores(0)),
         ("portal_cores", cores(1)),
+        ("sync_us", cores(0) * 1e6 / rate),
+        ("portal_us", cores(1) * 1e6 / rate),
         ("requests", total.started as f64),
         ("errors", failures.map(|(_, count)| *count as f64).sum()),
         ("account_errors", result.counter_errors().len() as f64),

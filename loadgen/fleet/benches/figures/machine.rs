@@ -17,7 +17,7 @@ pub(crate) fn uptime_seconds() -> f64 {
 }
 
 /// Returns the resident memory of a process, given as a PID or `self`.
-pub(crate) fn resident_kib(process: &str) -> Result<f64> {
+fn resident_kib(process: &str) -> Result<f64> {
     let path = format!("/proc/{process}/status");
     let status = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -94,28 +94,13 @@ impl Stat {
     }
 }
 
-/// A thread of a process.
-#[derive(Debug, Clone)]
-pub(crate) struct Thread {
-    /// Truncated by the kernel to 15 characters.
-    pub(crate) name: String,
-    pub(crate) on_cpu_ns: u64,
-}
-
-/// Returns the threads of a process, or none if it does not exist.
-pub(crate) fn threads_of(process: u32) -> Vec<Thread> {
-    let Ok(threads) = fs::read_dir(format!("/proc/{process}/task")) else {
-        return Vec::new();
-    };
-    let read = |thread: fs::DirEntry| {
-        let file = |name| fs::read_to_string(thread.path().join(name)).ok();
-        let on_cpu = file("schedstat")?.split_whitespace().next()?.parse().ok();
-        Some(Thread {
-            name: file("comm")?.trim_end().to_owned(),
-            on_cpu_ns: on_cpu?,
-        })
-    };
-    threads.flatten().filter_map(read).collect()
+/// Whether a process exists and has a thread whose name starts with `prefix`.
+pub(crate) fn has_thread(process: u32, prefix: &str) -> bool {
+    let threads = fs::read_dir(format!("/proc/{process}/task"));
+    let mut threads = threads.into_iter().flatten().flatten();
+    threads.any(|thread| {
+        fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name.starts_with(prefix))
+    })
 }
 
 /// Sleeps while another process is being measured.

@@ -52,10 +52,13 @@ fn run() -> Result<()> {
     let background = BackgroundLoad::start()?;
     let mut measurements = match arguments[..] {
         ["nothing", directory] => return noop_server::run_server(directory.as_ref()),
+        ["real-pace", loadgen, _wrk, oha, k6] => {
+            commands::real_pace(loadgen, [Peer::Oha(oha), Peer::K6(k6)])?
+        }
         ["live", loadgen, wrk, oha, k6] => {
             commands::live(loadgen, [Peer::Wrk(wrk), Peer::Oha(oha), Peer::K6(k6)])?
         }
-        ["large-fleet", loadgen] => commands::fleet(loadgen, "large-fleet")?,
+        ["large-fleet", loadgen] => commands::fleet(loadgen, &["large-fleet"])?,
         ["largest-fleet", loadgen] => commands::larger_fleet(loadgen, commands::AGENTS_150K)?,
         ["fleet-200k", loadgen] => commands::larger_fleet(loadgen, commands::AGENTS_200K)?,
         ["instructions", loadgen, valgrind, oha] => instructions::measure(loadgen, valgrind, oha)?,

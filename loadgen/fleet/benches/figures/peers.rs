@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use fleet::usage::raise_files_limit;
 use rustix::process::{Pid, Signal, kill_process_group};
 
@@ -23,11 +23,13 @@ use crate::noop_server::{NoopServer, REPORT, ServerStats};
 const FEW_CONNECTIONS: u64 = 100;
 const MANY_CONNECTIONS: u64 = 1_000;
 /// The timeout for opening all connections.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(150);
 const SETTLE: Duration = Duration::from_secs(1);
 const MEASURE: Duration = Duration::from_secs(4);
 /// Clients exit after this time if they are not killed first.
-const CLIENT_SECONDS_MAX: u64 = 90;
+const CLIENT_SECONDS_MAX: u64 = 240;
+/// The sync interval at the real pace.
+const INTERVAL: Duration = Duration::from_secs(30);
 
 /// A client to measure, with the path of its binary.
 #[derive(Debug, Clone, Copy)]
@@ -43,41 +45,70 @@ pub(crate) struct Cost {
     pub(crate) connection_kib: f64,
 }
 
-pub(crate) fn measure(peer: Peer<'_>) -> Result<Cost> {
-    let allowed = raise_files_limit();
+/// When a client sends its requests.
+#[derive(Debug, Clone, Copy)]
+enum Load {
+    /// Each of these connections sends again as soon as it has a response.
+    ClosedLoop(u64),
+    /// Each of these connections sends once per [`INTERVAL`].
+    RealPace(u64),
+}
+
+impl Load {
+    fn connections(self) -> u64 {
+        match self {
+            Self::ClosedLoop(connections) | Self::RealPace(connections) => connections,
+        }
+    }
+
+    /// The requests to wait for once all connections are open. If they open at once, their handshakes continue for seconds.
+    fn warm_up_requests(self) -> u64 {
+        match self {
+            Self::ClosedLoop(connections) => 2 * connections,
+            Self::RealPace(_) => 0,
+        }
+    }
+}
+
+/// A client's CPU time per request, in microseconds, when each of its connections sends at an agent's real pace.
+pub(crate) fn measure_at_real_pace(peer: Peer<'_>, connections: u64) -> Result<f64> {
+    let directory = tempfile::tempdir()?;
+    let mut server = NoopServer::start(directory.path())?;
+    let load = Load::RealPace(connections);
+    let run = run(peer, directory.path(), &mut server, load, 2 * INTERVAL)?;
+    server.stop()?;
+    let due = 2 * connections;
     ensure!(
-        allowed > MANY_CONNECTIONS + 100,
-        "{MANY_CONNECTIONS} connections need more open files than {allowed}"
+        run.requests().abs_diff(due) <= due / 20,
+        "{} sent {} requests instead of {due}",
+        peer.name(),
+        run.requests()
     );
+    run.request_us(peer)
+}
+
+/// A client's costs in a closed loop.
+pub(crate) fn measure(peer: Peer<'_>) -> Result<Cost> {
     let directory = tempfile::tempdir()?;
     let mut server = NoopServer::start(directory.path())?;
     let few = run(
         peer,
         directory.path(),
         &mut server,
-        FEW_CONNECTIONS,
+        Load::ClosedLoop(FEW_CONNECTIONS),
         Duration::ZERO,
     )?;
     let many = run(
         peer,
         directory.path(),
         &mut server,
-        MANY_CONNECTIONS,
+        Load::ClosedLoop(MANY_CONNECTIONS),
         MEASURE,
     )?;
     server.stop()?;
-    let requests = (many.last.requests - many.first.requests) as f64;
-    ensure!(requests > 0.0, "the server received no requests");
-    // A handshake costs as much as several requests.
-    let reconnects = (many.last.accepted - many.first.accepted) as f64;
-    ensure!(
-        reconnects == 0.0 || (matches!(peer, Peer::K6(_)) && reconnects <= requests / 100.0),
-        "{} opened {reconnects} connections for {requests} requests",
-        peer.name()
-    );
     let memory = many.resident_kib - few.resident_kib;
     Ok(Cost {
-        request_us: many.client_us / requests,
+        request_us: many.request_us(peer)?,
         connection_kib: memory / (MANY_CONNECTIONS - FEW_CONNECTIONS) as f64,
     })
 }
@@ -91,23 +122,48 @@ struct ClientRun {
     resident_kib: f64,
 }
 
+impl ClientRun {
+    fn requests(&self) -> u64 {
+        self.last.requests - self.first.requests
+    }
+
+    fn request_us(&self, peer: Peer<'_>) -> Result<f64> {
+        let requests = self.requests();
+        ensure!(requests > 0, "the server received no requests");
+        // A handshake costs as much as several requests.
+        let reconnects = self.last.accepted - self.first.accepted;
+        ensure!(
+            reconnects == 0 || (matches!(peer, Peer::K6(_)) && reconnects <= requests / 100),
+            "{} opened {reconnects} connections for {requests} requests",
+            peer.name()
+        );
+        Ok(self.client_us / requests as f64)
+    }
+}
+
 fn run(
     peer: Peer<'_>,
     directory: &Path,
     server: &mut NoopServer,
-    connections: u64,
+    load: Load,
     measure: Duration,
 ) -> Result<ClientRun> {
+    let connections = load.connections();
+    let allowed = raise_files_limit();
+    ensure!(
+        allowed > connections + 100,
+        "{connections} connections need more open files than {allowed}"
+    );
     let clock = SystemClock::start();
     let client = Client::start(
-        peer.command(directory, server.stats()?.port, connections),
+        peer.command(directory, server.stats()?.port, load)?,
         directory,
     )?;
     let mut stats = server.stats()?;
-    // Handshakes can continue for seconds after all connections are open. Wait for two requests per
-    // connection after that point.
     let mut requests_when_open = None;
-    while requests_when_open.is_none_or(|requests| stats.requests < requests + 2 * connections) {
+    while requests_when_open
+        .is_none_or(|requests| stats.requests < requests + load.warm_up_requests())
+    {
         ensure!(
             !client.tree()?.processes.is_empty(),
             "the client exited: {}",
@@ -218,13 +274,12 @@ impl Peer<'_> {
         }
     }
 
-    /// Builds the command that posts in a closed loop over `connections` connections, without
-    /// requiring a trusted certificate.
-    fn command(self, directory: &Path, port: u16, connections: u64) -> Command {
+    /// Builds the command that posts reports, without requiring a trusted certificate.
+    fn command(self, directory: &Path, port: u16, load: Load) -> Result<Command> {
         let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/peers");
         let body = directory.join(REPORT);
         let url = sync_url(port);
-        let connections = connections.to_string();
+        let connections = load.connections().to_string();
         let duration = format!("{CLIENT_SECONDS_MAX}s");
         let command = |program: &str, arguments: &[&str]| {
             let mut command = Command::new(program);
@@ -235,7 +290,7 @@ impl Peer<'_> {
             command
         };
         let script = |name: &str| scripts.join(name).to_string_lossy().into_owned();
-        match self {
+        let mut command = match self {
             Peer::Wrk(program) => command(
                 program,
                 &[
@@ -273,7 +328,16 @@ impl Peer<'_> {
                     &script("k6.js"),
                 ],
             ),
+        };
+        if let Load::RealPace(connections) = load {
+            let seconds = INTERVAL.as_secs();
+            match self {
+                Peer::Wrk(_) => bail!("wrk cannot send at a fixed rate"),
+                Peer::Oha(_) => command.args(["-q", &(connections / seconds).to_string()]),
+                Peer::K6(_) => command.env("PEER_INTERVAL", seconds.to_string()),
+            };
         }
+        Ok(command)
     }
 }
 
