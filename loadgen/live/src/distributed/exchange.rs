@@ -29,7 +29,7 @@ impl Message {
     }
 
     fn body<T: DeserializeOwned>(&self) -> Result<T, String> {
-        serde_json::from_str(self.body.get())
+        serde_json::from_slice(self.body.get().as_bytes())
             .map_err(|it| format!("cannot read a message from another shard: {it}"))
     }
 }
