@@ -290,11 +290,33 @@ impl History {
                 return self.bytes[tail..].copy_from_slice(scratch);
             }
         }
+        if !self.may_end_cycle(&new) {
+            scratch.clear();
+            scratch.extend_from_slice(&self.bytes);
+            new.encode(scratch);
+            if scratch.len() <= BYTES_MAX {
+                self.tail = self.bytes.len() as u16;
+                self.bytes = scratch.as_slice().into();
+                return;
+            }
+        }
         let bytes = std::mem::take(&mut self.bytes);
         let mut entries: Vec<Entry<'_>> = decode(&bytes).collect();
         entries.push(new);
         while collapse_cycle(&mut entries) {}
         self.store(entries, scratch);
+    }
+
+    /// Whether [`collapse_cycle`] could merge `new`. If not, the earlier entries need not be encoded again.
+    fn may_end_cycle(&self, new: &Entry<'_>) -> bool {
+        if new.kind == HistoryEventKind::State {
+            return false;
+        }
+        let mut has_match = false;
+        for entry in decode(&self.bytes) {
+            has_match = entry.kind != HistoryEventKind::State && (has_match || entry.is_like(new));
+        }
+        has_match
     }
 
     fn store(&mut self, mut entries: Vec<Entry<'_>>, scratch: &mut Vec<u8>) {
