@@ -8,7 +8,7 @@ use record::PortalCounters;
 use super::{ControlError, PortalReady, PortalSetup};
 
 /// Uninhabited, because this build cannot start a portal.
-pub(crate) enum RunningServer {}
+pub enum RunningServer {}
 
 impl RunningServer {
     pub(super) fn control(&self) -> Control<'_> {
