@@ -326,7 +326,7 @@ impl AgentMonitor {
         self.tap_input(now, input, checkers);
     }
 
-    /// Reports a fact about the node's datastore.
+    /// Reports a fact about the node's datastore. Call it before [`Self::on_input`], whose observation may already show the effect.
     #[doc(hidden)]
     pub fn on_datastore(&self, now: Now, event: DatastoreEvent, checkers: &mut InvariantCheckers) {
         let AgentState { node, survival, .. } = &mut checkers.agents[self.agent];

@@ -249,3 +249,26 @@ fn convergence_is_due_if_an_active_agent_leaves_the_api_down() {
     let without_undo = ["sim", "--mutant=skips-the-undo"];
     run(&scenario, &without_undo, 6, "FAIL invariant convergence");
 }
+
+#[test]
+fn k3s_that_the_operator_stops_is_not_blamed_on_an_earlier_operation() {
+    let dir = TestDir::with_scenario(
+        r#"
+        name = "stopped"
+        duration = "14s"
+        invariants = ["k3s-survives"]
+        generator = { lateness_p99_at_most = "30s", dropped_share_at_most = 1.0 }
+        population = [{ name = "pairs", count = 8, servers_per_cluster = 2, tempo = 0.02 }]
+        portal.document = { release = "2026.11.1", agent_version = "1.4.0" }
+        expect = [{ enrolled = { exactly = "all" } }]
+        timeline = [
+            { at = "1s", do.inject = { name = "stop", fault = { k3s = "others_stopped" }, lasts = "until_cleared" } },
+            { at = "3s", do.operation = { kind = "agent.rotate_key", target = "last" } },
+            { at = "6s", do.operation = { kind = "cluster.restore", target = "first", params = { snapshot = "missing", source = "local" } } },
+        ]
+        "#,
+    );
+    for command in ["sim", "run"] {
+        dir.call(&[command, "s.toml"]).assert_verdict(0, "PASS");
+    }
+}

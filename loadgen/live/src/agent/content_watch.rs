@@ -21,13 +21,13 @@ impl Watch<Agent> for ContentWatch {
     }
 
     fn input(&mut self, now: Now, input: &Input<Agent>) {
-        self.recorder.input(now, input);
         if let Input::Performed(..) | Input::Observed(..) = input {
             for event in self.node.take_datastore_events() {
                 self.recorder
                     .with_collector(|it, agent| it.on_datastore(agent, now, event));
             }
         }
+        self.recorder.input(now, input);
         if let Input::Reply(_, Ok(Reply::Done(body))) = input
             && let Some(new) = self
                 .recorder

@@ -104,13 +104,14 @@ pub(super) fn notify_input(
     input: &Input<Agent>,
     host: &mut SimHost,
 ) {
-    observer.on_input(agent, now, input);
-    if let Input::Reply(_, Ok(Reply::Done(body))) = input {
-        observer.response(agent, body, host);
-    } else if let Input::Performed(..) | Input::Observed(..) = input {
+    if let Input::Performed(..) | Input::Observed(..) = input {
         for event in host.take_datastore_events() {
             observer.on_datastore(agent, now, event);
         }
+    }
+    observer.on_input(agent, now, input);
+    if let Input::Reply(_, Ok(Reply::Done(body))) = input {
+        observer.response(agent, body, host);
     }
 }
 
