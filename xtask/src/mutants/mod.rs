@@ -167,11 +167,13 @@ fn failed_checks(result: &Value) -> Vec<Failure> {
         failures.collect::<Vec<_>>()
     };
     failures.extend(with_verdict("fail"));
-    if failures.is_empty() {
-        // No check failed, but an expected event may not have occurred.
-        failures.extend(with_verdict("no_data"));
+    // In a run that passed, an expectation without data has `allow_empty`.
+    if !failures.is_empty() || result["verdict"] == "pass" {
+        return failures;
     }
-    if failures.is_empty() && result["verdict"] != "pass" {
+    // No check failed, but an expected event may not have occurred.
+    failures.extend(with_verdict("no_data"));
+    if failures.is_empty() {
         failures.push(Failure::Other(reason.to_owned()));
     }
     failures
@@ -407,6 +409,18 @@ mod tests {
         assert_eq!(
             failed_checks(&json!({ "verdict": "pass", "reason": "9 held" })),
             []
+        );
+    }
+
+    #[test]
+    fn expectation_without_data_counts_only_if_the_run_did_not_pass() {
+        let expectations = json!([{ "verdict": "no_data", "text": "no syncs" }]);
+        let checks =
+            |verdict| failed_checks(&json!({ "verdict": verdict, "expectations": expectations }));
+        assert_eq!(checks("pass"), []);
+        assert_eq!(
+            checks("no_data"),
+            [Failure::Expectation("no syncs".to_owned())]
         );
     }
 

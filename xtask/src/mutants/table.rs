@@ -54,6 +54,7 @@ const REPLAYED: Check = Expectation("ends as `replayed`");
 const SKEWED: Check = Expectation("requests end as `clock_skew`");
 const MANIFESTS: Check = Expectation("manifest requests end");
 const NO_EARLY_SYNCS: Check = Expectation("no sync requests end as `ok`");
+const BACKOFF_AFTER_426: Check = Expectation("backs off while it cannot update");
 const ENROLL_REQUESTS: Check = Expectation("enroll requests end");
 const ONE_IDENTITY: Check = Expectation("no agent has a duplicate identity");
 
@@ -77,7 +78,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "portal-outage",
         detected_by: Invariant(6),
         also_allowed: &[PEAK],
-        allowed_elsewhere: &[RETRIES, SYNCS],
+        allowed_elsewhere: &[RETRIES, SYNCS, BACKOFF_AFTER_426],
     },
     Mutant {
         name: "begins-its-backoff-anew",
@@ -91,7 +92,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "portal-outage",
         detected_by: RECOVERY,
         also_allowed: &[],
-        allowed_elsewhere: &[UPDATED, CONVERGED, OPERATIONS, CONVERGENCE],
+        allowed_elsewhere: &[UPDATED, CONVERGED, OPERATIONS, CONVERGENCE, GAPS],
     },
     Mutant {
         name: "goes-on-when-revoked",
