@@ -51,17 +51,37 @@ tests:
           - { labels: '{alertname="OpensourceAgentCheckInFails", instance="offline"}', value: 1 }
           - { labels: '{alertname="OpensourceAgentServiceFailed", instance="broken"}', value: 1 }
           - { labels: '{alertname="OpensourceAgentOldNginxWorkers", instance="broken"}', value: 1 }
+  # Three hosts share an `instance`. Each daemon has its own alert, which lists the daemons of its own host.
   - interval: 1m
     input_series:
       - { series: 'opensource_agent_condition{instance="a", code="service_down", severity="critical", subject="postfix"}', values: "1x9" }
       - { series: 'opensource_agent_condition{instance="a", code="service_down", severity="critical", subject="dovecot"}', values: "1x9" }
+      - { series: 'opensource_agent_condition{instance="a", site="1", code="service_down", severity="critical", subject="nginx"}', values: "1x9" }
+      - { series: 'opensource_agent_condition{instance="a", site="2", code="service_down", severity="critical", subject="dnsmasq"}', values: "1x9" }
       - { series: 'opensource_agent_condition{instance="b", code="service_down", severity="critical", subject="nginx"}', values: "_x8 1" }
     alert_rule_test:
       - alertname: OpensourceAgentServiceFailed
         eval_time: 9m
         exp_alerts:
-          - exp_labels: { instance: a, code: service_down, severity: critical }
-            exp_annotations:
-              summary: A daemon that the site needs is down, or fails its health check
-              description: See `systemctl status` of the daemon. `opensource-agent status` has the message.
+          - exp_labels: { instance: a, code: service_down, severity: critical, subject: postfix }
+            exp_annotations: &down
+              summary: &summary A daemon that the site needs is down, or fails its health check
+              description: &description See `systemctl status` of the daemon. `opensource-agent status` has the message.
               subjects: "dovecot postfix "
+          - exp_labels: { instance: a, code: service_down, severity: critical, subject: dovecot }
+            exp_annotations: *down
+          - exp_labels: { instance: a, site: "1", code: service_down, severity: critical, subject: nginx }
+            exp_annotations: { summary: *summary, description: *description, subjects: "nginx " }
+          - exp_labels: { instance: a, site: "2", code: service_down, severity: critical, subject: dnsmasq }
+            exp_annotations: { summary: *summary, description: *description, subjects: "dnsmasq " }
+  # For agents without conditions too, a failure that comes and goes is one alert, and one failed run after an outage is none.
+  - interval: 1m
+    input_series:
+      - { series: 'opensource_agent_last_run_success{instance="flaps"}', values: "0x19 1x24 0x9 1x24 0x9 1x24 0x9" }
+      - { series: 'opensource_agent_last_run_success{instance="recovers"}', values: "0x39 1x39 0 1x44" }
+    promql_expr_test:
+      - expr: count_over_time(ALERTS[99m30s])
+        eval_time: 120m
+        exp_samples:
+          - { labels: '{alertname="OpensourceAgentCheckInFails", alertstate="firing", severity="warning", instance="flaps"}', value: 100 }
+          - { labels: '{alertname="OpensourceAgentCheckInFails", alertstate="firing", severity="warning", instance="recovers"}', value: 52 }

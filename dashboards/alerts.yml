@@ -1,272 +1,350 @@
 # Prometheus alert rules for both agents; see docs/conditions.md. No rule compares two machines' clocks.
 #
-# The rules do not use `for`, which one good sample would restart. The first line of an expression adds up the time of a failure,
-# in steps that do not depend on the scrape interval. The second ends the alert five minutes after the failure.
+# The rules do not use `for`, which one good sample would restart. They add up the time of a failure, in steps that do not depend on
+# the scrape interval. Each expression has three parts:
+#
+# 1. The failure was present for more than two of the last 35 minutes. When that is no longer true, the alert ends.
+# 2. The failure has lasted long enough to start the alert,
+# 3. or the alert is firing already. If you rename an alert, change its name in this part too.
 groups:
   - name: pbx-agent
     rules:
       - alert: PbxAgentDown
         expr: >-
+          count_over_time((pbx_agent_heartbeat_timestamp_seconds == pbx_agent_heartbeat_timestamp_seconds offset 3m)[35m:1m]) > 2
+          and ignoring (alertname, alertstate, severity) (
           count_over_time((pbx_agent_heartbeat_timestamp_seconds == pbx_agent_heartbeat_timestamp_seconds offset 3m)[60m:1m]) > 7
-          and count_over_time((pbx_agent_heartbeat_timestamp_seconds == pbx_agent_heartbeat_timestamp_seconds offset 3m)[5m:1m])
+          or ALERTS{alertname="PbxAgentDown", code=""})
         labels: { severity: critical }
         annotations:
           summary: The metrics of pbx-agent stopped changing. It is stopped or frozen, or cannot write them; see systemctl status pbx-agent
       # Generated from the conditions of pbx-agent.
       - alert: PbxAgentIdle
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="idle", severity!="info"}))[20m:30s]) > 10
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="idle", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="idle", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="idle", severity!="info"}[20m:30s]) > 10
+          or ALERTS{alertname="PbxAgentIdle", code="idle"})
         labels: { code: idle, severity: critical }
         annotations:
           summary: "The agent sends nothing until you act"
           description: "Correct the cause in `idle_reason`, and restart the agent. `pbx-agent status` has the message."
       - alert: PbxAgentRestarting
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="restarting", severity!="info"}))[20m:30s]) > 10
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="restarting", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="restarting", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="restarting", severity!="info"}[20m:30s]) > 10
+          or ALERTS{alertname="PbxAgentRestarting", code="restarting"})
         labels: { code: restarting, severity: critical }
         annotations:
           summary: "The agent crashed or was killed three times within an hour, most recently in the last 30 minutes"
           description: "See `journalctl -u pbx-agent`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="disk_full", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="disk_full", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="disk_full", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="disk_full", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="disk_full"})
         labels: { code: disk_full, severity: warning }
         annotations:
           summary: "Less than 10 % and less than 10 GiB is free for k3s, or there is no space for the agent's state"
           description: "Free some disk space. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="invalid_config", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="invalid_config", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="invalid_config", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="invalid_config", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="invalid_config"})
         labels: { code: invalid_config, severity: warning }
         annotations:
           summary: "The agent could not start again with `config.yaml` or its `ca_file`"
           description: "Correct the file, and run `pbx-agent check`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="state_damaged", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="state_damaged", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="state_damaged", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="state_damaged", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="state_damaged"})
         labels: { code: state_damaged, severity: warning }
         annotations:
           summary: "A file in `/var/lib/pbx-agent` cannot be read"
           description: "Check the disk, and see `journalctl -u pbx-agent`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="state_unwritable", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="state_unwritable", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="state_unwritable", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="state_unwritable", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="state_unwritable"})
         labels: { code: state_unwritable, severity: warning }
         annotations:
           summary: "The agent cannot save its state, and starts nothing new"
           description: "Make `/var/lib/pbx-agent` writable. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="recovery_incomplete", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="recovery_incomplete", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="recovery_incomplete", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="recovery_incomplete", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="recovery_incomplete"})
         labels: { code: recovery_incomplete, severity: warning }
         annotations:
           summary: "A failed restore or rejoin has left work to do"
           description: "Follow the message. `pbx-agent status` has the message."
       - alert: PbxAgentClusterReplaced
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="cluster_replaced", severity!="info"}))[20m:30s]) > 10
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="cluster_replaced", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="cluster_replaced", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="cluster_replaced", severity!="info"}[20m:30s]) > 10
+          or ALERTS{alertname="PbxAgentClusterReplaced", code="cluster_replaced"})
         labels: { code: cluster_replaced, severity: critical }
         annotations:
           summary: "k3s serves a cluster that a restore on another server has replaced"
           description: "Send `server.rejoin` to the servers of the copy that you give up. `pbx-agent status` has the message."
       - alert: PbxAgentClusterReplaced
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="fenced_with_pods", severity!="info"}))[20m:30s]) > 10
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="fenced_with_pods", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="fenced_with_pods", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="fenced_with_pods", severity!="info"}[20m:30s]) > 10
+          or ALERTS{alertname="PbxAgentClusterReplaced", code="fenced_with_pods"})
         labels: { code: fenced_with_pods, severity: critical }
         annotations:
           summary: "Pods still run on a fenced server, and the restored cluster may run them too"
           description: "End them, for example with a reboot. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="fenced", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="fenced", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="fenced", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="fenced", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="fenced"})
         labels: { code: fenced, severity: warning }
         annotations:
           summary: "k3s cannot start, because a restore on another server has replaced its cluster"
           description: "Send `server.rejoin`. `pbx-agent status` has the message."
       - alert: PbxAgentNotReady
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="k3s_down", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="k3s_down", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="k3s_down", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="k3s_down", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentNotReady", code="k3s_down"})
         labels: { code: k3s_down, severity: warning }
         annotations:
           summary: "The Kubernetes API does not respond"
           description: "See `systemctl status k3s`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="k3s_not_enabled", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="k3s_not_enabled", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="k3s_not_enabled", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="k3s_not_enabled", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="k3s_not_enabled"})
         labels: { code: k3s_not_enabled, severity: warning }
         annotations:
           summary: "k3s runs, but would not start at boot"
           description: "Enable `k3s.service`. `pbx-agent status` has the message."
       - alert: PbxAgentNotReady
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="request_failed", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="request_failed", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="request_failed", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="request_failed", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentNotReady", code="request_failed"})
         labels: { code: request_failed, severity: warning }
         annotations:
           summary: "The latest request to the portal, or step of the enrollment, failed"
           description: "Correct a failed update if there is one, or else check the portal and the network path to it. `pbx-agent status` has the message."
       - alert: PbxAgentNotReady
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="enrolling", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="enrolling", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="enrolling", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="enrolling", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentNotReady", code="enrolling"})
         labels: { code: enrolling, severity: warning }
         annotations:
           summary: "The enrollment is not complete"
           description: "See `journalctl -u pbx-agent`. `pbx-agent status` has the message."
       - alert: PbxAgentNotReady
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="not_synced", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="not_synced", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="not_synced", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="not_synced", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentNotReady", code="not_synced"})
         labels: { code: not_synced, severity: warning }
         annotations:
           summary: "The latest sync did not succeed, or there has been none since the start"
           description: "See `journalctl -u pbx-agent`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="no_release_keys", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="no_release_keys", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="no_release_keys", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="no_release_keys", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="no_release_keys"})
         labels: { code: no_release_keys, severity: warning }
         annotations:
           summary: "The running build trusts no release key, so it rejects every desired state"
           description: "Install a build with `PBX_RELEASE_KEYS`. `pbx-agent status` has the message."
       - alert: PbxAgentUpdateFailed
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="update_failed", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="update_failed", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="update_failed", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="update_failed", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentUpdateFailed", code="update_failed"})
         labels: { code: update_failed, severity: warning }
         annotations:
           summary: "The required self-update fails or was rolled back"
           description: "Correct the cause, or publish another release. `pbx-agent status` has the message."
       - alert: PbxAgentDocumentNotApplied
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="document_rejected", severity!="info"}))[120m:30s]) > 60
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="document_rejected", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="document_rejected", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="document_rejected", severity!="info"}[120m:30s]) > 60
+          or ALERTS{alertname="PbxAgentDocumentNotApplied", code="document_rejected"})
         labels: { code: document_rejected, severity: warning }
         annotations:
           summary: "The desired state or its release was rejected"
           description: "Correct the document or the release at the portal. `pbx-agent status` has the message."
       - alert: PbxAgentDocumentNotApplied
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="document_not_applied", severity!="info"}))[120m:30s]) > 60
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="document_not_applied", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="document_not_applied", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="document_not_applied", severity!="info"}[120m:30s]) > 60
+          or ALERTS{alertname="PbxAgentDocumentNotApplied", code="document_not_applied"})
         labels: { code: document_not_applied, severity: warning }
         annotations:
           summary: "The newest desired state is missing, pending or failing"
           description: "See `document` in `pbx-agent status`. `pbx-agent status` has the message."
       - alert: PbxAgentAddonFailed
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="addon_failed", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="addon_failed", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="addon_failed", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="addon_failed", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentAddonFailed", code="addon_failed"})
         labels: { code: addon_failed, severity: warning }
         annotations:
           summary: "An add-on failed. Only the leader reports it"
           description: "Correct the add-on's options or template. `pbx-agent status` has the message."
-          subjects: '{{ range printf "max by (subject) (max_over_time(pbx_agent_condition{code=%q, instance=%q}[5m]))" $labels.code $labels.instance | query | sortByLabel "subject" }}{{ .Labels.subject }} {{ end }}'
+          subjects: >-
+            {{ range printf "count_over_time(pbx_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
+            {{ $same := eq (len .Labels) (len $labels) -}}
+            {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
+            {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
       - alert: PbxAgentAddonFailed
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="addon_pending", severity!="info"}))[120m:30s]) > 90
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="addon_pending", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="addon_pending", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="addon_pending", severity!="info"}[120m:30s]) > 90
+          or ALERTS{alertname="PbxAgentAddonFailed", code="addon_pending"})
         labels: { code: addon_pending, severity: warning }
         annotations:
           summary: "An add-on is not healthy yet. Only the leader reports it"
           description: "Check the add-on's pods and Helm job. `pbx-agent status` has the message."
-          subjects: '{{ range printf "max by (subject) (max_over_time(pbx_agent_condition{code=%q, instance=%q}[5m]))" $labels.code $labels.instance | query | sortByLabel "subject" }}{{ .Labels.subject }} {{ end }}'
+          subjects: >-
+            {{ range printf "count_over_time(pbx_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
+            {{ $same := eq (len .Labels) (len $labels) -}}
+            {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
+            {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="cluster_upkeep_failed", severity!="info"}))[120m:30s]) > 90
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="cluster_upkeep_failed", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="cluster_upkeep_failed", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="cluster_upkeep_failed", severity!="info"}[120m:30s]) > 90
+          or ALERTS{alertname="PbxAgentProblems", code="cluster_upkeep_failed"})
         labels: { code: cluster_upkeep_failed, severity: warning }
         annotations:
           summary: "The leader cannot update the `edit` role or retry Helm jobs"
           description: "See `journalctl -u pbx-agent`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="cluster_unsettled", severity!="info"}))[120m:30s]) > 90
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="cluster_unsettled", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="cluster_unsettled", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="cluster_unsettled", severity!="info"}[120m:30s]) > 90
+          or ALERTS{alertname="PbxAgentProblems", code="cluster_unsettled"})
         labels: { code: cluster_unsettled, severity: warning }
         annotations:
           summary: "Parts of the cluster do not work yet after a restore or rejoin"
           description: "Check the parts that the message names. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="token_outdated", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="token_outdated", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="token_outdated", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="token_outdated", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="token_outdated"})
         labels: { code: token_outdated, severity: warning }
         annotations:
           summary: "After `k3s token rotate`, the configuration of k3s still has the old token"
           description: "Follow the message. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="restart_waiting", severity!="info"}))[120m:30s]) > 90
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="restart_waiting", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="restart_waiting", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="restart_waiting", severity!="info"}[120m:30s]) > 90
+          or ALERTS{alertname="PbxAgentProblems", code="restart_waiting"})
         labels: { code: restart_waiting, severity: warning }
         annotations:
           summary: "A pending restart of k3s did not happen in an open maintenance window"
           description: "Follow the message. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="certificate_expiring", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="certificate_expiring", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="certificate_expiring", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="certificate_expiring", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="certificate_expiring"})
         labels: { code: certificate_expiring, severity: warning }
         annotations:
           summary: "A k3s certificate expires within 30 days"
           description: "Restart k3s, which renews all certificates except its CAs. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="encryption_key_unstored", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="encryption_key_unstored", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="encryption_key_unstored", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="encryption_key_unstored", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="encryption_key_unstored"})
         labels: { code: encryption_key_unstored, severity: warning }
         annotations:
           summary: "Secrets are encrypted with a key that is not in the datastore or its snapshots"
           description: "Follow the message. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="snapshots_overdue", severity!="info"}))[120m:30s]) > 90
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="snapshots_overdue", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="snapshots_overdue", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="snapshots_overdue", severity!="info"}[120m:30s]) > 90
+          or ALERTS{alertname="PbxAgentProblems", code="snapshots_overdue"})
         labels: { code: snapshots_overdue, severity: warning }
         annotations:
           summary: "k3s took no scheduled snapshot for over an hour, day, week or two months, whichever its schedule fits in"
           description: "See `journalctl -u k3s`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="snapshots_not_uploaded", severity!="info"}))[120m:30s]) > 90
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="snapshots_not_uploaded", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="snapshots_not_uploaded", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="snapshots_not_uploaded", severity!="info"}[120m:30s]) > 90
+          or ALERTS{alertname="PbxAgentProblems", code="snapshots_not_uploaded"})
         labels: { code: snapshots_not_uploaded, severity: warning }
         annotations:
           summary: "The last scheduled snapshot is not in the bucket after ten minutes, or the bucket cannot be read"
           description: "Check the bucket and its keys, and see `journalctl -u k3s`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="server_id_unverified", severity!="info"}))[120m:30s]) > 90
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="server_id_unverified", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="server_id_unverified", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="server_id_unverified", severity!="info"}[120m:30s]) > 90
+          or ALERTS{alertname="PbxAgentProblems", code="server_id_unverified"})
         labels: { code: server_id_unverified, severity: warning }
         annotations:
           summary: "The metadata service is down, so a cloned disk would go unnoticed"
           description: "Check `metadata_url`, or set `server_id`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="housekeeping_failed", severity!="info"}))[120m:30s]) > 90
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="housekeeping_failed", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="housekeeping_failed", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="housekeeping_failed", severity!="info"}[120m:30s]) > 90
+          or ALERTS{alertname="PbxAgentProblems", code="housekeeping_failed"})
         labels: { code: housekeeping_failed, severity: warning }
         annotations:
           summary: "The agent cannot clean up after an operation, or save what the next one needs"
           description: "Follow the message. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
-          count_over_time((max without (subject) (pbx_agent_condition{code="other_problem", severity!="info"}))[120m:30s]) > 90
-          and ignoring (subject) max_over_time(pbx_agent_condition{code="other_problem", severity!="info"}[5m])
+          count_over_time(pbx_agent_condition{code="other_problem", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="other_problem", severity!="info"}[120m:30s]) > 90
+          or ALERTS{alertname="PbxAgentProblems", code="other_problem"})
         labels: { code: other_problem, severity: warning }
         annotations:
           summary: "The sync report has another problem, such as an overdue task"
@@ -276,78 +354,120 @@ groups:
     rules:
       - alert: OpensourceAgentDown
         expr: >-
+          count_over_time((opensource_agent_last_run_timestamp_seconds == opensource_agent_last_run_timestamp_seconds offset 3m)[35m:1m]) > 2
+          and ignoring (alertname, alertstate, severity) (
           count_over_time((opensource_agent_last_run_timestamp_seconds == opensource_agent_last_run_timestamp_seconds offset 3m)[120m:1m]) > 17
-          and count_over_time((opensource_agent_last_run_timestamp_seconds == opensource_agent_last_run_timestamp_seconds offset 3m)[5m:1m])
+          or ALERTS{alertname="OpensourceAgentDown", code=""})
         labels: { severity: critical }
         annotations:
           summary: The metrics of opensource-agent stopped changing. Its runs do not start or finish, or cannot write them; see systemctl status opensource-agent.timer
       # Generated from the conditions of opensource-agent.
       - alert: OpensourceAgentCheckInFails
         expr: >-
-          count_over_time((max without (subject) (opensource_agent_condition{code="check_in_failed", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(opensource_agent_condition{code="check_in_failed", severity!="info"}[5m])
+          count_over_time(opensource_agent_condition{code="check_in_failed", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(opensource_agent_condition{code="check_in_failed", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="OpensourceAgentCheckInFails", code="check_in_failed"})
         labels: { code: check_in_failed, severity: warning }
         annotations:
           summary: "The last run failed"
           description: "Check the settings, the Manager and the network path to it. `opensource-agent status` has the message."
       - alert: OpensourceAgentServiceFailed
         expr: >-
-          count_over_time((max without (subject) (opensource_agent_condition{code="service_down", severity!="info"}))[20m:30s]) > 10
-          and ignoring (subject) max_over_time(opensource_agent_condition{code="service_down", severity!="info"}[5m])
+          count_over_time(opensource_agent_condition{code="service_down", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(opensource_agent_condition{code="service_down", severity!="info"}[20m:30s]) > 10
+          or ALERTS{alertname="OpensourceAgentServiceFailed", code="service_down"})
         labels: { code: service_down, severity: critical }
         annotations:
           summary: "A daemon that the site needs is down, or fails its health check"
           description: "See `systemctl status` of the daemon. `opensource-agent status` has the message."
-          subjects: '{{ range printf "max by (subject) (max_over_time(opensource_agent_condition{code=%q, instance=%q}[5m]))" $labels.code $labels.instance | query | sortByLabel "subject" }}{{ .Labels.subject }} {{ end }}'
+          subjects: >-
+            {{ range printf "count_over_time(opensource_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
+            {{ $same := eq (len .Labels) (len $labels) -}}
+            {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
+            {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
       - alert: OpensourceAgentServiceFailed
         expr: >-
-          count_over_time((max without (subject) (opensource_agent_condition{code="service_restarting", severity!="info"}))[20m:30s]) > 10
-          and ignoring (subject) max_over_time(opensource_agent_condition{code="service_restarting", severity!="info"}[5m])
+          count_over_time(opensource_agent_condition{code="service_restarting", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(opensource_agent_condition{code="service_restarting", severity!="info"}[20m:30s]) > 10
+          or ALERTS{alertname="OpensourceAgentServiceFailed", code="service_restarting"})
         labels: { code: service_restarting, severity: critical }
         annotations:
           summary: "The agent had to start a daemon three times within an hour, most recently in the last 10 minutes"
           description: "See the daemon's journal. `opensource-agent status` has the message."
-          subjects: '{{ range printf "max by (subject) (max_over_time(opensource_agent_condition{code=%q, instance=%q}[5m]))" $labels.code $labels.instance | query | sortByLabel "subject" }}{{ .Labels.subject }} {{ end }}'
+          subjects: >-
+            {{ range printf "count_over_time(opensource_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
+            {{ $same := eq (len .Labels) (len $labels) -}}
+            {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
+            {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
       - alert: OpensourceAgentCertificateExpired
         expr: >-
-          count_over_time((max without (subject) (opensource_agent_condition{code="certificate_expired", severity!="info"}))[20m:30s]) > 10
-          and ignoring (subject) max_over_time(opensource_agent_condition{code="certificate_expired", severity!="info"}[5m])
+          count_over_time(opensource_agent_condition{code="certificate_expired", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(opensource_agent_condition{code="certificate_expired", severity!="info"}[20m:30s]) > 10
+          or ALERTS{alertname="OpensourceAgentCertificateExpired", code="certificate_expired"})
         labels: { code: certificate_expired, severity: critical }
         annotations:
           summary: "A daemon serves a certificate that has expired"
           description: "Renew the certificate. `opensource-agent status` has the message."
-          subjects: '{{ range printf "max by (subject) (max_over_time(opensource_agent_condition{code=%q, instance=%q}[5m]))" $labels.code $labels.instance | query | sortByLabel "subject" }}{{ .Labels.subject }} {{ end }}'
+          subjects: >-
+            {{ range printf "count_over_time(opensource_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
+            {{ $same := eq (len .Labels) (len $labels) -}}
+            {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
+            {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
       - alert: OpensourceAgentChangeNotApplied
         expr: >-
-          count_over_time((max without (subject) (opensource_agent_condition{code="change_not_applied", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(opensource_agent_condition{code="change_not_applied", severity!="info"}[5m])
+          count_over_time(opensource_agent_condition{code="change_not_applied", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(opensource_agent_condition{code="change_not_applied", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="OpensourceAgentChangeNotApplied", code="change_not_applied"})
         labels: { code: change_not_applied, severity: warning }
         annotations:
           summary: "A daemon runs, but all or part of its configuration was not applied"
           description: "Correct the entry, certificate or setting that the message names. `opensource-agent status` has the message."
-          subjects: '{{ range printf "max by (subject) (max_over_time(opensource_agent_condition{code=%q, instance=%q}[5m]))" $labels.code $labels.instance | query | sortByLabel "subject" }}{{ .Labels.subject }} {{ end }}'
+          subjects: >-
+            {{ range printf "count_over_time(opensource_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
+            {{ $same := eq (len .Labels) (len $labels) -}}
+            {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
+            {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
       - alert: OpensourceAgentChangeNotApplied
         expr: >-
-          count_over_time((max without (subject) (opensource_agent_condition{code="not_applied_yet", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(opensource_agent_condition{code="not_applied_yet", severity!="info"}[5m])
+          count_over_time(opensource_agent_condition{code="not_applied_yet", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(opensource_agent_condition{code="not_applied_yet", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="OpensourceAgentChangeNotApplied", code="not_applied_yet"})
         labels: { code: not_applied_yet, severity: warning }
         annotations:
           summary: "A daemon has never received its configuration"
           description: "See `journalctl -u opensource-agent`. `opensource-agent status` has the message."
-          subjects: '{{ range printf "max by (subject) (max_over_time(opensource_agent_condition{code=%q, instance=%q}[5m]))" $labels.code $labels.instance | query | sortByLabel "subject" }}{{ .Labels.subject }} {{ end }}'
+          subjects: >-
+            {{ range printf "count_over_time(opensource_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
+            {{ $same := eq (len .Labels) (len $labels) -}}
+            {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
+            {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
       - alert: OpensourceAgentVolumeFailed
         expr: >-
-          count_over_time((max without (subject) (opensource_agent_condition{code="volume_failed", severity!="info"}))[60m:30s]) > 30
-          and ignoring (subject) max_over_time(opensource_agent_condition{code="volume_failed", severity!="info"}[5m])
+          count_over_time(opensource_agent_condition{code="volume_failed", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(opensource_agent_condition{code="volume_failed", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="OpensourceAgentVolumeFailed", code="volume_failed"})
         labels: { code: volume_failed, severity: warning }
         annotations:
           summary: "A volume could not be set up"
           description: "Correct the mount or path that the message names. `opensource-agent status` has the message."
-          subjects: '{{ range printf "max by (subject) (max_over_time(opensource_agent_condition{code=%q, instance=%q}[5m]))" $labels.code $labels.instance | query | sortByLabel "subject" }}{{ .Labels.subject }} {{ end }}'
+          subjects: >-
+            {{ range printf "count_over_time(opensource_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
+            {{ $same := eq (len .Labels) (len $labels) -}}
+            {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
+            {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
       - alert: OpensourceAgentOldNginxWorkers
         expr: >-
-          count_over_time((max without (subject) (opensource_agent_condition{code="old_nginx_workers", severity!="info"}))[120m:30s]) > 90
-          and ignoring (subject) max_over_time(opensource_agent_condition{code="old_nginx_workers", severity!="info"}[5m])
+          count_over_time(opensource_agent_condition{code="old_nginx_workers", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(opensource_agent_condition{code="old_nginx_workers", severity!="info"}[120m:30s]) > 90
+          or ALERTS{alertname="OpensourceAgentOldNginxWorkers", code="old_nginx_workers"})
         labels: { code: old_nginx_workers, severity: warning }
         annotations:
           summary: "Long connections keep more than 20 old nginx workers in memory"
@@ -358,57 +478,81 @@ groups:
     rules:
       - alert: PbxAgentIdle
         expr: >-
+          count_over_time((pbx_agent_idle == 1)[35m:1m]) > 2
+          and ignoring (alertname, alertstate, severity) (
           count_over_time((pbx_agent_idle == 1)[20m:1m]) > 5
-          and count_over_time((pbx_agent_idle == 1)[5m:1m]) unless pbx_agent_conditions
+          or ALERTS{alertname="PbxAgentIdle", code=""})
+          unless pbx_agent_conditions
         labels: { severity: critical }
         annotations:
           summary: pbx-agent sends nothing until you act; see idle_reason in pbx-agent status
       - alert: PbxAgentNotReady
         expr: >-
+          count_over_time((pbx_agent_ready == 0 unless pbx_agent_idle == 1)[35m:1m]) > 2
+          and ignoring (alertname, alertstate, severity) (
           count_over_time((pbx_agent_ready == 0 unless pbx_agent_idle == 1)[60m:1m]) > 15
-          and count_over_time((pbx_agent_ready == 0 unless pbx_agent_idle == 1)[5m:1m]) unless pbx_agent_conditions
+          or ALERTS{alertname="PbxAgentNotReady", code=""})
+          unless pbx_agent_conditions
         labels: { severity: warning }
         annotations:
           summary: pbx-agent cannot sync, or k3s is down; see problems in pbx-agent status
       - alert: PbxAgentDocumentNotApplied
         expr: >-
+          count_over_time((pbx_agent_document_applied == 0 unless pbx_agent_idle == 1)[35m:1m]) > 2
+          and ignoring (alertname, alertstate, severity) (
           count_over_time((pbx_agent_document_applied == 0 unless pbx_agent_idle == 1)[120m:1m]) > 30
-          and count_over_time((pbx_agent_document_applied == 0 unless pbx_agent_idle == 1)[5m:1m]) unless pbx_agent_conditions
+          or ALERTS{alertname="PbxAgentDocumentNotApplied", code=""})
+          unless pbx_agent_conditions
         labels: { severity: warning }
         annotations:
           summary: The desired state is not applied; see document in pbx-agent status
       - alert: PbxAgentUpdateFailed
         expr: >-
+          count_over_time((pbx_agent_update_failed == 1)[35m:1m]) > 2
+          and ignoring (alertname, alertstate, severity) (
           count_over_time((pbx_agent_update_failed == 1)[60m:1m]) > 15
-          and count_over_time((pbx_agent_update_failed == 1)[5m:1m]) unless pbx_agent_conditions
+          or ALERTS{alertname="PbxAgentUpdateFailed", code=""})
+          unless pbx_agent_conditions
         labels: { severity: warning }
         annotations:
           summary: pbx-agent cannot update itself; see problems in pbx-agent status
       - alert: PbxAgentProblems
         expr: >-
+          count_over_time((pbx_agent_problems > 0 unless pbx_agent_idle == 1)[35m:1m]) > 2
+          and ignoring (alertname, alertstate, severity) (
           count_over_time((pbx_agent_problems > 0 unless pbx_agent_idle == 1)[120m:1m]) > 45
-          and count_over_time((pbx_agent_problems > 0 unless pbx_agent_idle == 1)[5m:1m]) unless pbx_agent_conditions
+          or ALERTS{alertname="PbxAgentProblems", code=""})
+          unless pbx_agent_conditions
         labels: { severity: warning }
         annotations:
           summary: The node has a lasting problem; see problems in pbx-agent status
       - alert: OpensourceAgentCheckInFails
         expr: >-
+          count_over_time((opensource_agent_last_run_success == 0)[35m:1m]) > 2
+          and ignoring (alertname, alertstate, severity) (
           count_over_time((opensource_agent_last_run_success == 0)[60m:1m]) > 15
-          and count_over_time((opensource_agent_last_run_success == 0)[5m:1m]) unless opensource_agent_conditions
+          or ALERTS{alertname="OpensourceAgentCheckInFails", code=""})
+          unless opensource_agent_conditions
         labels: { severity: warning }
         annotations:
           summary: The check-in fails; see opensource-agent status
       - alert: OpensourceAgentServiceFailed
         expr: >-
+          count_over_time((opensource_agent_service_ok == 0)[35m:1m]) > 2
+          and ignoring (alertname, alertstate, severity) (
           count_over_time((opensource_agent_service_ok == 0)[20m:1m]) > 5
-          and count_over_time((opensource_agent_service_ok == 0)[5m:1m]) unless ignoring (service) opensource_agent_conditions
+          or ALERTS{alertname="OpensourceAgentServiceFailed", code=""})
+          unless ignoring (service) opensource_agent_conditions
         labels: { severity: critical }
         annotations:
           summary: A service is down or its configuration failed; see opensource-agent status
       - alert: OpensourceAgentOldNginxWorkers
         expr: >-
+          count_over_time((opensource_agent_nginx_old_workers > 20)[35m:1m]) > 2
+          and ignoring (alertname, alertstate, severity) (
           count_over_time((opensource_agent_nginx_old_workers > 20)[120m:1m]) > 45
-          and count_over_time((opensource_agent_nginx_old_workers > 20)[5m:1m]) unless opensource_agent_conditions
+          or ALERTS{alertname="OpensourceAgentOldNginxWorkers", code=""})
+          unless opensource_agent_conditions
         labels: { severity: warning }
         annotations:
           summary: Long connections keep old nginx workers in memory; see opensource-agent status

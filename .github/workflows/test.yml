@@ -66,7 +66,7 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update
           apt-get install --yes --no-install-recommends \
-            chromium chromium-driver jq libfaketime nginx-light openssl prometheus prometheus-node-exporter python3-venv
+            chromium chromium-driver jq libfaketime nginx-light openssl prometheus prometheus-alertmanager prometheus-node-exporter python3-venv
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: mamba-org/setup-micromamba@v2
         with:

@@ -62,7 +62,7 @@ pub(crate) struct Kind {
     )]
     meaning: &'static str,
     remedy: &'static str,
-    /// Its alert lists the add-ons, services or volumes.
+    /// Each add-on, service or volume raises its own alert.
     #[cfg_attr(
         not(test),
         expect(dead_code, reason = "only the generator of the rules reads it")

@@ -20,6 +20,8 @@ MINUTE = 2
 HOUR = 60 * MINUTE
 # promtool allows a query only 10,000 samples.
 BATCHES = 4
+# The time after its failure by which an alert has ended.
+ENDS_WITHIN = 35 * MINUTE
 FIRING = 'ALERTS{alertstate="firing"}'
 Schedule = set[int]
 Labels = dict[str, str]
@@ -81,15 +83,24 @@ class Fleet:
         return {"alertname": self.agent.rules[code].alert, "instance": host, "code": code}
 
     def expect(self, alerts: list[Labels], query: str = f"max_over_time({FIRING}[2d])", at: int | None = None) -> None:
-        """By default, these are all alerts that ever fire. Each must be one alert, however many subjects it has."""
-        selectors = [",".join(f'{name}="{value}"' for name, value in labels.items()) for labels in alerts]
+        """By default, these are all alerts that ever fire. An entry with a code counts once for each of its subjects."""
+        samples = []
+        for labels in alerts:
+            selector = ",".join(f'{name}="{value}"' for name, value in labels.items())
+            subjects = len(self.agent.exported(frozenset([labels["code"]]))) if "code" in labels else 1
+            samples.append({"labels": f"{{{selector}}}", "value": subjects})
         self.checks.append(
             {
                 "expr": f"count by (alertname, instance, code) ({query})",
                 "eval_time": f"{30 * (at or self.length)}s",
-                "exp_samples": [{"labels": f"{{{selector}}}", "value": 1} for selector in selectors],
+                "exp_samples": samples,
             }
         )
+
+    def expect_once(self, alerts: list[Labels], minutes: int) -> None:
+        """These alerts start exactly once, and no other alert starts. The rules must be evaluated every `minutes`."""
+        self.expect(alerts)
+        self.expect([], f"count_over_time(({FIRING} unless {FIRING} offset {minutes}m)[1d:{minutes}m]) > 1")
 
     def evaluate(self, every: str = "1m") -> None:
         test = {"interval": f"{30 * self.scrape}s", "input_series": self.inputs, "promql_expr_test": self.checks}
@@ -155,14 +166,63 @@ def test_idle_agent_raises_only_that_alert() -> None:
 
 @both_agents
 def test_alert_outlasts_good_samples_and_portal_errors_and_ends_with_its_cause(agent: Agent) -> None:
-    fleet = Fleet(agent, 2 * HOUR + 6 * MINUTE)
-    errors = {"request_failed" if agent is NODE else "check_in_failed": periodic(1, 20 * MINUTE)}
+    fleet = Fleet(agent, 2 * HOUR + ENDS_WITHIN)
+    errors = {"request_failed" if agent is NODE else "check_in_failed": periodic(1, 20 * MINUTE, fleet.length)}
     for code in agent.rules:
         fleet.add_conditions(code, errors | {code: periodic(9 * MINUTE, 10 * MINUTE)})
     alerts = [fleet.alert(code, code) for code in agent.rules]
     fleet.expect(alerts)
     fleet.expect(alerts, f"count_over_time({FIRING}[1h]) >= 60", at=2 * HOUR)
     fleet.expect([], FIRING)
+    fleet.evaluate()
+
+
+def one_code_for_each_wait(agent: Agent) -> list[str]:
+    return list({rule.wait: code for code, rule in agent.rules.items()}.values())
+
+
+@both_agents
+def test_failure_that_comes_and_goes_is_one_alert(agent: Agent) -> None:
+    fleet = Fleet(agent, 5 * HOUR)
+    expected = []
+    for code in one_code_for_each_wait(agent):
+        wait = agent.rules[code].wait
+        for down, up in [(1, 1), (3, 8), (4, 12), (10, 10), (10, 30), (30, 30), (50, 6)]:
+            # After an outage that raises the alert, the failure may stay below the threshold.
+            host = f"{code}-{down}-{up}"
+            later = periodic(down * MINUTE, (down + up) * MINUTE, fleet.length)
+            fleet.add_conditions(host, {code: span(0, wait + 2 * MINUTE) | later})
+            expected.append(fleet.alert(host, code))
+    fleet.add_clock("freezes", periodic(25 * MINUTE, 50 * MINUTE, fleet.length))
+    fleet.expect_once([*expected, {"alertname": agent.down, "instance": "freezes"}], minutes=4)
+    fleet.expect([*expected, {"alertname": agent.down, "instance": "freezes"}], FIRING)
+    fleet.evaluate("4m")
+
+
+@both_agents
+@pytest.mark.parametrize("scrape", [1, 2 * MINUTE])
+def test_one_failed_sample_after_an_outage_raises_nothing(agent: Agent, scrape: int) -> None:
+    fleet = Fleet(agent, 3 * HOUR, scrape)
+    expected = []
+    for code in one_code_for_each_wait(agent):
+        for minutes_later in [6, 20, 34, 36, 44, 70]:
+            host = f"{code}-{minutes_later}"
+            fleet.add_conditions(host, {code: span(0, HOUR) | span(HOUR + minutes_later * MINUTE, scrape)})
+            expected.append(fleet.alert(host, code))
+    fleet.expect_once(expected, minutes=1)
+    fleet.expect([], FIRING, at=HOUR + ENDS_WITHIN + MINUTE)
+    fleet.evaluate()
+
+
+def test_each_subject_has_its_own_wait_and_end() -> None:
+    fleet = Fleet(NODE, 2 * HOUR)
+    schedules = {"web": span(0, HOUR), "database": span(50 * MINUTE, 2 * HOUR), "brief": span(30 * MINUTE, 5 * MINUTE)}
+    for subject, schedule in schedules.items():
+        series = f'pbx_agent_condition{{code="addon_failed",severity="warning",subject="{subject}"}}'
+        fleet.add_series(series, "host", [1 if time in schedule else "stale" for time in range(fleet.length + 1)])
+    for minute, subjects in {36: ["web"], 64: ["web"], 66: ["web", "database"], 120: ["database"]}.items():
+        samples = [{"labels": f'{{subject="{subject}"}}', "value": 1} for subject in subjects]
+        fleet.checks.append({"expr": f"count by (subject) ({FIRING})", "eval_time": f"{minute}m", "exp_samples": samples})
     fleet.evaluate()
 
 

@@ -160,6 +160,7 @@ pub(super) fn dashboards(project: &Project) -> Result<Outcome> {
             "prometheus",
             "promtool",
             "prometheus-node-exporter",
+            "prometheus-alertmanager",
         ],
         &tools::DASHBOARDS,
         &[DASHBOARDS],

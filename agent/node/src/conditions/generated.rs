@@ -29,6 +29,32 @@ fn window_minutes(wait_minutes: u32) -> u32 {
     (4 * wait_minutes).min(120)
 }
 
+/// An expression for the series of `selector` that have failed recently.
+///
+/// The period bridges pauses of half an hour. One failed sample lasts for up to two minutes, the longest scrape interval that we support.
+fn failed_recently(selector: &str) -> String {
+    format!("count_over_time({selector}[35m:30s]) > 4")
+}
+
+/// The template of the annotation `subjects`, as the lines of a folded YAML scalar.
+///
+/// Hosts can share an `instance`, so a subject is listed only if all its other labels are those of the alert.
+fn subjects_template(gauge: &str) -> String {
+    let query = failed_recently(&format!(
+        "{gauge}{{code=%q, instance=%q, severity!='info'}}"
+    ));
+    let each_subject = format!(
+        r#"{{{{ range printf "{query}" $labels.code $labels.instance | query | sortByLabel "subject" -}}}}"#
+    );
+    let lines = [
+        &each_subject,
+        "{{ $same := eq (len .Labels) (len $labels) -}}",
+        r#"{{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}"#,
+        "{{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}",
+    ];
+    lines.map(|line| format!("            {line}\n")).concat()
+}
+
 fn rules(agent: &str, gauge: &str, kinds: &[&Kind]) -> String {
     let mut text = String::new();
     for kind in kinds {
@@ -44,14 +70,17 @@ fn rules(agent: &str, gauge: &str, kinds: &[&Kind]) -> String {
         let severity = kind.severity.as_str();
         let summary = meaning.trim_end_matches('.');
         let series = format!("{gauge}{{code=\"{code}\", severity!=\"info\"}}");
+        let recently = failed_recently(&series);
         let window = window_minutes(minutes);
         let half_minutes = 2 * minutes;
         writeln!(
             text,
             "      - alert: {name}
         expr: >-
-          count_over_time((max without (subject) ({series}))[{window}m:30s]) > {half_minutes}
-          and ignoring (subject) max_over_time({series}[5m])
+          {recently}
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time({series}[{window}m:30s]) > {half_minutes}
+          or ALERTS{{alertname=\"{name}\", code=\"{code}\"}})
         labels: {{ code: {code}, severity: {severity} }}
         annotations:
           summary: {summary:?}
@@ -59,16 +88,8 @@ fn rules(agent: &str, gauge: &str, kinds: &[&Kind]) -> String {
         )
         .unwrap();
         if kind.has_subjects {
-            let query =
-                format!("max by (subject) (max_over_time({gauge}{{code=%q, instance=%q}}[5m]))");
-            let each = format!(
-                "range printf {query:?} $labels.code $labels.instance | query | sortByLabel \"subject\""
-            );
-            writeln!(
-                text,
-                "          subjects: '{{{{ {each} }}}}{{{{ .Labels.subject }}}} {{{{ end }}}}'"
-            )
-            .unwrap();
+            text.push_str("          subjects: >-\n");
+            text.push_str(&subjects_template(gauge));
         }
     }
     text
