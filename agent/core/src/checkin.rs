@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `pass` | One run: check in, apply everything, check in again, exit |
 //! | `apply` | Applying and rolling back one service's configuration |
+//! | `backoff` | When a failed change is tried again |
 //! | `managed` | The managed services and their test and reload commands |
 //! | [`nginx`], [`dnsmasq`], [`mail`] | Rendering configuration files |
 //! | `render`, `certificate`, `mail_settings` | Templates, certificate paths and mail settings for the renderers |
@@ -22,6 +23,7 @@
 //! file and an interrupted apply are therefore handled alike.
 
 pub(crate) mod apply;
+pub(crate) mod backoff;
 pub(crate) mod certificate;
 pub mod dnsmasq;
 pub mod durable;

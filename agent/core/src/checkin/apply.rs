@@ -10,8 +10,7 @@
 //!
 //! A service that the operator keeps down goes through the same steps, but its host does not load it.
 //!
-//! Content is rejected if the daemon does not restart with it, but does with its old files. Each further attempt would be an outage,
-//! so later runs only keep the daemon running with the installed files.
+//! While a failed change waits for its next attempt, the daemon is still checked, and kept running with the installed files.
 //!
 //! The paths are persisted before any file is replaced. A run that finds this rollback record first
 //! rolls back all of the files, however far the interrupted apply had progressed, and then
@@ -22,6 +21,7 @@ use std::collections::{BTreeMap, VecDeque};
 use protocol::checkin::{LastApply, RawSnapshot, Service};
 use protocol::hash::Sha256Hex;
 
+use super::backoff::Backoff;
 use super::dnsmasq::has_blocking_leases;
 use super::durable::Work;
 use super::facts::BootFacts;
@@ -38,8 +38,8 @@ use super::unit::{Activity, Suspension};
 /// The maximum length of a failure's detail in a report, in characters.
 const DETAIL_CHARS_MAX: usize = 2_000;
 
-const NO_RETRY: &str =
-    "the previous files stay until the configuration changes or you run `opensource-agent retry`";
+/// The start of each service's main file.
+pub const MANAGED_HEADER: &str = "# Written by opensource-agent";
 
 /// What a run has found out about a service, beyond its stored result.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -49,16 +49,27 @@ pub struct Findings {
     pub expired_certificates: BTreeMap<String, String>,
     /// Those certificates are the only reason for its `failure`.
     pub is_otherwise_applied: bool,
-    /// Its current problems, while the stored result describes rejected content.
-    pub problems_since_rejection: Option<String>,
+    /// Its current problems, while the stored result describes a change that waits.
+    pub problems_while_waiting: Option<String>,
+    /// The next attempt waits until the operator has started the daemon.
+    pub awaits_start: bool,
+    /// The installed main file is the agent's.
+    pub has_own_files: bool,
 }
 
-/// Whether the daemon has failed to restart with the desired files.
+/// Content that failed in an earlier attempt.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct FailedContent {
+    pub(super) hash: Sha256Hex,
+    pub(super) attempt: NextAttempt,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rejection {
-    None,
-    InThisRun,
-    Earlier,
+pub(super) enum NextAttempt {
+    Delayed,
+    Due,
+    /// The operator has run `retry`.
+    Requested,
 }
 
 /// An apply in progress for one service.
@@ -90,9 +101,13 @@ pub(super) struct Apply {
     postsrsd_is_down: bool,
     was_loaded: bool,
     has_failed_restart: bool,
-    /// The hash of content that an earlier run found to be rejected.
-    rejected_content: Option<Sha256Hex>,
-    rejection: Rejection,
+    has_failed_enabling: bool,
+    /// Why the previous files are not in use.
+    rollback_error: Option<String>,
+    failed_content: Option<FailedContent>,
+    /// The files differ from their desired state, but their next attempt is not due.
+    is_waiting: bool,
+    has_own_files: bool,
     expired_certificates: BTreeMap<String, String>,
     /// Directories that are missing or have the wrong owner or mode.
     directories: Vec<DirectorySpec>,
@@ -157,7 +172,10 @@ pub(super) struct ApplyOutcome {
     /// The rollback failed; the next run continues it.
     pub(super) rollback_incomplete: bool,
     pub(super) is_suspended: bool,
-    pub(super) rejection: Rejection,
+    /// The stored result still describes the change, because no attempt was made.
+    pub(super) is_waiting: bool,
+    /// The schedule for the next attempt; `None` if every run repeats the step that failed.
+    pub(super) backoff: Option<Backoff>,
     pub(super) findings: Findings,
 }
 
@@ -178,8 +196,17 @@ impl ApplyOutcome {
             replaced: Vec::new(),
             rollback_incomplete: false,
             is_suspended: false,
-            rejection: Rejection::None,
+            is_waiting: false,
+            backoff: None,
             findings: Findings::default(),
+        }
+    }
+
+    /// Ends the detail with `text`, within the limit of its length.
+    pub(super) fn append(&mut self, text: &str) {
+        let room = DETAIL_CHARS_MAX.saturating_sub(text.len() + "; ".len());
+        if let Some(detail) = &mut self.detail {
+            *detail = format!("{detail:.room$}; {text}");
         }
     }
 }
@@ -208,18 +235,45 @@ impl Apply {
             postsrsd_is_down: false,
             was_loaded: false,
             has_failed_restart: false,
-            rejected_content: None,
-            rejection: Rejection::None,
+            has_failed_enabling: false,
+            rollback_error: None,
+            failed_content: None,
+            is_waiting: false,
+            has_own_files: false,
             expired_certificates: BTreeMap::new(),
             directories: Vec::new(),
             follow_ups: VecDeque::new(),
         }
     }
 
-    pub(super) fn with_rejected_content(self, rejected_content: Option<Sha256Hex>) -> Self {
+    pub(super) fn with_failed_content(self, failed_content: Option<FailedContent>) -> Self {
         Self {
-            rejected_content,
+            failed_content,
             ..self
+        }
+    }
+
+    /// `None` unless the desired files have failed before. Valid after the comparison.
+    fn next_attempt(&self) -> Option<NextAttempt> {
+        let failed = self.failed_content?;
+        (failed.hash == self.content_hash).then_some(failed.attempt)
+    }
+
+    /// Whether the service has failed to start with the installed, desired files, and the next attempt is not due.
+    pub(super) fn is_enabling_delayed(&self) -> bool {
+        self.next_attempt() == Some(NextAttempt::Delayed)
+            && self.changed.is_empty()
+            && !self.is_waiting
+    }
+
+    fn must_wait(&self) -> bool {
+        match self.next_attempt() {
+            Some(NextAttempt::Delayed) => true,
+            // Only a restart shows whether the files work now. Installing them untested could make the operator's start fail.
+            Some(NextAttempt::Due) => {
+                self.suspension.is_some() && self.load_method() == Load::Restart
+            }
+            Some(NextAttempt::Requested) | None => false,
         }
     }
 
@@ -227,6 +281,8 @@ impl Apply {
     pub(super) fn findings(&self) -> Findings {
         Findings {
             expired_certificates: self.expired_certificates.clone(),
+            awaits_start: self.is_waiting && self.next_attempt() == Some(NextAttempt::Due),
+            has_own_files: self.has_own_files,
             ..Findings::default()
         }
     }
@@ -244,11 +300,18 @@ impl Apply {
         managed: &'static ManagedService,
         replacements: Vec<FileReplacement>,
         is_claimed: bool,
+        last: LastApply,
     ) -> Self {
+        let error = match last {
+            LastApply::Failure => "an earlier change failed",
+            LastApply::Success | LastApply::Unknown => {
+                "the agent was interrupted while replacing the files"
+            }
+        };
         Self {
             step: Step::RollBack,
             replacements,
-            error: Some("the agent was interrupted while replacing the files".to_owned()),
+            error: Some(error.to_owned()),
             was_loaded: true,
             ..Self::begin(managed, InspectRequest::default(), true, is_claimed)
         }
@@ -341,9 +404,17 @@ impl Apply {
                 self.has_failed_restart = self.load_method() == Load::Restart;
                 Err(error)
             }
-            (Step::LoadAgain, Ok(TaskOutput::Plain)) if self.has_failed_restart => {
-                self.rejection = Rejection::InThisRun;
-                Ok(TaskOutput::Plain)
+            (Step::Enable, Err(error)) => {
+                self.has_failed_enabling = true;
+                Err(error)
+            }
+            (Step::RollBack, Err(error)) => {
+                self.rollback_error = Some(format!("cannot restore the previous files: {error}"));
+                Err(error)
+            }
+            (Step::LoadAgain, Err(error)) if self.error.as_ref() != Some(&error) => {
+                self.rollback_error = Some(format!("with the previous files: {error}"));
+                Err(error)
             }
             (_, result) => result,
         };
@@ -417,13 +488,10 @@ impl Apply {
             .collect();
         self.content_hash = Sha256Hex::of(all_content.as_bytes());
         self.postsrsd_is_down = forwarding::postsrsd_is_down(&desired.files, host_state);
-        let is_rejected = self.rejected_content == Some(self.content_hash)
-            && !desired.files.iter().all(|file| host_state.has_file(file));
-        if is_rejected {
-            self.rejection = Rejection::Earlier;
-        } else if has_blocking_leases(&desired.files, host_state) {
-            self.follow_ups.push_back(Step::ReleaseLeases);
-        }
+        let main_file = desired.files.first();
+        self.has_own_files =
+            main_file.is_some_and(|file| host_state.text(&file.path).starts_with(MANAGED_HEADER));
+        let has_blocking_leases = has_blocking_leases(&desired.files, host_state);
         self.local_files = LocalSettings::found(host_state);
         let probe = health_probe(self.service(), facts, !self.local_files.is_empty());
         self.follow_ups.extend(probe.map(Step::Verify));
@@ -443,7 +511,7 @@ impl Apply {
             self.warnings.extend(warnings);
         }
         self.changed = (desired.files.into_iter())
-            .filter(|file| !is_rejected && !host_state.has_file(file))
+            .filter(|file| !host_state.has_file(file))
             .collect();
         self.needs_restart = self
             .changed
@@ -454,6 +522,17 @@ impl Apply {
             was_there: host_state.files.contains_key(&file.path),
         };
         self.replacements = self.changed.iter().map(to_replacement).collect();
+        self.is_waiting = !self.changed.is_empty() && self.must_wait();
+        if self.is_waiting {
+            self.changed.clear();
+            self.replacements.clear();
+            // A mail service is not started with files from before its claim.
+            if self.managed.is_switched && !self.is_claimed {
+                return self.finish(false, false);
+            }
+        } else if has_blocking_leases {
+            self.follow_ups.push_front(Step::ReleaseLeases);
+        }
         let differs = |directory: &DirectorySpec| !host_state.has_directory(directory);
         self.directories = desired.folders.into_iter().filter(differs).collect();
         if host_state.left_over.is_empty() {
@@ -516,9 +595,15 @@ impl Apply {
         Progress::WillEnable
     }
 
-    /// The hash of the desired files. Valid after the comparison.
-    pub(super) fn content_hash(&self) -> Sha256Hex {
-        self.content_hash
+    fn backoff(&self, rollback_incomplete: bool) -> Option<Backoff> {
+        let is_attempt = !self.changed.is_empty() || self.has_failed_enabling;
+        if self.error.is_none() || !is_attempt || rollback_incomplete {
+            None
+        } else if self.has_failed_restart {
+            Some(Backoff::Disruptive)
+        } else {
+            Some(Backoff::Harmless)
+        }
     }
 
     fn finish(&mut self, rollback_incomplete: bool, needs_cleanup: bool) -> Progress {
@@ -537,6 +622,7 @@ impl Apply {
     fn into_outcome(self, rollback_incomplete: bool) -> ApplyOutcome {
         let mut findings = self.findings();
         let has_failed = self.error.is_some();
+        let backoff = self.backoff(rollback_incomplete);
         let replaced = match &self.error {
             None => self.changed.into_iter().map(|file| file.path).collect(),
             Some(_) => Vec::new(),
@@ -545,8 +631,8 @@ impl Apply {
         let hint = (has_failed && !self.local_files.is_empty())
             .then(|| format!("check your settings in {}", self.local_files.join(" and ")));
         let mut problems: Vec<String> = (self.error.into_iter())
+            .chain(self.rollback_error)
             .chain(hint)
-            .chain((self.rejection == Rejection::InThisRun).then(|| NO_RETRY.to_owned()))
             .chain(suspension)
             .chain(self.skipped)
             .collect();
@@ -554,8 +640,8 @@ impl Apply {
             true => LastApply::Success,
             false => LastApply::Failure,
         };
-        if self.rejection == Rejection::Earlier {
-            findings.problems_since_rejection = (!problems.is_empty()).then(|| problems.join("; "));
+        if self.is_waiting {
+            findings.problems_while_waiting = (!problems.is_empty()).then(|| problems.join("; "));
         } else {
             findings.is_otherwise_applied =
                 !problems.is_empty() && problems.len() == findings.expired_certificates.len();
@@ -580,7 +666,8 @@ impl Apply {
             replaced,
             rollback_incomplete,
             is_suspended: self.suspension.is_some(),
-            rejection: self.rejection,
+            is_waiting: self.is_waiting,
+            backoff,
             findings,
         }
     }

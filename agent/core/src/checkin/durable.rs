@@ -17,12 +17,12 @@ use crate::journal::{Ledger, StepRecord};
 
 pub use crate::deprecated::in_checkin_durable::*;
 
-/// The delay after the first failure, in seconds (CHK-6).
+/// The time in [`Retry::at`] with which the operator asks for an attempt.
+pub(super) const REQUESTED: Seconds = Seconds(0);
+/// The delay after a volume's first failure, in seconds (CHK-6).
 const RETRY_SECONDS_FIRST: u64 = 30;
-/// The maximum delay, in seconds (CHK-6).
+/// A volume's maximum delay, in seconds (CHK-6).
 const RETRY_SECONDS_MAX: u64 = 15 * 60;
-/// The end of the year 9999. Releases up to 0.4.0 take so late an attempt for a clock error, and retry.
-const NEVER: Seconds = Seconds(253_402_300_799);
 
 /// The check-in agent's persisted state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,22 +118,13 @@ impl Durable {
         let services = self.services.values_mut().map(|it| &mut it.retry);
         let volumes = self.volumes.values_mut().map(|it| &mut it.retry);
         for retry in services.chain(volumes).flatten() {
-            retry.at = Seconds(0);
+            retry.at = REQUESTED;
         }
     }
 }
 
 impl Retry {
-    /// Schedules no further attempt with this content.
-    pub(super) fn cancelled(self) -> Self {
-        Self { at: NEVER, ..self }
-    }
-
-    pub(super) fn is_cancelled(&self) -> bool {
-        self.at == NEVER
-    }
-
-    /// The schedule after another failure. The count restarts if the content has changed.
+    /// A volume's schedule after another failure. The count restarts if the content has changed.
     pub fn after(previous: Option<Self>, content_hash: Sha256Hex, now: Seconds) -> Self {
         let same = previous.filter(|previous| previous.of == content_hash);
         let failures = same.map_or(0, |same| same.failures).saturating_add(1);
@@ -146,7 +137,7 @@ impl Retry {
         }
     }
 
-    /// Whether the retry of this content must still wait. A clock that was set back never extends
+    /// Whether the retry of a volume must still wait. A clock that was set back never extends
     /// the wait beyond the maximum delay.
     pub fn is_delayed(&self, content_hash: Sha256Hex, now: Seconds) -> bool {
         let remaining = self.at.0.saturating_sub(now.0);

@@ -18,8 +18,9 @@ use protocol::checkin::{
 };
 use protocol::hash::Sha256Hex;
 
-use super::apply::{self, Apply, Findings, Rejection};
-use super::durable::{Durable, Retry, ServiceStatus, VolumeStatus, Work};
+use super::apply::{self, Apply, FailedContent, Findings, NextAttempt};
+use super::backoff::{self, Backoff};
+use super::durable::{Durable, REQUESTED, Retry, ServiceStatus, VolumeStatus, Work};
 use super::facts::{BootFacts, Observation};
 use super::host_task::{Task, TaskOutput};
 use super::log_event::{LogEvent, RunOutcome};
@@ -74,6 +75,8 @@ pub struct Agent {
     running: BTreeSet<Service>,
     /// The services that were down at the last observation, and that no apply has started or found suspended since.
     stopped: BTreeSet<Service>,
+    /// The services with a failed attempt in this run. A further pass does not repeat it.
+    failed_in_this_run: BTreeSet<Service>,
     findings: BTreeMap<Service, Findings>,
     outcome: RunOutcome,
 }
@@ -136,6 +139,7 @@ impl Machine for Agent {
             has_applied: false,
             running: BTreeSet::new(),
             stopped: BTreeSet::new(),
+            failed_in_this_run: BTreeSet::new(),
             findings: BTreeMap::new(),
             outcome: RunOutcome::Finished,
         };
@@ -291,7 +295,9 @@ impl Agent {
             self.log(LogEvent::TakesBack { service });
             let managed = ManagedService::of(service);
             let is_claimed = self.journal.enabled.contains(&service);
-            let apply = Apply::resume_rollback(managed, replacements, is_claimed);
+            let status = self.journal.services.get(&service);
+            let last = status.map_or(LastApply::Unknown, |status| status.last);
+            let apply = Apply::resume_rollback(managed, replacements, is_claimed, last);
             jobs.push_back(Job::Apply(Box::new(apply)));
         }
         self.start_next_job(jobs);
@@ -539,7 +545,7 @@ impl Agent {
         match request {
             Some(Ok(Some(request))) => {
                 let apply = Apply::begin(managed, request, is_running, is_enabled);
-                let apply = Box::new(apply.with_rejected_content(self.rejected_content(service)));
+                let apply = Box::new(apply.with_failed_content(self.failed_content(service)));
                 self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
             }
             // rule MAIL-3: the claim is lost. A host that never held it keeps its own mail services.
@@ -585,7 +591,10 @@ impl Agent {
                         });
                     }
                     // The error of the apply is the more likely cause, and has a retry schedule.
-                    Some(_) if self.has_failed(service) => {}
+                    Some(problem) if self.has_failed(service) => {
+                        let findings = self.findings.entry(service).or_default();
+                        findings.problems_while_waiting.get_or_insert(problem);
+                    }
                     Some(_) => self.record_service_outcome(
                         service,
                         apply::ApplyOutcome {
@@ -605,8 +614,7 @@ impl Agent {
                         self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
                     }
                     apply::Progress::WillEnable => {
-                        let has_replaced = self.journal.underway.contains_key(&service);
-                        if !has_replaced && self.is_retry_delayed(&apply) {
+                        if apply.is_enabling_delayed() {
                             self.findings.insert(service, apply.findings());
                             self.start_next_job(jobs);
                             return;
@@ -617,11 +625,6 @@ impl Agent {
                         self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
                     }
                     apply::Progress::WillReplace(replacements) => {
-                        if self.is_retry_delayed(&apply) {
-                            self.findings.insert(service, apply.findings());
-                            self.start_next_job(jobs);
-                            return;
-                        }
                         let status = self.journal.services.get(&service);
                         let retry = status.and_then(|status| status.retry);
                         let unknown_status = ServiceStatus {
@@ -717,16 +720,30 @@ impl Agent {
             .is_some_and(|it| it.retry.is_some())
     }
 
-    /// The hash of the content with which the service has failed to restart.
-    fn rejected_content(&self, service: Service) -> Option<Sha256Hex> {
+    /// The content of the service's last attempt, if that failed (CHK-6).
+    fn failed_content(&self, service: Service) -> Option<FailedContent> {
         let retry = self.journal.services.get(&service)?.retry?;
-        retry.is_cancelled().then_some(retry.of)
+        let is_delayed = backoff::next_attempt(retry, self.time()).is_some();
+        let attempt = if is_delayed || self.failed_in_this_run.contains(&service) {
+            NextAttempt::Delayed
+        } else if retry.at == REQUESTED {
+            NextAttempt::Requested
+        } else {
+            NextAttempt::Due
+        };
+        Some(FailedContent {
+            hash: retry.of,
+            attempt,
+        })
     }
 
     /// A service is not started with files that may be incomplete, or that the agent never wrote (SVC-4).
     fn needs_start(&self, service: Service) -> bool {
         let has_own_files = !self.has_failed(service)
-            || self.rejected_content(service).is_some()
+            || self
+                .findings
+                .get(&service)
+                .is_some_and(|it| it.has_own_files)
             || self.journal.applied.is_some()
             || self.journal.enabled.contains(&service);
         self.stopped.contains(&service)
@@ -734,33 +751,34 @@ impl Agent {
             && !self.journal.underway.contains_key(&service)
     }
 
-    /// Whether the retry of this content must still wait (rule CHK-6).
-    fn is_retry_delayed(&self, apply: &Apply) -> bool {
-        let status = self.journal.services.get(&apply.service());
-        let retry = status.and_then(|status| status.retry);
-        retry.is_some_and(|retry| retry.is_delayed(apply.content_hash(), self.time()))
+    /// Schedules the next attempt after a failure, and announces it in the outcome's detail.
+    fn schedule_retry(&mut self, service: Service, outcome: &mut apply::ApplyOutcome) -> Retry {
+        let now = self.time();
+        let previous = self.journal.services.get(&service).and_then(|it| it.retry);
+        let Some(backoff) = outcome.backoff else {
+            // Every run repeats this step. Counting those failures would delay the change that follows it.
+            let same = previous.filter(|it| it.of == outcome.content_hash);
+            return same
+                .unwrap_or_else(|| Backoff::Harmless.after(None, outcome.content_hash, now));
+        };
+        let retry = backoff.after(previous, outcome.content_hash, now);
+        outcome.append(&backoff::announcement(retry, now));
+        self.failed_in_this_run.insert(service);
+        retry
     }
 
     /// Persists and logs a service's outcome, if it has changed.
-    fn record_service_outcome(&mut self, service: Service, outcome: apply::ApplyOutcome) {
-        self.findings.insert(service, outcome.findings);
-        // The stored result has the reason for the rejection.
-        if outcome.rejection == Rejection::Earlier {
+    fn record_service_outcome(&mut self, service: Service, mut outcome: apply::ApplyOutcome) {
+        self.findings
+            .insert(service, mem::take(&mut outcome.findings));
+        if outcome.is_waiting {
             return;
         }
         let previous = self.journal.services.get(&service).cloned();
         let was_attempted = self.journal.underway.contains_key(&service);
-        let mut retry = previous.as_ref().and_then(|status| status.retry);
-        let is_delayed =
-            retry.is_some_and(|retry| retry.is_delayed(outcome.content_hash, self.time()));
-        if !outcome.has_failed {
-            retry = None;
-        } else if was_attempted || !is_delayed {
-            retry = Some(Retry::after(retry, outcome.content_hash, self.time()));
-        }
-        if outcome.rejection == Rejection::InThisRun {
-            retry = retry.map(Retry::cancelled);
-        }
+        let retry = outcome
+            .has_failed
+            .then(|| self.schedule_retry(service, &mut outcome));
         let status = ServiceStatus {
             last: outcome.last,
             detail: outcome.detail,

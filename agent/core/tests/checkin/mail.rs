@@ -330,7 +330,7 @@ fn svc_2_rollback_regenerates_derived_files() {
     assert_eq!(world.files, before);
     assert_eq!(
         world.last_report(Service::Postfix),
-        "failure postfix command fails"
+        "failure postfix command fails; the next run tries again"
     );
 }
 

@@ -8,5 +8,6 @@
 mod files;
 mod mail;
 mod operator;
+mod retries;
 mod runs;
 mod world;

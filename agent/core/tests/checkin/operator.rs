@@ -13,7 +13,7 @@ fn new_host() -> World {
     world
 }
 
-fn converged() -> World {
+pub(crate) fn converged() -> World {
     let mut world = new_host();
     world.run();
     assert_eq!(world.running.len(), Service::ALL.len());
@@ -145,69 +145,5 @@ fn svc_4_claim_returns_after_interruption_at_any_point() {
             assert!(after >= 8, "{after} interruptions");
             break;
         }
-    }
-}
-
-/// The tasks of a run after every ordinary retry has become due.
-fn run_a_day_later(world: &mut World) -> Vec<String> {
-    world.seconds += 86_400;
-    world.performed.clear();
-    world.run();
-    world.performed.clone()
-}
-
-// rule CHK-6
-#[test]
-fn chk_6_failed_restart_waits_for_the_operator() {
-    for (service, file, restart) in [
-        (Service::Dnsmasq, "/etc/dnsmasq.conf", "dnsmasq restart"),
-        (Service::Opendkim, "/etc/opendkim.conf", "opendkim restart"),
-    ] {
-        let mut world = converged();
-        let idle = run_a_day_later(&mut world);
-        world.files.get_mut(file).unwrap().content = Some(b"previous".to_vec());
-        let previous = world.files.clone();
-        world.fails_once = Some(restart);
-        world.run();
-        let report = world.last_report(service);
-        assert!(
-            report.starts_with("failure") && report.contains("retry"),
-            "{report}"
-        );
-        assert_eq!(run_a_day_later(&mut world), idle);
-
-        for (activity, is_started) in [(Activity::Stopped, false), (Activity::Failed, true)] {
-            world.take_down(service, activity, Enablement::Enabled);
-            run_a_day_later(&mut world);
-            assert_eq!(world.running.contains(&service), is_started);
-            assert_eq!(world.files, previous);
-            assert_eq!(world.last_report(service), report);
-        }
-        world.disk.make_retries_due();
-        world.run();
-        assert_eq!(world.last_report(service), "success");
-    }
-}
-
-// rule CHK-6
-#[test]
-fn chk_6_other_failures_are_retried() {
-    for (service, task, also_with_old_files) in [
-        (Service::Dnsmasq, "dnsmasq test", false),
-        (Service::Nginx, "nginx reload", false),
-        (Service::Dnsmasq, "dnsmasq restart", true),
-    ] {
-        let mut world = converged();
-        world.files.clear();
-        if also_with_old_files {
-            world.failing_tasks.insert(task);
-        } else {
-            world.fails_once = Some(task);
-        }
-        world.run();
-        assert!(world.last_report(service).starts_with("failure"), "{task}");
-        world.failing_tasks.clear();
-        run_a_day_later(&mut world);
-        assert_eq!(world.last_report(service), "success", "{task}");
     }
 }

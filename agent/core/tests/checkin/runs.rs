@@ -153,10 +153,22 @@ fn failed_apply_keeps_old_files() {
         assert_eq!(world.run(), Some(RunOutcome::Finished), "{failing_task}");
         assert_eq!(world.files, before, "{failing_task}");
         let reported = world.last_report(Service::Dnsmasq);
-        assert_eq!(reported, format!("failure {failing_task} fails"));
+        assert_eq!(
+            reported,
+            format!("failure {failing_task} fails; the next run tries again")
+        );
         assert_eq!(world.last_report(Service::Nginx), "success");
         assert_eq!(world.disk.seen.as_ref().unwrap().as_str(), "\"e2\"");
         assert_eq!(world.disk.applied.as_ref().unwrap().as_str(), "\"e1\"");
+
+        world.run();
+        let reported = world.last_report(Service::Dnsmasq);
+        assert_eq!(
+            reported,
+            format!(
+                "failure {failing_task} fails; next attempt at 2026-02-16T09:36:30Z, or run `opensource-agent retry`"
+            )
+        );
 
         // For 30 s the service is not retried, and each run makes only one request.
         world.requests.clear();

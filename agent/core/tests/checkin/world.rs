@@ -54,6 +54,8 @@ pub(crate) struct World {
     pub(crate) failing_tasks: BTreeSet<&'static str>,
     /// The description of a task that fails the next time only.
     pub(crate) fails_once: Option<&'static str>,
+    /// A daemon does not start while a file has this text.
+    pub(crate) fatal_text: Option<(Service, &'static str)>,
     pub(crate) no_certificate: BTreeMap<String, String>,
     pub(crate) mounts: String,
     pub(crate) log_events: Vec<LogEvent>,
@@ -192,6 +194,14 @@ impl World {
         }
     }
 
+    fn has_fatal_text(&self, service: Service) -> bool {
+        let Some((_, text)) = self.fatal_text.filter(|(affected, _)| *affected == service) else {
+            return false;
+        };
+        let mut contents = self.files.values().flat_map(|file| &file.content);
+        contents.any(|content| String::from_utf8_lossy(content).contains(text))
+    }
+
     fn is_interrupted(&mut self) -> bool {
         self.effects += 1;
         self.interrupt_after
@@ -238,7 +248,8 @@ impl World {
             }
         };
         let fails = self.failing_tasks.contains(&*description)
-            || self.fails_once.take_if(|it| *it == description).is_some();
+            || self.fails_once.take_if(|it| *it == description).is_some()
+            || matches!(&**task, Task::Load(service, _) if self.has_fatal_text(*service));
         self.performed.push(description.clone());
         if let Some((_, service)) = self.stops_after.filter(|it| it.0 == description) {
             self.take_down(service, Activity::Stopped, Enablement::Enabled);

@@ -32,8 +32,8 @@ use agent_core::checkin::task::{
     DirectorySpec, File, FileReplacement, FileState, backup_path, staged,
 };
 use agent_core::internal::checkin::{
-    Activity, Agent, HostState, InspectRequest, LocalSettings, MANAGED, ManagedService, Task,
-    TaskOutput, dovecot_escape,
+    Activity, Agent, HostState, InspectRequest, LocalSettings, MANAGED, MANAGED_HEADER,
+    ManagedService, Task, TaskOutput, dovecot_escape,
 };
 use agent_core::internal::{TaskRunner, perform_released, probe_released};
 use agent_core::journal::Recorded;
@@ -83,9 +83,6 @@ const FINGERPRINT_CHARS: usize = 16;
 /// Polling for a state of a daemon that systemd does not signal.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLLS_MAX: u32 = 300;
-
-/// The header of each service's main configuration file.
-const MANAGED_HEADER: &[u8; 29] = b"# Written by opensource-agent";
 
 /// Limit for the error output of a failed program.
 const STDERR_CHARS_MAX: usize = 400;
@@ -513,7 +510,7 @@ impl<'a> Host<'a> {
         let is_ours = |path: &Path| {
             let mut header = [0; MANAGED_HEADER.len()];
             let read = fs::File::open(path)?.read_exact(&mut header);
-            Ok::<_, io::Error>(read.is_ok() && header == *MANAGED_HEADER)
+            Ok::<_, io::Error>(read.is_ok() && header == MANAGED_HEADER.as_bytes())
         };
         let live = self.path(path);
         if is_ours(&live)? || !is_ours(&self.path(&staged(path)))? {

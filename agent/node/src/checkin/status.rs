@@ -11,9 +11,9 @@ use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::log_event::LogEvent;
 use agent_core::checkin::probe::Probe;
-use agent_core::internal::checkin::{Findings, ManagedService, health_probe};
+use agent_core::internal::checkin::{Findings, ManagedService, health_probe, next_attempt};
 use agent_drive::files::{Durability, Root, replace};
-use protocol::checkin::{Group, LastApply, MailStatus, Service, UnitState};
+use protocol::checkin::{Group, LastApply, MailStatus, Seconds, Service, UnitState};
 use protocol::text::{escape_controls, mask_urls};
 use protocol::time::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
@@ -74,6 +74,29 @@ struct ServiceStatus {
     ok: bool,
     state: Option<UnitState>,
     last_apply: LastApply,
+    /// Only after a failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    next_attempt: Option<NextAttempt>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum NextAttempt {
+    NextRun,
+    /// When the operator has started the daemon.
+    AfterStart,
+    #[serde(untagged)]
+    At(Timestamp),
+}
+
+impl fmt::Display for NextAttempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NextRun => f.write_str("in the next run"),
+            Self::AfterStart => f.write_str("when the daemon runs again"),
+            Self::At(time) => write!(f, "at {time}"),
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -156,6 +179,7 @@ impl Status {
                 ok: last_apply == LastApply::Success,
                 state: None,
                 last_apply,
+                next_attempt: self.next_attempt(service, durable, run),
             };
             self.services.insert(service, status);
         }
@@ -169,7 +193,7 @@ impl Status {
                 || health_probe(service, facts, true)
                     .is_some_and(|probe| run.failed_probes.contains(&probe));
             let findings = run.services.get(&service).cloned().unwrap_or_default();
-            let outage = findings.problems_since_rejection.filter(|_| is_broken);
+            let outage = findings.problems_while_waiting.filter(|_| is_broken);
             let kind = match status.last_apply {
                 LastApply::Success => &kinds::NOTICE,
                 LastApply::Failure if is_broken && outage.is_none() => &kinds::SERVICE_DOWN,
@@ -208,6 +232,20 @@ impl Status {
         {
             self.add(kinds::NOTICE.with(LogEvent::NoMail { status }.to_string()));
         }
+    }
+
+    fn next_attempt(
+        &self,
+        service: Service,
+        durable: &Durable,
+        run: &RunFindings,
+    ) -> Option<NextAttempt> {
+        let retry = durable.services.get(&service)?.retry?;
+        if run.services.get(&service).is_some_and(|it| it.awaits_start) {
+            return Some(NextAttempt::AfterStart);
+        }
+        let now = Seconds(self.last_run?.unix_seconds().try_into().ok()?);
+        Some(next_attempt(retry, now).map_or(NextAttempt::NextRun, NextAttempt::At))
     }
 
     fn add_revivals(&mut self, units: &[&str]) {
@@ -413,10 +451,11 @@ impl fmt::Display for Status {
         }
         for (service, status) in &self.services {
             let state = status.state.map_or("unknown", |it| it.as_str());
-            row(
-                service.as_str(),
-                &format!("{state}, last apply: {}", status.last_apply),
-            )?;
+            let mut text = format!("{state}, last apply: {}", status.last_apply);
+            if let Some(attempt) = &status.next_attempt {
+                text += &format!(", next attempt {attempt}");
+            }
+            row(service.as_str(), &text)?;
         }
         let OldWorkers { pids, memory_bytes } = &self.nginx_old_workers;
         if !pids.is_empty() {

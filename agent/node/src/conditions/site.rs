@@ -69,7 +69,7 @@ pub(crate) const CHANGE_NOT_APPLIED: Kind = Kind {
     has_subjects: true,
     alert: Alert::After("OpensourceAgentChangeNotApplied", 15),
     meaning: "A daemon runs, but all or part of its configuration was not applied",
-    remedy: "Correct the entry, certificate or setting that the message names",
+    remedy: "Remove the cause that the message names, unless it has passed. The agent tries again by itself, and `opensource-agent retry` does so at once",
     ..Kind::DEFAULT
 };
 

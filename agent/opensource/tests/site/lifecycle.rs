@@ -89,8 +89,8 @@ impl Host {
         }
     }
 
-    /// Reconfigures the site until the condition holds after a run. A failed configuration is
-    /// retried only after 30 s, but a different one is tried immediately.
+    /// Reconfigures the site until the condition holds after a run. A failed configuration may
+    /// have to wait, but a different one is tried immediately.
     fn run_until(&mut self, description: &str, condition: impl Fn(&Lab) -> bool) {
         loop {
             assert!(

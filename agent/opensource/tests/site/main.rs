@@ -145,7 +145,7 @@ fn rejected_file_keeps_old_configuration() {
     assert_eq!(lab.read("etc/dnsmasq.conf"), before);
     let report = lab.report();
     assert_eq!(
-        report["dnsmasq"]["detail"], "dnsmasq: bad option at line 9",
+        report["dnsmasq"]["detail"], "dnsmasq: bad option at line 9; the next run tries again",
         "{report}"
     );
     assert_eq!(report["nginx"]["lastApply"], "success");

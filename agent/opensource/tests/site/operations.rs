@@ -104,8 +104,8 @@ fn crashes_and_expiry_reach_the_metrics_on_a_full_disk_until_the_removal() {
     ];
     assert_eq!(host.alerting(), expected);
     host.sh("mkdir /etc/opensource-agent; echo 'no_such 1;' > /etc/opensource-agent/nginx.conf");
-    // The second run only waits for its retry.
-    for _ in 0..2 {
+    // The third run only waits for its retry.
+    for _ in 0..3 {
         host.run();
         assert_eq!(
             host.alerting(),

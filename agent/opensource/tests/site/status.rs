@@ -75,6 +75,9 @@ fn status_and_metrics_follow_the_last_run() {
     lab.configure_site(|site| site["dhcp_range"] = json!("10.0.0.100,10.0.0.150"));
     lab.run();
     assert_status(&lab, 3, "dnsmasq: bad option");
+    assert_status(&lab, 3, "last apply: failure, next attempt in the next run");
+    lab.run();
+    assert_status(&lab, 3, "last apply: failure, next attempt at 2");
     assert_metric(&lab, "service_ok{service=\"dnsmasq\"} 0");
     assert_metric(&lab, "service_ok{service=\"nginx\"} 1");
 }

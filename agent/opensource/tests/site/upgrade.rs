@@ -115,7 +115,7 @@ fn error_output_of_a_program_shows_no_secret() {
     let output = lab.run_with(&[ALL_SERVICES, ("MAIL_DOVECOT_DB_PASSWORD", "canary")]);
     assert_eq!(
         lab.report()["dovecot"]["detail"],
-        "password = \"(not shown)\""
+        "password = \"(not shown)\"; the next run tries again"
     );
     assert!(!output.stderr.contains("canary"), "{output:?}");
 }

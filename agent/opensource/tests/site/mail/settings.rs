@@ -31,7 +31,7 @@ fn clients_and_own_settings_work() {
     only_own_settings_cause_a_restart(&host);
     idle_runs_leave_no_log_lines(&host);
     mistakes_are_rolled_back(&host);
-    failed_restart_is_not_repeated(&host);
+    failed_restart_is_repeated_rarely(&host);
     for (setting, cause) in [
         ("smtpd_baner = x", "unknown parameter smtpd_baner"),
         (
@@ -134,16 +134,18 @@ fn idle_runs_leave_no_log_lines(host: &Host) {
     host.wait_until("Postfix has logged the check", |_| checks() > before);
 }
 
-fn failed_restart_is_not_repeated(host: &Host) {
+fn failed_restart_is_repeated_rarely(host: &Host) {
     let invocation = || host.sh("systemctl show -p InvocationID postfix");
     let assert_rejected = || assert_fails(host, "postfix", "`opensource-agent retry`");
     let working = host.sh(FILES);
     host.sh("systemd-run --unit=occupant --socket-property=ListenStream=0.0.0.0:2527 true");
     set(host, "postfix-master.cf", "2527 inet n - y - - smtpd");
-    assert_rejected();
+    assert_fails(host, "postfix", "Address already in use");
+    // The delay grows to four minutes.
+    for _ in 0..4 {
+        host.sh("systemctl reset-failed; opensource-agent retry");
+    }
     let before = invocation();
-    // The delay of an ordinary retry.
-    host.sh("sleep 31");
     assert_rejected();
     assert_eq!(invocation(), before);
     assert_eq!(host.alerting(), ["change_not_applied postfix"]);
