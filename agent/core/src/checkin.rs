@@ -6,6 +6,7 @@
 //! | `pass` | One run: check in, apply everything, check in again, exit |
 //! | `apply` | Applying and rolling back one service's configuration |
 //! | `backoff` | When a failed change is tried again |
+//! | `duties` | Failures of the recurring work that has no result of its own |
 //! | `managed` | The managed services and their test and reload commands |
 //! | [`nginx`], [`dnsmasq`], [`mail`] | Rendering configuration files |
 //! | `render`, `certificate`, `mail_settings` | Templates, certificate paths and mail settings for the renderers |
@@ -27,6 +28,7 @@ pub(crate) mod backoff;
 pub(crate) mod certificate;
 pub mod dnsmasq;
 pub mod durable;
+pub(crate) mod duties;
 pub mod facts;
 mod field;
 pub(crate) mod host_task;

@@ -8,7 +8,8 @@
 //! - [`manager`]: the connection to the Manager.
 //! - [`last_use`]: reports the services that were used.
 //! - `status`: the result of the last run, and its metrics.
-//! - `revivals`: counts the runs that had to start a daemon.
+//! - `revivals`: counts how often a daemon had to be started again.
+//! - `restart_counter`: systemd's count of its own restarts.
 //! - `workers`: finds nginx's old workers.
 //! - `secrets`: removes secrets from diffs and error messages.
 //! - `sockets`: finds the open sessions of stream services.
@@ -25,6 +26,7 @@ pub mod manager;
 mod owners;
 pub mod preview;
 pub mod records;
+mod restart_counter;
 mod revivals;
 mod secrets;
 pub mod settings;

@@ -14,7 +14,7 @@ use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::log_event::{LogEvent, RunOutcome};
 use agent_core::internal::Port;
-use agent_core::internal::checkin::{Agent, TaskOutput};
+use agent_core::internal::checkin::{Agent, Duty, TaskOutput};
 use agent_core::machine::{Action, Input};
 use agent_core::port::{Clock as _, Watch};
 use agent_core::seed::Seed;
@@ -194,6 +194,8 @@ fn run(
     recorder.lock().durable = Some(Arc::clone(&durable));
     let outcome = runtime()?.block_on(async {
         let host = open_host(root, records, facts.clone(), &settings).await;
+        let restart_counts = host.restart_counts(&durable).await;
+        recorder.lock().findings.initial_restart_counts = restart_counts;
         let world = World {
             portal: Port(Manager::new(client(&settings)?, host.clone())),
             host: Port(host.clone()),
@@ -224,8 +226,12 @@ fn run(
         tokio::select! {
             _ = sigterm.recv() => {}
             result = report_last_use(root, &settings, &state_dir, &host, has_checked_in) => {
-                if let Err(error) = result {
+                if let Err(error) = &result {
                     tracing::warn!("cannot report the last use of services: {error}");
+                }
+                if !matches!(result, Ok(Reporting::Postponed)) {
+                    let result = result.map(drop).map_err(|error| error.to_string());
+                    recorder.lock().findings.duties.insert(Duty::ReportLastUse, result);
                 }
             }
         }
@@ -302,6 +308,11 @@ fn client(settings: &Settings) -> anyhow::Result<HttpManager> {
     Ok(manager::client(settings, user_agent)?)
 }
 
+enum Reporting {
+    Done,
+    Postponed,
+}
+
 /// Collects the services that were used, and reports them if the check-in succeeded.
 async fn report_last_use(
     root: &Root,
@@ -309,16 +320,18 @@ async fn report_last_use(
     state_dir: &StateDir,
     host: &Host<'_>,
     has_checked_in: bool,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Reporting> {
     let Some(snapshot) = host.snapshot() else {
-        return Ok(());
+        return Ok(Reporting::Postponed);
     };
     let clock = NodeClock::start();
     let reports = UsageReports::collect(root, state_dir, &snapshot, &clock)?;
     if has_checked_in && reports.are_due() {
         reports.send(&mut client(settings)?, &clock).await?;
+    } else if !reports.is_empty() {
+        return Ok(Reporting::Postponed);
     }
-    Ok(())
+    Ok(Reporting::Done)
 }
 
 /// `nginx -t` inherits the limit, and opens a socket for every stream service.
@@ -349,7 +362,7 @@ impl Recorder {
 
 impl Watch<Agent> for Recorder {
     fn machine_exited(&mut self, agent: &Agent) {
-        self.lock().findings.services.clone_from(agent.findings());
+        self.lock().findings.add_engine(agent);
     }
 
     fn input(&mut self, _: Now, input: &Input<Agent>) {

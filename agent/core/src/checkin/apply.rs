@@ -201,13 +201,14 @@ impl ApplyOutcome {
             findings: Findings::default(),
         }
     }
+}
 
-    /// Ends the detail with `text`, within the limit of its length.
-    pub(super) fn append(&mut self, text: &str) {
-        let room = DETAIL_CHARS_MAX.saturating_sub(text.len() + "; ".len());
-        if let Some(detail) = &mut self.detail {
-            *detail = format!("{detail:.room$}; {text}");
-        }
+/// A detail that ends with `suffix`, within the limit of its length.
+pub(super) fn with_suffix(detail: Option<&str>, suffix: &str) -> String {
+    let room = DETAIL_CHARS_MAX.saturating_sub(suffix.chars().count() + "; ".len());
+    match detail {
+        Some(detail) => format!("{detail:.room$}; {suffix}"),
+        None => suffix.to_owned(),
     }
 }
 

@@ -98,6 +98,12 @@ impl ReportSchedule {
         first.filter(|_| self.failed_at.is_none())
     }
 
+    /// Whether services wait for their report, also during the pause after a failure.
+    #[doc(hidden)]
+    pub fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// Records the attempt to report the service from [`Self::next`].
     pub fn record_attempt(&mut self, succeeded: bool, now: Seconds) {
         let Some(id) = self.pending.pop_front() else {

@@ -21,6 +21,7 @@ use protocol::hash::Sha256Hex;
 use super::apply::{self, Apply, FailedContent, Findings, NextAttempt};
 use super::backoff::{self, Backoff};
 use super::durable::{Durable, REQUESTED, Retry, ServiceStatus, VolumeStatus, Work};
+use super::duties::{Duty, DutyResults};
 use super::facts::{BootFacts, Observation};
 use super::host_task::{Task, TaskOutput};
 use super::log_event::{LogEvent, RunOutcome};
@@ -78,6 +79,7 @@ pub struct Agent {
     /// The services with a failed attempt in this run. A further pass does not repeat it.
     failed_in_this_run: BTreeSet<Service>,
     findings: BTreeMap<Service, Findings>,
+    duty_results: DutyResults,
     outcome: RunOutcome,
 }
 
@@ -141,6 +143,7 @@ impl Machine for Agent {
             stopped: BTreeSet::new(),
             failed_in_this_run: BTreeSet::new(),
             findings: BTreeMap::new(),
+            duty_results: DutyResults::from([(Duty::StoreState, Ok(()))]),
             outcome: RunOutcome::Finished,
         };
         agent.schedule_rollbacks();
@@ -168,6 +171,7 @@ impl Machine for Agent {
         self.pending_ticket = None;
         match completion {
             Completion::Stored(result) => {
+                self.duty_results.insert(Duty::StoreState, result.clone());
                 self.journal.written(
                     ticket,
                     result
@@ -265,6 +269,10 @@ enum Completion {
 impl Agent {
     pub fn findings(&self) -> &BTreeMap<Service, Findings> {
         &self.findings
+    }
+
+    pub fn duty_results(&self) -> &DutyResults {
+        &self.duty_results
     }
 
     fn ticket(&mut self) -> Ticket {
@@ -400,6 +408,11 @@ impl Agent {
             .into_iter()
             .filter(|it| self.journal.enabled.contains(&it.service));
         let to_disable: Vec<_> = to_disable.map(Job::Disable).collect();
+        for &service in Service::ALL {
+            if enabled.contains(&service) || !self.journal.enabled.contains(&service) {
+                self.duty_results.insert(Duty::Stop(service), Ok(()));
+            }
+        }
         let volumes = snapshot.volumes();
         let listed: BTreeSet<VolumeId> = volumes.iter().map(|volume| volume.id).collect();
         if self.journal.volumes.keys().any(|id| !listed.contains(id)) {
@@ -420,12 +433,14 @@ impl Agent {
         }
         jobs.extend(mail_services.into_iter().map(Job::Service));
         jobs.extend(to_disable);
-        // Collect mailboxes only after a successful check-in, because a stale snapshot lacks new
-        // accounts.
-        let has_mail =
-            self.facts.groups.contains(&Group::Mail) && self.outcome == RunOutcome::Finished;
-        if let (true, Ok(Some(mail))) = (has_mail, snapshot.mail()) {
-            jobs.push_back(Job::Mailboxes(mail.mailbox_ids));
+        let has_mail = self.facts.groups.contains(&Group::Mail);
+        match snapshot.mail().ok().flatten().filter(|_| has_mail) {
+            Some(mail) if self.outcome == RunOutcome::Finished => {
+                jobs.push_back(Job::Mailboxes(mail.mailbox_ids));
+            }
+            // Without a successful check-in, the snapshot may lack new accounts.
+            Some(_) => {}
+            None => self.record_collection(Ok(Vec::new())),
         }
         self.start_next_job(jobs);
     }
@@ -684,6 +699,11 @@ impl Agent {
                     self.change().enabled.remove(&service);
                     self.log(LogEvent::Ended { service });
                 }
+                // Neither the report nor the status lists such a service.
+                if !self.facts.groups.contains(&service.group()) {
+                    self.duty_results
+                        .insert(Duty::Stop(service), result.clone().map(drop));
+                }
                 self.record_service_outcome(
                     service,
                     apply::ApplyOutcome::without_files(result.err()),
@@ -694,22 +714,34 @@ impl Agent {
                 match result {
                     Ok(TaskOutput::Mailboxes(scan)) => {
                         let retention = self.facts.mail.retention;
-                        let plan = collect(scan, &accounts, retention);
-                        jobs.extend(plan.map(Job::Collect));
+                        match collect(scan, &accounts, retention) {
+                            Some(plan) => jobs.push_back(Job::Collect(plan)),
+                            None => self.record_collection(Ok(Vec::new())),
+                        }
                     }
                     Ok(_) => {}
-                    Err(error) => self.log(LogEvent::Mailboxes { why: error }),
+                    Err(error) => self.record_collection(Err(error)),
                 }
                 self.start_next_job(jobs);
             }
             Job::Collect(plan) => {
-                match result {
-                    Ok(_) => (plan.remove.into_iter())
-                        .for_each(|name| self.log(LogEvent::MailboxRemoved { name })),
-                    Err(error) => self.log(LogEvent::Mailboxes { why: error }),
-                }
+                self.record_collection(result.map(|_| plan.remove));
                 self.start_next_job(jobs);
             }
+        }
+    }
+
+    /// Logs the removed mailboxes, or the error.
+    fn record_collection(&mut self, result: Result<Vec<String>, String>) {
+        self.duty_results
+            .insert(Duty::CollectMailboxes, result.clone().map(drop));
+        match result {
+            Ok(removed) => {
+                for name in removed {
+                    self.log(LogEvent::MailboxRemoved { name });
+                }
+            }
+            Err(error) => self.log(LogEvent::Mailboxes { why: error }),
         }
     }
 
@@ -762,7 +794,8 @@ impl Agent {
                 .unwrap_or_else(|| Backoff::Harmless.after(None, outcome.content_hash, now));
         };
         let retry = backoff.after(previous, outcome.content_hash, now);
-        outcome.append(&backoff::announcement(retry, now));
+        let announcement = backoff::announcement(retry, now);
+        outcome.detail = Some(apply::with_suffix(outcome.detail.as_deref(), &announcement));
         self.failed_in_this_run.insert(service);
         retry
     }
@@ -919,11 +952,15 @@ pub fn report(
         volumes: durable.undelivered.clone(),
     };
     while let Some(half) = report.volumes.keys().nth(report.volumes.len() / 2).copied()
-        && report.to_json().len() + POSTSRSD_BYTES_MAX > REPORT_BYTES_MAX
+        && !fits_into_request(&report)
     {
         report.volumes.split_off(&half);
     }
     report
+}
+
+pub(super) fn fits_into_request(report: &Report) -> bool {
+    report.to_json().len() + POSTSRSD_BYTES_MAX <= REPORT_BYTES_MAX
 }
 
 /// The hash of a volume's specification.

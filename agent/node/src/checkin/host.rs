@@ -13,6 +13,7 @@ mod nginx;
 mod ports;
 mod probes;
 mod reload;
+mod start_failure;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -56,7 +57,7 @@ use self::daemons::{Marker, Revival, is_switched};
 use super::owners::Owners;
 use super::records::Records;
 use super::secrets::Secrets;
-use super::{mailboxes, volumes};
+use super::{mailboxes, restart_counter, volumes};
 use crate::child;
 use crate::host::systemd::{JobKind, Units};
 
@@ -76,7 +77,7 @@ const SRS_SECRET: &str = "/etc/postsrsd.secret";
 const MOUNTS: &str = "/proc/self/mountinfo";
 /// The unit that owns Postfix's processes before Debian 13. On those systems `postfix.service` is
 /// always active.
-const LEGACY_POSTFIX_UNIT: &str = "postfix@-.service";
+pub(super) const LEGACY_POSTFIX_UNIT: &str = "postfix@-.service";
 /// Length of the hash prefix that identifies a certificate.
 const FINGERPRINT_CHARS: usize = 16;
 
@@ -150,6 +151,19 @@ impl<'a> Host<'a> {
             secrets.add_snapshot(&snapshot);
         }
         secrets
+    }
+
+    pub(super) fn root(&self) -> &Root {
+        &self.0.root
+    }
+
+    /// How often systemd has restarted each managed unit, as far as it still knows.
+    #[doc(hidden)]
+    pub async fn restart_counts(&self, durable: &Durable) -> BTreeMap<&'static str, u32> {
+        match &self.0.units {
+            Ok(units) => restart_counter::read_all(units, &self.0.facts, durable).await,
+            Err(_) => BTreeMap::new(),
+        }
     }
 
     fn path(&self, host_path: &str) -> PathBuf {

@@ -66,6 +66,12 @@ impl UsageReports {
         self.schedule.next().is_some()
     }
 
+    /// Whether there is nothing to report, now or after a pause.
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
+        !self.schedule.has_pending()
+    }
+
     /// Sends reports until one fails or the time is up. The others wait for a later run.
     ///
     /// # Errors

@@ -1,6 +1,9 @@
 //! A site host's connection to its Manager.
 
+use std::sync::Arc;
+
 use agent_core::checkin::Agent;
+use agent_core::internal::checkin::DutyFailures;
 use agent_core::machine::{Call, Unreachable};
 use agent_core::port::Portal;
 use agent_drive::http_manager::HttpManager;
@@ -12,6 +15,7 @@ use protocol::internal::Daemon;
 
 use super::host::Host;
 use super::settings::Settings;
+use super::status::duty_failures;
 
 /// The client cannot be created from the settings.
 #[derive(Debug, thiserror::Error)]
@@ -49,20 +53,26 @@ pub fn client(settings: &Settings, user_agent: &str) -> Result<HttpManager, Clie
 }
 
 /// Sends a host's check-ins. If postsrsd is installed, they include its own unit state and the
-/// result of Postfix, with which it is applied, unless the operator has suspended it.
+/// result of Postfix, with which it is applied, unless the operator has suspended it. They also include
+/// the duties that kept failing up to the last run.
 pub struct Manager<'a> {
     client: HttpManager,
     host: Host<'a>,
+    duty_failures: DutyFailures,
 }
 
 impl<'a> Manager<'a> {
     pub fn new(client: HttpManager, host: Host<'a>) -> Self {
-        Self { client, host }
+        Self {
+            client,
+            duty_failures: duty_failures(host.root()),
+            host,
+        }
     }
 }
 
 impl Portal<Agent> for Manager<'_> {
-    async fn call(&mut self, call: Call<CheckIn>) -> Result<Reply, Unreachable> {
+    async fn call(&mut self, mut call: Call<CheckIn>) -> Result<Reply, Unreachable> {
         let postsrsd = match call.request.report.services.get(&Service::Postfix) {
             Some(postfix) if self.host.has_postsrsd() => {
                 let snapshot = self.host.snapshot();
@@ -78,6 +88,9 @@ impl Portal<Agent> for Manager<'_> {
         };
         self.client
             .set_other_daemons(Vec::from_iter(postsrsd.map(|it| (Daemon::Postsrsd, it))));
+        if let Some(report) = self.duty_failures.added_to(&call.request.report) {
+            call.request.report = Arc::new(report);
+        }
         Portal::<Agent>::call(&mut self.client, call).await
     }
 }

@@ -11,7 +11,9 @@ use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::log_event::LogEvent;
 use agent_core::checkin::probe::Probe;
-use agent_core::internal::checkin::{Findings, ManagedService, health_probe, next_attempt};
+use agent_core::internal::checkin::{
+    Agent, Duty, DutyFailures, DutyResults, Findings, ManagedService, health_probe, next_attempt,
+};
 use agent_drive::files::{Durability, Root, replace};
 use protocol::checkin::{Group, LastApply, MailStatus, Seconds, Service, UnitState};
 use protocol::text::{escape_controls, mask_urls};
@@ -19,9 +21,9 @@ use protocol::time::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use super::environment;
-use super::revivals::Revivals;
+use super::revivals::{RestartCounters, Revivals};
 use super::workers::OldWorkers;
+use super::{environment, restart_counter};
 use crate::conditions::{Condition, add_gauges, settle, site as kinds};
 use crate::host::systemd::Units;
 use crate::textfile::{Textfile, record_location};
@@ -55,7 +57,16 @@ pub struct Status {
     warnings: Vec<String>,
     conditions: Vec<Condition>,
     #[serde(skip)]
+    history: History,
+}
+
+/// What one run passes on to the next.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct History {
     revivals: Revivals,
+    restart_counters: RestartCounters,
+    duty_failures: DutyFailures,
 }
 
 /// What a run has observed, beyond its stored state.
@@ -67,6 +78,17 @@ pub struct RunFindings {
     pub services: BTreeMap<Service, Findings>,
     /// The units that it found down and started.
     pub revived_units: Vec<&'static str>,
+    /// systemd's restart counters before the run's own restarts reset them.
+    pub initial_restart_counts: BTreeMap<&'static str, u32>,
+    pub duties: DutyResults,
+}
+
+impl RunFindings {
+    /// Adds the findings of an engine that has finished its run.
+    pub fn add_engine(&mut self, agent: &Agent) {
+        self.services.clone_from(agent.findings());
+        self.duties.extend(agent.duty_results().clone());
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -104,8 +126,8 @@ struct Stored<S> {
     /// Unlike the time of day, this cannot jump.
     uptime_seconds: i64,
     status: S,
-    #[serde(default)]
-    revivals: Revivals,
+    #[serde(flatten)]
+    history: History,
 }
 
 impl Status {
@@ -120,7 +142,7 @@ impl Status {
                 None => Some(now),
                 Some(_) => previous.as_ref().and_then(|it| it.status.last_check_in),
             },
-            revivals: previous.map(|it| it.revivals).unwrap_or_default(),
+            history: previous.map(|it| it.history).unwrap_or_default(),
             ..Self::default()
         };
         for line in error.into_iter().flat_map(str::lines) {
@@ -183,8 +205,10 @@ impl Status {
             };
             self.services.insert(service, status);
         }
+        self.count_restarts(&run.initial_restart_counts);
         if let Ok(units) = Units::of(root).await {
             self.observe(root, &units).await;
+            self.count_restarts(&restart_counter::read_all(&units, facts, durable).await);
         }
         for service in facts.services() {
             let status = &self.services[&service];
@@ -221,6 +245,9 @@ impl Status {
             self.add(kinds::CERTIFICATE_EXPIRED.about(file, message));
         }
         self.add_revivals(&run.revived_units);
+        for (duty, result) in &run.duties {
+            self.history.duty_failures.record(*duty, result);
+        }
         for (id, volume) in durable.volumes.iter().filter(|it| !it.1.result.applied) {
             let reason = volume.result.message.as_deref().unwrap_or("not applied");
             self.add(kinds::VOLUME_FAILED.about(id, format!("volume {id}: {reason}")));
@@ -248,12 +275,20 @@ impl Status {
         Some(next_attempt(retry, now).map_or(NextAttempt::NextRun, NextAttempt::At))
     }
 
+    fn count_restarts(&mut self, counts: &BTreeMap<&'static str, u32>) {
+        for (unit, count) in counts {
+            for _ in 0..self.history.restart_counters.advance(unit, *count) {
+                self.history.revivals.record(unit, uptime_seconds());
+            }
+        }
+    }
+
     fn add_revivals(&mut self, units: &[&str]) {
         let now = uptime_seconds();
         for unit in units {
-            self.revivals.record(unit, now);
+            self.history.revivals.record(unit, now);
         }
-        for unit in self.revivals.frequent_units(now) {
+        for unit in self.history.revivals.frequent_units(now) {
             let daemon = unit.trim_end_matches(".service");
             let message = format!(
                 "{daemon}: was down and had to be started three times within an hour; see `journalctl -u {unit}`"
@@ -354,31 +389,53 @@ impl Status {
         self.problems.is_empty()
     }
 
-    /// Stores the status for [`Status::read`], and writes the metrics. A failure is only logged.
-    pub fn publish(&self, root: &Root, metrics_directory: Option<&Path>) {
+    /// Adds the duties that keep failing, writes the metrics, and stores the status for [`Status::read`]. A failure is only logged.
+    pub fn publish(&mut self, root: &Root, metrics_directory: Option<&Path>) {
+        // Metrics that were written do not say that they cannot be written.
+        self.add_failing_duties(|duty| duty != Duty::WriteMetrics);
+        let result = metrics_directory.map_or(Ok(()), |it| self.write_metrics(root, it));
+        if let Err(error) = &result {
+            tracing::warn!("{error}");
+        }
+        self.history
+            .duty_failures
+            .record(Duty::WriteMetrics, &result);
+        self.add_failing_duties(|duty| duty == Duty::WriteMetrics);
         if let Err(error) = self.store(root) {
             tracing::warn!("cannot write {LAST_RUN}: {error}");
         }
-        if let Some(directory) = metrics_directory {
-            let file = directory.join("opensource-agent.prom");
-            if directory.is_relative() {
-                tracing::warn!("METRICS_DIR is not an absolute path, so no metrics are written");
-            } else if let Err(error) = self.metrics().write(&root.path(&file)) {
-                tracing::warn!(
-                    "cannot write {}: {error}; check METRICS_DIR",
-                    file.display()
-                );
-            } else {
-                record_location(&root.path(PACKAGE_STATE), &file);
+    }
+
+    fn add_failing_duties(&mut self, is_selected: impl Fn(Duty) -> bool) {
+        for (duty, message) in self.history.duty_failures.persistent() {
+            if is_selected(duty) {
+                self.add(kinds::DUTY_FAILING.about(duty.subject(), message));
             }
         }
+    }
+
+    fn write_metrics(&self, root: &Root, directory: &Path) -> Result<(), String> {
+        if directory.is_relative() {
+            return Err(
+                "METRICS_DIR is not an absolute path, so no metrics are written".to_owned(),
+            );
+        }
+        let file = directory.join("opensource-agent.prom");
+        self.metrics().write(&root.path(&file)).map_err(|error| {
+            format!(
+                "cannot write {}: {error}; check METRICS_DIR",
+                file.display()
+            )
+        })?;
+        record_location(&root.path(PACKAGE_STATE), &file);
+        Ok(())
     }
 
     fn store(&self, root: &Root) -> io::Result<()> {
         let json = serde_json::to_vec(&Stored {
             uptime_seconds: uptime_seconds(),
             status: self,
-            revivals: self.revivals.clone(),
+            history: self.history.clone(),
         })?;
         fs::create_dir_all(root.path(DIRECTORY))?;
         replace(&root.path(LAST_RUN), 0o600, &json, Durability::ProgramEnd)
@@ -474,6 +531,14 @@ impl fmt::Display for Status {
         let remedies = BTreeSet::from_iter(self.conditions.iter().filter_map(Condition::remedy));
         remedies.into_iter().try_for_each(|it| row("remedy", it))
     }
+}
+
+/// The duties that failed up to the last run. A damaged record starts their counts again.
+pub fn duty_failures(root: &Root) -> DutyFailures {
+    let stored = load(root).ok();
+    stored
+        .map(|it| it.history.duty_failures)
+        .unwrap_or_default()
 }
 
 fn is_down(state: UnitState) -> bool {

@@ -11,6 +11,7 @@ pub(crate) const KINDS: &[&Kind] = &[
     &CHANGE_NOT_APPLIED,
     &NOT_APPLIED_YET,
     &VOLUME_FAILED,
+    &DUTY_FAILING,
     &OLD_NGINX_WORKERS,
     &DAEMONS_UNKNOWN,
     &NOTICE,
@@ -49,7 +50,7 @@ pub(crate) const SERVICE_RESTARTING: Kind = Kind {
     has_subjects: true,
     severity: Severity::Critical,
     alert: Alert::After("OpensourceAgentServiceFailed", 5),
-    meaning: "The agent had to start a daemon three times within an hour, most recently in the last 10 minutes",
+    meaning: "The agent or systemd had to start a daemon again three times within an hour, most recently in the last 30 minutes",
     remedy: "See the daemon's journal",
     ..Kind::DEFAULT
 };
@@ -88,6 +89,15 @@ pub(crate) const VOLUME_FAILED: Kind = Kind {
     alert: Alert::After("OpensourceAgentVolumeFailed", 15),
     meaning: "A volume could not be set up",
     remedy: "Correct the mount or path that the message names",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const DUTY_FAILING: Kind = Kind {
+    code: "duty_failing",
+    has_subjects: true,
+    alert: Alert::After("OpensourceAgentDutyFailing", 5),
+    meaning: "Recurring work, such as storing the state or removing old mailboxes, has failed three times in a row",
+    remedy: "Remove the cause that the message names. The agent keeps trying",
     ..Kind::DEFAULT
 };
 

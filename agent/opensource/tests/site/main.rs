@@ -13,6 +13,8 @@ mod container;
 mod containers;
 mod environment;
 #[cfg(feature = "lab")]
+mod failed_starts;
+#[cfg(feature = "lab")]
 #[path = "../../../../e2e/fault_injection.rs"]
 mod fault_injection;
 #[cfg(feature = "lab")]
@@ -29,6 +31,7 @@ mod network;
 #[cfg(feature = "lab")]
 mod operations;
 mod status;
+mod task_failures;
 #[cfg(feature = "lab")]
 mod unit_results;
 mod upgrade;

@@ -20,7 +20,12 @@ fn reserve(host: &Host, mac: &str) {
     assert_eq!(host.reported_status("dnsmasq"), "success");
 }
 
-fn lease(host: &Host, mac: &str) -> String {
+pub(crate) fn add_client_network(host: &Host) {
+    host.sh("ip netns add client && ip link add site type veth peer name eth0 netns client &&
+        ip address add 10.0.0.1/24 dev site && ip link set site up && ip -n client link set eth0 up");
+}
+
+pub(crate) fn lease(host: &Host, mac: &str) -> String {
     let output = host.sh(&format!("ip -n client link set eth0 address {mac} && ip netns exec client busybox udhcpc -fnq -t 20 -T 1 -s /bin/true 2>&1"));
     output
         .split_once("lease of ")
@@ -68,8 +73,7 @@ fn interrupted_lease_release_is_completed(host: &Host) {
 #[test]
 fn addresses_move_and_dead_daemons_return() {
     let host = Host::new(&IMAGE, "");
-    host.sh("ip netns add client && ip link add site type veth peer name eth0 netns client &&
-        ip address add 10.0.0.1/24 dev site && ip link set site up && ip -n client link set eth0 up");
+    add_client_network(&host);
     let [old, new, other] = ["0a", "0b", "0c"].map(|it| format!("02:00:00:00:00:{it}"));
     reserve(&host, &old);
     assert_eq!(lease(&host, &old), "10.0.0.150");

@@ -120,3 +120,40 @@ fn outage_is_another_condition_than_a_change_that_was_not_applied() {
     lab.configure_site(|site| site["dhcp_range"] = json!("10.0.0.100,10.0.0.160"));
     assert_eq!(alerting(), "");
 }
+
+// rule CHK-14
+#[test]
+fn duty_that_keeps_failing_is_reported_until_it_works() {
+    let lab = Lab::new();
+    // The log cannot be emptied, and the directory for the metrics is missing.
+    let log = lab.path("var/log/nginx/last-use.log");
+    fs::create_dir_all(&log).unwrap();
+    lab.write("etc/environment", "METRICS_DIR=/metrics\n");
+    for _ in 0..2 {
+        lab.run();
+        assert_status(&lab, 0, "");
+    }
+    lab.run();
+    assert_status(&lab, 3, "check METRICS_DIR");
+    let message =
+        "cannot report the last use of services: /var/log/nginx/last-use.log: Is a directory";
+    assert_status(&lab, 3, message);
+
+    fs::create_dir(lab.path("metrics")).unwrap();
+    lab.run();
+    assert_metric(&lab, "conditions 1");
+    assert_metric(
+        &lab,
+        r#"condition{code="duty_failing",severity="warning",subject="last_use"} 1"#,
+    );
+    let report = lab.report();
+    assert_eq!(report["nginx"]["lastApply"], "failure");
+    assert!(report["nginx"]["detail"].to_string().contains(message));
+    assert_eq!(report["dnsmasq"]["lastApply"], "success");
+
+    fs::remove_dir(&log).unwrap();
+    lab.run();
+    assert_status(&lab, 0, "");
+    lab.run();
+    assert_eq!(lab.report()["nginx"]["lastApply"], "success");
+}

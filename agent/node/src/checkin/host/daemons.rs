@@ -19,8 +19,8 @@ use agent_drive::files::{Durability, rename, replace, temp_path};
 use agent_drive::{NodeClock, crash_point};
 use protocol::checkin::{Service, UnitState};
 
-use super::{Host, POLL_INTERVAL, POLLS_MAX, STDERR_CHARS_MAX, TaskError, remove_if_exists, wait};
-use crate::child;
+use super::start_failure::with_reason;
+use super::{Host, POLL_INTERVAL, POLLS_MAX, TaskError, remove_if_exists, wait};
 use crate::host::systemd::JobKind;
 
 /// Half a minute.
@@ -181,8 +181,18 @@ impl Host<'_> {
         Ok(false)
     }
 
-    /// Runs a job after which `unit` is running, and no suspended daemon is.
+    /// Runs a job after which `unit` is running, and no suspended daemon is. The error has the daemon's own reason, if it logged one.
     pub(super) async fn bring_up(&self, job: JobKind, unit: &str) -> Result<(), TaskError> {
+        let previous = self.invocation(unit).await;
+        let began_at = NodeClock::start().now().wall.unix_ms();
+        let Err(TaskError(error)) = self.run_job(job, unit).await else {
+            return Ok(());
+        };
+        let reason = self.job_failure(unit, began_at, previous).await;
+        Err(TaskError(with_reason(reason, error)))
+    }
+
+    async fn run_job(&self, job: JobKind, unit: &str) -> Result<(), TaskError> {
         let units = self.units(unit)?;
         match self.needs_suspended_unit(unit).await? {
             true => units.job_alone(job, unit).await?,
@@ -201,22 +211,14 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// Restarts a unit. The error has the daemon's own reason, if it logged one.
     async fn restart(&self, unit: &str) -> Result<(), TaskError> {
         // A rollback follows failed starts, which may have used up systemd's start limit.
         self.units(unit)?.reset_failed(unit).await?;
-        let since = NodeClock::start().now().wall.unix_ms() / 1_000;
         let result = self.bring_up(JobKind::Restart, unit).await;
         if unit == ManagedService::of(Service::Postfix).unit {
             self.wait_for_mail_helper().await?;
         }
-        let Err(TaskError(error)) = result else {
-            return Ok(());
-        };
-        Err(TaskError(match self.fatal_message(unit, since).await {
-            Some(reason) => format!("{reason}; {error}"),
-            None => error,
-        }))
+        result
     }
 
     /// systemd restarts the helper with Postfix. Until that is done, its health check would find the old process's socket.
@@ -230,30 +232,6 @@ impl Host<'_> {
             wait(POLL_INTERVAL).await;
         }
         Ok(())
-    }
-
-    /// The first fatal error in a unit's journal from this Unix time on.
-    async fn fatal_message(&self, unit: &str, since: i64) -> Option<String> {
-        let mut sync = self.command("journalctl").ok()?;
-        child::output(sync.arg("--sync"), child::LINES_MAX)
-            .await
-            .ok()?;
-        let mut journal = self.command("journalctl").ok()?;
-        journal.args([
-            "--output=cat",
-            &format!("--unit={unit}"),
-            &format!("--since=@{since}"),
-        ]);
-        let output = child::output(&mut journal, child::LINES_MAX).await.ok()?;
-        let log = self
-            .secrets()
-            .redact(&String::from_utf8_lossy(&output.stdout));
-        let mut messages = log
-            .lines()
-            .filter_map(|line| line.split_once("Fatal: ").or(line.split_once("fatal: ")));
-        messages
-            .next()
-            .map(|(_, message)| format!("{message:.STDERR_CHARS_MAX$}"))
     }
 
     /// Starts a mail unit, and enables it if the agent has not done so for this claim.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use agent_core::internal::checkin::milter_socket;
 use agent_drive::files::{Durability, replace};
-use protocol::checkin::Service;
+use protocol::checkin::{Service, UnitState};
 use ring::rand::SystemRandom;
 use ring::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use rustls::pki_types::pem::PemObject as _;
@@ -136,7 +136,20 @@ impl Host<'_> {
             }
             wait(POLL_INTERVAL).await;
         }
-        Some(Err(no_listener(socket)))
+        let message = no_listener(socket);
+        Some(Err(match self.ended_milter(socket).await {
+            Some(unit) => self.with_exit_reason(unit, message).await,
+            None => message,
+        }))
+    }
+
+    /// The unit that should listen on this socket, if it does not run.
+    async fn ended_milter(&self, socket: &str) -> Option<&'static str> {
+        let managed = self
+            .managed()
+            .find(|it| milter_socket(it.service, &self.0.facts).as_deref() == Some(socket))?;
+        let state = self.units(managed.unit).ok()?.state(managed.unit).await;
+        (state.ok()? != UnitState::Active).then_some(managed.unit)
     }
 
     /// Waits a few seconds for a milter's connections to end, because its restart fails their messages.

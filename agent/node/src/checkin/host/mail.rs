@@ -133,9 +133,8 @@ impl Host<'_> {
             }
             wait(POLL_INTERVAL).await;
         }
-        Err(TaskError(format!(
-            "{POSTSRSD} did not start; see `journalctl -u {POSTSRSD}`"
-        )))
+        let message = format!("{POSTSRSD} did not start; see `journalctl -u {POSTSRSD}`");
+        Err(TaskError(self.with_exit_reason(POSTSRSD, message).await))
     }
 
     pub(super) async fn disable_postsrsd(&self) -> Result<(), TaskError> {

@@ -57,6 +57,10 @@ fn mail_faults_are_reported_with_their_cause() {
     mail_runs_on_while_its_section_is_withheld(&host);
     host.sh(&format!("echo 'import signal; signal.pause()' > {HELPER}/helper.py; systemctl restart opensource-mail-helper"));
     assert_fails(&host, "opensource-mail-helper", "nothing listens on");
+    host.sh(&format!(
+        "echo 'import missing' > {HELPER}/helper.py; systemctl restart opensource-mail-helper"
+    ));
+    assert_fails(&host, "opensource-mail-helper", "No module named 'missing'");
 }
 
 fn database_access_is_probed(host: &Host) {
