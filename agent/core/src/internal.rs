@@ -31,6 +31,7 @@ pub mod checkin {
     pub use crate::checkin::mail::forwarding::POSTSRSD_UNIT;
     pub use crate::checkin::mail::{dovecot_escape, health_probe, milter_socket};
     pub use crate::checkin::managed::{MANAGED, ManagedService};
+    pub use crate::checkin::nginx::capacity::{UDP_DROP_MINUTES, UDP_LIMIT_LOG, UdpDrop};
     pub use crate::checkin::pass::Agent;
     pub use crate::checkin::probe::{ProbeCause, ProbeFailure};
     pub use crate::checkin::unit::{Activity, Enablement, Suspension, UnitStatus};

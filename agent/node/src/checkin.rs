@@ -11,6 +11,8 @@
 //! - `revivals`: counts how often a daemon had to be started again.
 //! - `restart_counter`: systemd's count of its own restarts.
 //! - `workers`: finds nginx's old workers.
+//! - `udp_drops`: the UDP ports at nginx's session limit.
+//! - `nginx_log`: empties the logs that nginx writes for the agent.
 //! - `secrets`: removes secrets from diffs and error messages.
 //! - `sockets`: finds the open sessions of stream services.
 //! - `volumes`: creates directories strictly below a mount point.
@@ -23,6 +25,7 @@ pub mod host;
 pub mod last_use;
 mod mailboxes;
 pub mod manager;
+mod nginx_log;
 mod owners;
 pub mod preview;
 pub mod records;
@@ -34,5 +37,6 @@ mod sockets;
 #[doc(hidden)]
 pub mod status;
 mod takeover;
+mod udp_drops;
 mod volumes;
 mod workers;

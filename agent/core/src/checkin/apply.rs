@@ -29,7 +29,7 @@ use super::host_task::{HostState, InspectRequest, Task, TaskOutput};
 use super::local_settings::LocalSettings;
 use super::mail::{certificate_warnings, forwarding, health_probe};
 use super::managed::ManagedService;
-use super::nginx::old_workers_warning;
+use super::nginx::{old_workers_warning, udp_limit_problem};
 use super::probe::Probe;
 use super::render::DesiredFiles;
 use super::task::{DirectorySpec, File, FileReplacement, Load};
@@ -47,7 +47,9 @@ pub const MANAGED_HEADER: &str = "# Written by opensource-agent";
 pub struct Findings {
     /// A message for each expired certificate that it serves, by file.
     pub expired_certificates: BTreeMap<String, String>,
-    /// Those certificates are the only reason for its `failure`.
+    /// The message if nginx has reached its limit of UDP sessions.
+    pub udp_limit: Option<String>,
+    /// Those certificates and that limit are the only reasons for its `failure`.
     pub is_otherwise_applied: bool,
     /// Its current problems, while the stored result describes a change that waits.
     pub problems_while_waiting: Option<String>,
@@ -109,6 +111,7 @@ pub(super) struct Apply {
     is_waiting: bool,
     has_own_files: bool,
     expired_certificates: BTreeMap<String, String>,
+    udp_limit: Option<String>,
     /// Directories that are missing or have the wrong owner or mode.
     directories: Vec<DirectorySpec>,
     /// The steps that follow once the service runs with its files. Their failure causes no rollback.
@@ -172,7 +175,7 @@ pub(super) struct ApplyOutcome {
     /// The rollback failed; the next run continues it.
     pub(super) rollback_incomplete: bool,
     pub(super) is_suspended: bool,
-    /// The stored result still describes the change, because no attempt was made.
+    /// The change was not attempted, because it failed earlier.
     pub(super) is_waiting: bool,
     /// The schedule for the next attempt; `None` if every run repeats the step that failed.
     pub(super) backoff: Option<Backoff>,
@@ -242,6 +245,7 @@ impl Apply {
             is_waiting: false,
             has_own_files: false,
             expired_certificates: BTreeMap::new(),
+            udp_limit: None,
             directories: Vec::new(),
             follow_ups: VecDeque::new(),
         }
@@ -282,6 +286,7 @@ impl Apply {
     pub(super) fn findings(&self) -> Findings {
         Findings {
             expired_certificates: self.expired_certificates.clone(),
+            udp_limit: self.udp_limit.clone(),
             awaits_start: self.is_waiting && self.next_attempt() == Some(NextAttempt::Due),
             has_own_files: self.has_own_files,
             ..Findings::default()
@@ -510,7 +515,10 @@ impl Apply {
         if let Some(snapshot) = snapshot {
             let warnings = certificate_warnings(self.service(), snapshot, host_state);
             self.warnings.extend(warnings);
+            self.udp_limit = udp_limit_problem(snapshot, host_state);
+            self.skipped.extend(self.udp_limit.clone());
         }
+        self.skipped.extend(host_state.udp_drops_error.clone());
         self.changed = (desired.files.into_iter())
             .filter(|file| !host_state.has_file(file))
             .collect();
@@ -644,8 +652,10 @@ impl Apply {
         if self.is_waiting {
             findings.problems_while_waiting = (!problems.is_empty()).then(|| problems.join("; "));
         } else {
+            let own_conditions =
+                findings.expired_certificates.len() + usize::from(findings.udp_limit.is_some());
             findings.is_otherwise_applied =
-                !problems.is_empty() && problems.len() == findings.expired_certificates.len();
+                !problems.is_empty() && problems.len() == own_conditions;
         }
         problems.extend(self.warnings);
         let (detail, overflow) = match problems.join("; ") {

@@ -7,6 +7,7 @@ use protocol::time::Timestamp;
 
 use super::certificate::certificate_files;
 use super::mailboxes::{CollectionPlan, MailboxScan};
+use super::nginx::capacity::UdpDrop;
 use super::probe::{Probe, ProbeFailure};
 use super::task::{DirectorySpec, File, FileReplacement, FileState, Load};
 use super::unit::{Suspension, UnitStatus};
@@ -129,6 +130,14 @@ pub struct HostState {
     /// The status of each unit that the host could query.
     pub units: BTreeMap<&'static str, UnitStatus>,
     pub owner_aliases: OwnerAliases,
+    /// The number of workers that nginx starts by default; 0 if it is unknown.
+    pub cpus: u64,
+    /// The highest limit of open files that a process can get.
+    pub open_files_max: Option<u64>,
+    /// Where nginx has recently dropped datagrams at its session limit.
+    pub udp_drops: BTreeSet<UdpDrop>,
+    /// Why newer drops are unknown.
+    pub udp_drops_error: Option<String>,
 }
 
 /// The users and groups that share their ID with another, each with the name under which the host reports that ID.

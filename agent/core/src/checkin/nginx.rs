@@ -5,6 +5,7 @@
 //! not removed just because its certificate has since become invalid: a running nginx still has the
 //! certificate that it loaded.
 
+pub(crate) mod capacity;
 mod directives;
 pub(super) mod entries;
 mod own_settings;
@@ -14,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::checkin::RawSnapshot;
 use serde::Serialize;
 
+use self::capacity::{Capacity, UDP_LIMIT_LOG};
 pub use self::directives::top_level_directives;
 use self::entries::{Access, Entries, StreamEntry};
 use self::own_settings::OwnSettings;
@@ -30,8 +32,8 @@ use super::task::{DirectorySpec, File};
 pub const PATH: &str = "/etc/nginx/nginx.conf";
 /// The systemd drop-in that raises the limit of open files on a site with many stream services.
 pub const LIMITS: &str = "/etc/systemd/system/nginx.service.d/opensource-agent.conf";
-/// The number of ports that safely fits into systemd's default limit of 1,024 open files.
-const PORTS_WITHOUT_LIMITS_MAX: usize = 500;
+/// The number of sockets that safely fits into systemd's default limit of 1,024 open files.
+const SOCKETS_WITHOUT_LIMITS_MAX: u64 = 500;
 /// The entry in [`HostState::nginx_tuning`] for the directive that disables all logs of the `http`
 /// block, including that of the last use.
 pub const ACCESS_LOG_OFF: &str = "access_log off";
@@ -91,10 +93,8 @@ pub(super) fn desired_files(
     let entries = Entries::read(snapshot)?;
     let build = Build::read(&host_state.nginx_build, &host_state.nginx_modules);
     let (streams, port_problems) = open_ports(&entries, &build, host_state);
-    let own = OwnSettings::new(
-        LocalSettings::Nginx.read(host_state)?,
-        &host_state.nginx_tuning,
-    );
+    let own = own_settings(host_state)?;
+    let capacity = Capacity::new(&streams, &own, host_state);
     // Everything in `loaded`, the running configuration, still works even if it could not be loaded
     // again.
     let render = |loaded: &str| -> Result<File, RenderError> {
@@ -125,8 +125,11 @@ pub(super) fn desired_files(
             .collect();
         let context = TemplateContext {
             access_log_is_off: own.sets("http", ACCESS_LOG_OFF),
+            stream_log_is_off: own.sets("stream", ACCESS_LOG_OFF),
             udp_timeout_ms: own.udp_timeout_ms(),
-            ..TemplateContext::new(&entries, &streams, build, host_state, &unusable, &mark)
+            ..TemplateContext::new(
+                &entries, &streams, build, capacity, host_state, &unusable, &mark,
+            )
         };
         let main = render_template("nginx.conf", &own.template(), &context)?;
         Ok(File::world_readable(PATH, own.merge(main)))
@@ -155,7 +158,7 @@ pub(super) fn desired_files(
             .filter_map(|it| host_state.expiry(it)),
     );
     let mut files = vec![render(loaded)?];
-    if streams.len() > PORTS_WITHOUT_LIMITS_MAX {
+    if capacity.sockets > SOCKETS_WITHOUT_LIMITS_MAX {
         let limits = include_str!("templates/nginx-limits.conf");
         files.push(File::world_readable(LIMITS, limits.to_owned()));
     }
@@ -164,6 +167,23 @@ pub(super) fn desired_files(
         folders: vec![DirectorySpec::world_readable(CACHE)],
         lacking: problems,
     })
+}
+
+fn own_settings(host_state: &HostState) -> Result<OwnSettings, RenderError> {
+    let text = LocalSettings::Nginx.read(host_state)?;
+    Ok(OwnSettings::new(text, &host_state.nginx_tuning))
+}
+
+/// The problem to report if nginx has recently dropped datagrams at the limit that it is to have (SVC-18).
+pub(super) fn udp_limit_problem(snapshot: &RawSnapshot, host_state: &HostState) -> Option<String> {
+    if host_state.udp_drops.is_empty() {
+        return None;
+    }
+    let entries = Entries::read(snapshot).ok()?;
+    let build = Build::read(&host_state.nginx_build, &host_state.nginx_modules);
+    let (streams, _) = open_ports(&entries, &build, host_state);
+    Capacity::new(&streams, &own_settings(host_state).ok()?, host_state)
+        .udp_problem(&host_state.udp_drops)
 }
 
 /// A warning if old workers pile up (SVC-16). It omits their memory, because each new text causes a check-in.
@@ -251,12 +271,15 @@ impl Build {
 #[derive(Serialize)]
 struct TemplateContext<'a> {
     build: Build,
+    capacity: Capacity,
+    udp_limit_log: &'static str,
     share: &'static str,
     pages_path: &'static str,
     last_use_log: &'static str,
     has_host_ids: bool,
     has_stream_ids: bool,
     access_log_is_off: bool,
+    stream_log_is_off: bool,
     udp_timeout_ms: u64,
     is_new: bool,
     has_ipv6: bool,
@@ -299,6 +322,7 @@ impl<'a> TemplateContext<'a> {
         entries: &'a Entries,
         streams: &[&'a StreamEntry],
         build: Build,
+        capacity: Capacity,
         host_state: &'a HostState,
         unusable_servers: &BTreeSet<&String>,
         mark: &dyn Fn(&str) -> Option<String>,
@@ -342,12 +366,15 @@ impl<'a> TemplateContext<'a> {
         });
         Self {
             build,
+            capacity,
+            udp_limit_log: UDP_LIMIT_LOG,
             share: SHARE,
             pages_path: PAGES_PATH,
             last_use_log: last_use::LOG,
             has_host_ids: entries.hosts.iter().any(|host| host.id.is_some()),
             has_stream_ids,
             access_log_is_off: false,
+            stream_log_is_off: false,
             udp_timeout_ms: own_settings::UDP_TIMEOUT_MS_MAX,
             is_new: entries.is_new,
             has_ipv6: host_state.has_ipv6(),

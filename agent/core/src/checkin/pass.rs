@@ -802,16 +802,24 @@ impl Agent {
 
     /// Persists and logs a service's outcome, if it has changed.
     fn record_service_outcome(&mut self, service: Service, mut outcome: apply::ApplyOutcome) {
+        let awaits_start = outcome.findings.awaits_start;
         self.findings
             .insert(service, mem::take(&mut outcome.findings));
-        if outcome.is_waiting {
+        // The stored result has the reason, and the time of the next attempt.
+        if outcome.is_waiting && !awaits_start {
             return;
         }
         let previous = self.journal.services.get(&service).cloned();
         let was_attempted = self.journal.underway.contains_key(&service);
-        let retry = outcome
-            .has_failed
-            .then(|| self.schedule_retry(service, &mut outcome));
+        let retry = if awaits_start {
+            let note = "a change that failed earlier is tried again when the daemon runs";
+            outcome.detail = Some(apply::with_suffix(outcome.detail.as_deref(), note));
+            previous.as_ref().and_then(|status| status.retry)
+        } else {
+            outcome
+                .has_failed
+                .then(|| self.schedule_retry(service, &mut outcome))
+        };
         let status = ServiceStatus {
             last: outcome.last,
             detail: outcome.detail,

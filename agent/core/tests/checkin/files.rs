@@ -104,7 +104,7 @@ fn svc_10_nginx_has_one_server_per_name() {
         "proxy_pass https://10.0.0.12:8443;",
         "auth_request /oauth2/auth;",
         "listen 2222;",
-        "listen 2222 udp;",
+        "listen 2222 udp reuseport;",
         "listen 443 quic default_server reuseport;",
     ] {
         assert!(text.contains(line), "{line} in {text}");
@@ -291,7 +291,7 @@ fn corrupt_each_field(json: &str) {
             "proxy_pass https://10.0.0.12:8443;",
         ),
         ("/nginx/streamServices/0", "proxy_pass 10.0.0.11:22;"),
-        ("/nginx/streamServices/2", "listen 2222 udp;"),
+        ("/nginx/streamServices/2", "listen 2222 udp reuseport;"),
         ("/nginx/externalDomains/0", "server_name example.com;"),
         ("/nginx/externalDomains/1", "server_name example.org;"),
         ("/site/nodes/0/name", "10.0.0.2 pve1."),

@@ -175,6 +175,12 @@ fn chk_6_stopped_daemon_keeps_the_files_that_work() {
     world.seconds += DAY;
     assert!(!next_run_tries(&mut world));
     assert_eq!(world.files, working);
+    let report = world.last_report(Service::Dnsmasq);
+    assert!(
+        report.starts_with("failure dnsmasq.service was stopped")
+            && report.ends_with("tried again when the daemon runs"),
+        "{report}"
+    );
 
     world.fatal_text = None;
     world.running.insert(Service::Dnsmasq);

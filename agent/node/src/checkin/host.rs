@@ -57,7 +57,7 @@ use self::daemons::{Marker, Revival, is_switched};
 use super::owners::Owners;
 use super::records::Records;
 use super::secrets::Secrets;
-use super::{mailboxes, restart_counter, volumes};
+use super::{mailboxes, restart_counter, udp_drops, volumes};
 use crate::child;
 use crate::host::systemd::{JobKind, Units};
 
@@ -399,13 +399,20 @@ impl<'a> Host<'a> {
     async fn run_task(&self, task: &Task) -> Result<TaskOutput, TaskError> {
         match task {
             Task::Look(query) => {
+                let mut udp_drops_error = None;
                 if query.nginx {
                     self.cache_nginx_build().await;
+                    udp_drops_error = udp_drops::collect(&self.0.root).err().map(|error| {
+                        format!("cannot check whether UDP sessions are at their limit: {error}")
+                    });
                 }
                 if query.units.iter().any(|unit| is_switched(unit)) {
                     self.create_marker_directory()?;
                 }
-                let host_state = self.inspect_state(query).await?;
+                let host_state = HostState {
+                    udp_drops_error,
+                    ..self.inspect_state(query).await?
+                };
                 // A run may have ended between starting a unit and removing its marker.
                 for (unit, status) in &host_state.units {
                     if status.activity == Activity::Running && status.awaits_agent {

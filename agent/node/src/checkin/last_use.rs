@@ -2,19 +2,18 @@
 //! stored in `last-use.json`, and starts empty if that file is unreadable.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use agent_core::checkin::last_use::{LOG, ReportSchedule, TrackedServices};
 use agent_core::port::Clock;
 use agent_drive::files::{Durability, Root, replace};
 use agent_drive::http_manager::HttpManager;
 use protocol::checkin::{RawSnapshot, Seconds};
-use rustix::fs::{Mode, OFlags};
 use tokio::time::{Instant, timeout};
 
+use super::nginx_log::drain;
 use super::sockets::streams_in_use;
 use crate::state::StateDir;
 
@@ -45,15 +44,9 @@ impl UsageReports {
         let stored: ReportSchedule = serde_json::from_slice(&stored).unwrap_or_default();
         let tracked = TrackedServices::of(snapshot);
         let mut used = BTreeSet::from_iter(streams_in_use(root, tracked.streams()));
-        // logrotate may have renamed the log since the last run.
-        for log in [format!("{LOG}.1"), LOG.to_owned()] {
-            match drain(&root.path(&log), &tracked, &mut used) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(io::Error::other(format!("{log}: {error}")));
-                }
-                _ => {}
-            }
-        }
+        drain(root, LOG, |line| {
+            used.extend(line.parse().ok().filter(|id| tracked.contains(*id)));
+        })?;
         let mut schedule = stored.clone();
         schedule.add(&used, &tracked, seconds(clock));
         if schedule != stored {
@@ -103,20 +96,4 @@ fn store(path: &Path, schedule: &ReportSchedule) -> io::Result<()> {
     let json = serde_json::to_vec(schedule)?;
     replace(path, 0o600, &json, Durability::PowerLoss)
         .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
-}
-
-/// Adds the IDs in a log to `used` and truncates it. nginx appends, so it needs no signal.
-fn drain(log: &Path, tracked: &TrackedServices, used: &mut BTreeSet<u64>) -> io::Result<()> {
-    // nginx's user may be able to replace the file with a link or a FIFO.
-    let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = File::from(rustix::fs::open(log, flags, Mode::empty())?);
-    let metadata = file.metadata()?;
-    if !metadata.is_file() || metadata.len() == 0 {
-        return Ok(());
-    }
-    for line in BufReader::new(&file).split(b'\n') {
-        let id = str::from_utf8(&line?).ok().and_then(|it| it.parse().ok());
-        used.extend(id.filter(|id| tracked.contains(*id)));
-    }
-    file.set_len(0)
 }

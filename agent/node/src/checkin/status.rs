@@ -28,7 +28,7 @@ use crate::conditions::{Condition, add_gauges, settle, site as kinds};
 use crate::host::systemd::Units;
 use crate::textfile::{Textfile, record_location};
 
-const DIRECTORY: &str = "/run/opensource-agent";
+pub(super) const DIRECTORY: &str = "/run/opensource-agent";
 const LAST_RUN: &str = "/run/opensource-agent/last-run.json";
 /// The package's scripts do not know `STATE_DIRECTORY`.
 const PACKAGE_STATE: &str = "/var/lib/opensource-agent";
@@ -243,6 +243,9 @@ impl Status {
             .flat_map(|it| &it.expired_certificates);
         for (file, message) in BTreeMap::from_iter(expired) {
             self.add(kinds::CERTIFICATE_EXPIRED.about(file, message));
+        }
+        for message in run.services.values().flat_map(|it| &it.udp_limit) {
+            self.add(kinds::UDP_LIMIT_REACHED.with(message));
         }
         self.add_revivals(&run.revived_units);
         for (duty, result) in &run.duties {

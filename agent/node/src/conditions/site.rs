@@ -8,6 +8,7 @@ pub(crate) const KINDS: &[&Kind] = &[
     &SERVICE_DOWN,
     &SERVICE_RESTARTING,
     &CERTIFICATE_EXPIRED,
+    &UDP_LIMIT_REACHED,
     &CHANGE_NOT_APPLIED,
     &NOT_APPLIED_YET,
     &VOLUME_FAILED,
@@ -62,6 +63,14 @@ pub(crate) const CERTIFICATE_EXPIRED: Kind = Kind {
     alert: Alert::After("OpensourceAgentCertificateExpired", 5),
     meaning: "A daemon serves a certificate that has expired",
     remedy: "Renew the certificate",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const UDP_LIMIT_REACHED: Kind = Kind {
+    code: "udp_limit_reached",
+    alert: Alert::After("OpensourceAgentUdpLimitReached", 5),
+    meaning: "Within the last 15 minutes, nginx dropped datagrams of new clients at its limit of UDP sessions",
+    remedy: "If the clients are legitimate, raise the limit with the settings in the message",
     ..Kind::DEFAULT
 };
 

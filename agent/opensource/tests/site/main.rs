@@ -33,6 +33,8 @@ mod operations;
 mod status;
 mod task_failures;
 #[cfg(feature = "lab")]
+mod udp;
+#[cfg(feature = "lab")]
 mod unit_results;
 mod upgrade;
 #[cfg(feature = "lab")]

@@ -66,7 +66,10 @@ fn long_timeout_for_ssh_does_not_apply_to_udp() {
     };
     apply(guide_between("```nginx\n", "```"));
     let configuration = host.sh("nginx -T");
-    for (listen, has_own_timeout) in [("listen 5353 udp;", true), ("listen 5353;", false)] {
+    for (listen, has_own_timeout) in [
+        ("listen 5353 udp reuseport;", true),
+        ("listen 5353;", false),
+    ] {
         let (_, rest) = configuration.split_once(listen).unwrap();
         let (server, _) = rest.split_once('}').unwrap();
         assert_eq!(server.contains("proxy_timeout 600000ms;"), has_own_timeout);

@@ -157,3 +157,28 @@ fn duty_that_keeps_failing_is_reported_until_it_works() {
     lab.run();
     assert_eq!(lab.report()["nginx"]["lastApply"], "success");
 }
+
+// rule SVC-18
+#[test]
+fn udp_limit_is_reported_for_15_minutes() {
+    let lab = Lab::new();
+    let service = json!({"type": "udp", "port": 53, "external_port": 5353});
+    let container = json!({"hostname": "c", "ipv4_address": "10.0.0.11", "services": [service]});
+    lab.configure_site(|site| site["nodes"][0]["containers"] = json!([container]));
+    let log = "var/log/nginx/udp-limit.log";
+    // The second line is from before the limit was raised.
+    lab.write(log, "5353 8192\n5354 100\nnonsense\n");
+    for _ in 0..2 {
+        lab.run();
+        assert_status(&lab, 3, "on UDP port 5353 at its limit (8192 sessions");
+        assert_eq!(lab.report()["nginx"]["lastApply"], "failure");
+        assert_eq!(lab.read(log), "");
+    }
+    let record = "run/opensource-agent/udp-drops.json";
+    let mut drops: Value = serde_json::from_str(&lab.read(record)).unwrap();
+    drops[0][1] = json!(drops[0][1].as_i64().unwrap() - 901);
+    lab.write(record, &drops.to_string());
+    lab.run();
+    assert_status(&lab, 0, "");
+    assert_eq!(lab.report()["nginx"]["lastApply"], "success");
+}

@@ -12,18 +12,20 @@ use crate::checkin::local_settings::LocalSettings;
 const TEMPLATE: &str = include_str!("../templates/nginx.conf");
 const BLOCKS: [&str; 3] = ["events", "http", "stream"];
 /// The context outside all blocks.
-const MAIN: &str = "";
+pub(super) const MAIN: &str = "";
 /// These add to the agent's.
-const REPEATABLE: [&str; 6] = [
+const REPEATABLE: [&str; 8] = [
     "include",
     "error_log",
     "log_format",
     "access_log",
     "proxy_cache_path",
     "add_header",
+    "limit_conn",
+    "limit_conn_zone",
 ];
 
-/// nginx's default. Only the timeout ends a UDP session, and each one uses connections that the web sites need too.
+/// nginx's default. Only the timeout ends a UDP session, and their number is limited.
 pub(super) const UDP_TIMEOUT_MS_MAX: u64 = 10 * 60 * 1_000;
 
 pub(super) struct OwnSettings {
@@ -61,18 +63,37 @@ impl OwnSettings {
             .is_some_and(|names| names.contains(name))
     }
 
-    /// The operator's `proxy_timeout` for streams can shorten this, but not extend it.
-    pub(super) fn udp_timeout_ms(&self) -> u64 {
-        let streams = top_level(&self.text)
+    /// The arguments of the directives with this name and one argument.
+    fn values(&self, context: &str, name: &str) -> Vec<String> {
+        let texts = if context == MAIN {
+            vec![self.text.as_str()]
+        } else {
+            let blocks = top_level(&self.text).into_iter();
+            blocks
+                .filter(|block| block.words == [context])
+                .filter_map(|block| Some(&self.text[block.body?]))
+                .collect()
+        };
+        texts
             .into_iter()
-            .filter(|it| it.words == ["stream"]);
-        streams
-            .filter_map(|block| block.body)
-            .flat_map(|body| top_level_directives(&self.text[body]))
+            .flat_map(top_level_directives)
             .filter_map(|words| match &words[..] {
-                [name, time] if name == "proxy_timeout" => parse_short_time_ms(time),
+                [directive, value] if directive == name => Some(value.clone()),
                 _ => None,
             })
+            .collect()
+    }
+
+    /// `None` unless the directive is set to a number. nginx reports an invalid value.
+    pub(super) fn number(&self, context: &str, name: &str) -> Option<u64> {
+        self.values(context, name).first()?.parse().ok()
+    }
+
+    /// The operator's `proxy_timeout` for streams can shorten this, but not extend it.
+    pub(super) fn udp_timeout_ms(&self) -> u64 {
+        self.values("stream", "proxy_timeout")
+            .iter()
+            .filter_map(|time| parse_short_time_ms(time))
             .fold(UDP_TIMEOUT_MS_MAX, u64::min)
     }
 

@@ -18,6 +18,7 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Doubt, Host, TaskError, Units, ports, read_regular_file};
+use crate::checkin::udp_drops;
 use crate::checkin::workers::OldWorkers;
 
 /// Long enough for the resolver to skip two name servers that do not respond.
@@ -45,6 +46,9 @@ impl Host<'_> {
         if let Ok(units) = &self.0.units {
             host_state.nginx_old_workers = OldWorkers::find(&self.0.root, units).await.pids.len();
         }
+        host_state.udp_drops = udp_drops::recent(&self.0.root);
+        host_state.cpus = self.online_cpus();
+        host_state.open_files_max = self.open_files_max();
         let mut tuning = Vec::new();
         self.read_tuning("conf.d/*.conf", INCLUDE_DEPTH_MAX, &mut tuning);
         let names = tuning.iter().filter_map(|directive| directive.first());
@@ -72,6 +76,20 @@ impl Host<'_> {
                 host_state.bad_auth_servers.insert(url, reason);
             }
         }
+    }
+
+    /// nginx counts all of them, whatever the agent's own affinity and quota (proc_stat(5)).
+    fn online_cpus(&self) -> u64 {
+        let stat = fs::read_to_string(self.path("/proc/stat")).unwrap_or_default();
+        let is_cpu = |line: &&str| line.starts_with("cpu") && !line.starts_with("cpu ");
+        stat.lines().filter(is_cpu).count() as u64
+    }
+
+    /// systemd raises its own hard limit as far as it can, so no service can exceed it. In a container, that can be low.
+    fn open_files_max(&self) -> Option<u64> {
+        let limits = fs::read_to_string(self.path("/proc/1/limits")).ok()?;
+        let (_, soft_and_hard) = limits.split_once("Max open files")?;
+        soft_and_hard.split_whitespace().nth(1)?.parse().ok()
     }
 
     /// Applies the drop-in with the limit of open files, if there is one, to future starts and to
