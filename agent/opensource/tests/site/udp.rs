@@ -53,7 +53,9 @@ impl Site {
         self.host
             .write("/etc/opensource-agent/nginx.conf", &settings);
         self.host.run();
-        assert_eq!(self.host.reported_status("nginx"), "success");
+        // Sessions keep old workers, for which the report may have a warning.
+        let report = self.host.reported_status("nginx");
+        assert!(report.starts_with("success"), "{report}");
         self.wait_for_workers(workers);
     }
 
