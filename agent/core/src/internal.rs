@@ -2,10 +2,12 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
+pub use crate::duties::{Duties, DutyProblem};
 pub use crate::successor::{Port, Successor, TaskRunner, perform_released, probe_released};
 
 pub mod pbx {
     pub use crate::pbx::agent::Agent;
+    pub use crate::pbx::duty::{Duty, FailingDuty};
     pub use crate::pbx::enroll::settings::{Correction, EnrollmentSettings};
     pub use crate::pbx::host_task::{PlatformLookupFailure, Task, TaskOutput};
     pub use crate::pbx::resolution::{Before, NewData, Resolution, Situation, resolve};

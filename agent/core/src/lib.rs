@@ -36,6 +36,7 @@ pub mod backoff;
 pub mod checkin;
 #[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
+mod duties;
 mod effect;
 #[doc(hidden)]
 pub mod internal;

@@ -22,6 +22,7 @@
 //! | `verification`, `resolution`, `undo` | Whether k3s works after a restore or a rejoin, which data it keeps, and the return to the previous state |
 //! | [`diagnostics`] | The permitted content of a diagnostic bundle |
 //! | `events`, `deliver` | Recording operation events, and delivering them to the portal |
+//! | `duty` | The recurring work whose repeated failure is reported |
 //! | `shared` | State shared by all sub-state machines |
 
 pub mod addon;
@@ -33,6 +34,7 @@ mod deliver;
 pub mod diagnostics;
 mod document;
 pub mod durable;
+pub(crate) mod duty;
 pub(crate) mod enroll;
 mod events;
 pub mod facts;

@@ -14,9 +14,11 @@
 //! | `actions`, `slots` | Issuing actions, and tracking those in flight |
 //! | `replies` | Handling the portal's responses |
 //! | `results` | Handling the results of actions on the node |
+//! | `problems` | The agent's own problems in a report |
 //! | `store_retry` | Backoff after a failed write |
 
 mod actions;
+mod problems;
 mod replies;
 mod results;
 mod schedule;
@@ -47,6 +49,7 @@ use super::pacing::Pacer;
 use super::shared::{Leadership, Shared};
 use super::sync::SyncScheduler;
 use super::update::{self, Updater};
+use crate::duties::Duties;
 use crate::journal::{Journal, Work};
 use crate::log_event::LogEvent;
 use crate::machine::{Action, Input, Machine, Wake, WakeReason};
@@ -81,6 +84,7 @@ impl Machine for Agent {
             update_error: None,
             leadership: Leadership::Unknown,
             last_portal_time: None,
+            duties: Duties::default(),
         };
         if mutant!("forgets-what-it-was-doing") {
             shared.journal.change().operation = None;
@@ -157,7 +161,9 @@ impl Machine for Agent {
             }
             Input::Performed(ticket, result) => self.handle_task_result(ticket, result),
             Input::Probed(ticket, evidence) => self.handle_probe_result(ticket, evidence),
-            Input::Leased(ticket, reply) => self.election.handle_reply(&self.shared, ticket, reply),
+            Input::Leased(ticket, reply) => {
+                self.election.handle_reply(&mut self.shared, ticket, reply)
+            }
         }
         self.update_leadership();
         self.log_overdue_task();

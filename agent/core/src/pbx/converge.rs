@@ -15,6 +15,7 @@ use protocol::time::Timestamp;
 use super::addon::AddonReconciler;
 use super::document::DocumentIntake;
 use super::durable::AcceptedDocument;
+use super::duty::Duty;
 use super::host_task::{Task, TaskOutput};
 use super::shared::{Conditions, Leadership, Shared};
 use super::task::{DocumentStep, DropIns, Secrets};
@@ -47,6 +48,8 @@ pub(super) struct Converger {
     has_scanned_cluster: bool,
     /// Whether `progress` only checks add-ons that wait for Helm, which does not count as a reapply.
     is_checking_addons: bool,
+    /// Whether the latest task is that check. A full round follows it after a change or a failure.
+    is_chart_task: bool,
     /// Whether the report contains the current status of the applied document.
     status_reported: bool,
     pending_restart: Option<Box<PendingRestart>>,
@@ -150,6 +153,7 @@ impl Converger {
             addons: None,
             has_scanned_cluster: false,
             is_checking_addons: false,
+            is_chart_task: false,
             status_reported: false,
             pending_restart: None,
             reapply_at: shared.now.monotonic,
@@ -199,6 +203,10 @@ impl Converger {
                 last_step: Some(DocumentStep::WriteSecrets),
             });
         }
+    }
+
+    pub(super) fn is_applying(&self) -> bool {
+        self.progress.is_some()
     }
 
     /// The add-on states for a report.
@@ -312,7 +320,11 @@ impl Converger {
             return;
         }
         let is_due = self.reapply_at <= shared.now.monotonic && shared.may_change_cluster();
-        if self.progress.is_none() && is_due && shared.journal.document.is_some() {
+        // Without a leader, no server applies the cluster's configuration, so the document is pending again (FAIL-8).
+        let lacks_leader =
+            shared.leadership == Leadership::Unknown && shared.duties.is_failing(Duty::Lease);
+        if self.progress.is_none() && (is_due || lacks_leader) && shared.journal.document.is_some()
+        {
             self.progress = Some(ApplyProgress {
                 last_step: Some(DocumentStep::LetGoOfManifests),
             });
@@ -475,6 +487,7 @@ impl Converger {
             DocumentStep::Addons if !shared.journal.is_settled() => return None,
             DocumentStep::Addons => self.addons.get_or_insert_default().task(shared),
         };
+        self.is_chart_task = matches!(task, Task::CheckCharts { .. });
         let work = Work::Document {
             generation: accepted.generation,
             step,
@@ -519,6 +532,11 @@ impl Converger {
             }
             return;
         }
+        let duty = if self.is_chart_task {
+            Duty::Charts
+        } else {
+            Duty::of_step(step)
+        };
         let is_complete = match step {
             DocumentStep::WriteDropIns
             | DocumentStep::LetGoOfManifests
@@ -538,6 +556,9 @@ impl Converger {
         };
         match is_complete {
             Ok(is_complete) => {
+                if is_complete || self.is_chart_task {
+                    shared.duties.succeed(duty);
+                }
                 self.retry.succeed();
                 self.retry_at = None;
                 self.has_scanned_cluster |= is_complete && step == DocumentStep::Addons;
@@ -565,6 +586,7 @@ impl Converger {
                     .retry
                     .fail(&shared.facts.limits, &mut self.retry_jitter);
                 self.retry_at = Some(shared.now.monotonic.plus_ms(wait_ms));
+                shared.fail_duty(duty, &failure.message);
                 let message = Some(failure.message);
                 document.set_accepted_status(shared, accepted, DocumentResult::Failed, message);
             }

@@ -16,6 +16,8 @@
 //!   it, but less often, because no other agent could take over.
 //! - An agent holds only a Lease that this process wrote. Any other Lease that names the agent is
 //!   stale, for example from a restored cluster, and must expire like any other.
+//! - An agent that cannot write the Lease is not a follower. It may be that no server can, as when
+//!   etcd is over its quota, so the leader is unknown until the agent sees a renewal (FAIL-8).
 //!
 //! The timings are those of OpenShift: a one-minute API pause changes no leader, and 30 s separate
 //! two leaders. A single server renews half as often to save disk writes, but still waits for
@@ -27,6 +29,7 @@ use std::sync::Arc;
 use protocol::mutant;
 use protocol::time::Timestamp;
 
+use super::duty::Duty;
 use super::lease::{Holder, Lease, LeaseCall, LeaseReply, ResourceVersion, Servers};
 use super::shared::{Leadership, Shared};
 use crate::machine::{Deadline, LeaseFailure, Ticket, Wake, WakeReason};
@@ -45,6 +48,8 @@ pub(super) struct LeaderElection {
     unconfirmed_write: Option<Box<UnconfirmedWrite>>,
     /// The last request failed.
     is_failing: bool,
+    /// A write has failed, and no server has been seen to write the Lease since.
+    has_failed_write: bool,
 }
 
 #[derive(Debug)]
@@ -94,6 +99,7 @@ impl LeaderElection {
             in_flight: None,
             unconfirmed_write: None,
             is_failing: false,
+            has_failed_write: false,
         }
     }
 
@@ -106,14 +112,17 @@ impl LeaderElection {
                 if shared.now.monotonic < expires_at {
                     Leadership::Leader
                 } else {
-                    Leadership::Follower
+                    Leadership::Unknown
                 }
             }
-            // The outcome of the acquisition is about to be known, unless requests are failing.
-            LeaseState::Acquiring { .. } if self.is_failing => Leadership::Follower,
             LeaseState::Acquiring { .. } => Leadership::Unknown,
             LeaseState::Following { .. } if mutant!("leads-without-the-lease") => {
                 Leadership::Leader
+            }
+            LeaseState::Following { .. }
+                if self.has_failed_write || shared.duties.is_failing(Duty::Lease) =>
+            {
+                Leadership::Unknown
             }
             LeaseState::Following { .. } => Leadership::Follower,
         }
@@ -197,7 +206,7 @@ impl LeaderElection {
     /// Handles the API's response.
     pub(super) fn handle_reply(
         &mut self,
-        shared: &Shared,
+        shared: &mut Shared,
         ticket: Ticket,
         reply: Result<LeaseReply, LeaseFailure>,
     ) {
@@ -221,16 +230,25 @@ impl LeaderElection {
                 }
                 self.handle_read(shared, &request, lease, servers);
             }
-            Ok(LeaseReply::Written { lease, .. }) => self.hold(&lease, request.started_at),
+            Ok(LeaseReply::Written { lease, .. }) => self.hold(shared, &lease, request.started_at),
             Ok(LeaseReply::Conflict) => {
+                shared.fail_duty(
+                    Duty::Lease,
+                    "the Lease was changed or deleted before the write",
+                );
                 // The next read shows the new holder. Until then, treat the Lease as not observed.
                 self.state = LeaseState::Following {
                     observed: None,
                     since: now,
                 };
             }
-            Err(_) => {
+            Err(failure) => {
+                // An API that is down is reported as that.
+                if shared.api_is_up() {
+                    shared.fail_duty(Duty::Lease, &failure.why);
+                }
                 if let Some(renewed_at) = request.written_time {
+                    self.has_failed_write = true;
                     let started_at = request.started_at;
                     self.unconfirmed_write = Some(Box::new(UnconfirmedWrite {
                         renewed_at,
@@ -250,7 +268,14 @@ impl LeaderElection {
         }
     }
 
-    fn hold(&mut self, lease: &Lease, since: Monotonic) {
+    /// Records that some server has written the Lease. A successful read alone does not show that the election works.
+    fn note_renewal(&mut self, shared: &mut Shared) {
+        self.has_failed_write = false;
+        shared.duties.succeed(Duty::Lease);
+    }
+
+    fn hold(&mut self, shared: &mut Shared, lease: &Lease, since: Monotonic) {
+        self.note_renewal(shared);
         self.state = LeaseState::Holding {
             version: lease.version.clone(),
             renewed_at: lease.renewed_at,
@@ -260,7 +285,7 @@ impl LeaderElection {
 
     fn handle_read(
         &mut self,
-        shared: &Shared,
+        shared: &mut Shared,
         request: &PendingRequest,
         lease: Option<Arc<Lease>>,
         servers: Servers,
@@ -275,8 +300,15 @@ impl LeaderElection {
             && *lease.holder == *own.to_string()
             && lease.renewed_at == attempt.renewed_at
         {
-            self.hold(lease, attempt.started_at);
+            self.hold(shared, lease, attempt.started_at);
             return;
+        }
+        if let LeaseState::Following { observed, .. } | LeaseState::Acquiring { observed, .. } =
+            &self.state
+            && let (Some(previous), Some(current)) = (observed, &lease)
+            && previous != current
+        {
+            self.note_renewal(shared);
         }
         let since = match &self.state {
             // The last renewal did not take effect and no other agent has written, so retry it.

@@ -7,7 +7,9 @@ use protocol::seal::Sealed;
 use protocol::time::Timestamp;
 
 use super::durable::{Durable, StepData};
+use super::duty::Duty;
 use super::facts::{BootFacts, Observation};
+use crate::duties::Duties;
 use crate::journal::Journal;
 use crate::log_event::LogEvent;
 use crate::machine::FieldPath;
@@ -41,12 +43,14 @@ pub(super) struct Shared {
     pub(super) has_released_host: bool,
     /// The portal's time in the last sync response, and when that arrived.
     pub(super) last_portal_time: Option<(Timestamp, Monotonic)>,
+    /// The recent failures of recurring work (FAIL-8).
+    pub(super) duties: Duties<Duty>,
 }
 
 /// Whether this agent is the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leadership {
-    /// The Lease has not been read yet.
+    /// The Lease has not been read yet, or it may be that no server holds it.
     Unknown,
     Leader,
     Follower,
@@ -90,10 +94,19 @@ impl Shared {
     /// Whether this agent may change the cluster's configuration: it is the leader, and the
     /// Kubernetes API is up (SYNC-6).
     pub(super) fn may_change_cluster(&self) -> bool {
-        let api_is_up = self
-            .conditions
-            .is_some_and(|conditions| conditions.api_is_up);
-        api_is_up && self.leadership == Leadership::Leader
+        self.api_is_up() && self.leadership == Leadership::Leader
+    }
+
+    /// Whether the Kubernetes API responded at the last observation.
+    pub(super) fn api_is_up(&self) -> bool {
+        self.conditions
+            .is_some_and(|conditions| conditions.api_is_up)
+    }
+
+    /// Records a failed attempt at a duty (FAIL-8).
+    pub(super) fn fail_duty(&mut self, duty: Duty, error: &str) {
+        self.duties
+            .fail(duty, error, self.now.monotonic, &self.facts.limits);
     }
 
     /// The wall-clock time, corrected by the offset to the portal.

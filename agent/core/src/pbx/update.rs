@@ -35,6 +35,7 @@ use protocol::verified::SignedManifest;
 
 use self::too_old::Demand;
 use super::durable::{Ban, BanReason, SCHEMA, Update, UpdateStep};
+use super::duty::Duty;
 use super::host_task::{Task, TaskOutput};
 use super::shared::Shared;
 use super::task::Program;
@@ -151,6 +152,7 @@ impl Updater {
     fn cancel_if(&mut self, shared: &mut Shared, is_obsolete: impl FnOnce(&Update) -> bool) {
         if !is_past_arming(shared) && shared.journal.update.as_deref().is_some_and(is_obsolete) {
             shared.journal.change().update = None;
+            shared.duties.retain(|duty| duty != Duty::Update);
             self.retry = None;
         }
     }
@@ -313,6 +315,7 @@ impl Updater {
                 // not reset the backoff.
                 if !matches!(step, UpdateStep::Keep | UpdateStep::Arm) {
                     self.retry = None;
+                    shared.duties.succeed(Duty::Update);
                 }
                 complete_step(shared, step);
             }
@@ -357,6 +360,7 @@ impl Updater {
         let wait_ms = retry.backoff.fail(&shared.facts.limits, &mut self.jitter);
         retry.at = Some(shared.now.monotonic.plus_ms(wait_ms));
         retry.message.clone_from(&message);
+        shared.fail_duty(Duty::Update, &message);
         retry.swaps += u32::from(step == UpdateStep::Swap);
         if step == UpdateStep::Arm && retry.swaps == 0 {
             // The timer could not be started, so go back a step to unblock other work.

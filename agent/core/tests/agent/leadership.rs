@@ -34,7 +34,7 @@ pub(crate) fn with_real_polling() -> World {
 
 impl World {
     /// Runs until the monotonic clock reaches `second`.
-    fn run_until(&mut self, second: u64) {
+    pub(crate) fn run_until(&mut self, second: u64) {
         let end = Monotonic::from_ms(second * 1_000);
         loop {
             self.settle();
@@ -293,7 +293,7 @@ fn sync_6_cluster_change_deadline_precedes_lease_expiry() {
     world.respond_to_sync(Some(&document(1)), None);
     world.respond_ok();
     assert_eq!(world.tasks(), ["WriteDropIns"], "it no longer leads");
-    assert!(world.disk.in_force);
+    assert!(!world.disk.in_force, "it knows of no other leader");
 }
 
 #[test]

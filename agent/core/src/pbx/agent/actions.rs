@@ -92,6 +92,7 @@ impl Agent {
             ticket,
             owner,
             work,
+            started_at: self.shared.now.monotonic,
             deadline,
             is_overdue: false,
         }));

@@ -13,6 +13,7 @@ use crate::journal::Work;
 use crate::log_event::LogEvent;
 use crate::machine::{Evidence, StoreFailure, TaskFailure, Ticket, Unopenable};
 use crate::pbx::durable::AcceptedDocument;
+use crate::pbx::duty::Duty;
 use crate::pbx::facts::Observation;
 use crate::pbx::host_task::TaskOutput;
 use crate::pbx::shared::Conditions;
@@ -39,6 +40,7 @@ impl Agent {
             return;
         }
         self.converge.begin_cycle(&self.shared);
+        self.review_duties();
         let identity = self.shared.journal.identity.as_ref();
         let contents = ReportContents {
             leader: self.shared.may_change_cluster(),
@@ -50,25 +52,6 @@ impl Agent {
             keys_created_at: identity.map_or(Timestamp::MIN, |identity| identity.active.created_at),
         };
         self.sync.build_report(&self.shared, observation, contents);
-    }
-
-    /// Adds the agent's own problems to the node's (FAIL-7, OPS-9).
-    fn problems(&self, mut problems: Vec<String>) -> Vec<String> {
-        if let Some(message) = &self.store_retry.message {
-            problems.push(format!("state_unwritable: {message}"));
-        }
-        if let Some(operation) = self.operate.changed() {
-            problems.push(format!("operation_changed: {operation}"));
-        }
-        if let Some(running_task) = self
-            .slots
-            .host
-            .as_deref()
-            .filter(|running_task| running_task.is_overdue)
-        {
-            problems.push(format!("task_overdue: {}", running_task.work));
-        }
-        problems
     }
 
     pub(super) fn handle_store_result(&mut self, ticket: Ticket, result: Result<(), StoreFailure>) {
@@ -131,6 +114,7 @@ impl Agent {
         if running_task.work.interrupts_k3s() {
             self.election.restart_expiry_wait(shared.now.monotonic);
         }
+        let continues = result == Ok(TaskOutput::Downloading);
         match running_task.owner {
             TaskOwner::Enrollment => {
                 if let Some(enroll) = self.enroll.as_deref_mut() {
@@ -167,6 +151,13 @@ impl Agent {
             TaskOwner::Update(update) => {
                 let is_late = running_task.deadline.0 <= shared.now.monotonic;
                 self.update.handle_result(shared, &update, result, is_late);
+            }
+        }
+        if let Some(duty) = Duty::of(&running_task.work) {
+            if continues {
+                shared.duties.keep_running(duty, running_task.started_at);
+            } else {
+                shared.duties.stop_running(duty);
             }
         }
     }

@@ -44,6 +44,7 @@ pub(super) struct RunningTask {
     pub(super) ticket: Ticket,
     pub(super) owner: TaskOwner,
     pub(super) work: Work,
+    pub(super) started_at: Monotonic,
     pub(super) deadline: Deadline,
     pub(super) is_overdue: bool,
 }

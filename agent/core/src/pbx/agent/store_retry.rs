@@ -12,7 +12,7 @@ use crate::time::Monotonic;
 pub(super) struct StoreRetry {
     backoff: Backoff,
     pub(super) at: Option<Monotonic>,
-    pub(super) message: Option<String>,
+    pub(super) message: Option<Box<str>>,
     jitter: SeededRng,
 }
 
@@ -37,7 +37,7 @@ impl StoreRetry {
     pub(super) fn fail(&mut self, shared: &Shared, failure: StoreFailure) -> LogEvent {
         let wait_ms = self.backoff.fail(&shared.facts.limits, &mut self.jitter);
         self.at = Some(shared.now.monotonic.plus_ms(wait_ms));
-        self.message = Some(failure.message.clone());
+        self.message = Some(failure.message.as_str().into());
         LogEvent::StoreFailed {
             message: failure.message,
             failures: self.backoff.failures(),
