@@ -167,6 +167,7 @@ where
                     }
                 }
                 let wake = self.machine.poll_wake();
+                self.world.watch.machine_settled(&self.machine);
                 self.world.watch.wake(now, wake);
                 let at = wake.map(|wake| wake.at);
                 if timer_deadline != at {
