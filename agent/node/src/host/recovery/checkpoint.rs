@@ -274,6 +274,11 @@ impl Checkpoints<'_> {
         .map_err(|error| file_error(&path, &error))
     }
 
+    /// Whether a restore or a rejoin has begun, and is neither committed nor undone.
+    pub(in crate::host) fn is_unsettled(&self) -> Result<bool, TaskError> {
+        Ok(self.stored()?.is_some_and(|it| !it.is_undone()))
+    }
+
     /// Whether a failed rejoin keeps the server out of its cluster.
     pub(in crate::host) fn stays_out(&self) -> Result<bool, TaskError> {
         Ok(self

@@ -88,7 +88,9 @@ impl Undo<'_> {
             return Ok(None);
         }
         let durable = records::peek(self.root)?.durable;
-        if durable.operation.is_some() || durable.enrollment.is_some() {
+        // An enrollment waits for the undo of an operation that ran before its end (ENR-13).
+        let is_enrolling = durable.enrollment.is_some() && checkpoint.is_none();
+        if durable.operation.is_some() || is_enrolling {
             return Ok(None);
         }
         let mut problem = (k3s.is_etcd_only()).then(|| {
