@@ -8,6 +8,7 @@ pub use crate::successor::{Port, Successor, TaskRunner, perform_released, probe_
 pub mod pbx {
     pub use crate::pbx::agent::Agent;
     pub use crate::pbx::duty::{Duty, FailingDuty};
+    pub use crate::pbx::enroll::FIRST_START_MS;
     pub use crate::pbx::enroll::settings::{Correction, EnrollmentSettings};
     pub use crate::pbx::host_task::{PlatformLookupFailure, Task, TaskOutput};
     pub use crate::pbx::resolution::{Before, NewData, Resolution, Situation, resolve};

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use agent_core::internal::pbx::{Task, TaskOutput};
+use agent_core::internal::pbx::{FIRST_START_MS, Task, TaskOutput};
 use agent_core::journal::{StepRecord, Work};
 use agent_core::machine::{
     Evidence, FieldPath, KeyHandle, LeaseFailure, LogLine, TaskFailure, Unopenable,
@@ -508,6 +508,10 @@ impl SimHost {
                 Task::WaitApi | Task::ForgetStaleNodes { .. } | Task::ConfirmGone { .. } => cost,
                 _ => 0,
             });
+        let cost = match (task, &record.work) {
+            (Task::WaitApi, Work::Enrollment { .. }) => cost.min(FIRST_START_MS),
+            _ => cost,
+        };
         let will_run = !matches!(
             self.fault,
             Some(InjectedTaskFault::Fails(_) | InjectedTaskFault::Crash(0))
@@ -728,6 +732,9 @@ impl SimHost {
             Task::StoreBootstrap(response) => self.store_bootstrap(response, effects),
             Task::DropToken => self.drop_token(effects),
             Task::WriteK3sConfig => self.configure_k3s(effects),
+            Task::StartK3s if matches!(record.work, Work::Enrollment { .. }) => {
+                self.start_for_enrollment(now, effects)
+            }
             Task::StartK3s => self.enable_k3s(now, effects),
             Task::StopK3s(purpose) => self.stop_for(purpose, record, now, effects),
             Task::RestartK3s => self.restart_k3s(now, effects),

@@ -5,4 +5,4 @@
 pub use crate::host::damage::DatastoreEvent;
 pub use crate::host::outcome::TaskOutcome;
 pub use crate::simulation::check_in::CheckInEvent;
-pub use crate::simulation::observer::Watches;
+pub use crate::simulation::observer::{ChosenFault, Watches};

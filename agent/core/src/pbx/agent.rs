@@ -108,7 +108,12 @@ impl Machine for Agent {
         };
         let update = Updater::boot(seed, &mut shared);
         // rule SYNC-10: after a self-update, the first sync is sent immediately.
-        let first_sync_waits = matches!(start, EnrollStatus::Complete)
+        let begins_with_sync = match &start {
+            EnrollStatus::Complete => true,
+            EnrollStatus::InProgress(enroll) => !enroll.is_exclusive(),
+            EnrollStatus::Idle => false,
+        };
+        let first_sync_waits = begins_with_sync
             && !update::is_on_trial(&shared)
             && !mutant!("syncs-at-once-after-a-start");
         let mut pacer = Pacer::boot(seed, &shared, first_sync_waits);
@@ -211,7 +216,7 @@ impl Machine for Agent {
         Wake::first_of([
             deadline,
             self.store_retry.wake(),
-            self.election.wake().filter(|_| self.is_operational()),
+            self.election.wake().filter(|_| self.stands_for_election()),
             self.next_task_wake(),
             self.next_call_wake(),
         ])

@@ -14,7 +14,7 @@ use protocol::time::Timestamp;
 
 use super::addon::AddonReconciler;
 use super::document::DocumentIntake;
-use super::durable::AcceptedDocument;
+use super::durable::{AcceptedDocument, EnrollStep};
 use super::duty::Duty;
 use super::host_task::{Task, TaskOutput};
 use super::shared::{Conditions, Leadership, Shared};
@@ -100,18 +100,24 @@ enum NextStep {
     WaitForLease,
     /// Wait for the self-update.
     WaitForUpdate,
+    /// Wait for the remaining steps of the enrollment (ENR-13).
+    WaitForEnrollment,
     Finished,
 }
 
 /// Selects the next step (SYNC-2, SYNC-6). The order is the self-update, the host's configuration,
 /// the k3s restart if it is allowed now, and then the cluster's configuration, which only the
 /// leader applies.
+///
+/// During an enrollment, only the drop-ins are written, because they may repair k3s. They wait for the first configuration, which
+/// would overwrite them. The first-start manifests stay with k3s until it has started.
 fn next_step(
     progress: Option<ApplyProgress>,
     may_restart: bool,
     conditions: Conditions,
     leadership: Leadership,
     update_comes_first: bool,
+    enrollment: Option<EnrollStep>,
 ) -> NextStep {
     let Some(ApplyProgress { last_step }) = progress else {
         return if may_restart {
@@ -122,7 +128,12 @@ fn next_step(
     };
     match last_step {
         None if update_comes_first => NextStep::WaitForUpdate,
+        None if enrollment.is_some_and(|step| step <= EnrollStep::WriteK3s) => {
+            NextStep::WaitForEnrollment
+        }
         None => NextStep::Run(DocumentStep::WriteDropIns),
+        Some(_) if enrollment.is_some() && !conditions.api_is_up => NextStep::WaitForApi,
+        Some(_) if enrollment.is_some() => NextStep::WaitForEnrollment,
         Some(DocumentStep::WriteDropIns) => NextStep::Run(DocumentStep::LetGoOfManifests),
         Some(_) if may_restart => NextStep::Run(DocumentStep::RestartK3s),
         Some(DocumentStep::Addons) => NextStep::Finished,
@@ -275,6 +286,7 @@ impl Converger {
             conditions,
             shared.leadership,
             shared.update_comes_first,
+            shared.journal.enrollment.as_deref().map(|it| it.step),
         )
     }
 
@@ -344,38 +356,16 @@ impl Converger {
             return;
         };
         let accepted = Arc::clone(accepted);
-        match self.next_step(shared, conditions) {
-            NextStep::Run(_) => {}
-            NextStep::WaitForApi => {
-                let message =
-                    "the Kubernetes API is down; Secrets and add-ons wait for it".to_owned();
-                document.set_accepted_status(
-                    shared,
-                    &accepted,
-                    DocumentResult::Pending,
-                    Some(message),
-                );
-            }
-            NextStep::WaitForLease => {
-                let message = "Secrets and add-ons are waiting for leader election".to_owned();
-                document.set_accepted_status(
-                    shared,
-                    &accepted,
-                    DocumentResult::Pending,
-                    Some(message),
-                );
-            }
-            NextStep::WaitForUpdate => {
-                let message = "waiting for the agent's update".to_owned();
-                document.set_accepted_status(
-                    shared,
-                    &accepted,
-                    DocumentResult::Pending,
-                    Some(message),
-                );
-            }
-            NextStep::Finished => self.finish(shared, document, &accepted, progress),
-        }
+        let message = match self.next_step(shared, conditions) {
+            NextStep::Run(_) => return,
+            NextStep::Finished => return self.finish(shared, document, &accepted, progress),
+            NextStep::WaitForApi => "the Kubernetes API is down; Secrets and add-ons wait for it",
+            NextStep::WaitForLease => "Secrets and add-ons are waiting for leader election",
+            NextStep::WaitForUpdate => "waiting for the agent's update",
+            NextStep::WaitForEnrollment => "waiting for the remaining steps of the enrollment",
+        };
+        let message = Some(message.to_owned());
+        document.set_accepted_status(shared, &accepted, DocumentResult::Pending, message);
     }
 
     /// Caches the parsed window while a restart is pending. An invalid window never opens.

@@ -147,13 +147,15 @@ pub enum LoadStateError {
 impl Durable {
     /// Builds the state of a node whose state file is unreadable (FILE-13), from the separately
     /// stored identity and enrollment progress. The portal resends the rest. The progress of a
-    /// running operation is lost; none can exist before the enrollment is complete. With neither an
-    /// identity nor an enrollment, the agent stays idle.
+    /// running operation is lost; none can exist before the first sync. With neither an identity nor
+    /// an enrollment, the agent stays idle.
     pub fn after_loss(identity: Option<Identity>, enrollment: Option<Box<Enrollment>>) -> Self {
         let has_no_identity = identity.is_none() && enrollment.is_none();
         Self {
             idle: has_no_identity.then_some(IdleReason::IdentityLost),
-            is_after_loss: enrollment.is_none(),
+            is_after_loss: enrollment
+                .as_deref()
+                .is_none_or(Enrollment::may_have_synced),
             identity,
             enrollment,
             ..Self::default()
@@ -262,7 +264,7 @@ pub struct KeyPairs {
 pub struct Enrollment {
     /// The current step.
     pub step: EnrollStep,
-    /// The step's attempt number, from 1.
+    /// The step's attempt number, from 1. Once the agent syncs, it counts on through the remaining steps (ENR-13).
     pub attempt: u32,
     /// The keys, once they are generated.
     #[serde(default)]
@@ -275,6 +277,13 @@ pub struct Enrollment {
     /// repeated after a crash.
     #[serde(default)]
     pub refusals: u32,
+}
+
+impl Enrollment {
+    /// False if the agent has certainly not synced yet (ENR-13).
+    pub(super) fn may_have_synced(&self) -> bool {
+        self.step > EnrollStep::StoreAnswer && self.attempt > 1
+    }
 }
 
 /// The last accepted document. It is fully validated, but may not be applied yet.

@@ -1,7 +1,6 @@
 //! The work that the agent repeats until it succeeds (FAIL-8). [`Duties`](crate::duties::Duties) decides when to report it.
 //!
-//! An operation is not a duty, because it ends with a result. Neither is the change of one add-on, which has its own state in the
-//! report.
+//! The change of one add-on is not a duty, because it has its own state in the report.
 
 use crate::work::{DocumentStep, Work};
 
@@ -16,6 +15,8 @@ pub enum Duty {
     Secrets,
     Addons,
     Charts,
+    /// The tasks that an operation repeats after a failure, such as the checks of k3s after a restore.
+    Operation,
 }
 
 /// A duty that is a condition.
@@ -27,6 +28,7 @@ pub struct FailingDuty {
 }
 
 impl Duty {
+    /// The duty that hangs if a task of this work takes long. The steps of an operation may do so.
     pub(super) fn of(work: &Work) -> Option<Self> {
         match work {
             Work::Enrollment { .. } => Some(Self::Enrollment),
@@ -58,6 +60,7 @@ impl Duty {
             Self::Secrets => "secrets",
             Self::Addons => "addons",
             Self::Charts => "helm_charts",
+            Self::Operation => "operation",
         }
     }
 
@@ -72,6 +75,7 @@ impl Duty {
             Self::Secrets => "writing the cluster's Secrets",
             Self::Addons => "reconciling the add-ons",
             Self::Charts => "checking the add-ons that wait for Helm",
+            Self::Operation => "a task of the running operation",
         }
     }
 }

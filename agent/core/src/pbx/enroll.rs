@@ -1,4 +1,4 @@
-//! Enrollment: exchanges a token for an identity and sets up the node (ENR-1 to ENR-11).
+//! Enrollment: exchanges a token for an identity and sets up the node (ENR-1 to ENR-13).
 //!
 //! Each step is persisted before it starts and can be repeated. After a crash at any point, the
 //! agent is enrolled exactly once, with the keys that were stored first.
@@ -14,6 +14,10 @@
 //!
 //! The pacer decides when to retry after an error status. This module only decides whether the
 //! error code invalidates the token.
+//!
+//! The first sync normally follows the last step. If k3s does not come up, or another step keeps
+//! failing, an agent with an identity syncs anyway, so that the portal learns why. The remaining
+//! steps are then retried between its updates and operations (ENR-13).
 
 pub(crate) mod settings;
 
@@ -27,7 +31,8 @@ use protocol::pbx::enroll::{EnrollRequest, EnrollResponse};
 use protocol::problem::ProblemCode;
 use protocol::seal::Sealed;
 
-use super::durable::{EnrollStep, Enrollment, Identity, IdleReason, KeyPairs};
+use super::durable::{AcceptedDocument, EnrollStep, Enrollment, Identity, IdleReason, KeyPairs};
+use super::duty::Duty;
 use super::host_task::{Task, TaskOutput};
 use super::pacing::{BadRequest, RequestHistory};
 use super::shared::Shared;
@@ -39,6 +44,9 @@ use crate::log_event::LogEvent;
 use crate::machine::{FieldPath, TaskFailure, Unopenable, Wake, WakeReason};
 use crate::seed::{Purpose, Seed, SeededRng};
 use crate::time::Monotonic;
+
+/// How long a host waits for the first start of k3s and its API, before the agent syncs without them (ENR-13).
+pub const FIRST_START_MS: u64 = 120_000;
 
 /// The sub-state machine of an enrollment in progress. Its persisted state is [`Enrollment`].
 #[derive(Debug)]
@@ -52,6 +60,8 @@ pub(super) struct Enroller {
     /// The portal's response, until it is stored.
     response: Option<Arc<EnrollResponse>>,
     pub(super) history: RequestHistory,
+    /// The agent syncs, although steps remain.
+    is_syncing: bool,
     retry: Backoff,
     retry_at: Option<Monotonic>,
     retry_jitter: SeededRng,
@@ -83,6 +93,7 @@ impl Enroller {
         }
         let rejections = stored.refusals.min(TOKEN_REFUSALS_MAX - 1);
         let is_last_repeated = stored.refusals == TOKEN_REFUSALS_MAX;
+        let is_syncing = stored.may_have_synced();
         let resumed = match stored.step {
             // The crash lost the response. Repeating the request returns the same one (ENR-10).
             EnrollStep::StoreAnswer => Enrollment {
@@ -102,10 +113,21 @@ impl Enroller {
             image: None,
             response: None,
             history: RequestHistory::default(),
+            is_syncing,
             retry: Backoff::default(),
             retry_at: None,
             retry_jitter: seed.child(Purpose::TaskRetryJitter),
         })
+    }
+
+    /// Whether the enrollment is the agent's only work.
+    pub(super) fn is_exclusive(&self) -> bool {
+        !self.is_syncing
+    }
+
+    /// Ends the wait for a retry, because the Kubernetes API has come up.
+    pub(super) fn retry_now(&mut self) {
+        self.retry_at = None;
     }
 
     /// When a failed task is retried.
@@ -207,7 +229,7 @@ impl Enroller {
         result: Result<(), Unopenable>,
     ) {
         match result {
-            Ok(()) => begin_step(shared, EnrollStep::StoreAnswer),
+            Ok(()) => self.begin_step(shared, EnrollStep::StoreAnswer),
             Err(unopenable) => {
                 shared.log(LogEvent::BootstrapUnopenable {
                     field: unopenable.field,
@@ -286,7 +308,10 @@ impl Enroller {
 
     /// The current step's host task, if it has one and no retry delay is running.
     pub(super) fn task(&self, shared: &Shared) -> Option<Recorded<Task>> {
-        if self.retry_at.is_some() {
+        // A restore or a rejoin may have stopped k3s. After a crash, it resumes unless its end is on disk.
+        let operation_runs =
+            shared.journal.operation.is_some() || shared.journal.on_disk().operation.is_some();
+        if self.retry_at.is_some() || operation_runs {
             return None;
         }
         let enrollment = shared.journal.enrollment.as_deref()?;
@@ -299,7 +324,7 @@ impl Enroller {
             EnrollStep::WriteK3s => Task::WriteK3sConfig,
             EnrollStep::StartK3s => Task::StartK3s,
             EnrollStep::WaitApi => Task::WaitApi,
-            EnrollStep::WriteSecrets => Task::WriteSecrets(Secrets::Bootstrap),
+            EnrollStep::WriteSecrets => Task::WriteSecrets(newest_secrets(shared)),
         };
         let record = StepRecord {
             work: Work::Enrollment {
@@ -328,7 +353,12 @@ impl Enroller {
             .map_err(|failure| failure.message)
             .and_then(|output| self.complete_step(shared, step, output));
         match outcome {
+            // The later steps return to these after a failure, so they must not reset the backoff.
+            Ok(())
+                if self.is_syncing
+                    && matches!(step, EnrollStep::StartK3s | EnrollStep::WaitApi) => {}
             Ok(()) => {
+                shared.duties.succeed(Duty::Enrollment);
                 self.retry.succeed();
                 self.retry_at = None;
             }
@@ -337,12 +367,40 @@ impl Enroller {
                     .retry
                     .fail(&shared.facts.limits, &mut self.retry_jitter);
                 self.retry_at = Some(shared.now.monotonic.plus_ms(wait_ms));
+                if shared.journal.identity.is_some() {
+                    shared.fail_duty(Duty::Enrollment, &message);
+                    self.sync_despite_failure(shared, step);
+                }
                 shared.log(LogEvent::TaskFailed {
                     work: Work::Enrollment { step },
                     message,
                 });
             }
         }
+    }
+
+    /// Lets the agent sync once k3s has not come up, or another step keeps failing (ENR-13).
+    fn sync_despite_failure(&mut self, shared: &mut Shared, failed: EnrollStep) {
+        let was_syncing = self.is_syncing;
+        self.is_syncing |= matches!(failed, EnrollStep::StartK3s | EnrollStep::WaitApi)
+            || shared.duties.is_failing(Duty::Enrollment);
+        // k3s may have exited since its start, and its unit need not restart it.
+        let next = failed.min(EnrollStep::StartK3s);
+        if self.is_syncing && (!was_syncing || next != failed) {
+            self.begin_step(shared, next);
+        }
+    }
+
+    /// Records the start of a step.
+    fn begin_step(&self, shared: &mut Shared, step: EnrollStep) {
+        change(shared, |enrollment| {
+            enrollment.step = step;
+            enrollment.attempt = if self.is_syncing {
+                enrollment.attempt.saturating_add(1)
+            } else {
+                1
+            };
+        });
     }
 
     fn complete_step(
@@ -358,11 +416,11 @@ impl Enroller {
                     created_at: shared.time(),
                 };
                 change(shared, |enrollment| enrollment.keys = Some(keys));
-                begin_step(shared, EnrollStep::ReadServerId);
+                self.begin_step(shared, EnrollStep::ReadServerId);
             }
             (EnrollStep::ReadServerId, TaskOutput::ServerId(server_id)) => {
                 change(shared, |enrollment| enrollment.server_id = Some(server_id));
-                begin_step(shared, EnrollStep::Ask);
+                self.begin_step(shared, EnrollStep::Ask);
             }
             (EnrollStep::StoreAnswer, TaskOutput::Plain) => {
                 let response = self
@@ -379,13 +437,19 @@ impl Enroller {
                     active: keys.ok_or("the keys are missing")?,
                     other: None,
                 });
-                begin_step(shared, EnrollStep::DropToken);
+                self.begin_step(shared, EnrollStep::DropToken);
             }
-            (EnrollStep::DropToken, TaskOutput::Plain) => begin_step(shared, EnrollStep::WriteK3s),
-            (EnrollStep::WriteK3s, TaskOutput::Plain) => begin_step(shared, EnrollStep::StartK3s),
-            (EnrollStep::StartK3s, TaskOutput::Plain) => begin_step(shared, EnrollStep::WaitApi),
+            (EnrollStep::DropToken, TaskOutput::Plain) => {
+                self.begin_step(shared, EnrollStep::WriteK3s)
+            }
+            (EnrollStep::WriteK3s, TaskOutput::Plain) => {
+                self.begin_step(shared, EnrollStep::StartK3s)
+            }
+            (EnrollStep::StartK3s, TaskOutput::Plain) => {
+                self.begin_step(shared, EnrollStep::WaitApi)
+            }
             (EnrollStep::WaitApi, TaskOutput::Plain) => {
-                begin_step(shared, EnrollStep::WriteSecrets);
+                self.begin_step(shared, EnrollStep::WriteSecrets);
             }
             // A fenced server must sync to receive its rejoin. The cluster that it joins has the Secrets.
             (EnrollStep::StartK3s, TaskOutput::Fenced)
@@ -402,12 +466,13 @@ impl Enroller {
     }
 }
 
-/// Records the start of a step.
-fn begin_step(shared: &mut Shared, step: EnrollStep) {
-    change(shared, |enrollment| {
-        enrollment.step = step;
-        enrollment.attempt = 1;
-    });
+/// An enrollment that completes late must not put back secrets that a document has replaced.
+fn newest_secrets(shared: &Shared) -> Secrets {
+    let document = shared.journal.document.as_deref();
+    match document.and_then(AcceptedDocument::desired) {
+        Some(desired) => Secrets::Document(Box::new(desired.secrets)),
+        None => Secrets::Bootstrap,
+    }
 }
 
 fn change(shared: &mut Shared, change: impl FnOnce(&mut Enrollment)) {

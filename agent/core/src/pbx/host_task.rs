@@ -38,6 +38,9 @@ pub enum Task {
     /// Writes k3s's configuration and its first-start manifests from `bootstrap.json` (ENR-6, FILE-9, FILE-11).
     WriteK3sConfig,
     /// Starts k3s as a server, unless it is already running (ENR-6). In an enrollment, it can return [`TaskOutput::Fenced`].
+    ///
+    /// In an enrollment, the host ends this task and [`Task::WaitApi`] after `FIRST_START_MS` in all, and leaves the start to
+    /// systemd. It does not start a k3s that the operator or an operation has stopped since the first attempt (ENR-13).
     StartK3s,
     /// Stops k3s if the preconditions of the following step are met. Otherwise fails without
     /// stopping it.

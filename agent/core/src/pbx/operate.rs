@@ -21,6 +21,7 @@ use protocol::verified::SignedManifest;
 use self::replacement::Replacement;
 use super::boot::Image;
 use super::durable::{FinishedOperation, RunningOperation, StepData};
+use super::duty::Duty;
 use super::events::{self, OperationOutcome};
 use super::host_task::{Task, TaskOutput};
 use super::manifest;
@@ -188,6 +189,7 @@ impl OperationRunner {
             next_sequence: 1,
             data,
         }));
+        shared.duties.retain(|duty| duty != Duty::Operation);
         let (operation, kind) = (offer.id.clone(), offer.kind.clone());
         shared.log(LogEvent::OperationAccepted { operation, kind });
         self.begin_step(shared, first);
@@ -362,6 +364,10 @@ impl OperationRunner {
         shared: &mut Shared,
         result: Result<TaskOutput, TaskFailure>,
     ) {
+        match &result {
+            Ok(_) => shared.duties.succeed(Duty::Operation),
+            Err(failure) => shared.fail_duty(Duty::Operation, &failure.message),
+        }
         let result = result.map_err(|TaskFailure { message, log_tail }| {
             if let Some(running) = shared.journal.operation.as_deref() {
                 let (work, message) = (work_of(running), message.clone());

@@ -2,20 +2,24 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::TaskOutput;
+use agent_core::internal::pbx::{Task, TaskOutput};
+use agent_core::journal::Work;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::WakeReason;
 use agent_core::pbx::durable::{Durable, EnrollStep, IdleReason};
+use agent_core::pbx::task::Secrets;
 use protocol::endpoint::Endpoint;
 use protocol::id::{Arch, ServerId};
 use protocol::pbx::ProtocolVersion;
 use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody, RetryAfter};
 use protocol::pbx::enroll::EnrollRequest;
+use protocol::pbx::operation::{EventState, Reason, SnapshotSource};
 use protocol::problem::ProblemCode;
 
+use crate::operations::restore;
 use crate::world::{
-    SentRequest, World, broken_reply, enroll_response, error_response, error_with_status, facts,
-    failure, healthy, keys, proxy_page,
+    SentRequest, World, api_down, broken_reply, document, enroll_response, error_response,
+    error_with_status, facts, failure, healthy, keys, proxy_page, secrets,
 };
 
 const STEPS: [&str; 8] = [
@@ -450,4 +454,88 @@ fn fenced_server_syncs_without_waiting_for_k3s() {
     assert_eq!(world.tasks(), STEPS[..6]);
     world.settle();
     assert!(world.disk.enrollment.is_none());
+}
+
+/// An agent that is about to sync, because its first start of k3s has failed.
+fn after_failed_start() -> World {
+    let mut world = World::fresh();
+    world.node.observation = api_down();
+    world
+        .node
+        .failures
+        .push(("StartK3s", failure("k3s failed to start")));
+    world.call();
+    world.respond_ok();
+    let failed_at = world.now.monotonic;
+    let sync = world.call();
+    assert_eq!(
+        (sync.endpoint(), sync.at.monotonic),
+        (Endpoint::Sync, failed_at)
+    );
+    assert_eq!(world.tasks(), STEPS[..6]);
+    world
+}
+
+// rule ENR-13
+#[test]
+fn enr_13_remaining_steps_wait_for_a_restore_even_across_a_crash() {
+    let mut world = after_failed_start();
+    world.node.block_on = Some("CheckK3s");
+    world.offer(&restore("op_1", SnapshotSource::Local));
+    world.crash();
+    world.run_until(600);
+    let mut tasks = world.node.performed.iter();
+    assert!(tasks.all(|task| matches!(task.record().work, Work::Operation { .. })));
+
+    world.node.observation = healthy();
+    world.unblock_ok();
+    assert_eq!(
+        world.run_operation().last().unwrap().state,
+        EventState::Succeeded
+    );
+    assert!(world.tasks().ends_with(&STEPS[5..]));
+    assert!(world.disk.enrollment.is_none());
+}
+
+// rule ENR-13
+#[test]
+fn enr_13_document_only_writes_drop_ins_and_supplies_the_secrets() {
+    let mut world = after_failed_start();
+    world.respond_to_sync(Some(&document(1)), None);
+    world.respond_ok();
+    assert_eq!(world.tasks(), ["WriteDropIns"]);
+    assert!(world.node.lease_calls.is_empty());
+
+    world.node.observation = healthy();
+    world.run_until(120);
+    let newest = Task::WriteSecrets(Secrets::Document(Box::new(secrets("document"))));
+    assert_eq!(*world.node.performed[2], newest);
+    assert_eq!(world.tasks()[..3], STEPS[5..]);
+    assert!(world.disk.in_force && world.disk.enrollment.is_none());
+}
+
+// rules ENR-13, FAIL-6
+#[test]
+fn enr_13_revoked_agent_does_not_start_k3s() {
+    let mut world = after_failed_start();
+    world.reject(ProblemCode::Revoked);
+    assert!(world.is_silent_for_a_day());
+    world.crash();
+    world.call();
+    world.reject(ProblemCode::Revoked);
+    assert!(world.is_silent_for_a_day());
+    assert_eq!(world.tasks(), [""; 0]);
+}
+
+// rules ENR-13, FILE-13
+#[test]
+fn enr_13_restore_is_not_repeated_after_the_state_is_lost() {
+    let before = after_failed_start().disk;
+    let lost = Durable::after_loss(before.identity.clone(), before.enrollment.clone());
+    let mut world = World::with(lost, 7);
+    world.offer(&restore("op_1", SnapshotSource::Local));
+    assert_eq!(
+        world.run_operation().last().unwrap().reason,
+        Some(Reason::StateLost)
+    );
 }

@@ -17,6 +17,10 @@ impl SimHost {
         self.cluster().stopped.get_mut(&self.server.node).cloned()
     }
 
+    pub(super) fn is_fenced(&self) -> bool {
+        matches!(self.stopped_state(), Some(StoppedServer::Fenced))
+    }
+
     /// Stops k3s, unless an operation of this server is about to start it again.
     pub(super) fn follow_operator(&mut self, rule: String) {
         if self.is_replacing_datastore() {

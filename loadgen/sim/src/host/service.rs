@@ -55,6 +55,21 @@ impl SimHost {
         Ok(TaskOutput::Plain)
     }
 
+    /// Only the operator or an operation starts a k3s that was stopped after its first start (ENR-13).
+    pub(super) fn start_for_enrollment(
+        &mut self,
+        now: Monotonic,
+        effects: &mut EffectCounter,
+    ) -> Result<TaskOutput, TaskError> {
+        if self.is_fenced() {
+            return Ok(TaskOutput::Fenced);
+        }
+        if self.k3s == K3s::Stopped && self.invocation > 0 {
+            return Err("k3s.service is stopped, so the agent leaves it alone".into());
+        }
+        self.enable_k3s(now, effects)
+    }
+
     pub(super) fn enable_k3s(
         &mut self,
         now: Monotonic,

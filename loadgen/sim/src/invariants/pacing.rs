@@ -62,6 +62,8 @@ pub(super) struct PacingChecker {
     host_failed: Option<Monotonic>,
     /// The last failure of a self-update step, which has its own backoff.
     update_failed: Option<Monotonic>,
+    /// The same for the enrollment, whose retries can overlap those of a document (ENR-13).
+    enrollment_failed: Option<Monotonic>,
     store_failed: Option<Monotonic>,
 }
 
@@ -103,6 +105,7 @@ impl PacingChecker {
             next_signature: 0,
             host_failed: None,
             update_failed: None,
+            enrollment_failed: None,
             store_failed: None,
         }
     }
@@ -144,7 +147,8 @@ impl PacingChecker {
                 // A failed step ends its operation and is not retried.
                 Work::Operation { .. } => {}
                 Work::Update { .. } => self.update_failed = Some(now),
-                Work::Enrollment { .. } | Work::Document { .. } => self.host_failed = Some(now),
+                Work::Enrollment { .. } => self.enrollment_failed = Some(now),
+                Work::Document { .. } => self.host_failed = Some(now),
             },
             // The agent can refuse the keys that a successful check returns (UPD-7).
             Event::Ended { began: task, .. }
@@ -420,7 +424,9 @@ impl PacingChecker {
                 let failed = self
                     .update_failed
                     .filter(matches_backoff)
-                    .or(self.host_failed);
+                    .or(self.enrollment_failed.filter(matches_backoff))
+                    .or(self.host_failed)
+                    .or(self.enrollment_failed);
                 failed.map(|failed| (failed, low, high))
             }
             WakeReason::StoreRetry { failures } => self.store_failed.map(|failed| {

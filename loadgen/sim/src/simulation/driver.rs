@@ -138,6 +138,9 @@ impl<O: Observer> Simulation<O> {
             return;
         }
         let node = &mut self.nodes[agent];
+        if let Some(machine) = &node.machine {
+            self.observer.on_settled(agent, machine);
+        }
         let wake = node.machine.as_ref().and_then(Agent::poll_wake);
         self.observer.wake(agent, now, wake);
         self.digest.wake(agent, now, wake);

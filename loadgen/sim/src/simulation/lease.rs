@@ -73,7 +73,10 @@ impl<O: Observer> Simulation<O> {
             response_fate,
         } = request;
         let node = &mut self.nodes[agent];
-        let reply = node.host.lease(call, self.clock.now());
+        let reply = match self.observer.choose_lease_error(agent, call) {
+            Some(error) => Err(LeaseFailure { why: error.into() }),
+            None => node.host.lease(call, self.clock.now()),
+        };
         let response_ms = node.host.lease_cost_ms() / 2;
         match response_fate {
             _ if !is_alive => {}

@@ -2,10 +2,12 @@
 //! events that only the driver sees.
 
 use agent_core::internal::Successor as _;
-use agent_core::internal::pbx::Agent;
+use agent_core::internal::pbx::{Agent, Task};
+use agent_core::journal::Recorded;
 use agent_core::machine::{Action, Input, Wake};
 use agent_core::pbx;
 use agent_core::pbx::durable::Durable;
+use agent_core::pbx::lease::LeaseCall;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use protocol::endpoint::Endpoint;
@@ -16,6 +18,14 @@ use super::check_in::CheckInEvent;
 use crate::deprecated::check_in as released;
 use crate::host::SimHost;
 use crate::host::damage::DatastoreEvent;
+
+/// A fault that a test's observer chooses for one task. The task has no effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChosenFault {
+    Fails,
+    /// The task lasts until it is cancelled.
+    Hangs,
+}
 
 /// Observes all agents by index. A `Vec` with one [`Watch`] per agent implements it.
 pub trait Observer {
@@ -54,6 +64,26 @@ pub trait Observer {
         if let Ok(action) = Agent::released_action(action) {
             self.action(agent, now, &action);
         }
+    }
+
+    /// Lets a test choose the fault of a task that is about to begin.
+    #[doc(hidden)]
+    fn choose_task_fault(&mut self, agent: usize, task: &Recorded<Task>) -> Option<ChosenFault> {
+        let _ = (agent, task);
+        None
+    }
+
+    /// Lets a test choose the error with which the API rejects a Lease request.
+    #[doc(hidden)]
+    fn choose_lease_error(&mut self, agent: usize, call: &LeaseCall) -> Option<&'static str> {
+        let _ = (agent, call);
+        None
+    }
+
+    /// The machine after its actions are drained. [`Self::wake`] follows.
+    #[doc(hidden)]
+    fn on_settled(&mut self, agent: usize, machine: &Agent) {
+        let _ = (agent, machine);
     }
 
     /// A machine's actions are drained, and this is its next wake-up.

@@ -1,10 +1,11 @@
 //! Tasks that an agent performs on its host, which can fail, time out or reboot the node.
 
-use agent_core::internal::pbx::Task;
+use agent_core::internal::pbx::{FIRST_START_MS, Task};
 use agent_core::journal::{Recorded, Work};
 use agent_core::machine::{Deadline, Input, LogLine, TaskFailure, Ticket};
 
 use super::events::EventKind;
+use super::observer::ChosenFault;
 use super::{CrashTiming, Observer, RandomFault, Simulation, Site, TightLoop, UniformRange};
 use crate::host;
 
@@ -37,7 +38,20 @@ impl<O: Observer> Simulation<O> {
         }
         let now = self.clock.now();
         let node = &mut self.nodes[agent];
-        if let Some(RandomFault::TaskFails) = fault {
+        let chosen = self.observer.choose_task_fault(agent, &task);
+        if chosen == Some(ChosenFault::Hangs) {
+            let limit_ms = match (&*task, &task.record().work) {
+                (Task::StartK3s | Task::WaitApi, Work::Enrollment { .. }) => FIRST_START_MS,
+                _ => deadline.0.as_ms().saturating_sub(now.as_ms()),
+            };
+            node.running = Some((task, false));
+            return self.schedule_after(
+                agent,
+                limit_ms,
+                EventKind::Performed(ticket, TaskEnd::TimedOut),
+            );
+        }
+        if chosen == Some(ChosenFault::Fails) || matches!(fault, Some(RandomFault::TaskFails)) {
             node.running = Some((task, false));
             let failure_ms = node.fault_rng.within(FAILING_TASK_MS);
             return self.schedule_after(

@@ -30,6 +30,7 @@ impl Agent {
             Duty::Enrollment => shared.journal.enrollment.is_some(),
             Duty::Update => shared.journal.update.is_some(),
             Duty::DropIns | Duty::Manifests | Duty::Lease => true,
+            Duty::Operation => shared.journal.operation.is_some(),
             Duty::Restart => shared.conditions.is_some_and(|it| it.restart_pending),
             Duty::Secrets | Duty::Addons => leads,
             Duty::Charts => leads && self.converge.is_applying(),

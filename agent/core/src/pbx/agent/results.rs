@@ -30,14 +30,20 @@ impl Agent {
         {
             return;
         }
+        let was_api_up = self.shared.api_is_up();
         self.shared.conditions = Some(Conditions::of(&observation, &self.shared.journal));
         if observation.api_is_up() {
             self.shared.k3s_restarted_at = None;
             self.election.handle_api_up(&self.shared);
         }
         if let Some(enroll) = self.enroll.as_deref_mut() {
-            enroll.set_booted_image(observation.boot.image_sha256);
-            return;
+            if enroll.is_exclusive() {
+                enroll.set_booted_image(observation.boot.image_sha256);
+                return;
+            }
+            if observation.api_is_up() && !was_api_up {
+                enroll.retry_now();
+            }
         }
         self.converge.begin_cycle(&self.shared);
         self.review_duties();
@@ -118,12 +124,16 @@ impl Agent {
         match running_task.owner {
             TaskOwner::Enrollment => {
                 if let Some(enroll) = self.enroll.as_deref_mut() {
+                    let was_exclusive = enroll.is_exclusive();
                     enroll.handle_result(shared, result);
-                }
-                if shared.journal.enrollment.is_none() {
-                    // rule SYNC-10: after an enrollment, the first sync is sent immediately.
-                    self.enroll = None;
-                    self.sync.due_now(shared);
+                    let is_complete = shared.journal.enrollment.is_none();
+                    if was_exclusive && (is_complete || !enroll.is_exclusive()) {
+                        // rule SYNC-10: after an enrollment, the first sync is sent immediately.
+                        self.sync.due_now(shared);
+                    }
+                    if is_complete {
+                        self.enroll = None;
+                    }
                 }
             }
             TaskOwner::Document(accepted, step) => {

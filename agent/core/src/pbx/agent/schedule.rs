@@ -6,6 +6,7 @@ use super::slots::{SecretSource, TaskOwner};
 use super::state::Agent;
 use crate::journal::Resume;
 use crate::machine::{Action, Ticket, Wake};
+use crate::pbx::enroll::Enroller;
 use crate::pbx::update;
 use crate::time::Monotonic;
 
@@ -16,7 +17,7 @@ impl Agent {
             // rule FAIL-6: nothing is sent, and only a restore or a rejoin that would leave k3s down goes on.
             return self.winds_down().then(|| self.start_operation_task())?;
         }
-        if self.enroll.is_some() {
+        if self.exclusive_enrollment().is_some() {
             return self.next_enroll_action();
         }
         if self.pacer.is_rechecking_revocation() {
@@ -28,7 +29,9 @@ impl Agent {
         if self.update.should_exit(&self.shared) {
             return Some(Action::Exit);
         }
-        if let Some(action) = self.start_lease_call() {
+        if self.stands_for_election()
+            && let Some(action) = self.start_lease_call()
+        {
             return Some(action);
         }
         if !self.update.is_downloading()
@@ -38,6 +41,9 @@ impl Agent {
         }
         if !update::is_past_arming(&self.shared) {
             if let Some(action) = self.start_decryption_check() {
+                return Some(action);
+            }
+            if let Some(action) = self.start_enroll_task() {
                 return Some(action);
             }
             if let Some(action) = self.start_document_task() {
@@ -81,11 +87,10 @@ impl Agent {
             self.slots.open = Some(Box::new((ticket, SecretSource::Enrollment)));
             return Some(Action::Open(ticket, values));
         }
-        if self.slots.host.is_none()
-            && let Some(task) = enroll.task(&self.shared)
-        {
-            return Some(self.perform(TaskOwner::Enrollment, task, Resume::Run));
+        if let Some(action) = self.start_enroll_task() {
+            return Some(action);
         }
+        let enroll = self.enroll.as_deref()?;
         if !self.may_call() {
             return None;
         }
@@ -100,6 +105,14 @@ impl Agent {
             return Some(self.call(request, self.due_since()));
         }
         None
+    }
+
+    fn start_enroll_task(&mut self) -> Option<Action<Self>> {
+        if self.slots.host.is_some() {
+            return None;
+        }
+        let task = self.enroll.as_deref()?.task(&self.shared)?;
+        Some(self.perform(TaskOwner::Enrollment, task, Resume::Run))
     }
 
     /// The self-update runs before the rest of the document (SYNC-2).
@@ -209,7 +222,7 @@ impl Agent {
             return None;
         }
         let gate = self.pacer.opens_at(self.shared.now.monotonic);
-        if let Some(enroll) = self.enroll.as_deref() {
+        if let Some(enroll) = self.exclusive_enrollment() {
             return gate.filter(|_| {
                 enroll.wants_observation(&self.shared) || enroll.wants_call(&self.shared)
             });
@@ -237,9 +250,10 @@ impl Agent {
         {
             return None;
         }
-        match self.enroll.as_deref() {
+        match self.exclusive_enrollment() {
             Some(enroll) => enroll.wake(),
             None => Wake::first_of([
+                self.enroll.as_deref().and_then(Enroller::wake),
                 self.update.wake(&self.shared),
                 (self.converge.wake(&self.shared))
                     .filter(|_| !self.operate.is_testing_k3s(&self.shared)),

@@ -23,7 +23,7 @@ pub struct Agent {
     pub(super) pacer: Pacer,
     pub(super) election: LeaderElection,
     pub(super) update: Updater,
-    /// Present until the enrollment is complete, during which it has exclusive use of all slots.
+    /// Present until the enrollment is complete. It has exclusive use of all slots until the agent syncs.
     pub(super) enroll: Option<Box<Enroller>>,
     pub(super) sync: SyncScheduler,
     pub(super) document: DocumentIntake,
@@ -39,11 +39,23 @@ pub struct Agent {
 
 /// Checks and updates that run with each input.
 impl Agent {
-    /// Whether the agent is enrolled and operating normally.
+    /// The enrollment, while it is the agent's only work.
+    pub(super) fn exclusive_enrollment(&self) -> Option<&Enroller> {
+        self.enroll
+            .as_deref()
+            .filter(|enroll| enroll.is_exclusive())
+    }
+
+    /// An agent that is still enrolling applies no add-ons, so it must not keep the Lease from the others.
+    pub(super) fn stands_for_election(&self) -> bool {
+        self.is_operational() && self.enroll.is_none()
+    }
+
+    /// Whether the agent syncs and operates normally.
     pub(super) fn is_operational(&self) -> bool {
         !self.pacer.is_closed()
             && !self.pacer.is_rechecking_revocation()
-            && self.enroll.is_none()
+            && self.exclusive_enrollment().is_none()
             && !self.update.has_exited()
     }
 
