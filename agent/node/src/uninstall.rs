@@ -92,6 +92,7 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
         HEARTBEAT,
         HOST_CONDITIONS,
         RESTARTS,
+        crate::host::UNIT_RESTARTS,
         WATCHDOG_DROP_IN,
         RUNNING_CONFIG,
     ]

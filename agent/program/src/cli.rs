@@ -138,6 +138,9 @@ pub(crate) enum AgentCommand {
             value_parser = scenario::read_duration
         )]
         timeout: Duration,
+        /// Print a summary to read, instead of JSON.
+        #[arg(long, env = "PBX_AGENT_TEXT", value_parser = yes_or_no())]
+        text: bool,
     },
     /// List the agent's files, or remove them with --yes. k3s and the cluster are not changed.
     Uninstall {

@@ -124,11 +124,12 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
             wait,
             applied,
             timeout,
+            text,
         } => {
             require_root("status", root)?;
             match wait {
-                true => status::wait(root, applied, timeout),
-                false => status::show(root),
+                true => status::wait(root, applied, timeout, text),
+                false => status::show(root, text),
             }
         }
         AgentCommand::Uninstall { yes } => {
