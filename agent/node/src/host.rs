@@ -8,7 +8,8 @@
 //! `node::parts` lends the others their share.
 //!
 //! - `node`: the engine's ports, and the dispatch of tasks.
-//! - `backups`, `diagnose`, `drain`: the smaller operations; `monitor`: snapshots, disk space and certificates.
+//! - `backups`, `diagnose`, `drain`: the smaller operations; `monitor`: snapshots, disk space and certificates;
+//!   `first_start`: the start of k3s in an enrollment; `restarts`: the crashes of units.
 //! - `recovery`: restores, rejoins and their undo.
 //! - `updates`: the agent's [`binaries`] and the image [`slots`], with their rollback.
 //! - `boot`: the booted entry and the firmware's variables.
@@ -27,11 +28,13 @@ mod credentials;
 mod diagnose;
 pub mod download;
 mod drain;
+mod first_start;
 mod k3s;
 mod monitor;
 mod node;
 mod problems;
 mod recovery;
+mod restarts;
 mod support;
 pub mod systemd;
 mod task;
@@ -39,6 +42,7 @@ mod updates;
 
 pub(crate) use self::k3s::RUNNING_CONFIG;
 pub use self::node::{Node, NodeOpenError};
+pub(crate) use self::restarts::UNIT_RESTARTS;
 pub use self::support::random_bytes;
 #[doc(hidden)]
 pub use self::updates::rehearsal::Rehearsal;

@@ -8,6 +8,7 @@ pub mod checkin;
 mod child;
 mod conditions;
 pub mod config;
+mod crashes;
 #[expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,

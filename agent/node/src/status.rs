@@ -7,10 +7,12 @@
 
 mod assessment;
 mod heartbeat;
+mod last_operation;
 mod metrics;
 mod phase;
 mod progress;
 mod restarts;
+mod text;
 mod watchdog;
 mod writer;
 
@@ -31,6 +33,7 @@ use self::assessment::Evidence;
 pub(crate) use self::heartbeat::HEARTBEAT;
 #[doc(hidden)]
 pub use self::heartbeat::Heartbeat;
+use self::last_operation::LastOperation;
 pub(crate) use self::phase::PHASE;
 #[doc(hidden)]
 pub use self::phase::Phase;
@@ -40,9 +43,12 @@ pub(crate) use self::restarts::RESTARTS;
 #[doc(hidden)]
 pub use self::restarts::Restarts;
 pub(crate) use self::watchdog::WATCHDOG_DROP_IN;
+#[doc(hidden)]
+pub use self::writer::StatusWatch;
 pub use self::writer::StatusWriter;
 use crate::conditions::{Condition, Kind, node as kinds};
 use crate::config::Config;
+use crate::crashes::uptime;
 use crate::host::binaries;
 use crate::process_file;
 use crate::records::{self, RecoveredState, RecoveryError};
@@ -102,6 +108,7 @@ pub struct Health {
     stale: bool,
     /// The release keys that the running agent trusts.
     release_keys: Option<Vec<KeyId>>,
+    last_operation: Option<LastOperation>,
     conditions: Vec<Condition>,
     #[serde(skip)]
     pub phase: Option<Phase>,
@@ -235,7 +242,7 @@ impl Health {
             idle_reason: idle_reason.as_deref(),
             is_stopped,
             overdue,
-            is_restarting: Restarts::read(root).are_frequent(heartbeat::uptime()),
+            is_restarting: Restarts::read(root).are_frequent(uptime()),
             phase,
             failure: fs::read_to_string(root.path(FAILURE)).ok(),
             last_report: report,
@@ -279,6 +286,7 @@ impl Health {
             status,
             stale: overdue.is_some(),
             release_keys: progress.release_keys,
+            last_operation: LastOperation::of(&durable),
             conditions,
             phase,
         })

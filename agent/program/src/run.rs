@@ -22,7 +22,7 @@ use agent_node::portal_errors::PortalErrors;
 use agent_node::records::{Records, RecoveredState};
 use agent_node::server_id::Binding;
 use agent_node::state::StateDir;
-use agent_node::status::{Restarts, StatusWriter};
+use agent_node::status::{Restarts, StatusWatch, StatusWriter};
 use agent_node::trust::{self, CaFile};
 use anyhow::Context as _;
 use protocol::dialect::Dialect;
@@ -130,7 +130,7 @@ async fn drive<'a>(
         host: Port(node.clone()),
         store: Port(node.clone()),
         clock: NodeClock::start(),
-        watch: Port(status),
+        watch: StatusWatch::new(status),
     };
     let seed = random_bytes().context("cannot read the system's random source")?;
     let seed = Seed(u64::from_ne_bytes(seed));

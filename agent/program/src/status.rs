@@ -21,18 +21,27 @@ pub(crate) fn read(root: &Root) -> Result<Health, StateError> {
     Health::of(root, build::version(), config)
 }
 
-fn print(status: &Health) -> Result<(), Failure> {
-    let text = serde_json::to_string_pretty(status).context("cannot serialize the status")?;
+fn print(status: &Health, as_text: bool) -> Result<(), Failure> {
+    let text = if as_text {
+        status.to_text()
+    } else {
+        serde_json::to_string_pretty(status).context("cannot serialize the status")?
+    };
     // JSON itself escapes only the ASCII control characters.
     print_line(&escape_controls_in_lines(&text))
 }
 
-pub(crate) fn show(root: &Root) -> Result<(), Failure> {
-    print(&read(root)?)
+pub(crate) fn show(root: &Root, as_text: bool) -> Result<(), Failure> {
+    print(&read(root)?, as_text)
 }
 
 /// Prints the status once the agent is ready or idle, or after `timeout`.
-pub(crate) fn wait(root: &Root, needs_document: bool, timeout: Duration) -> Result<(), Failure> {
+pub(crate) fn wait(
+    root: &Root,
+    needs_document: bool,
+    timeout: Duration,
+    as_text: bool,
+) -> Result<(), Failure> {
     let earlier_sync = read(root)?.status.last_sync;
     runtime()?.block_on(async {
         let (started, mut polls) = (Instant::now(), interval(POLL_INTERVAL));
@@ -48,7 +57,7 @@ pub(crate) fn wait(root: &Root, needs_document: bool, timeout: Duration) -> Resu
                 _ => !needs_document || health.status.last_sync != earlier_sync,
             };
             if is_final || started.elapsed() >= timeout {
-                return print(&health).and(outcome);
+                return print(&health, as_text).and(outcome);
             }
         }
     })

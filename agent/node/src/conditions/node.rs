@@ -10,6 +10,7 @@ pub(crate) const KINDS: &[&Kind] = &[
     &FROZEN,
     &IDLE,
     &RESTARTING,
+    &UNIT_RESTARTING,
     &OPERATION_RUNNING,
     &DISK_FULL,
     &INVALID_CONFIG,
@@ -40,6 +41,7 @@ pub(crate) const KINDS: &[&Kind] = &[
     &SNAPSHOTS_NOT_UPLOADED,
     &SERVER_ID_UNVERIFIED,
     &HOUSEKEEPING_FAILED,
+    &DUTY_FAILING,
     &OTHER_PROBLEM,
     &START_PROBLEM,
     &IMAGE_UNIDENTIFIED,
@@ -83,6 +85,16 @@ pub(crate) const RESTARTING: Kind = Kind {
     alert: Alert::After("PbxAgentRestarting", 5),
     meaning: "The agent crashed or was killed three times within an hour, most recently in the last 30 minutes",
     remedy: "See `journalctl -u pbx-agent`",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const UNIT_RESTARTING: Kind = Kind {
+    code: "unit_restarting",
+    severity: Severity::Critical,
+    has_subjects: true,
+    alert: Alert::After("PbxAgentRestarting", 5),
+    meaning: "systemd restarted k3s three times within an hour, most recently in the last 30 minutes",
+    remedy: "See `journalctl -u k3s`",
     ..Kind::DEFAULT
 };
 
@@ -259,7 +271,7 @@ pub(crate) const ADDON_PENDING: Kind = Kind {
 pub(crate) const CLUSTER_UPKEEP_FAILED: Kind = Kind {
     code: "cluster_upkeep_failed",
     alert: Alert::After("PbxAgentProblems", 45),
-    meaning: "The leader cannot update the `edit` role or retry Helm jobs",
+    meaning: "The leader keeps failing to update the `edit` role or to retry Helm jobs",
     remedy: "See `journalctl -u pbx-agent`",
     ..Kind::DEFAULT
 };
@@ -333,6 +345,15 @@ pub(crate) const HOUSEKEEPING_FAILED: Kind = Kind {
     alert: Alert::After("PbxAgentProblems", 45),
     meaning: "The agent cannot clean up after an operation, or save what the next one needs",
     remedy: "Follow the message",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const DUTY_FAILING: Kind = Kind {
+    code: "duty_failing",
+    has_subjects: true,
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "A recurring duty, such as renewing the leader's Lease, keeps failing or hangs",
+    remedy: "Correct the cause of its last error",
     ..Kind::DEFAULT
 };
 

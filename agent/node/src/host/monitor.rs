@@ -26,7 +26,7 @@ use super::k3s::encryption::{KEY_FILE, KEY_STATE, Keys, stale_key_state};
 use super::k3s::service::Service;
 use super::k3s::supervisor::Supervisor;
 use super::k3s::{DROP_INS, ENCRYPTION, K3sFiles, OUTDATED_TOKEN};
-use super::problems::Problems;
+use super::problems::{HostDuty, Problems};
 use super::support::now;
 use super::task::{TaskError, task_error};
 use crate::conditions::node as kinds;
@@ -83,7 +83,7 @@ pub(super) struct Monitor<'a> {
 
 impl Monitor<'_> {
     /// Updates the node's problems. While a restart is pending, k3s may still follow an earlier schedule.
-    pub(super) async fn update_problems(&self, restart_pending: bool) {
+    pub(super) async fn update_problems(&self, restart_pending: bool, api_is_up: bool) {
         if !self
             .state
             .cycles
@@ -110,11 +110,17 @@ impl Monitor<'_> {
         );
         // While k3s does not respond, the last finding stands.
         match self.has_unstored_key(&settings).await {
-            Ok(is_unstored) => self.problems.set(
-                &kinds::ENCRYPTION_KEY_UNSTORED,
-                "snapshots cannot be restored on another machine",
-                is_unstored.then(|| key_repair(root)),
-            ),
+            Ok(is_unstored) => {
+                self.problems.record(HostDuty::EncryptionKeys, Ok(()));
+                self.problems.set(
+                    &kinds::ENCRYPTION_KEY_UNSTORED,
+                    "snapshots cannot be restored on another machine",
+                    is_unstored.then(|| key_repair(root)),
+                );
+            }
+            Err(TaskError(cause)) if api_is_up => {
+                self.problems.record(HostDuty::EncryptionKeys, Err(cause))
+            }
             Err(TaskError(cause)) => tracing::debug!("cannot check the encryption keys: {cause}"),
         }
         let snapshots = scheduled_snapshots(root, &settings);

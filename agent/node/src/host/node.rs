@@ -24,6 +24,7 @@ use agent_drive::http_portal::Signer;
 use protocol::id::{AgentVersion, ClusterId, NodeName, ServerId};
 use protocol::seal::Sealed;
 use protocol::sign::Signature;
+use tokio::time::Instant;
 
 use super::cluster::Cluster;
 use super::credentials::Credentials;
@@ -77,6 +78,8 @@ struct NodeInner<'a> {
     manifests_rescanned: AtomicBool,
     private_ca: Option<backups::PrivateCa>,
     monitor_state: monitor::MonitorState,
+    /// When this process began the first start of k3s.
+    first_start_at: OnceLock<Instant>,
 }
 
 /// An error from [`Node::open`].
@@ -159,6 +162,7 @@ impl<'a> Node<'a> {
             manifests_rescanned: AtomicBool::new(false),
             private_ca: backups::PrivateCa::of(root, config),
             monitor_state: monitor::MonitorState::default(),
+            first_start_at: OnceLock::new(),
         })))
     }
 

@@ -170,6 +170,8 @@ trait Service {
     #[zbus(property(emits_changed_signal = "false"))]
     fn exec_main_start_timestamp(&self) -> zbus::Result<u64>;
     #[zbus(property(emits_changed_signal = "false"))]
+    fn exec_main_exit_timestamp(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"))]
     fn exec_main_exit_timestamp_monotonic(&self) -> zbus::Result<u64>;
     #[zbus(property(emits_changed_signal = "false"))]
     fn exec_main_code(&self) -> zbus::Result<i32>;
@@ -183,6 +185,8 @@ trait Service {
     fn restart(&self) -> zbus::Result<String>;
     #[zbus(property(emits_changed_signal = "false"), name = "RestartUSec")]
     fn restart_usec(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"), name = "NRestarts")]
+    fn automatic_restarts(&self) -> zbus::Result<u32>;
 }
 
 async fn service<'a>(bus: &zbus::Connection, unit: &str) -> zbus::Result<ServiceProxy<'a>> {
@@ -431,6 +435,23 @@ impl Units {
                 let started = fs::metadata(&path).and_then(|it| it.modified());
                 started.map_err(|error| UnitError::File { path, error })
             }
+        }
+    }
+
+    /// When the process of a failed service exited. `None` if the service has not failed, or its last start ran no process.
+    pub(super) async fn failed_at(&self, unit: &str) -> Result<Option<SystemTime>, UnitError> {
+        let (Self::Systemd(bus), UnitState::Failed) = (self, self.state(unit).await?) else {
+            return Ok(None);
+        };
+        let micros = service(bus, unit).await?.exec_main_exit_timestamp().await?;
+        Ok((micros > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_micros(micros)))
+    }
+
+    /// How often systemd has restarted a service by itself. A requested start or restart is not counted, and resets the number.
+    pub(super) async fn automatic_restarts(&self, unit: &str) -> Result<u32, UnitError> {
+        match self {
+            Self::Systemd(bus) => Ok(service(bus, unit).await?.automatic_restarts().await?),
+            Self::Noted(_) => Ok(0),
         }
     }
 

@@ -132,10 +132,12 @@ impl Evidence<'_> {
         let (mut conditions, k3s, addons) =
             match (&self.host, &self.progress.latest, self.last_report) {
                 (Some(host), Some(latest), _) => {
-                    // Only the leader tries again, and so notices the end of such a failure.
-                    let is_current =
-                        |it: &&Condition| latest.leader || !it.is(&kinds::CLUSTER_UPKEEP_FAILED);
-                    let mut conditions = Vec::from_iter(host.iter().filter(is_current).cloned());
+                    let mut conditions = host.clone();
+                    // The update's own failure is more recent than that of its duty.
+                    let is_new = |duty: &&Condition| {
+                        self.update_failure.is_none() || !duty.is(&kinds::UPDATE_FAILED)
+                    };
+                    conditions.extend(latest.duties.iter().filter(is_new).cloned());
                     conditions.extend(latest.own_problems.iter().map(other));
                     (conditions, &latest.k3s, &latest.addons[..])
                 }

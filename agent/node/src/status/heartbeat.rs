@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use agent_core::limits::Limits;
 use agent_drive::files::Root;
-use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
 use super::watchdog::{self, Watchdog};
+use crate::crashes::uptime;
 use crate::process_file;
 
 pub(crate) const HEARTBEAT: &str = "/run/pbx-agent/heartbeat.json";
@@ -124,13 +124,6 @@ pub(super) fn overdue(root: &Root) -> Option<Duration> {
     uptime()
         .checked_sub(beat.at)
         .filter(|age| *age > beat.stale_after)
-}
-
-/// The same in all processes, and unaffected by changes of the wall clock.
-pub(super) fn uptime() -> Duration {
-    clock_gettime(ClockId::Monotonic)
-        .try_into()
-        .unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The running agent's latest results. A sync report has them one interval later, and never while syncs fail.
 
+use agent_core::internal::pbx::{Duty, FailingDuty};
 use agent_core::journal::Work;
 use agent_core::log_event::LogEvent;
 use agent_core::pbx::durable::Durable;
@@ -7,6 +8,8 @@ use protocol::id::{Generation, KeyId};
 use protocol::pbx::sync::{AddonReport, DocumentReport, DocumentResult, K3sReport, SyncReport};
 use protocol::text::printable;
 use serde::{Deserialize, Serialize};
+
+use crate::conditions::{Condition, node as kinds};
 
 pub(crate) const PROGRESS: &str = "/run/pbx-agent/progress.json";
 
@@ -26,8 +29,11 @@ pub(super) struct Latest {
     pub(super) k3s: K3sReport,
     pub(super) leader: bool,
     pub(super) addons: Vec<AddonReport>,
-    /// The problems that the engine added to those of the host.
+    /// The problems that the engine added to those of the host, except for `duties`.
     pub(super) own_problems: Vec<String>,
+    /// The engine's failing duties.
+    #[serde(default)]
+    pub(super) duties: Vec<Condition>,
 }
 
 impl Latest {
@@ -41,7 +47,18 @@ impl Latest {
             leader: report.leader,
             addons: report.addons.to_vec(),
             own_problems: own_problems.cloned().collect(),
+            duties: Vec::new(),
         }
+    }
+
+    /// Gives one of the report's problems its code and subject.
+    pub(super) fn add_duty(&mut self, FailingDuty { duty, message }: FailingDuty) {
+        self.own_problems.retain(|problem| *problem != message);
+        self.duties.push(match duty {
+            // Alert routes know a failing update by this code.
+            Duty::Update => kinds::UPDATE_FAILED.with(message),
+            _ => kinds::DUTY_FAILING.about(duty.name(), message),
+        });
     }
 }
 

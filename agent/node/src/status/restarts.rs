@@ -6,21 +6,16 @@ use std::time::Duration;
 use agent_drive::files::{Durability, Root, replace};
 use serde::{Deserialize, Serialize};
 
-use super::heartbeat::uptime;
+use crate::crashes::{Crashes, uptime};
 
 pub(crate) const RESTARTS: &str = "/run/pbx-agent/restarts.json";
-
-const CRASHES: usize = 3;
-const CRASHES_WITHIN: Duration = Duration::from_hours(1);
-/// The time without a crash that ends the condition.
-const RECOVERY: Duration = Duration::from_mins(30);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Restarts {
     /// A process has started, and has not ended in an orderly way.
     is_running: bool,
-    /// The uptimes of the latest starts that followed a crash.
-    crashes: Vec<Duration>,
+    /// The starts that followed a crash.
+    crashes: Crashes,
 }
 
 impl Restarts {
@@ -45,19 +40,12 @@ impl Restarts {
 
     fn start(&mut self, now: Duration) {
         if std::mem::replace(&mut self.is_running, true) {
-            self.crashes.push(now);
-            self.crashes
-                .drain(..self.crashes.len().saturating_sub(CRASHES));
+            self.crashes.add(1, now);
         }
     }
 
     pub(super) fn are_frequent(&self, now: Duration) -> bool {
-        match self.crashes[..] {
-            [first, .., last] if self.crashes.len() >= CRASHES => {
-                last.saturating_sub(first) <= CRASHES_WITHIN && now.saturating_sub(last) <= RECOVERY
-            }
-            _ => false,
-        }
+        self.crashes.are_frequent(now)
     }
 
     /// Best effort. A file that cannot be updated is removed, because it would mislead.

@@ -4,6 +4,7 @@ use std::fs;
 use std::mem;
 use std::sync::Arc;
 
+use agent_core::internal::{self, Port};
 use agent_core::journal::Work;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input, Ticket, Wake};
@@ -39,6 +40,10 @@ pub struct StatusWriter {
     host_problems: Vec<String>,
     /// Written after the progress that its response causes, so that `status` never pairs it with an earlier document.
     unwritten_sync: Option<LastSync>,
+    /// The number of the latest report, which may be sent more than once.
+    sequence: u64,
+    /// The parts of that report, until the engine's duties are added to them.
+    unwritten_latest: Option<Latest>,
     is_updating: bool,
     heartbeat: Option<Arc<Heartbeat>>,
 }
@@ -65,6 +70,8 @@ impl StatusWriter {
             progress: Progress::default(),
             host_problems: Vec::new(),
             unwritten_sync: None,
+            sequence: 0,
+            unwritten_latest: None,
             is_updating: false,
             heartbeat: None,
         };
@@ -123,6 +130,14 @@ impl StatusWriter {
     fn clear_failure(&mut self) {
         self.has_failed_step = false;
         let _ = fs::remove_file(self.root.path(FAILURE));
+    }
+
+    fn write_latest(&mut self) {
+        let latest = self.unwritten_latest.take();
+        if latest.is_some() && self.progress.latest != latest {
+            self.progress.latest = latest;
+            process_file::write(&self.root, PROGRESS, &self.progress);
+        }
     }
 
     fn write_sync(&mut self) {
@@ -207,10 +222,8 @@ impl Watch<Agent> for StatusWriter {
                 self.set_waiting(true);
                 if let Request::Sync(report) = &call.request {
                     self.in_flight = Some((*ticket, Arc::clone(report)));
-                    let latest = Some(Latest::of(report, &self.host_problems));
-                    if self.progress.latest != latest {
-                        self.progress.latest = latest;
-                        process_file::write(&self.root, PROGRESS, &self.progress);
+                    if mem::replace(&mut self.sequence, report.sequence) != report.sequence {
+                        self.unwritten_latest = Some(Latest::of(report, &self.host_problems));
                     }
                 }
             }
@@ -254,7 +267,49 @@ impl Watch<Agent> for StatusWriter {
 
     /// By now the engine has logged all consequences of its input.
     fn wake(&mut self, _: Now, _: Option<Wake>) {
+        self.write_latest();
         self.write_sync();
         self.write_phase();
+    }
+}
+
+/// Lets a [`StatusWriter`] watch the current engine. Unlike the released one, that names its failing duties.
+#[derive(Debug)]
+pub struct StatusWatch(Port<StatusWriter>);
+
+impl StatusWatch {
+    pub fn new(writer: StatusWriter) -> Self {
+        Self(Port(writer))
+    }
+
+    fn port(&mut self) -> &mut impl Watch<internal::pbx::Agent> {
+        &mut self.0
+    }
+}
+
+impl Watch<internal::pbx::Agent> for StatusWatch {
+    fn boot(&mut self, now: Now, durable: &Durable) {
+        self.port().boot(now, durable);
+    }
+
+    fn input(&mut self, now: Now, input: &Input<internal::pbx::Agent>) {
+        self.port().input(now, input);
+    }
+
+    fn action(&mut self, now: Now, action: &Action<internal::pbx::Agent>) {
+        self.port().action(now, action);
+    }
+
+    fn machine_settled(&mut self, agent: &internal::pbx::Agent) {
+        let Port(writer) = &mut self.0;
+        if let Some(latest) = &mut writer.unwritten_latest {
+            agent
+                .failing_duties()
+                .for_each(|duty| latest.add_duty(duty));
+        }
+    }
+
+    fn wake(&mut self, now: Now, wake: Option<Wake>) {
+        self.port().wake(now, wake);
     }
 }

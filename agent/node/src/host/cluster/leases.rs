@@ -98,9 +98,9 @@ impl Cluster {
 
     /// Releases the restart Lease if this server holds it. Makes no request if the Lease is known
     /// not to be held.
-    pub(in crate::host) async fn end_restart_turn(&self, node: &NodeName) {
+    pub(in crate::host) async fn end_restart_turn(&self, node: &NodeName) -> Result<()> {
         if !self.may_hold_restart_lease.swap(false, Relaxed) {
-            return;
+            return Ok(());
         }
         let released = with_probe_timeout(async {
             if let Some(lease) = self.read_lease(RESTART).await?
@@ -114,6 +114,7 @@ impl Cluster {
         .await;
         self.may_hold_restart_lease
             .fetch_or(released.is_err(), Relaxed);
+        released
     }
 
     async fn read_lease(&self, name: &str) -> Result<Option<lease::Lease>> {

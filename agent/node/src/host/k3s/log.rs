@@ -8,6 +8,7 @@ use agent_drive::files::Root;
 use jiff::{SignedDuration, Timestamp};
 use protocol::pbx::enroll::EnrollResponse;
 use protocol::pbx::sync::DesiredState;
+use protocol::text::escape_controls;
 use tokio::process::Command;
 
 use super::files::{self, K3sFiles, Token};
@@ -21,7 +22,10 @@ use crate::{child, records};
 pub(in crate::host) const RECENT: SignedDuration = SignedDuration::from_mins(2);
 pub(in crate::host) const JOURNALCTL: &str = "/usr/bin/journalctl";
 /// How long journald may take to store a line.
-pub(super) const JOURNAL_DELAY: Duration = Duration::from_secs(1);
+pub(in crate::host) const JOURNAL_DELAY: Duration = Duration::from_secs(1);
+
+/// How the lines begin with which systemd announces a start.
+const START_LINES: [&str; 2] = ["Starting ", "Started "];
 
 pub(in crate::host) struct K3sLog<'a> {
     pub(in crate::host) root: &'a Root,
@@ -62,7 +66,15 @@ impl K3sLog<'_> {
     pub(in crate::host) async fn exit_reason(&self, since: Timestamp) -> Option<String> {
         let log = log_since(self.root, since).await?;
         let reason = latest_exit(&log, || self.redactor())?;
-        Some(format!("{reason:.500}"))
+        Some(escape_controls(&format!("{reason:.500}")))
+    }
+
+    /// The last error that k3s has logged since `since`, for a k3s that neither exits nor comes up.
+    pub(in crate::host) async fn last_error(&self, since: Timestamp) -> Option<String> {
+        let log = log_since(self.root, since).await?;
+        let error = log.lines().rev().find_map(error_message)?;
+        let error = printable(error, &self.redactor());
+        Some(escape_controls(&format!("{error:.500}")))
     }
 
     /// The cause that the server logged for an error of which its command line shows only an ID.
@@ -131,12 +143,24 @@ fn latest_exit(log: &str, redactor: impl FnOnce() -> Redactor) -> Option<String>
             Vec::from_iter(reason.split('"').map(|it| it.trim_end_matches('\\'))).join("\""),
         );
     }
-    let (before, exit) = log.rsplit_once("Main process exited, ")?;
+    // A control process is a command such as `ExecStartPre`.
+    let (before, exit) = log
+        .rsplit_once("Main process exited, ")
+        .or_else(|| log.rsplit_once("Control process exited, "))?;
     let status = exit.lines().next()?;
-    Some(match before.lines().rev().find_map(error_message) {
-        Some(error) => format!(
-            "{status}; its last error was {}",
-            printable(error, &redactor())
+    if let Some(error) = before.lines().rev().find_map(error_message) {
+        let error = printable(error, &redactor());
+        return Some(format!("{status}; its last error was {error}"));
+    }
+    // A wrapper script, the dynamic linker and systemd's own `exec` report in no known format. A signal can follow any line.
+    let (earlier_lines, _) = before.rsplit_once('\n').unwrap_or_default();
+    let last_line = earlier_lines.lines().next_back().filter(|line| {
+        status.starts_with("code=exited") && !START_LINES.iter().any(|it| line.starts_with(it))
+    });
+    Some(match last_line {
+        Some(line) => format!(
+            "{status}; its last line was {}",
+            printable(line, &redactor())
         ),
         None => status.to_owned(),
     })
@@ -201,6 +225,24 @@ mod tests {
         let unknown_secret = describe(&format!("panic: the token is tuna\n{exit}"));
         assert!(!unknown_secret.unwrap().contains("tuna"));
         assert_eq!(describe(exit).unwrap(), "code=exited, status=1/FAILURE");
+    }
+
+    #[test]
+    fn exit_without_a_known_format_is_described_by_its_last_line() {
+        let status = "code=exited, status=203/EXEC";
+        let describe = |line: &str, status: &str| {
+            let log = format!(
+                "Starting k3s.service...\n{line}k3s.service: Main process exited, {status}\n"
+            );
+            latest_exit(&log, || Redactor::new(["swordfish"])).unwrap()
+        };
+        assert_eq!(
+            describe("cannot open swordfish\n", status),
+            format!("{status}; its last line was cannot open [redacted]")
+        );
+        assert_eq!(describe("", status), status);
+        let killed = "code=killed, status=9/KILL";
+        assert_eq!(describe("all is well\n", killed), killed);
     }
 
     #[test]

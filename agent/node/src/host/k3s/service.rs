@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use agent_core::internal::checkin::Activity;
+use agent_core::internal::checkin::{Activity, Enablement};
 use agent_core::internal::pbx::TaskOutput;
 use agent_drive::crash_point;
+use jiff::Timestamp;
 use protocol::id::NodeName;
 use protocol::pbx::sync::UnitState;
 use serde_json::Value;
@@ -22,10 +23,10 @@ use crate::host::systemd::{UnitError, Units};
 use crate::host::task::{LogSink, TaskError, task_error};
 
 pub(in crate::host) const RESTART_DEFERRED: &str = "the k3s restart is waiting";
-const API_POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(in crate::host) const API_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After this long the agent stops waiting and lets systemd finish the restart, so that a hung k3s
 /// cannot block a restore.
-const RESTART_WAIT: Duration = Duration::from_secs(15);
+pub(in crate::host) const RESTART_WAIT: Duration = Duration::from_secs(15);
 
 pub(in crate::host) struct Service<'a> {
     pub(in crate::host) name: &'a NodeName,
@@ -38,11 +39,20 @@ pub(in crate::host) struct Service<'a> {
 
 impl Service<'_> {
     pub(in crate::host) async fn start_k3s(&self) -> Result<(), TaskError> {
+        self.enable_k3s().await?;
+        self.start_enabled_k3s().await
+    }
+
+    pub(in crate::host) async fn enable_k3s(&self) -> Result<(), TaskError> {
         if !self.k3s.is_configured() {
             return Err(task_error("k3s is not configured yet"));
         }
         self.units.enable(files::UNIT).await?;
         crash_point!("k3s.enabled");
+        Ok(())
+    }
+
+    pub(in crate::host) async fn start_enabled_k3s(&self) -> Result<(), TaskError> {
         self.with_exit_reason(self.units.start(files::UNIT)).await?;
         crash_point!("k3s.started");
         Ok(())
@@ -70,11 +80,26 @@ impl Service<'_> {
         let Err(error) = job.await else { return Ok(()) };
         if matches!(error, UnitError::Job { .. }) {
             wait(JOURNAL_DELAY).await;
-            if let Some(reason) = self.k3s_log.exit_reason(since).await {
+            let reason = match self.k3s_log.exit_reason(since).await {
+                Some(reason) => Some(reason),
+                // At its start limit, systemd rejects the job without running k3s again.
+                None => self.final_exit_reason().await,
+            };
+            if let Some(reason) = reason {
                 return Err(TaskError(format!("k3s failed to start: {reason}")));
             }
         }
         Err(error.into())
+    }
+
+    /// The reason for the exit after which the unit has stayed failed, however long ago.
+    pub(in crate::host) async fn final_exit_reason(&self) -> Option<String> {
+        let exited_at = self.units.failed_at(files::UNIT).await.ok()??;
+        let since = Timestamp::try_from(exited_at)
+            .ok()?
+            .checked_sub(RECENT)
+            .ok()?;
+        self.k3s_log.exit_reason(since).await
     }
 
     /// The settings that k3s would start with, from its files and its unit's command line.
@@ -144,12 +169,27 @@ impl Service<'_> {
 
     /// Only meaningful outside a restore, a rejoin and their undo, in which the agent stops and disables k3s itself.
     pub(in crate::host) async fn suspension(&self) -> Result<Option<Suspension>, UnitError> {
+        let (activity, enablement) = self.activity().await?;
+        Ok(Suspension::of(activity, enablement))
+    }
+
+    /// Like [`Self::suspension`], for an enrollment, whose enabled unit may still await its start.
+    pub(in crate::host) async fn suspension_since_enabling(
+        &self,
+    ) -> Result<Option<Suspension>, UnitError> {
+        Ok(match self.activity().await? {
+            (Activity::NeverStarted, Enablement::Enabled) => None,
+            (activity, enablement) => Suspension::of(activity, enablement),
+        })
+    }
+
+    async fn activity(&self) -> Result<(Activity, Enablement), UnitError> {
         let (mut activity, enablement) = self.units.activity(files::UNIT).await?;
         // Without a quorum, k3s never finishes starting, and a stop then can end as a failure.
         if activity == Activity::Failed && self.units.was_kept_from_restarting(files::UNIT).await? {
             activity = Activity::Stopped;
         }
-        Ok(Suspension::of(activity, enablement))
+        Ok((activity, enablement))
     }
 
     /// Call it only while k3s runs.

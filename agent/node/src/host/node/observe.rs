@@ -7,6 +7,7 @@ use super::{Node, NodeInner};
 use crate::conditions::{Condition, node as kinds};
 use crate::host::k3s;
 use crate::host::k3s::service::RESTART_DEFERRED;
+use crate::host::problems::HostDuty;
 use crate::host::task::TaskError;
 use crate::host::updates::slots;
 use crate::process_file;
@@ -36,10 +37,17 @@ impl Node<'_> {
             // Check again: during the request, the drop-ins may have changed and the restart Lease
             // may have been taken.
             (UnitState::Active, Ok(_)) if !k3s.needs_restart(invocation.as_deref()) => {
-                cluster.end_restart_turn(&self.0.name).await;
+                let released = cluster.end_restart_turn(&self.0.name).await;
+                self.0
+                    .problems
+                    .record(HostDuty::RestartLease, released.map_err(|it| it.summary()));
             }
             (UnitState::Activating | UnitState::Failed, _) => {
-                let reason = self.k3s_log().recent_exit_reason().await;
+                // A unit that stays failed logs nothing more.
+                let reason = match self.k3s_log().recent_exit_reason().await {
+                    None => self.service().final_exit_reason().await,
+                    recent => recent,
+                };
                 let message = reason.map(|reason| format!("k3s fails to start: {reason}"));
                 conditions.extend(message.map(|message| kinds::K3S_DOWN.with(message)));
             }
@@ -64,7 +72,10 @@ impl Node<'_> {
                 .problems
                 .set(&kinds::RESTART_WAITING, RESTART_DEFERRED, None);
         }
-        self.monitor().update_problems(restart_pending).await;
+        conditions.extend(self.restart_counter().check().await);
+        self.monitor()
+            .update_problems(restart_pending, version.is_some())
+            .await;
         if version.is_some() {
             cluster.watch_new_helm_jobs().await;
             self.verification().watch_cluster().await;

@@ -5,6 +5,7 @@ use crate::host::backups::Backups;
 use crate::host::bucket::Buckets;
 use crate::host::diagnose::Diagnostics;
 use crate::host::drain::Drain;
+use crate::host::first_start::FirstStart;
 use crate::host::k3s::log::K3sLog;
 use crate::host::k3s::service::Service;
 use crate::host::k3s::setup::Setup;
@@ -18,6 +19,7 @@ use crate::host::recovery::restore::Restore;
 use crate::host::recovery::saved_nodes::SavedNodes;
 use crate::host::recovery::undo::Undo;
 use crate::host::recovery::verification::Verification;
+use crate::host::restarts::RestartCounter;
 use crate::host::updates::upgrade::Upgrade;
 
 impl Node<'_> {
@@ -54,6 +56,27 @@ impl Node<'_> {
             k3s: &self.0.k3s,
             datastore: &self.0.datastore,
             service: self.service(),
+        }
+    }
+
+    pub(super) fn first_start(&self) -> FirstStart<'_> {
+        FirstStart {
+            state_dir: self.0.state_dir,
+            began_at: &self.0.first_start_at,
+            datastore: &self.0.datastore,
+            service: self.service(),
+            checkpoints: self.checkpoints(),
+        }
+    }
+
+    pub(super) fn restart_counter(&self) -> RestartCounter<'_> {
+        RestartCounter {
+            root: &self.0.root,
+            problems: &self.0.problems,
+            units: &self.0.units,
+            datastore: &self.0.datastore,
+            k3s_log: self.k3s_log(),
+            checkpoints: self.checkpoints(),
         }
     }
 

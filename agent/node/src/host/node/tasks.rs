@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use agent_core::internal::pbx::{Task, TaskOutput};
-use agent_core::journal::Recorded;
+use agent_core::journal::{Recorded, Work};
 use agent_core::machine::Evidence;
 use agent_core::pbx::k3s::{Value, secrets};
 use agent_core::pbx::task::{Secrets, StopReason};
@@ -16,9 +16,9 @@ use protocol::pbx::operation::DrainOptions;
 use protocol::seal::{Sealed, seal};
 
 use super::{Node, NodeInner};
-use crate::conditions::node as kinds;
 use crate::config;
 use crate::host::credentials::SecretSource as _;
+use crate::host::problems::HostDuty;
 use crate::host::recovery::fence::FENCED;
 use crate::host::support::{secure_rng, wait};
 use crate::host::task::{LogSink, TaskError, file_error, operation, task_error};
@@ -41,8 +41,11 @@ impl Node<'_> {
             k3s,
             slots,
             cluster,
+            problems,
             ..
         } = &*self.0;
+        let is_enrolling = matches!(task.record().work, Work::Enrollment { .. });
+        let attempt = task.record().attempt;
         if let Ok(operation) = operation(task)
             && !matches!(
                 **task,
@@ -55,6 +58,8 @@ impl Node<'_> {
             Task::CheckK3s => return self.verification().check_k3s(operation(task)?).await,
             Task::StartK3sAgain => return self.verification().start_k3s_again(log_line).await,
             Task::CommitDatastore => {
+                // The restarts so far belong to the operation, which no observation may have seen.
+                self.restart_counter().check().await;
                 return self
                     .verification()
                     .commit_and_report(operation(task)?)
@@ -103,11 +108,19 @@ impl Node<'_> {
                         Err(_) => Ok(TaskOutput::Fenced),
                     };
                 }
-                self.service().start_k3s().await?;
+                if is_enrolling {
+                    self.first_start().start(attempt).await?;
+                } else {
+                    self.service().start_k3s().await?;
+                }
             }
             Task::RestartK3s => return self.restart_k3s().await,
             Task::WaitApi => {
-                self.service().wait_for_api(log_line).await;
+                if is_enrolling {
+                    self.first_start().wait_for_api(attempt).await?;
+                } else {
+                    self.service().wait_for_api(log_line).await;
+                }
                 self.checkpoints().note_running_config().await?;
                 k3s.end_join(self.service().k3s_invocation().await?.as_deref())?;
                 // A released engine does not verify a restore or a rejoin any further.
@@ -121,20 +134,14 @@ impl Node<'_> {
                     .await?;
             }
             Task::WriteSecrets(Secrets::Document(secrets)) => {
-                self.write_secrets(secrets, false).await?;
-                // A maintenance failure is reported, but must not block the add-ons.
-                let failure = cluster.reconcile_editors().await.err();
-                self.0.problems.set(
-                    &kinds::CLUSTER_UPKEEP_FAILED,
-                    "cannot update the edit role",
-                    failure.map(|it| it.summary()),
-                );
-                let failure = cluster.supervise_helm_jobs().await.err();
-                self.0.problems.set(
-                    &kinds::CLUSTER_UPKEEP_FAILED,
-                    "cannot retry Helm jobs",
-                    failure.map(|it| it.summary()),
-                );
+                self.write_secrets(secrets, is_enrolling).await?;
+                // The upkeep is the leader's. A failure is reported, but must not block the add-ons.
+                if !is_enrolling {
+                    let result = cluster.reconcile_editors().await;
+                    problems.record(HostDuty::EditRole, result.map_err(|it| it.summary()));
+                    let result = cluster.supervise_helm_jobs().await;
+                    problems.record(HostDuty::HelmJobs, result.map_err(|it| it.summary()));
+                }
             }
             Task::WriteDropIns(drop_ins) => {
                 k3s.write_drop_ins(drop_ins, self.service().k3s_invocation().await?.as_deref())?;
@@ -176,12 +183,7 @@ impl Node<'_> {
             Task::LookAtAddons(query) => return Ok(cluster.inspect_addons(query).await?),
             Task::CheckCharts { charts, query } => {
                 let (addons, supervision) = cluster.check_charts(charts, query).await?;
-                let failure = supervision.err().map(|it| it.summary());
-                self.0.problems.set(
-                    &kinds::CLUSTER_UPKEEP_FAILED,
-                    "cannot retry Helm jobs",
-                    failure,
-                );
+                problems.record(HostDuty::HelmJobs, supervision.map_err(|it| it.summary()));
                 return Ok(TaskOutput::AddonsSeen(Box::new(addons)));
             }
             Task::ApplyAddon { objects, .. } => {

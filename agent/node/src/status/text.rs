@@ -1,0 +1,71 @@
+//! The summary that `status --text` prints. Programs read the JSON instead.
+
+use std::fmt::Display;
+
+use protocol::text::printable;
+
+use super::Health;
+
+impl Health {
+    /// A line for each of the main fields, and one for each condition and its remedy.
+    pub fn to_text(&self) -> String {
+        let status = &self.status;
+        let document = status.document.as_ref().map(|document| {
+            let summary = format!(
+                "generation {}: {}",
+                document.seen_generation, document.result
+            );
+            with_message(summary, document.message.as_deref())
+        });
+        let running = status.operation.as_ref().and_then(|operation| {
+            Some(format!(
+                "{} ({}) at step {}",
+                operation.id, operation.kind, operation.step?
+            ))
+        });
+        let last_operation = self.last_operation.as_ref().map(|last| {
+            let summary = format!(
+                "{} ({}) {} at {}",
+                last.id, last.kind, last.state, last.ended_at
+            );
+            with_message(summary, last.message.as_deref())
+        });
+        let mut lines = vec![
+            line("version", Some(&status.version)),
+            line("node", status.node_name.as_ref()),
+            line("enrolled", Some(yes_or_no(status.enrolled))),
+            line("ready", Some(yes_or_no(self.is_ready()))),
+            line("leader", Some(yes_or_no(status.leader))),
+            line("last sync", status.last_sync),
+            line("document", document),
+            line("update", status.update.as_ref()),
+            line("operation", running),
+            line("last operation", last_operation),
+        ];
+        for condition in &self.conditions {
+            lines.push(line("condition", Some(&condition.message)));
+            lines.extend(
+                condition
+                    .remedy()
+                    .map(|remedy| line("  remedy", Some(remedy))),
+            );
+        }
+        lines.join("\n")
+    }
+}
+
+fn line(label: &str, value: Option<impl Display>) -> String {
+    let value = value.map_or_else(|| "none".to_owned(), |value| printable(&value.to_string()));
+    format!("{label:<16}{value}")
+}
+
+fn with_message(summary: String, message: Option<&str>) -> String {
+    match message {
+        Some(message) => format!("{summary}: {message}"),
+        None => summary,
+    }
+}
+
+fn yes_or_no(value: bool) -> &'static str {
+    if value { "yes" } else { "no" }
+}
