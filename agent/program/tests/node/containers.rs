@@ -3,6 +3,7 @@
 //!
 //! The test process serves the portal and the other APIs at the container's gateway address.
 
+mod failing_k3s;
 mod watchdog;
 
 use std::collections::BTreeSet;
@@ -41,6 +42,11 @@ fn node_image() -> String {
 impl Node {
     /// Starts a node with the agent installed and its unit enabled.
     fn new() -> Self {
+        Self::with(|_| {})
+    }
+
+    /// Like [`Node::new`], after `prepare` has changed the node's files.
+    fn with(prepare: impl FnOnce(&Lab)) -> Self {
         let container = Container::start(&node_image(), &[]);
         let lab = Lab::secured(container.gateway());
         let unit = include_str!("../../../packaging/pbx-agent.service");
@@ -50,6 +56,7 @@ impl Node {
         lab.kubernetes.booted(NODE, "first");
         let binary = lab.agent_script(CONTAINER_BINARY, TIME_SCALE, "1.4.0", "");
         lab.write_executable("var/lib/pbx-agent/bin/pbx-agent", &binary);
+        prepare(&lab);
 
         let node = Self { container, lab };
         node.wait_until("systemd is up", |node| node.is_up());
