@@ -5,12 +5,17 @@ use std::fmt::Display;
 use protocol::text::printable;
 
 use super::Health;
+use crate::conditions::node::KINDS;
 
 impl Health {
     /// A line for each of the main fields, and one for each condition and its remedy.
     pub fn to_text(&self) -> String {
         let status = &self.status;
-        let document = status.document.as_ref().map(|document| {
+        let received = status
+            .document
+            .as_ref()
+            .filter(|it| it.seen_generation.0 > 0 || it.message.is_some());
+        let document = received.map(|document| {
             let summary = format!(
                 "generation {}: {}",
                 document.seen_generation, document.result
@@ -43,7 +48,12 @@ impl Health {
             line("last operation", last_operation),
         ];
         for condition in &self.conditions {
-            lines.push(line("condition", Some(&condition.message)));
+            let kind = KINDS.iter().find(|kind| condition.is(kind));
+            let code = kind.map_or("unknown", |kind| kind.code);
+            // Some problems begin with their code, for the portal.
+            let prefix = format!("{code}: ");
+            let message = condition.message.trim_start_matches(&prefix);
+            lines.push(line("condition", Some(format!("{prefix}{message}"))));
             lines.extend(
                 condition
                     .remedy()

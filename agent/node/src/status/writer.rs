@@ -133,11 +133,21 @@ impl StatusWriter {
     }
 
     fn write_latest(&mut self) {
-        let latest = self.unwritten_latest.take();
-        if latest.is_some() && self.progress.latest != latest {
-            self.progress.latest = latest;
-            process_file::write(&self.root, PROGRESS, &self.progress);
+        let Some(latest) = self.unwritten_latest.take() else {
+            return;
+        };
+        let previous = self.progress.latest.as_ref();
+        if previous == Some(&latest) {
+            return;
         }
+        // The engine has no log event for a duty, and does not log a failed request for the Lease.
+        for duty in &latest.duties {
+            if previous.is_none_or(|previous| !previous.duties.contains(duty)) {
+                tracing::warn!("{}", duty.message);
+            }
+        }
+        self.progress.latest = Some(latest);
+        process_file::write(&self.root, PROGRESS, &self.progress);
     }
 
     fn write_sync(&mut self) {

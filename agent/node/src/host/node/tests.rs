@@ -3,6 +3,7 @@
 #[path = "../../../../../loadgen/base/src/process/host/etcd_snapshot.rs"]
 pub(in crate::host) mod etcd_snapshot;
 mod fence;
+mod first_start;
 #[path = "../../../../../e2e/k3s_server.rs"]
 mod k3s_server;
 mod rejoin;
