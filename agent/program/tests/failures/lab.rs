@@ -193,15 +193,13 @@ impl Lab {
                 && !report.restart_pending
                 && report.problems.is_empty()
         };
-        let agents = 0..self.simulation.agent_count();
+        let mut agents = 0..self.simulation.agent_count();
         let has_leader = agents
             .clone()
             .any(|agent| self.report_of(agent).is_some_and(|it| it.leader));
         has_leader
             && self.simulation.durable(AGENT).update.is_none()
-            && agents
-                .into_iter()
-                .all(|agent| self.report_of(agent).is_some_and(is_settled))
+            && agents.all(|agent| self.report_of(agent).is_some_and(is_settled))
     }
 
     #[track_caller]
