@@ -19,6 +19,7 @@ mod managed;
 mod nodes;
 mod platform;
 mod retry;
+mod revocation;
 mod saved_node;
 mod secret_values;
 
@@ -45,6 +46,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(super) use self::drain::{Obstacles, Pods};
+pub(super) use self::nodes::NodeSighting;
+pub(super) use self::revocation::AccountSet;
 pub(super) use self::saved_node::SavedNode;
 use super::download::error_chain;
 
@@ -56,6 +59,8 @@ const NAMESPACE: &str = "pbx-system";
 const KUBE_SYSTEM: &str = "kube-system";
 /// Timeout of the requests that a sync waits for.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout of a deletion that must not hold up others. The API server waits up to 30 s for a webhook.
+pub(super) const ADMISSION_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// The API of a k3s server.
 pub(super) struct Cluster {
@@ -92,6 +97,10 @@ pub(super) enum ApiError {
     MissingCrd(String),
     #[error("API discovery fails for {0}; see `kubectl get apiservices`")]
     Undiscovered(String),
+    #[error("the Kubernetes API did not respond in {0:?}")]
+    NoResponse(Duration),
+    #[error("cannot delete {objects}: {cause}")]
+    Undeleted { objects: String, cause: String },
     #[error("cannot list {resource}: {cause}")]
     Unlisted { resource: String, cause: String },
     #[error(

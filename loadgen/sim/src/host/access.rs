@@ -17,6 +17,7 @@ impl SimHost {
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
         effects.next()?;
+        self.cluster().delete_restored_accounts();
         self.cluster().ensure_account(account)?;
         Ok(TaskOutput::Plain)
     }

@@ -117,6 +117,14 @@ impl SimHost {
         Ok(TaskOutput::Plain)
     }
 
+    /// Only a cluster that has been restored has anything to do here.
+    pub(super) fn clean_up_after_restore(&mut self, now: Monotonic) {
+        let mut cluster = self.cluster();
+        if cluster.is_served_by(&self.server.node) && !self.is_replacing_datastore() {
+            cluster.continue_restore_cleanup(now);
+        }
+    }
+
     pub(super) fn list_bucket(&mut self, s3: &S3Access) -> Result<TaskOutput, TaskError> {
         s3_endpoint(&s3.endpoint)?;
         let key = self.open_one(&s3.access_key);

@@ -1,7 +1,7 @@
 //! `cluster.restore`: restores the cluster from a snapshot (OP-2, OP-4), and deletes the issued accounts in it.
 //!
 //! A snapshot brings back accounts that were revoked since, and no server knows the revocations of all others. So all issued accounts
-//! go. Their tokens last a day at most, and can be issued again.
+//! go. Their tokens last a day at most, and can be issued again. The host goes on with whatever the operation cannot delete (OP-16).
 
 use protocol::internal::{OperationResult, Params};
 use protocol::pbx::operation::{
@@ -45,12 +45,39 @@ pub(super) fn next_action(
         Step::WaitApi => Task::WaitApi,
         // Delete restored accounts first, because their revoked tokens work until then.
         Step::ForgetStaleNodes => {
-            revocation_task(durable, data).unwrap_or(Task::ForgetStaleNodes {
-                grace_ms: limits.restore_grace_ms,
-            })
+            revocation_task(durable, data).unwrap_or_else(|| node_task(limits))
         }
         _ => return None,
     }))
+}
+
+pub(in crate::pbx) fn node_task(limits: &Limits) -> Task {
+    Task::ForgetStaleNodes {
+        grace_ms: limits.restore_grace_ms,
+    }
+}
+
+pub(in crate::pbx) fn has_forgotten_nodes(data: &StepData) -> bool {
+    matches!(
+        data,
+        StepData::ClusterRestore {
+            forgotten_nodes: Some(_),
+            ..
+        }
+    )
+}
+
+/// The message of a failure after the commit, which must not read as if the restore should be repeated.
+pub(in crate::pbx) fn cleanup_failure(durable: &Durable, data: &StepData, cause: &str) -> String {
+    let access = if revocation_task(durable, data).is_some() {
+        ", so revoked access may still work"
+    } else {
+        ""
+    };
+    format!(
+        "the data was restored, but the cleanup is incomplete{access}; the agent keeps trying, and reports a problem until it is \
+         done: {cause}"
+    )
 }
 
 /// The next task towards deleting the issued accounts in the restored data.
@@ -80,7 +107,7 @@ pub(super) fn handle_output(
     else {
         return Err(unexpected_output(&output));
     };
-    match (step, revoked, output) {
+    let progress = match (step, revoked, output) {
         (Step::WaitApi | Step::ForgetStaleNodes, revoked, TaskOutput::Accounts(accounts)) => {
             let mut names = match revoked.take() {
                 Some(RestoredAccounts::Found(names) | RestoredAccounts::Deleted(names)) => names,
@@ -109,10 +136,17 @@ pub(super) fn handle_output(
         ) => Ok(Progress::Complete),
         (Step::ForgetStaleNodes, _, TaskOutput::NodesForgotten(nodes)) => {
             *forgotten_nodes = Some(nodes);
-            Ok(Progress::Complete)
+            Ok(Progress::Continue)
         }
         (_, _, output) => Err(unexpected_output(&output)),
-    }
+    }?;
+    // The Nodes go first if the accounts could not be deleted before.
+    let is_clean = has_forgotten_nodes(data) && revocation_task(durable, data).is_none();
+    Ok(if is_clean {
+        Progress::Complete
+    } else {
+        progress
+    })
 }
 
 pub(super) fn result(

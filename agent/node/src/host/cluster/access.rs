@@ -13,7 +13,7 @@ use protocol::seal::Secret;
 use protocol::time::Timestamp;
 use serde_json::json;
 
-use super::{ApiError, Cluster, NAMESPACE, Result, named, post_params, uid};
+use super::{AccountSet, ApiError, Cluster, NAMESPACE, Result, named, post_params, uid};
 
 pub(super) const LABEL: &str = "pbx.io/access";
 /// When access was requested, in Unix milliseconds. After a restore, agents up to 0.4.0 compare it with their revocations.
@@ -27,8 +27,12 @@ pub(in crate::host) struct Token {
 }
 
 impl Cluster {
-    /// Creates an account unless it exists, and binds it to its role.
-    pub(in crate::host) async fn ensure_account(&self, account: &Account) -> Result<()> {
+    /// Creates an account unless it exists, and binds it to its role. The `restored` accounts get no bindings.
+    pub(in crate::host) async fn ensure_account(
+        &self,
+        account: &Account,
+        restored: &AccountSet,
+    ) -> Result<()> {
         let name = account.name.to_string();
         self.ensure_namespace().await?;
         let api = self.namespaced(NAMESPACE).await?;
@@ -47,7 +51,7 @@ impl Cluster {
         match account.name.role {
             Role::Admin => self.bind_cluster_wide(&name, "cluster-admin").await?,
             Role::View => self.bind_cluster_wide(&name, "view").await?,
-            Role::Edit => self.reconcile_editors().await?,
+            Role::Edit => self.reconcile_editors(restored).await?,
         }
         crash_point!("access.bound");
         Ok(())
@@ -144,7 +148,7 @@ impl Cluster {
     }
 
     /// The accounts that agents have issued.
-    pub(in crate::host) async fn accounts(&self) -> Result<Vec<Account>> {
+    async fn accounts(&self) -> Result<Vec<Account>> {
         let accounts = self
             .list::<ServiceAccount>(&self.namespaced(NAMESPACE).await?, "")
             .await?;
@@ -187,23 +191,6 @@ impl Cluster {
             }
         }
         Ok(accounts)
-    }
-
-    /// Deletes an account, which invalidates its tokens, and then its bindings.
-    pub(in crate::host) async fn delete_account(&self, account: &AccountName) -> Result<()> {
-        let name = account.to_string();
-        let accounts = self.namespaced::<ServiceAccount>(NAMESPACE).await?;
-        if let Some(existing) = self.find(&accounts, &name).await? {
-            self.delete(&accounts, &name, &uid(&existing)).await?;
-        }
-        crash_point!("access.deleted");
-        let bindings = self.all::<ClusterRoleBinding>().await?;
-        if let Some(existing) = self.find(&bindings, &name).await? {
-            self.delete(&bindings, &name, &uid(&existing)).await?;
-        }
-        self.unbind_editors(|_, account| account == name)
-            .await
-            .map(drop)
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use agent_core::pbx::task::AccountName;
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use k8s_openapi::api::rbac::v1::{
     ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject,
 };
@@ -15,19 +15,20 @@ use kube::ResourceExt as _;
 use protocol::pbx::operation;
 
 use super::access::{LABEL, cluster_role, labelled, subject};
-use super::{ApiError, Cluster, KUBE_SYSTEM, NAMESPACE, Result, uid};
+use super::{AccountSet, ApiError, Cluster, KUBE_SYSTEM, NAMESPACE, Result, uid};
 
 impl Cluster {
-    /// Brings the bindings of all `edit` accounts up to date.
-    pub(in crate::host) async fn reconcile_editors(&self) -> Result<()> {
-        let accounts = self
-            .accounts()
-            .await?
-            .into_iter()
-            .map(|account| account.name);
+    /// Brings the bindings of the `edit` accounts up to date. The `restored` ones get none, because they are to be deleted.
+    pub(in crate::host) async fn reconcile_editors(&self, restored: &AccountSet) -> Result<()> {
+        let api = self.namespaced::<ServiceAccount>(NAMESPACE).await?;
+        let accounts = self.list_metadata(&api, "").await?;
         let editors: Vec<String> = accounts
-            .filter(|it| it.role == operation::Role::Edit)
-            .map(|it| it.to_string())
+            .into_iter()
+            .filter_map(|account| {
+                let name = account.name?;
+                let is_editor = AccountName::read(&name)?.role == operation::Role::Edit;
+                (is_editor && !restored.includes(&name, account.uid.as_deref())).then_some(name)
+            })
             .collect();
         if editors.is_empty() {
             return Ok(());
@@ -43,9 +44,7 @@ impl Cluster {
             bindings: self.list(&self.all().await?, "").await?,
         }
         .withheld_namespaces();
-        let bound = self
-            .unbind_editors(|namespace, _| withheld.contains(namespace))
-            .await?;
+        let bound = self.unbind_editors(&withheld).await?;
         let active = namespaces
             .iter()
             .filter(|it| it.metadata.deletion_timestamp.is_none())
@@ -76,15 +75,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Deletes the agents' RoleBindings that match by namespace and account. Returns the others.
-    pub(super) async fn unbind_editors(
+    /// Deletes the agents' RoleBindings in these namespaces. Returns the others.
+    async fn unbind_editors(
         &self,
-        matches: impl Fn(&str, &str) -> bool,
+        namespaces: &BTreeSet<String>,
     ) -> Result<BTreeSet<(String, String)>> {
         let mut remaining = BTreeSet::new();
         for binding in self.list::<RoleBinding>(&self.all().await?, LABEL).await? {
             let (namespace, name) = (binding.namespace().unwrap_or_default(), binding.name_any());
-            if AccountName::read(&name).is_some() && matches(&namespace, &name) {
+            if AccountName::read(&name).is_some() && namespaces.contains(&namespace) {
                 self.delete::<RoleBinding>(
                     &self.namespaced(&namespace).await?,
                     &name,

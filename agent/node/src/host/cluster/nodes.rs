@@ -1,6 +1,7 @@
 //! Cluster membership: other servers, dead Nodes and etcd members (OP-4, OP-12).
 //!
-//! Liveness is read from the kubelet's Lease. A Node's conditions lag behind it, and after a restore they are the snapshot's.
+//! A kubelet is alive if it renews its Lease or posts its status. The status itself lags behind, and after a restore it is the
+//! snapshot's.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::ResourceExt as _;
 use kube::api::{Patch, PatchParams};
 use protocol::id::NodeName;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{ApiError, Cluster, FIELD_MANAGER, Result, uid};
@@ -22,6 +24,17 @@ use crate::host::support::wait;
 const MEMBER: &str = "etcd.k3s.cattle.io/node-name";
 const REMOVED: &str = "etcd.k3s.cattle.io/removed-node-name";
 const REMOVAL_SECONDS_MAX: u32 = 90;
+
+/// A Node and the last reports of its kubelet. Two equal sightings mean that the kubelet was silent in between.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::host) struct NodeSighting {
+    pub(in crate::host) name: NodeName,
+    pub(in crate::host) uid: String,
+    /// In Unix microseconds.
+    lease_renewed_at: Option<i64>,
+    /// In Unix seconds. A kubelet whose Lease is missing or cannot be written still posts its status.
+    status_posted_at: Option<i64>,
+}
 
 impl Cluster {
     pub(super) async fn node(&self, name: &NodeName) -> Result<Option<Node>> {
@@ -80,42 +93,51 @@ impl Cluster {
         node: &NodeName,
         period: Duration,
     ) -> Result<Option<Uid>> {
-        let Some(existing) = self.node(node).await? else {
+        let Some(before) = self.sight_node(node).await? else {
             return Ok(None);
         };
-        let before = self.heartbeat(node).await?;
         wait(period).await;
-        match self.heartbeat(node).await? == before {
-            true => Ok(Some(uid(&existing))),
-            false => Err(ApiError::NodeAlive(node.clone())),
+        match self.sight_node(node).await? {
+            Some(after) if after != before => Err(ApiError::NodeAlive(node.clone())),
+            Some(_) | None => Ok(Some(Uid(before.uid))),
         }
     }
 
-    /// The other Nodes that send no heartbeat within `grace`.
-    pub(in crate::host) async fn silent_nodes(
+    pub(in crate::host) async fn other_nodes(
         &self,
         own_name: &NodeName,
-        grace: Duration,
-    ) -> Result<Vec<(NodeName, Uid)>> {
+    ) -> Result<Vec<NodeSighting>> {
         let mut others = Vec::new();
         for node in self.list::<Node>(&self.all().await?, "").await? {
             // A name that the protocol does not allow belongs to a node that no agent manages.
             if let Ok(name) = node.name_any().parse::<NodeName>()
                 && name != *own_name
             {
-                others.push((self.heartbeat(&name).await?, name, uid(&node)));
+                others.push(self.sighting(name, &node).await?);
             }
         }
-        if !others.is_empty() {
-            wait(grace).await;
+        Ok(others)
+    }
+
+    /// `None` if the Node does not exist.
+    pub(in crate::host) async fn sight_node(
+        &self,
+        name: &NodeName,
+    ) -> Result<Option<NodeSighting>> {
+        match self.node(name).await? {
+            Some(node) => self.sighting(name.clone(), &node).await.map(Some),
+            None => Ok(None),
         }
-        let mut silent = Vec::new();
-        for (before, name, uid) in others {
-            if self.heartbeat(&name).await? == before {
-                silent.push((name, uid));
-            }
-        }
-        Ok(silent)
+    }
+
+    async fn sighting(&self, name: NodeName, node: &Node) -> Result<NodeSighting> {
+        let renewal = self.heartbeat(&name).await?;
+        Ok(NodeSighting {
+            name,
+            uid: uid(node).0,
+            lease_renewed_at: renewal.map(|time| time.0.as_microsecond()),
+            status_posted_at: status_posted_at(node),
+        })
     }
 
     pub(super) async fn heartbeat(&self, node: &NodeName) -> Result<Option<MicroTime>> {
@@ -159,6 +181,14 @@ impl Cluster {
             "the deleted Node {node} is still listed; check its finalizers, and that etcd has a quorum"
         )))
     }
+}
+
+/// Kubernetes gives a Node that has never reported a condition with the time of its creation, which is no report.
+fn status_posted_at(node: &Node) -> Option<i64> {
+    let conditions = node.status.as_ref()?.conditions.as_ref()?;
+    let ready = conditions.iter().find(|it| it.type_ == "Ready")?;
+    let posted_at = ready.last_heartbeat_time.as_ref()?;
+    (Some(posted_at) != node.metadata.creation_timestamp.as_ref()).then(|| posted_at.0.as_second())
 }
 
 pub(super) fn is_ready(node: &Node) -> bool {

@@ -4,6 +4,7 @@
 //! its own unit, which continues without the agent and creates a file when it finishes.
 
 mod aside;
+mod cleanup;
 mod fence;
 mod member;
 
@@ -25,6 +26,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::process::Command;
 
 pub(in crate::host) use self::aside::DataId;
+pub(in crate::host) use self::cleanup::CleanupRecord;
 pub(in crate::host) use self::fence::FenceRecord;
 pub(in crate::host) use self::member::{Condition, condition};
 use super::files::{self, K3sFiles, SNAPSHOTS};
@@ -94,6 +96,14 @@ pub(in crate::host) enum DatastoreError {
         free: u64,
         /// In bytes.
         needed: u64,
+    },
+    #[error(
+        "{} is damaged ({error}); delete it, and then send access.revoke with `everyone`, and node.forget for each stale Node",
+        .path.display()
+    )]
+    DamagedCleanupRecord {
+        path: PathBuf,
+        error: serde_json::Error,
     },
     #[error("k3s did not reset the cluster: {0}")]
     ResetFailed(String),

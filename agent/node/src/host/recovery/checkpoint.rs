@@ -138,6 +138,7 @@ impl Checkpoints<'_> {
                 }
             }
             earlier => {
+                self.note_restored_data()?;
                 let was_ready = self.service.is_k3s_ready().await;
                 // If this operation fails too, the server must stay out of its cluster again.
                 let stays_out = !was_ready
@@ -216,14 +217,33 @@ impl Checkpoints<'_> {
 
     /// Makes the operation's changes final.
     pub(in crate::host) fn commit_datastore(&self) -> Result<(), TaskError> {
-        self.remove_record(RECORD)?;
+        self.forget()?;
         crash_point!("datastore.committed");
         retention::prune_datastores(self.root);
         Ok(())
     }
 
     pub(super) fn forget(&self) -> Result<(), TaskError> {
+        self.note_restored_data()?;
         self.remove_record(RECORD)
+    }
+
+    /// If k3s has the data of the checkpoint's restore, records in that data that it needs a cleanup. Without the checkpoint,
+    /// nothing else would show that (OP-16).
+    pub(super) fn note_restored_data(&self) -> Result<(), TaskError> {
+        let is_restored = self.stored()?.is_some_and(|checkpoint| {
+            let has_joined_instead = matches!(
+                checkpoint.resolution(),
+                Some(Resolution::JoinAgain | Resolution::StayOut)
+            );
+            checkpoint.data != self.datastore.id()
+                && self.datastore.was_reset_by(&checkpoint.operation)
+                && !has_joined_instead
+        });
+        if is_restored {
+            self.datastore.require_cleanup()?;
+        }
+        Ok(())
     }
 
     fn remove_record(&self, name: &str) -> Result<(), TaskError> {

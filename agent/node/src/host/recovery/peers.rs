@@ -95,7 +95,7 @@ impl Peers<'_> {
 
     /// A client for this server's etcd member, and its URL. `None` if k3s has no such member.
     pub(super) fn local_etcd(&self) -> Result<Option<(Etcd, String)>, TaskError> {
-        let Some(url) = self.datastore.own_member().client_urls.pop() else {
+        let Some(url) = self.datastore.client_url()? else {
             return Ok(None);
         };
         Ok(Some((Etcd::of_node(self.root)?, url)))

@@ -3,8 +3,7 @@
 //! The copies are keys in the restored cluster's etcd. Unlike the API, that needs no admission webhook to accept a write, and a
 //! server can read it with the token before it has joined.
 
-use std::time::Duration;
-
+use agent_core::pbx::task::Uid;
 use agent_drive::files::Root;
 use protocol::id::NodeName;
 
@@ -25,23 +24,18 @@ fn key(node: &NodeName) -> String {
 }
 
 impl SavedNodes<'_> {
-    /// Deletes the other Nodes that send no heartbeat within `grace`, and returns their names.
-    pub(in crate::host) async fn forget_silent(
+    pub(super) async fn save_and_delete(
         &self,
-        grace: Duration,
-    ) -> Result<Vec<NodeName>, TaskError> {
-        let mut deleted = Vec::new();
-        for (name, uid) in self.cluster.silent_nodes(self.name, grace).await? {
-            if let Some((etcd, url)) = self.peers.local_etcd()?
-                && let Some(saved) = self.cluster.save_node(&name).await?
-            {
-                etcd.put(&url, &key(&name), serde_json::to_vec(&saved)?)
-                    .await?;
-            }
-            self.cluster.delete_node(&name, &uid).await?;
-            deleted.push(name);
+        name: &NodeName,
+        uid: &Uid,
+    ) -> Result<(), TaskError> {
+        if let Some((etcd, url)) = self.peers.local_etcd()?
+            && let Some(saved) = self.cluster.save_node(name).await?
+        {
+            etcd.put(&url, &key(name), serde_json::to_vec(&saved)?)
+                .await?;
         }
-        Ok(deleted)
+        Ok(self.cluster.delete_node(name, uid).await?)
     }
 
     async fn read(&self, etcd: &Etcd, url: &str) -> Result<Option<SavedNode>, TaskError> {

@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::{fs, io};
 
-use super::{DATA, Datastore};
+use super::{DATA, Datastore, DatastoreError, io_error};
 use crate::host::k3s::etcd::Member;
 use crate::host::k3s::files::Settings;
 use crate::host::k3s::snapshot::{current_token_hash, members};
 
+const CLIENT_URLS: &str = "advertise-client-urls";
 const DATABASE: &str = "member/snap/db";
 /// k3s writes this file when etcd reports that the member was removed.
 pub(super) const TOMBSTONE: &str = "tombstone";
@@ -31,8 +32,18 @@ impl Datastore {
         Member {
             name: read("name").unwrap_or_default(),
             peer_urls: config.list("listen-peer-urls"),
-            client_urls: config.list("advertise-client-urls"),
+            client_urls: config.list(CLIENT_URLS),
             ..Member::default()
+        }
+    }
+
+    /// `None` if this server has no member. Unlike [`Self::own_member`], fails if that cannot be read.
+    pub(in crate::host) fn client_url(&self) -> Result<Option<String>, DatastoreError> {
+        let path = self.0.path(DATA).join("etcd/config");
+        match fs::read_to_string(&path) {
+            Ok(config) => Ok(Settings::of_text(&config).list(CLIENT_URLS).pop()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(io_error(&path, "reading it")(error)),
         }
     }
 

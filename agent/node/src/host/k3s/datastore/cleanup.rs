@@ -1,0 +1,57 @@
+//! The file in which a restored datastore records its cleanup (OP-16).
+//!
+//! It is inside the datastore, so it moves with it: an undo takes it away, and the undo of a later operation brings it back.
+
+use std::{fs, io};
+
+use agent_drive::files::{Durability, replace};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{Datastore, DatastoreError, io_error};
+
+const RECORD: &str = "/var/lib/rancher/k3s/server/db/etcd/pbx-cleanup.json";
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(in crate::host) enum CleanupRecord<T> {
+    /// The API has not yet shown what the snapshot contained.
+    Unlisted,
+    Listed(T),
+    Finished,
+}
+
+impl Datastore {
+    /// Records that this datastore was restored, unless that is known already.
+    pub(in crate::host) fn require_cleanup(&self) -> Result<(), DatastoreError> {
+        let path = self.0.path(RECORD);
+        if path.try_exists().map_err(io_error(&path, "reading it"))? || !self.has_etcd() {
+            return Ok(());
+        }
+        self.store_cleanup_record(&CleanupRecord::<()>::Unlisted)
+    }
+
+    pub(in crate::host) fn cleanup_record<T: DeserializeOwned>(
+        &self,
+    ) -> Result<Option<CleanupRecord<T>>, DatastoreError> {
+        let path = self.0.path(RECORD);
+        match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(io_error(&path, "reading it")(error)),
+            Ok(text) => serde_json::from_slice(&text)
+                .map(Some)
+                .map_err(|error| DatastoreError::DamagedCleanupRecord { path, error }),
+        }
+    }
+
+    pub(in crate::host) fn store_cleanup_record<T: Serialize>(
+        &self,
+        record: &CleanupRecord<T>,
+    ) -> Result<(), DatastoreError> {
+        let path = self.0.path(RECORD);
+        serde_json::to_vec(record)
+            .map_err(io::Error::from)
+            .and_then(|text| replace(&path, 0o600, &text, Durability::PowerLoss))
+            .map_err(io_error(&path, "writing it"))
+    }
+}
