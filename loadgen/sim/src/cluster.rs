@@ -5,6 +5,7 @@
 //! The API is up while k3s runs on at least one server, etcd has a quorum and the API is not paused.
 
 pub(crate) mod etcd;
+mod restore_cleanup;
 pub(crate) mod stopped;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,7 @@ pub struct SimCluster {
     tokens: Vec<Token>,
     /// The holder of the restart Lease, and when the Lease expires.
     restarting: Option<Box<(NodeName, Monotonic)>>,
+    restore_cleanup: Option<Box<restore_cleanup::RestoreCleanup>>,
     uids: u64,
 }
 

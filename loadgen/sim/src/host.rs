@@ -287,6 +287,7 @@ impl SimHost {
     pub fn observe(&mut self, now: Monotonic) -> Observation {
         let api = self.advance(now);
         self.check_fence();
+        self.clean_up_after_restore(now);
         Observation {
             boot: self.slots.report(),
             k3s: K3sReport {

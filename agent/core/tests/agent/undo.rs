@@ -100,8 +100,45 @@ fn success_names_the_parts_that_do_not_work() {
 fn committed_restore_is_not_undone() {
     let mut world = restore_until("ForgetStaleNodes", |_| {});
     world.unblock(Err(failure("the API is busy")));
-    assert_eq!(final_message(&mut world), "the API is busy");
+    assert_eq!(
+        final_message(&mut world),
+        "the data was restored, but the cleanup is incomplete; the agent keeps trying, and reports a problem until it is done: \
+         the API is busy"
+    );
     assert!(!world.tasks().contains(&"UndoDatastore"));
+}
+
+// rule OP-16: https://github.com/kyverno/kyverno/issues/16177
+#[test]
+fn accounts_that_cannot_be_deleted_do_not_keep_the_stale_nodes() {
+    for (account_failures, node_failures, ending) in [
+        (2, 0, None),
+        (3, 0, Some("done: no backend")),
+        (2, 1, Some("done: no backend; Node is guarded")),
+    ] {
+        let mut world = World::enrolled();
+        world.node.failures = [
+            vec![("ListAccounts", failure("no backend")); account_failures],
+            vec![("ForgetStaleNodes", failure("Node is guarded")); node_failures],
+        ]
+        .concat();
+        world.offer(&restore("op_1", SnapshotSource::Local));
+        let end = world.run_operation().pop().unwrap();
+        let tasks = world.tasks();
+        assert!(tasks.contains(&"ForgetStaleNodes") && !tasks.contains(&"UndoDatastore"));
+        let Some(ending) = ending else {
+            assert_eq!(end.state, EventState::Succeeded);
+            assert_eq!(tasks.last(), Some(&"ListAccounts"));
+            continue;
+        };
+        assert_eq!(end.state, EventState::Failed);
+        let message = end.message.unwrap();
+        let start = "the data was restored, but the cleanup is incomplete, so revoked access may still work";
+        assert!(
+            message.starts_with(start) && message.ends_with(ending),
+            "{message}"
+        );
+    }
 }
 
 // rules OPS-2, OP-14

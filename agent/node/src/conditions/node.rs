@@ -17,6 +17,7 @@ pub(crate) const KINDS: &[&Kind] = &[
     &STATE_DAMAGED,
     &STATE_UNWRITABLE,
     &RECOVERY_INCOMPLETE,
+    &RESTORE_CLEANUP_INCOMPLETE,
     &CLUSTER_REPLACED,
     &FENCED_WITH_PODS,
     &FENCED,
@@ -144,6 +145,14 @@ pub(crate) const RECOVERY_INCOMPLETE: Kind = Kind {
     alert: Alert::After("PbxAgentProblems", 15),
     meaning: "A failed restore or rejoin has left work to do",
     remedy: "Follow the message",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const RESTORE_CLEANUP_INCOMPLETE: Kind = Kind {
+    code: "restore_cleanup_incomplete",
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "A restore has brought back issued access or stale Nodes that are not deleted yet",
+    remedy: "Remove the obstacle in the message, such as a webhook without a backend; the agent tries again in each cycle",
     ..Kind::DEFAULT
 };
 

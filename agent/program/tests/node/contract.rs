@@ -99,6 +99,9 @@ trait Host {
 
     fn evidence(&self, task: &Recorded<Task>) -> Evidence<TaskOutput>;
 
+    /// Runs the duties of one cycle.
+    fn observe(&mut self);
+
     /// Adds another server to the cluster, either serving or silent.
     fn add_other_server(&mut self, serves: bool);
 
@@ -184,6 +187,11 @@ impl Host for RealHost<'_> {
         self.lab.runtime.block_on(self.node.probe_task(task))
     }
 
+    fn observe(&mut self) {
+        let observation = agent_core::port::Host::observe(&self.node);
+        self.lab.runtime.block_on(observation);
+    }
+
     fn add_other_server(&mut self, serves: bool) {
         if !serves {
             self.lab.kubernetes.add_silent_node(OTHER);
@@ -266,6 +274,10 @@ impl Host for SimulatedHost {
 
     fn evidence(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
         self.host.probe_task(task.record(), task)
+    }
+
+    fn observe(&mut self) {
+        self.host.observe(self.now);
     }
 
     fn add_other_server(&mut self, serves: bool) {
@@ -654,6 +666,16 @@ fn remove_server<H: Host>(scenario: &mut Scenario<'_, H>) {
 }
 
 fn restore<H: Host>(scenario: &mut Scenario<'_, H>, secrets: &BootstrapSecrets) {
+    let account = |subject, asked_at_ms| Account {
+        name: AccountName {
+            subject: SubjectHash::of(subject),
+            role: Role::Admin,
+        },
+        asked_at: Timestamp::from_unix_ms(asked_at_ms),
+    };
+    for subject in ["ada", "bob"] {
+        scenario.expect_ok(Task::EnsureAccount(account(subject, 1)));
+    }
     let name = "nightly".parse().unwrap();
     let TaskOutput::SnapshotSaved { name } = scenario.expect_ok(Task::SaveSnapshot { name }) else {
         panic!("expected a saved snapshot");
@@ -699,6 +721,10 @@ fn restore<H: Host>(scenario: &mut Scenario<'_, H>, secrets: &BootstrapSecrets) 
     // Another operation had stopped k3s, so the undo left it stopped.
     scenario.expect_ok(Task::StartK3s);
     scenario.expect_ok(Task::WaitApi);
+    // rule OP-16: a restore that was undone deletes nothing.
+    scenario.host.observe();
+    let accounts = scenario.expect_ok(Task::ListAccounts);
+    assert!(matches!(accounts, TaskOutput::Accounts(it) if it.len() == 2));
 
     scenario.expect_ok(reset);
     for task in [Task::StartK3s, Task::StartK3sAgain] {
@@ -708,6 +734,13 @@ fn restore<H: Host>(scenario: &mut Scenario<'_, H>, secrets: &BootstrapSecrets) 
     for task in [Task::CheckK3s, Task::CommitDatastore, undo()] {
         scenario.continue_with(task).unwrap();
     }
+    // rule OP-16: the restore has not deleted its accounts, so a cycle does, and spares the one that is issued again.
+    scenario.expect_ok(Task::EnsureAccount(account("ada", 2)));
+    scenario.host.observe();
+    assert_eq!(
+        scenario.expect_ok(Task::ListAccounts),
+        TaskOutput::Accounts(vec![account("ada", 2)])
+    );
 }
 
 fn upgrade_image<H: Host>(scenario: &mut Scenario<'_, H>, lab: &Lab) {

@@ -144,6 +144,7 @@ impl SimHost {
         if let Some(checkpoint) = self.checkpoint.take() {
             if checkpoint.data.is_some() {
                 self.cluster().stopped.commit_restore();
+                self.cluster().begin_restore_cleanup(&self.server.node);
             }
             self.record_end(&checkpoint);
         }
@@ -289,6 +290,9 @@ impl SimHost {
             Resolution::KeepVoting => Reversal::VotesOnly,
             Resolution::KeepBoth | Resolution::Commit | Resolution::Leave => Reversal::KeptNew,
         };
+        if reversal == Reversal::KeptNew && checkpoint.data.is_some() {
+            self.cluster().begin_restore_cleanup(&self.server.node);
+        }
         checkpoint.reversal = Some(reversal);
         self.record_end(checkpoint);
         Ok(reversal)

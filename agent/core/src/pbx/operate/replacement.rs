@@ -20,6 +20,8 @@ pub(super) struct Replacement {
     verification: Verification,
     /// After a failure, the issued accounts are left to the last step.
     postpones_revocations: bool,
+    /// In the last step, why the accounts could not be deleted. They get another attempt after the stale Nodes.
+    revocation_failure: Option<String>,
     undo: Option<Undo>,
 }
 
@@ -59,7 +61,8 @@ impl OperationRunner {
     /// does not hold up the others.
     pub(super) fn replacement_task(&self, shared: &Shared) -> Option<Task> {
         if !self.is_testing_k3s(shared) {
-            return None;
+            let is_due = self.revocation_failure(shared).is_some() && shared.journal.is_settled();
+            return is_due.then(|| restore::node_task(&shared.facts.limits));
         }
         let Some(state) = &self.step_state else {
             return Some(Verification::default().task());
@@ -102,6 +105,42 @@ impl OperationRunner {
         })
     }
 
+    /// Set while the stale Nodes are deleted ahead of the accounts.
+    fn revocation_failure(&self, shared: &Shared) -> Option<&str> {
+        let running = shared.journal.operation.as_deref()?;
+        let failure = self
+            .step_state
+            .as_ref()?
+            .replacement
+            .revocation_failure
+            .as_deref();
+        failure.filter(|_| !restore::has_forgotten_nodes(&running.data))
+    }
+
+    /// Handles a failure in the last step of a restore. Returns the message with which the operation fails, or `None` if it goes
+    /// on with the stale Nodes (OP-16).
+    fn record_cleanup_failure(
+        &mut self,
+        shared: &Shared,
+        cause: String,
+        may_go_on: bool,
+    ) -> Option<String> {
+        let running = shared.journal.operation.as_deref()?;
+        let durable = &shared.journal;
+        let data = &running.data;
+        let is_first_revocation = restore::revocation_task(durable, data).is_some()
+            && !restore::has_forgotten_nodes(data);
+        let cause = match self.revocation_failure(shared) {
+            Some(earlier) => format!("{earlier}; {cause}"),
+            None if may_go_on && is_first_revocation => {
+                self.step_state().replacement.revocation_failure = Some(cause);
+                return None;
+            }
+            None => cause,
+        };
+        Some(restore::cleanup_failure(durable, data, &cause))
+    }
+
     /// Begins the undo if the operation needs one and has not had it. Otherwise fails the operation.
     pub(super) fn fail_after_undo(
         &mut self,
@@ -110,6 +149,14 @@ impl OperationRunner {
         reason: Option<Reason>,
         log: Vec<LogLine>,
     ) {
+        let step = shared.journal.operation.as_deref().map(|it| it.step);
+        if step == Some(Step::ForgetStaleNodes) {
+            // A reason means that the operation itself must end.
+            if let Some(message) = self.record_cleanup_failure(shared, message, reason.is_none()) {
+                self.fail(shared, message, reason, log);
+            }
+            return;
+        }
         let needs_undo = Self::reversible_step(shared).is_some() && self.undo().is_none();
         if !needs_undo || mutant!("skips-the-undo") {
             return self.fail(shared, message, reason, log);

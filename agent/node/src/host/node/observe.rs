@@ -80,6 +80,7 @@ impl Node<'_> {
             cluster.watch_new_helm_jobs().await;
             self.verification().watch_cluster().await;
         }
+        conditions.extend(Box::pin(self.cleanup().check(version.is_some())).await);
         conditions.extend(self.0.problems.current());
         if !state_dir.reserve_space() {
             let path = state_dir.path().display();

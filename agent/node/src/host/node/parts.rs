@@ -11,6 +11,7 @@ use crate::host::k3s::service::Service;
 use crate::host::k3s::setup::Setup;
 use crate::host::monitor::Monitor;
 use crate::host::recovery::checkpoint::Checkpoints;
+use crate::host::recovery::cleanup::Cleanup;
 use crate::host::recovery::fence::Fence;
 use crate::host::recovery::leave::MemberRemoval;
 use crate::host::recovery::peers::Peers;
@@ -121,6 +122,19 @@ impl Node<'_> {
             name: &self.0.name,
             cluster: &self.0.cluster,
             peers: self.peers(),
+        }
+    }
+
+    pub(super) fn cleanup(&self) -> Cleanup<'_> {
+        Cleanup {
+            root: &self.0.root,
+            name: &self.0.name,
+            units: &self.0.units,
+            datastore: &self.0.datastore,
+            cluster: &self.0.cluster,
+            checkpoints: self.checkpoints(),
+            peers: self.peers(),
+            saved_nodes: self.saved_nodes(),
         }
     }
 

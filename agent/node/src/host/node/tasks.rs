@@ -137,8 +137,8 @@ impl Node<'_> {
                 self.write_secrets(secrets, is_enrolling).await?;
                 // The upkeep is the leader's. A failure is reported, but must not block the add-ons.
                 if !is_enrolling {
-                    let result = cluster.reconcile_editors().await;
-                    problems.record(HostDuty::EditRole, result.map_err(|it| it.summary()));
+                    let result = Box::pin(self.cleanup().reconcile_editors()).await;
+                    problems.record(HostDuty::EditRole, result.map_err(|TaskError(cause)| cause));
                     let result = cluster.supervise_helm_jobs().await;
                     problems.record(HostDuty::HelmJobs, result.map_err(|it| it.summary()));
                 }
@@ -198,7 +198,7 @@ impl Node<'_> {
                 ));
             }
             Task::DeleteAddon { addon, objects } => cluster.delete_addon(addon, objects).await?,
-            Task::EnsureAccount(account) => cluster.ensure_account(account).await?,
+            Task::EnsureAccount(account) => Box::pin(self.cleanup().issue(account)).await?,
             Task::RequestToken {
                 account,
                 lifetime_seconds,
@@ -218,12 +218,11 @@ impl Node<'_> {
                 return Ok(TaskOutput::KubeconfigSealed(sealed));
             }
             Task::ListAccounts => {
-                return Ok(TaskOutput::Accounts(cluster.accounts_and_orphans().await?));
+                let accounts = Box::pin(self.cleanup().list_accounts(operation(task).ok())).await?;
+                return Ok(TaskOutput::Accounts(accounts));
             }
-            Task::DeleteAccounts(accounts) => {
-                for account in accounts {
-                    cluster.delete_account(account).await?;
-                }
+            Task::DeleteAccounts(names) => {
+                Box::pin(self.cleanup().delete_accounts(operation(task).ok(), names)).await?;
             }
             Task::CollectDiagnostics => {
                 return Ok(TaskOutput::Collected(
@@ -274,7 +273,11 @@ impl Node<'_> {
             }
             Task::ForgetStaleNodes { grace_ms } => {
                 let grace = Duration::from_millis(*grace_ms);
-                let deleted = self.saved_nodes().forget_silent(grace).await?;
+                let deleted = Box::pin(
+                    self.cleanup()
+                        .forget_stale_nodes(operation(task).ok(), grace),
+                )
+                .await?;
                 return Ok(TaskOutput::NodesForgotten(deleted));
             }
             Task::StopK3s(StopReason::Restore {
