@@ -27,6 +27,7 @@ use crate::config::Config;
 use crate::trust::CaFile;
 
 pub(super) const SECRET: &str = "pbx-etcd-s3";
+const BUCKET: &str = "etcd-s3-bucket";
 const CA: &str = "etcd-s3-endpoint-ca";
 const RETENTION: &str = "etcd-s3-retention";
 /// The most servers that the cluster has had. k3s ignores this key.
@@ -100,7 +101,8 @@ pub(super) struct Backups<'a> {
 }
 
 impl Backups<'_> {
-    /// The keys to add to the Secret. A server that is enrolling may not know the desired retention yet, and never lowers it.
+    /// The keys to add to the Secret. A server that is enrolling, or cannot read its own retention, never lowers the bucket's: k3s
+    /// would delete snapshots.
     pub(super) async fn upload_settings(
         &self,
         s3: &S3Access,
@@ -122,15 +124,12 @@ impl Backups<'_> {
             .server_count(self.name)
             .await?
             .max(stored_number(SERVERS));
-        let per_server = self
-            .k3s
-            .settings()
-            .get("etcd-snapshot-retention")
-            .and_then(serde_json::Value::as_u64);
+        let per_server = self.k3s.merged().text("etcd-snapshot-retention");
+        let per_server = per_server.and_then(|text| text.parse::<u64>().ok());
         let mut retention = per_server
             .unwrap_or(DEFAULT_RETENTION)
             .saturating_mul(servers);
-        if is_enrolling {
+        if is_enrolling || per_server.is_none() {
             retention = retention.max(stored_number(RETENTION));
         }
         let ca = match self.private_ca {
@@ -156,16 +155,18 @@ impl Backups<'_> {
         save: impl Future<Output = T>,
     ) -> Result<T, TaskError> {
         let cluster = self.cluster;
-        let Some(retention) = cluster
-            .read_secret(SECRET, &[RETENTION])
-            .await?
-            .remove(RETENTION)
-        else {
+        let mut stored = cluster.read_secret(SECRET, &[BUCKET, RETENTION]).await?;
+        if stored.is_empty() {
             return Ok(save.await);
-        };
-        cluster.patch_secret(SECRET, RETENTION, "0").await?;
+        }
+        // Without the key, k3s applies its default.
+        let retention = stored.remove(RETENTION);
+        cluster.patch_secret(SECRET, RETENTION, Some("0")).await?;
         let saved = save.await;
-        if let Err(error) = cluster.patch_secret(SECRET, RETENTION, &retention).await {
+        if let Err(error) = cluster
+            .patch_secret(SECRET, RETENTION, retention.as_deref())
+            .await
+        {
             tracing::warn!("cannot restore {RETENTION}: {error}");
         }
         Ok(saved)

@@ -94,15 +94,15 @@ impl Cluster {
             .collect())
     }
 
-    /// Changes one value of a Secret in `kube-system`.
+    /// Changes or removes one value of a Secret in `kube-system`.
     pub(in crate::host) async fn patch_secret(
         &self,
         name: &str,
         key: &str,
-        text: &str,
+        text: Option<&str>,
     ) -> Result<()> {
         let change = empty_object(ObjectKind::Secret, name)
-            .data(json!({"data": {key: BASE64.encode(text)}}));
+            .data(json!({"data": {key: text.map(|text| BASE64.encode(text))}}));
         let patch = Patch::Merge(&change.data);
         let api = self.api_of(ObjectKind::Secret).await?;
         let patched = self.checked(
