@@ -78,8 +78,13 @@ impl<'a> Credentials<'a> {
         new: &KeyHandle,
         document_values: &[Sealed],
     ) -> Result<(), TaskError> {
-        // If `bootstrap.json` is gone, no keys need to be retained for it.
-        let response = self.bootstrap().ok();
+        // If `bootstrap.json` is gone, no keys need to be retained for it. One that cannot be read now may still need them.
+        let response = match self.state_dir.record(BOOTSTRAP)?.1 {
+            LoadedRecord::Whole(record) | LoadedRecord::Previous { record, .. } => {
+                Some(parse_bootstrap(&record)?)
+            }
+            LoadedRecord::Nothing | LoadedRecord::Lost { .. } => None,
+        };
         let response = response.iter().flat_map(EnrollResponse::sealed_values);
         let still_needed: Vec<&Sealed> = response
             .map(|(_, sealed)| sealed)

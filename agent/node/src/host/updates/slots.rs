@@ -298,7 +298,10 @@ impl Slots {
         Uncommitted::new(&image.entry, Some(keep)).write(&self.root)?;
         crash_point!("upgrade.default");
         if !is_staged {
-            for surplus in self.inactive_images()?.into_iter().skip(1) {
+            // While the running image is unidentified, it counts as inactive.
+            let mut inactive = self.inactive_images()?;
+            inactive.retain(|it| !it.path.file_name().is_some_and(|name| is_named(name, keep)));
+            for surplus in inactive.into_iter().skip(1) {
                 fs::remove_file(&surplus.path).map_err(io_error(&surplus.path, "removing it"))?;
             }
             self.copy(image, &path)?;

@@ -58,6 +58,14 @@ struct RunningConfig {
 
 impl K3sFiles {
     pub(in crate::host) fn config_files(&self) -> Result<ConfigFiles, K3sFileError> {
+        // An undo removes the drop-ins that are not in this copy, so a failed listing must not count as an empty one.
+        let drop_ins = self.0.path(DROP_INS);
+        if let Err(error) =
+            fs::read_dir(&drop_ins).and_then(|mut it| it.try_for_each(|entry| entry.map(drop)))
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(io_error(&drop_ins)(error));
+        }
         let mut files = ConfigFiles::default();
         for file in self.files() {
             let name = file.file_name().unwrap_or_default();
