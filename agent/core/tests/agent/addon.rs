@@ -585,6 +585,7 @@ fn failed_lookup_holds_up_the_removal_only_if_a_platform_may_exist() {
         let mut world = World::enrolled();
         if was_enabled {
             world.set_addons(1, &release, "platform");
+            world.states();
             assert_eq!(world.states(), ["platform applied"]);
             world.node.addons.clear();
         }
@@ -617,6 +618,7 @@ fn add_15_disables_platform_in_two_steps() {
     let release = signed_release(vec![platform()]);
     let mut world = World::enrolled();
     world.set_addons(1, &release, "platform");
+    world.states();
     assert_eq!(world.states(), ["platform applied"]);
     world.addon_tasks();
 
@@ -676,10 +678,75 @@ fn add_15_disables_platform_in_two_steps() {
 
     world.node.addons.find("Platform/clu-1").unwrap().status = status(true, None);
     world.states();
-    let deleted = "delete platform HelmChart kube-system/platform Platform clu-1".to_owned();
+    let deleted = "delete platform Platform clu-1".to_owned();
     assert!(world.addon_tasks().contains(&deleted));
     world.states();
+    world.states();
     assert_eq!(world.states(), ["platform removed"]);
+}
+
+// rule ADD-18
+#[test]
+fn objects_are_installed_in_their_order_and_removed_in_reverse() {
+    let mut template = platform();
+    template.template.push_str(
+        "---\napiVersion: v1\nkind: Secret\nmetadata: {name: '{{ secret_name }}', namespace: kube-system}\n\
+         stringData: {values: a}\n",
+    );
+    let release = signed_release(vec![template]);
+    let mut world = World::enrolled();
+    let changes = |world: &mut World| {
+        for _ in 0..3 {
+            world.states();
+        }
+        let mut tasks = world.addon_tasks();
+        tasks.retain(|task| task.starts_with("apply") || task.starts_with("delete"));
+        tasks
+    };
+    world.node.addons.charts_are_slow = true;
+    world.set_addons(1, &release, "platform");
+    let waiting =
+        "platform pending: waiting for Helm to deploy its charts before the Platform is applied";
+    assert_eq!(world.states(), [waiting]);
+    assert_eq!(
+        changes(&mut world),
+        ["apply platform platform pbx-addon-platform"]
+    );
+    assert_eq!(world.states(), [waiting]);
+
+    world.node.addons.find("HelmChart/platform").unwrap().status = Status::Chart {
+        is_deployed: true,
+        failed: None,
+        namespace: "platform".to_owned(),
+    };
+    assert_eq!(changes(&mut world), ["apply platform clu-1"]);
+    assert_eq!(world.states(), ["platform applied"]);
+
+    // The Platform's controller, which the chart installs, has yet to remove its finalizer.
+    world.set_addons(2, &release, "-platform");
+    let platform = world.node.addons.find("Platform/clu-1").unwrap();
+    platform.is_deleting = true;
+    platform.status = Status::Platform {
+        is_empty: true,
+        is_cleared: true,
+        refuses: None,
+    };
+    assert_eq!(changes(&mut world), [""; 0]);
+
+    let remove = |world: &mut World, name: &str| {
+        let objects = &mut world.node.addons.observed.objects;
+        objects.retain(|object| object.id.name() != name);
+    };
+    remove(&mut world, "clu-1");
+    assert_eq!(
+        changes(&mut world),
+        ["delete platform HelmChart kube-system/platform"]
+    );
+    remove(&mut world, "platform");
+    assert_eq!(
+        changes(&mut world),
+        ["delete platform Secret kube-system/pbx-addon-platform"]
+    );
 }
 
 // rule ADD-12: a change between the two inspections of a round is handled in the next round.
@@ -705,7 +772,7 @@ fn add_12_handles_change_found_by_second_inspection() {
     world.unblock_ok();
     assert_eq!(world.addon_tasks(), ["secrets", "look", "look"]);
     world.states();
-    let deleted = "delete platform HelmChart kube-system/platform Platform clu-1";
+    let deleted = "delete platform Platform clu-1";
     assert_eq!(world.addon_tasks(), ["secrets", "look", deleted]);
 }
 

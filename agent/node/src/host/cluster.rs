@@ -18,6 +18,7 @@ mod leases;
 mod managed;
 mod nodes;
 mod platform;
+mod platform_removal;
 mod retry;
 mod revocation;
 mod saved_node;
@@ -116,6 +117,8 @@ pub(super) enum ApiError {
         "several API groups have a Platform {0} of this add-on; delete the one that is not in use"
     )]
     AmbiguousPlatform(String),
+    #[error("Platform {0} still exists and may own objects, so nothing of the add-on is deleted")]
+    PlatformRemains(String),
     #[error("the SaaSApplication {0} exists; delete it first")]
     ApplicationExists(String),
     #[error("unexpected response from the Kubernetes API: {0}")]

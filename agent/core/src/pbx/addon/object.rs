@@ -73,6 +73,18 @@ impl ObjectKind {
         }
     }
 
+    /// The position of this kind in an add-on's installation. An object depends on those before it, and is removed before them
+    /// (ADD-18): a chart reads its Secret and its configuration, and may bring the Platform's definition and controller.
+    #[doc(hidden)]
+    pub const fn install_order(self) -> u8 {
+        match self {
+            Self::Secret => 0,
+            Self::HelmChartConfig => 1,
+            Self::HelmChart => 2,
+            Self::Platform => 3,
+        }
+    }
+
     /// The value of the `apiVersion` field. A Platform's template can choose another one (ADD-17).
     pub const fn api_version(self) -> &'static str {
         match self {

@@ -81,9 +81,9 @@ pub enum Status {
     Platform {
         /// `spec.components` is empty, so the Platform installs nothing.
         is_empty: bool,
-        /// The current spec has been reconciled, and Flux has removed everything that it installed.
+        /// The current spec has been reconciled, and the Platform's inventory is present and empty.
         is_cleared: bool,
-        /// The message of the condition `Removable=False`.
+        /// Why the Platform must be kept: its controller refuses the removal, or its status cannot show that it is cleared.
         refuses: Option<String>,
     },
 }

@@ -14,6 +14,9 @@
 //! restore brings them back. A template that drops an object fails instead of uninstalling a chart
 //! by accident. Dependents are removed first, or their removal would hang on missing webhooks.
 //! Unchanged objects are not written, to avoid needless Helm jobs.
+//!
+//! Within an add-on, the Platform is applied only once Helm has deployed the charts, and each kind of object is deleted only once
+//! the kinds that depend on it are gone (ADD-18).
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet};
@@ -223,6 +226,8 @@ struct Round {
     unrecorded: Vec<(AddonName, Release)>,
     /// The objects of the add-on that is being applied.
     objects: Vec<Object>,
+    /// Whether its Platform is left out of them, and has yet to be applied.
+    defers_platform: bool,
     /// The add-ons that were applied in this round. Their observed state is stale.
     applied: BTreeSet<AddonName>,
     states: Vec<AddonReport>,
@@ -635,7 +640,11 @@ impl Round {
             ActionResult::Applied => {
                 // A failed release stays failed: the apply may have changed nothing, and Helm has
                 // not run yet.
-                facts.comparison = Comparison::Same;
+                facts.comparison = if self.defers_platform {
+                    Comparison::PlatformWaits
+                } else {
+                    Comparison::Same
+                };
                 cluster_state.is_installing = true;
                 // A health check can pass only in an observation made after the change.
                 cluster_state.is_healthy =
@@ -757,6 +766,7 @@ impl Round {
     fn cluster_state(&self, shared: &Shared, name: &AddonName) -> ClusterState {
         let mut cluster_state = ClusterState {
             is_present: self.is_present(shared, name),
+            has_deletable: self.deletion_targets(shared, name).next().is_some(),
             is_healthy: self.is_healthy(shared, name),
             ..ClusterState::default()
         };
@@ -778,9 +788,8 @@ impl Round {
             (name, cause)
         });
         for (observed, _) in self.objects_of(shared, name) {
-            match observed.is_deleting {
-                true => cluster_state.deleting = Some(observed.id.to_string()),
-                false => cluster_state.has_deletable = true,
+            if observed.is_deleting {
+                cluster_state.deleting = Some(observed.id.to_string());
             }
             cluster_state.is_installing |= matches!(
                 observed.status,
@@ -847,17 +856,37 @@ impl Round {
 impl Round {
     /// Renders an add-on's desired objects and compares them with the cluster.
     fn compare(&mut self, shared: &Shared, desired: &DesiredState, name: &AddonName) -> Comparison {
-        match self.render_objects(shared, desired, name) {
-            Err(error) => Comparison::Invalid(error),
-            Ok(objects) => {
-                let comparison = match self.is_up_to_date(shared, name, &objects) {
-                    true => Comparison::Same,
-                    false => Comparison::Differs,
-                };
-                self.objects = objects;
-                comparison
-            }
+        self.defers_platform = false;
+        self.objects = match self.render_objects(shared, desired, name) {
+            Ok(objects) => objects,
+            Err(error) => return Comparison::Invalid(error),
+        };
+        if self.is_up_to_date(shared, name, &self.objects) {
+            return Comparison::Same;
         }
+        let has_kind = |kind| self.objects.iter().any(|object| object.id.kind() == kind);
+        if has_kind(ObjectKind::Platform) && has_kind(ObjectKind::HelmChart) {
+            return self.select_stage(shared, name);
+        }
+        Comparison::Differs
+    }
+
+    /// Selects the objects to apply now, of an add-on that differs and has both charts and a Platform. Before the charts are
+    /// deployed, the API server may reject even a dry run of the Platform, because they can bring or change its definition.
+    fn select_stage(&mut self, shared: &Shared, name: &AddonName) -> Comparison {
+        let (platforms, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.objects)
+            .into_iter()
+            .partition(|object| object.id.kind() == ObjectKind::Platform);
+        if !self.is_up_to_date(shared, name, &others) {
+            self.defers_platform = !self.is_up_to_date(shared, name, &platforms);
+            self.objects = others;
+            return Comparison::Differs;
+        }
+        if self.cluster_state(shared, name).is_installing {
+            return Comparison::PlatformWaits;
+        }
+        self.objects = platforms;
+        Comparison::Differs
     }
 
     fn render_objects(
@@ -1076,15 +1105,19 @@ impl Round {
         })
     }
 
-    /// The add-on's objects to delete, each with its observed UID.
+    /// The add-on's objects to delete now, each with its observed UID: those of the last kind in the order of installation.
     fn deletion_targets<'a>(
         &'a self,
         shared: &'a Shared,
         name: &'a AddonName,
     ) -> impl Iterator<Item = DeletionTarget> + 'a {
-        let owned = self
+        let last_kind = self
             .objects_of(shared, name)
-            .filter(|(observed, _)| !observed.is_deleting);
+            .map(|(observed, _)| observed.id.kind())
+            .max_by_key(|kind| kind.install_order());
+        let owned = self.objects_of(shared, name).filter(move |(observed, _)| {
+            !observed.is_deleting && Some(observed.id.kind()) == last_kind
+        });
         owned.map(|(observed, _)| DeletionTarget {
             id: observed.id.clone(),
             uid: observed.uid.clone(),

@@ -47,7 +47,7 @@ pub(super) struct RelatedAddon {
 pub(super) struct ClusterState {
     /// It has objects or releases in the cluster.
     pub(super) is_present: bool,
-    /// It has objects that the agent may delete and that are not being deleted yet.
+    /// It has objects that the agent may delete now.
     pub(super) has_deletable: bool,
     /// One of its objects that is being deleted.
     pub(super) deleting: Option<String>,
@@ -86,6 +86,8 @@ pub(super) enum Comparison {
     Invalid(String),
     /// Objects are missing or differ.
     Differs,
+    /// Only its Platform differs, and must wait until Helm has deployed its charts (ADD-18).
+    PlatformWaits,
     /// All objects are up to date.
     Same,
 }
@@ -165,10 +167,11 @@ fn decide_enabled(facts: &Facts) -> Decision {
             Some(reason) => failed_transiently(reason.as_str()),
             None => with_action(AddonAction::Apply, pending("applying")),
         },
-        Comparison::Same => match &cluster_state.failed_release {
+        Comparison::Same | Comparison::PlatformWaits => match &cluster_state.failed_release {
             Some((release, cause)) => {
                 failed_transiently(format!("release {release} is failed, needs retry: {cause}"))
             }
+            None if facts.comparison == Comparison::PlatformWaits => pending(WAITING_FOR_CHARTS),
             None if !cluster_state.is_healthy => pending("health check not passing yet"),
             // Without a health check it counts as applied, but Helm can still fail.
             None => Decision {
@@ -240,6 +243,8 @@ fn uninstalling(cluster_state: &ClusterState, waiting: impl Into<String>) -> Dec
     }
 }
 
+const WAITING_FOR_CHARTS: &str =
+    "waiting for Helm to deploy its charts before the Platform is applied";
 const WAITING_FOR_DELETION: &str = "waiting for its objects and releases to be removed";
 const WAITING_FOR_FLUX: &str = "waiting for Flux to remove the platform's components";
 
@@ -457,6 +462,24 @@ mod tests {
                 ON,
                 &|f| f.cluster_state.is_healthy = false,
                 "pending: health check not passing yet",
+                Nothing,
+            ),
+            // rule ADD-18
+            (
+                "add_18",
+                ON,
+                &|f| f.comparison = Comparison::PlatformWaits,
+                "pending: waiting for Helm to deploy its charts before the Platform is applied",
+                Nothing,
+            ),
+            (
+                "add_18: the chart fails",
+                ON,
+                &|f| {
+                    f.comparison = Comparison::PlatformWaits;
+                    f.cluster_state.failed_release = Some(("x".into(), "timeout".into()));
+                },
+                "failed: release x is failed, needs retry: timeout",
                 Nothing,
             ),
             // rule ADD-13

@@ -19,11 +19,12 @@ use kube::{Api, ResourceExt as _};
 use protocol::id::AddonName;
 use protocol::pbx::release::DeploymentRef;
 use protocol::seal::{Sealed, Secret};
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 use super::health::is_rolled_out;
 use super::helm::{Revision, chart_status, release_of};
 use super::managed::{applied_at, fingerprint, object_with_id, resource};
+use super::platform_removal::{Removal, installs_nothing};
 use super::secret_values::{addon_secret_name, values_of_secret};
 use super::{ApiError, Cluster, KUBE_SYSTEM, Result, uid};
 use crate::host::support::now;
@@ -43,7 +44,7 @@ impl Cluster {
                 let status = match id.kind() {
                     ObjectKind::HelmChartConfig | ObjectKind::Secret => Status::None,
                     ObjectKind::HelmChart => chart_status(object, &jobs, &revisions, now()),
-                    ObjectKind::Platform => platform_status(object, &objects),
+                    ObjectKind::Platform => platform_status(id, object, &objects),
                 };
                 observed_object(id, object, status)
             })
@@ -183,11 +184,7 @@ impl Cluster {
         }
         // A chart that precedes its values would be installed without them, and then upgraded.
         let mut order: Vec<_> = desired.iter().enumerate().collect();
-        order.sort_by_key(|(_, (kind, _))| match kind {
-            ObjectKind::Secret => 0,
-            ObjectKind::HelmChartConfig => 1,
-            ObjectKind::HelmChart | ObjectKind::Platform => 2,
-        });
+        order.sort_by_key(|(_, (kind, _))| kind.install_order());
         let mut applied = BTreeMap::new();
         for (index, (kind, object)) in order {
             let object = self
@@ -220,7 +217,7 @@ impl Cluster {
         targets: &[DeletionTarget],
     ) -> Result<()> {
         if addon.as_str() == PLATFORM_ADDON {
-            Box::pin(self.ensure_platform_is_removable()).await?;
+            Box::pin(self.ensure_platform_is_removable(targets)).await?;
         }
         for DeletionTarget { id, uid } in targets {
             let object = object_with_id(id);
@@ -275,21 +272,20 @@ pub(super) fn condition(object: &DynamicObject, kind: &str, status: &str) -> Opt
     Some(matching["message"].as_str().unwrap_or_default().to_owned())
 }
 
-fn platform_status(platform: &DynamicObject, objects: &[(ObjectId, DynamicObject)]) -> Status {
+fn platform_status(
+    id: &ObjectId,
+    platform: &DynamicObject,
+    objects: &[(ObjectId, DynamicObject)],
+) -> Status {
     let own_secret = addon_secret_name(platform);
     let secrets = objects.iter().filter(|(id, _)| {
         id.kind() == ObjectKind::Secret && Some(id.name()) == own_secret.as_deref()
     });
     let values = secrets.flat_map(|(_, secret)| values_of_secret(secret));
-    let status = &platform.data["status"];
-    let is_empty = |list: &Value| list.as_array().is_none_or(Vec::is_empty);
-    let spec = &platform.data["spec"];
+    let removal = Removal::of(platform);
     Status::Platform {
-        // A spec without that list may install its components through other fields.
-        is_empty: spec["components"] == json!([]) || spec.as_object().is_none_or(Map::is_empty),
-        is_cleared: status["observedGeneration"].as_i64() == platform.metadata.generation
-            && is_empty(&status["inventory"]["entries"]),
-        refuses: condition(platform, "Removable", "False")
-            .map(|it| Redactor::new(values).redact(&it)),
+        is_empty: installs_nothing(platform),
+        is_cleared: removal == Removal::Cleared,
+        refuses: removal.obstacle(id, |message| Redactor::new(values).redact(message)),
     }
 }

@@ -6,11 +6,13 @@ use agent_core::internal::pbx::PlatformLookupFailure;
 use agent_core::pbx::addon::object::{
     ADDON_LABEL, MANAGED_LABEL, ObjectId, ObjectKind, PLATFORM_ADDON,
 };
+use agent_core::pbx::task::DeletionTarget;
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::{Api, ResourceExt as _};
 
 use super::discovery::Discovery;
 use super::managed::{own_apply, resource_of};
+use super::platform_removal::Removal;
 use super::{ApiError, Cluster, Result, qualified_name, with_probe_timeout};
 
 const PLATFORM: &str = ObjectKind::Platform.name();
@@ -128,17 +130,26 @@ impl Cluster {
         }
     }
 
-    /// Checks once more, directly before the add-on's objects are deleted, that nothing depends on them.
-    pub(super) async fn ensure_platform_is_removable(&self) -> Result<()> {
+    /// Checks once more, directly before the add-on's objects are deleted, that nothing depends on them. The uninstall of a chart
+    /// can delete the Platform's definition, and with it a Platform that is not among the `targets`.
+    pub(super) async fn ensure_platform_is_removable(
+        &self,
+        targets: &[DeletionTarget],
+    ) -> Result<()> {
         let discovery = self.discover().await?;
         if let Some(application) = self.applications(&discovery).await?.pop() {
             return Err(ApiError::ApplicationExists(application));
         }
-        let platforms = self.platforms(&discovery).await?;
-        match platforms.iter().find(|(_, live)| !has_own_labels(live)) {
-            Some((id, _)) => Err(ApiError::ForeignPlatform(id.name().to_owned())),
-            None => Ok(()),
+        for (id, live) in self.platforms(&discovery).await? {
+            if !has_own_labels(&live) {
+                return Err(ApiError::ForeignPlatform(id.name().to_owned()));
+            }
+            let is_target = targets.iter().any(|target| target.id == id);
+            if !is_target || Removal::of(&live) != Removal::Cleared {
+                return Err(ApiError::PlatformRemains(id.name().to_owned()));
+            }
         }
+        Ok(())
     }
 }
 
