@@ -4,16 +4,20 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use command_line::LogFormat;
 use console::options::{EXIT_CODES, WorkerOptions, yes_or_no};
 use console::read::shipped_names;
+use protocol::id::SnapshotName;
+use protocol::pbx::operation::SnapshotSource;
 
 const EXAMPLES: &str = "\
 Examples:
   sudo pbx-agent status              print the node's status as JSON
   sudo pbx-agent status --wait       wait until the node is enrolled and has synced
+  sudo pbx-agent snapshot list       list the snapshots on this node and in the bucket
   pbx-agent version                  print the version and trusted release keys
   sudo pbx-agent uninstall           list the files that --yes removes
   pbx-agent simulate --help          load-test a portal with simulated agents
@@ -30,6 +34,17 @@ Exit codes with --wait:
   0 ready   1 failed   2 wrong usage   4 idle until an operator acts   5 timed out
   6 the desired state was rejected (only with --applied)
 Without --wait, the exit code is 0 in every state of the agent.";
+
+const SNAPSHOT_LIST: &str = "\
+Exit codes:
+  0 listed   1 failed, or the list is incomplete   2 wrong usage";
+
+const SNAPSHOT_CHECK: &str = "\
+A snapshot from the bucket, or a compressed one, needs a temporary copy. It has no
+name, is gone when the command ends, and is refused if it would fill the disk.
+
+Exit codes:
+  0 it passes   1 it could not be checked   2 wrong usage   3 a restore would fail";
 
 const SIMULATE: &str = "\
 Examples:
@@ -142,6 +157,9 @@ pub(crate) enum AgentCommand {
         #[arg(long, env = "PBX_AGENT_TEXT", value_parser = yes_or_no())]
         text: bool,
     },
+    /// List snapshots, or check one before a restore. Changes nothing.
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
     /// List the agent's files, or remove them with --yes. k3s and the cluster are not changed.
     Uninstall {
         /// Remove the files.
@@ -167,6 +185,37 @@ pub(crate) enum AgentCommand {
     },
     /// Print the manual page.
     Man,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SnapshotCommand {
+    /// List the snapshots on this node and in the bucket, newest first.
+    #[command(after_help = SNAPSHOT_LIST)]
+    List {
+        /// List only this node's snapshots, or only the bucket's.
+        #[arg(long, env = "PBX_AGENT_SOURCE", value_parser = snapshot_source())]
+        source: Option<SnapshotSource>,
+        /// Print JSON.
+        #[arg(long, env = "PBX_AGENT_JSON", value_parser = yes_or_no())]
+        json: bool,
+    },
+    /// Run the checks of cluster.restore on a snapshot, while k3s and the agent keep running.
+    #[command(after_help = SNAPSHOT_CHECK)]
+    Check {
+        /// The snapshot's name, as `snapshot list` prints it.
+        name: SnapshotName,
+        /// The copy to check [default: local if this node has one, or else s3]
+        #[arg(long, env = "PBX_AGENT_SOURCE", value_parser = snapshot_source())]
+        source: Option<SnapshotSource>,
+        /// Print JSON.
+        #[arg(long, env = "PBX_AGENT_JSON", value_parser = yes_or_no())]
+        json: bool,
+    },
+}
+
+fn snapshot_source() -> impl TypedValueParser<Value = SnapshotSource> {
+    let names = SnapshotSource::ALL.iter().map(|source| source.as_str());
+    PossibleValuesParser::new(names).try_map(|name| name.parse::<SnapshotSource>())
 }
 
 #[derive(Debug, Args)]

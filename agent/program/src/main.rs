@@ -7,6 +7,7 @@ mod cli;
 mod monitoring;
 mod run;
 mod simulate;
+mod snapshot;
 mod status;
 
 use std::fs;
@@ -131,6 +132,10 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
                 true => status::wait(root, applied, timeout, text),
                 false => status::show(root, text),
             }
+        }
+        AgentCommand::Snapshot(command) => {
+            require_root("snapshot", root)?;
+            snapshot::run(root, command)
         }
         AgentCommand::Uninstall { yes } => {
             require_root("uninstall", root)?;

@@ -1,4 +1,4 @@
-//! Reconciles the add-ons that a document enables or disables with the cluster (ADD-1 to ADD-17).
+//! Reconciles the add-ons that a document enables or disables with the cluster (ADD-1 to ADD-18).
 //!
 //! | Module | Responsibility |
 //! |---|---|

@@ -2,15 +2,18 @@
 //! appear in no command line or environment (OP-3). Each request is repeated after a transient
 //! failure (WIRE-7).
 
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
 use agent_core::internal::pbx::TaskOutput;
 use agent_core::pbx::k3s::s3_endpoint;
 use agent_core::pbx::task::Bucket as BucketOf;
+use agent_drive::files::Root;
 use jiff::Timestamp;
 use protocol::id::SnapshotName;
 use protocol::pbx::enroll::S3Access;
+use protocol::pbx::sync::DesiredState;
 use protocol::seal::{Sealed, Secret};
 use reqwest::header::{CONTENT_LENGTH, DATE};
 use reqwest::{Method, Response, StatusCode};
@@ -20,13 +23,15 @@ use rusty_s3::{Credentials, S3Action, UrlStyle};
 use super::credentials::SecretSource;
 use super::download::retry::{Failure, with_retries};
 use super::download::{DownloadError, Downloads, check_status};
+use super::scratch::ScratchFile;
 use super::support::now;
 use super::task::TaskError;
+use crate::records;
 
 /// How long a signed request is valid.
 const SIGNATURE_LIFETIME_SECONDS: u64 = 900;
 /// etcd's own limit for its data, which no snapshot can exceed.
-const SNAPSHOT_BYTES_MAX: u64 = 8 << 30;
+pub(super) const SNAPSHOT_BYTES_MAX: u64 = 8 << 30;
 
 /// A bucket and its credentials.
 #[derive(Debug)]
@@ -139,7 +144,9 @@ impl<'a> Bucket<'a> {
             }
             let response = check_status(response, &label).await?;
             let size = response.headers().get(CONTENT_LENGTH);
-            Ok(size.and_then(|it| it.to_str().ok()?.parse().ok()))
+            let size = size.and_then(|it| it.to_str().ok()?.parse().ok());
+            size.map(Some)
+                .ok_or_else(|| failure(&label, "the response has no Content-Length"))
         });
         Ok(size.await?)
     }
@@ -156,10 +163,65 @@ impl<'a> Bucket<'a> {
         Ok(())
     }
 
+    /// Downloads a snapshot to a temporary file.
+    pub(super) async fn fetch_into(
+        &self,
+        name: &SnapshotName,
+        file: &ScratchFile,
+    ) -> Result<(), BucketError> {
+        let key = self.key(name);
+        let label = self.location(name);
+        let get = self.inner.get_object(Some(&self.credentials), &key);
+        let write_failure = |error: io::Error| failure(&label, error);
+        with_retries(|| async {
+            let response = self.send(Method::GET, &get, &label).await?;
+            let mut response = check_status(response, &label).await?;
+            file.clear().map_err(write_failure)?;
+            let mut writer = file;
+            let mut size = 0;
+            let read_failure = |error| Failure::of_transport(&label, error);
+            while let Some(chunk) = response.chunk().await.map_err(read_failure)? {
+                size += chunk.len() as u64;
+                if size > SNAPSHOT_BYTES_MAX {
+                    return Err(failure(
+                        &label,
+                        format!("the download exceeds {SNAPSHOT_BYTES_MAX} bytes"),
+                    ));
+                }
+                writer.write_all(&chunk).map_err(write_failure)?;
+            }
+            Ok(())
+        })
+        .await?;
+        Ok(())
+    }
+
+    /// The name and size of each snapshot. That leaves out deeper objects, such as k3s's `.metadata/`.
+    pub(super) async fn snapshots(&self) -> Result<Vec<(SnapshotName, Option<u64>)>, BucketError> {
+        let mut snapshots = Vec::new();
+        self.for_each_object(|key, size| {
+            let name = key.rsplit('/').next().and_then(|name| name.parse().ok());
+            let name = name.filter(|name| self.key(name) == key);
+            snapshots.extend(name.map(|name| (name, size)));
+        })
+        .await?;
+        Ok(snapshots)
+    }
+
     /// Counts the objects under the prefix.
     pub(super) async fn count(&self) -> Result<u64, BucketError> {
+        let mut count = 0;
+        self.for_each_object(|_, _| count += 1).await?;
+        Ok(count)
+    }
+
+    /// Visits the key and the size of each object under the prefix.
+    async fn for_each_object(
+        &self,
+        mut visit: impl FnMut(&str, Option<u64>),
+    ) -> Result<(), BucketError> {
         let label = format!("s3://{}/{}", self.inner.name(), self.prefix);
-        let (mut count, mut token) = (0, None);
+        let mut token = None;
         loop {
             let mut list = self.inner.list_objects_v2(Some(&self.credentials));
             if !self.prefix.is_empty() {
@@ -180,13 +242,34 @@ impl<'a> Bucket<'a> {
                     reason: reason.to_string(),
                 }
             })?;
-            count += page.contents.len() as u64;
+            for object in &page.contents {
+                visit(&object.key, object.size);
+            }
             token = page.next_continuation_token;
             if token.is_none() {
-                return Ok(count);
+                return Ok(());
             }
         }
     }
+}
+
+/// A failure that another attempt would not change.
+fn failure(label: &str, reason: impl ToString) -> Failure {
+    Failure::from(DownloadError::Failed {
+        url: label.to_owned(),
+        why: reason.to_string(),
+    })
+}
+
+/// The credentials that an operation would use now: those of the last accepted document, or of the enrollment if there is none.
+pub(super) fn current_bucket(root: &Root) -> Result<BucketOf, TaskError> {
+    let document = records::peek(root)?.durable.document;
+    Ok(
+        match document.and_then(|it| DesiredState::read(&it.raw).ok()) {
+            Some(desired) => BucketOf::Document(Box::new(desired.secrets.s3)),
+            None => BucketOf::Bootstrap,
+        },
+    )
 }
 
 /// Opens buckets with their sealed credentials.

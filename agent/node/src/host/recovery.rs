@@ -1,5 +1,6 @@
 //! Restores and rejoins, which replace the datastore.
 //!
+//! `preflight` checks a snapshot.
 //! `restore` and `rejoin` record a `checkpoint` before k3s stops. `verification` tests k3s afterwards and commits, and `undo`
 //! resolves a failure. `peers` finds the other servers, and `leave` removes this server's etcd member. `fence` keeps the other
 //! servers of a restored cluster down until they rejoin, and `saved_nodes` gives them their Nodes back. `cleanup` deletes the access
@@ -10,6 +11,7 @@ pub(super) mod cleanup;
 pub(super) mod fence;
 pub(super) mod leave;
 pub(super) mod peers;
+pub(super) mod preflight;
 pub(super) mod rejoin;
 pub(super) mod restore;
 pub(super) mod saved_nodes;

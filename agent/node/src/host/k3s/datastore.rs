@@ -1,4 +1,5 @@
-//! The node's etcd datastore: takes snapshots (OP-1) and restores one (OP-3). `aside` keeps the previous data.
+//! The node's etcd datastore: takes snapshots (OP-1) and restores one (OP-3). `prepare` fetches and verifies it, and
+//! `aside` keeps the previous data.
 //!
 //! Destructive steps leave evidence that survives an agent crash and a power loss. A reset runs as
 //! its own unit, which continues without the agent and creates a file when it finishes.
@@ -7,10 +8,10 @@ mod aside;
 mod cleanup;
 mod fence;
 mod member;
+mod prepare;
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
@@ -19,22 +20,22 @@ use agent_core::limits::OPERATION_LOG_BYTES_MAX;
 use agent_core::machine::Evidence;
 use agent_drive::crash_point;
 use agent_drive::files::{Durability, Root, replace};
-use protocol::hash::Sha256Hex;
 use protocol::id::{OperationId, SnapshotName};
 use protocol::pbx::sync::UnitState;
-use sha2::{Digest as _, Sha256};
 use tokio::process::Command;
 
 pub(in crate::host) use self::aside::DataId;
 pub(in crate::host) use self::cleanup::CleanupRecord;
 pub(in crate::host) use self::fence::FenceRecord;
 pub(in crate::host) use self::member::{Condition, condition};
+pub(in crate::host) use self::prepare::Workspace;
 use super::files::{self, K3sFiles, SNAPSHOTS};
 use super::log::exit_reason;
 use super::snapshot::current_token_hash;
 use crate::child;
-use crate::host::bucket::{Bucket, BucketError};
+use crate::host::bucket::BucketError;
 use crate::host::download::FileDigest;
+use crate::host::scratch::ScratchError;
 use crate::host::support::{file_contains, hash_file};
 use crate::host::systemd::{Launch, UNITS, UnitError, Units};
 use crate::host::task::LogSink;
@@ -53,8 +54,6 @@ const FETCHED: &str = "/var/lib/pbx-agent/restore/snapshot";
 const RESET_UNIT_PREFIX: &str = "pbx-restore-";
 /// k3s prints this only after a completed reset. Its exit code alone is not reliable.
 const RESET_COMPLETE_MESSAGE: &str = "restart without --cluster-reset flag";
-/// A snapshot ends with the SHA-256 of its content.
-const HASH_BYTES: u64 = 32;
 /// k3s needs space for the new data, for the copy that it reads at each start, and for defragmentation.
 const SPACE_FACTOR: u64 = 3;
 /// etcd allocates two log files, whatever the size of its data.
@@ -84,6 +83,8 @@ pub(in crate::host) enum DatastoreError {
         name: SnapshotName,
         directory: PathBuf,
     },
+    #[error("{0} does not exist; see `pbx-agent snapshot list`")]
+    NotInBucket(String),
     #[error("the directory that was {} is gone", .0.display())]
     PreviousGone(PathBuf),
     /// The file is truncated or is not a snapshot.
@@ -107,6 +108,8 @@ pub(in crate::host) enum DatastoreError {
     },
     #[error("k3s did not reset the cluster: {0}")]
     ResetFailed(String),
+    #[error(transparent)]
+    Scratch(#[from] ScratchError),
     #[error(transparent)]
     Bucket(#[from] BucketError),
     #[error(transparent)]
@@ -159,7 +162,7 @@ impl Datastore {
         let _ = fs::remove_dir_all(self.0.path(FETCHED));
     }
 
-    fn binary(&self) -> Result<PathBuf, DatastoreError> {
+    pub(in crate::host) fn binary(&self) -> Result<PathBuf, DatastoreError> {
         let mut programs = K3S_BINARIES.iter().map(|path| self.0.path(path));
         (programs.find(|path| path.exists())).ok_or(DatastoreError::NoBinary)
     }
@@ -198,17 +201,28 @@ impl Datastore {
         saved.ok_or(DatastoreError::NothingSaved)
     }
 
-    /// A snapshot from before `etcd-snapshot-dir` was set is still in the default directory, which a rejoin sets aside.
-    fn local_snapshot(&self, name: &SnapshotName) -> Result<PathBuf, DatastoreError> {
-        let directory = K3sFiles::of(&self.0).snapshot_directory();
-        let current = [directory.clone(), self.0.path(SNAPSHOTS)];
-        let earlier = self.directories_aside().map(|db| db.join("snapshots"));
-        let directories = current.into_iter().chain(earlier);
+    /// The directories with local snapshots, the current one first. A snapshot from before `etcd-snapshot-dir` was set is still in
+    /// the default directory, which a rejoin sets aside.
+    pub(in crate::host) fn snapshot_directories(&self) -> Vec<PathBuf> {
+        let mut directories = vec![
+            K3sFiles::of(&self.0).snapshot_directory(),
+            self.0.path(SNAPSHOTS),
+        ];
+        directories.dedup();
+        directories.extend(self.directories_aside().map(|db| db.join("snapshots")));
+        directories
+    }
+
+    pub(in crate::host) fn local_snapshot(
+        &self,
+        name: &SnapshotName,
+    ) -> Result<PathBuf, DatastoreError> {
+        let directories = self.snapshot_directories().into_iter();
         let mut files = directories.map(|directory| directory.join(name.as_str()));
-        let file = files.find(|file| file.exists());
+        let file = files.find(|file| file.is_file());
         file.ok_or_else(|| DatastoreError::NoSnapshot {
             name: name.clone(),
-            directory,
+            directory: K3sFiles::of(&self.0).snapshot_directory(),
         })
     }
 
@@ -225,43 +239,6 @@ impl Datastore {
         })
     }
 
-    /// Returns the path of an unpacked and verified snapshot, after checking that there is space to
-    /// restore it. If `bucket` is given, the snapshot is downloaded from it, unless an earlier call
-    /// has done so.
-    pub(in crate::host) async fn prepare_snapshot(
-        &self,
-        name: &SnapshotName,
-        bucket: Option<&Bucket<'_>>,
-    ) -> Result<PathBuf, DatastoreError> {
-        let directory = self.0.path(FETCHED);
-        let mut builder = DirBuilder::new();
-        builder.recursive(true).mode(0o700);
-        builder
-            .create(&directory)
-            .map_err(io_error(&directory, "creating it"))?;
-        let file = match bucket {
-            None => self.local_snapshot(name)?,
-            Some(bucket) => {
-                let file = directory.join(name.as_str());
-                if !file.exists() {
-                    bucket.fetch(name, &file).await?;
-                }
-                file
-            }
-        };
-        let unpacked = unpack(&file, &directory).and_then(|unpacked| {
-            let raw = unpacked.unwrap_or(file);
-            verify_snapshot(&raw).map(|size| (raw, size))
-        });
-        let (raw, size) = unpacked.inspect_err(|_| {
-            // The next attempt downloads it again.
-            let _ = fs::remove_dir_all(&directory);
-        })?;
-        self.check_space(size)
-            .inspect_err(|_| self.discard_fetched())?;
-        Ok(raw)
-    }
-
     /// Fails unless a new datastore of this size fits beside the current one.
     pub(in crate::host) fn check_space(&self, size: u64) -> Result<(), DatastoreError> {
         let path = self.0.path(DATA);
@@ -269,7 +246,7 @@ impl Datastore {
         let disk = rustix::fs::statvfs(existing)
             .map_err(|error| io_error(existing, "checking free space")(error.into()))?;
         let free = disk.f_bavail * disk.f_frsize;
-        let needed = size.saturating_mul(SPACE_FACTOR).saturating_add(LOG_BYTES);
+        let needed = space_needed(size);
         match free < needed {
             true => Err(DatastoreError::NoSpace { path, free, needed }),
             false => Ok(()),
@@ -451,6 +428,11 @@ StandardOutput=append:{}
     }
 }
 
+/// The free bytes that a new datastore of this size needs.
+pub(in crate::host) fn space_needed(size: u64) -> u64 {
+    size.saturating_mul(SPACE_FACTOR).saturating_add(LOG_BYTES)
+}
+
 /// Whether the process of a reset unit in this state may still run.
 fn is_busy(state: UnitState) -> bool {
     matches!(state, UnitState::Activating | UnitState::Deactivating)
@@ -505,125 +487,15 @@ fn last_line(text: &str) -> String {
     line.unwrap_or("nothing").to_owned()
 }
 
-/// Unpacks a compressed snapshot into `directory`, or returns `None` if it is not compressed. k3s's
-/// own unpacking fails for some paths.
-fn unpack(file: &Path, directory: &Path) -> Result<Option<PathBuf>, DatastoreError> {
-    const ZIP: [u8; 4] = *b"PK\x03\x04";
-    let mut reader = File::open(file).map_err(io_error(file, "opening it"))?;
-    let mut magic = [0; ZIP.len()];
-    if reader.read_exact(&mut magic).is_err() || magic != ZIP {
-        return Ok(None);
-    }
-    let corrupt = |reason: String| DatastoreError::Corrupt {
-        path: file.to_owned(),
-        reason,
-    };
-    let mut archive = zip::ZipArchive::new(reader).map_err(|reason| corrupt(reason.to_string()))?;
-    let mut content = archive
-        .by_index(0)
-        .map_err(|reason| corrupt(reason.to_string()))?;
-    let name = file.file_stem().unwrap_or_default();
-    let raw = directory.join(name).with_added_extension("raw");
-    let mut out = File::create(&raw).map_err(io_error(&raw, "creating it"))?;
-    io::copy(&mut content, &mut out).map_err(io_error(&raw, "unpacking into it"))?;
-    Ok(Some(raw))
-}
-
-/// Verifies the hash that follows etcd's pages, and returns the snapshot's size.
-fn verify_snapshot(file: &Path) -> Result<u64, DatastoreError> {
-    let read_error = |error| io_error(file, "reading it")(error);
-    let corrupt = |reason: &str| DatastoreError::Corrupt {
-        path: file.to_owned(),
-        reason: reason.to_owned(),
-    };
-    let mut reader = File::open(file).map_err(read_error)?;
-    let size = reader.metadata().map_err(read_error)?.len();
-    let pages = size
-        .checked_sub(HASH_BYTES)
-        .filter(|pages| *pages > 0 && pages % 512 == 0);
-    let pages = pages.ok_or_else(|| corrupt("it does not end with a hash"))?;
-    let mut hash = Sha256::new();
-    let (mut remaining, mut buffer) = (pages, vec![0; 64 * 1024]);
-    while remaining > 0 {
-        let count = buffer
-            .len()
-            .min(usize::try_from(remaining).unwrap_or(usize::MAX));
-        reader
-            .read_exact(&mut buffer[..count])
-            .map_err(read_error)?;
-        hash.update(&buffer[..count]);
-        remaining -= count as u64;
-    }
-    let mut stored_hash = [0; HASH_BYTES as usize];
-    reader.seek(SeekFrom::Start(pages)).map_err(read_error)?;
-    reader.read_exact(&mut stored_hash).map_err(read_error)?;
-    match Sha256Hex::from_bytes(hash.finalize().into()) == Sha256Hex::from_bytes(stored_hash) {
-        true => Ok(size),
-        false => Err(corrupt("its checksum does not match")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-
     use super::*;
-
-    /// A snapshot of two pages, in etcd's format.
-    fn snapshot() -> Vec<u8> {
-        let mut pages = vec![7; 8192];
-        let hash = Sha256::digest(&pages);
-        pages.extend_from_slice(&hash);
-        pages
-    }
 
     fn node() -> (tempfile::TempDir, Datastore) {
         let directory = tempfile::tempdir().unwrap();
         let datastore = Datastore::of(&Root::new(directory.path()));
         fs::create_dir_all(datastore.0.path(SNAPSHOTS)).unwrap();
         (directory, datastore)
-    }
-
-    // rule OP-3
-    #[tokio::test]
-    async fn op_3_only_intact_snapshot_is_restored() {
-        let (_temp_dir, datastore) = node();
-        let mut zipped = zip::ZipWriter::new(io::Cursor::new(Vec::new()));
-        let options = zip::write::SimpleFileOptions::default();
-        zipped.start_file("nightly", options).unwrap();
-        zipped.write_all(&snapshot()).unwrap();
-        let zipped = zipped.finish().unwrap().into_inner();
-        let mut changed = snapshot();
-        changed[17] ^= 1;
-        let rows = [
-            (snapshot(), Ok(())),
-            (zipped.clone(), Ok(())),
-            (changed, Err("its checksum does not match")),
-            (
-                snapshot()[..8192].to_owned(),
-                Err("does not end with a hash"),
-            ),
-            (Vec::new(), Err("does not end with a hash")),
-            (
-                zipped[..zipped.len() - 30].to_owned(),
-                Err("snapshot is damaged"),
-            ),
-        ];
-        let name: SnapshotName = "nightly-n-1-1".parse().unwrap();
-        for (content, expected) in rows {
-            fs::write(datastore.0.path(SNAPSHOTS).join(name.as_str()), content).unwrap();
-            match (datastore.prepare_snapshot(&name, None).await, expected) {
-                (Ok(path), Ok(())) => assert_eq!(fs::read(path).unwrap(), snapshot()),
-                (Err(error), Err(fragment)) => {
-                    assert!(error.to_string().contains(fragment), "{error}");
-                }
-                (result, _) => panic!("{result:?}, expected {expected:?}"),
-            }
-        }
-        let other = "other".parse().unwrap();
-        let missing = datastore.prepare_snapshot(&other, None).await.unwrap_err();
-        let expected = "there is no snapshot other on this node, in ";
-        assert!(missing.to_string().starts_with(expected), "{missing}");
     }
 
     // Otherwise, an agent crash between writing the unit and starting it would leave the node

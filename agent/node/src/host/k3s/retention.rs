@@ -45,7 +45,13 @@ pub(in crate::host) fn prune_datastores(root: &Root) {
     }
 }
 
-/// The matching entries beyond the newest `keep`, by the Unix time that k3s appends to their names.
+/// The Unix time that k3s appends to the names of snapshots and of replaced datastores.
+pub(in crate::host) fn time_in_name(name: &str) -> Option<u64> {
+    let (_, time) = name.trim_end_matches(".zip").rsplit_once('-')?;
+    time.parse().ok()
+}
+
+/// The matching entries beyond the newest `keep`, by the time in their names.
 fn surplus(
     directory: &Path,
     keep: usize,
@@ -59,13 +65,7 @@ fn surplus(
                 .into_string()
                 .ok()
                 .filter(|name| matches(name))?;
-            let time: u64 = name
-                .trim_end_matches(".zip")
-                .rsplit_once('-')?
-                .1
-                .parse()
-                .ok()?;
-            Some((time, (name, entry.path())))
+            Some((time_in_name(&name)?, (name, entry.path())))
         })
         .collect();
     dated.sort();

@@ -5,6 +5,7 @@
 mod bolt;
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -94,10 +95,11 @@ pub(in crate::host) struct Restorer {
 
 /// Checks a snapshot against a node. Returns the `secrets-encryption` setting that it needs.
 pub(in crate::host) fn required_encryption(
-    file: &Path,
+    file: File,
     own: &Restorer,
 ) -> Result<bool, SnapshotError> {
-    let (database, token) = (Database::open(file)?, own.token.as_str());
+    let database = Database::of(file)?;
+    let token = own.token.as_str();
     let key = format!("/bootstrap/{}", token_hash(token));
     let bootstrap = current_values(&database, &key, <[u8]>::to_vec)?.remove(&b""[..]);
     let bootstrap = bootstrap.ok_or(SnapshotError::ForeignToken)?;

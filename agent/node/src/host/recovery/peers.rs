@@ -15,7 +15,7 @@ use crate::host::k3s::etcd::{Etcd, Member, Quorum};
 use crate::host::k3s::service::Service;
 use crate::host::k3s::supervisor::Supervisor;
 use crate::host::task::{LogSink, TaskError, file_error};
-use crate::state::StateDir;
+use crate::state;
 
 const RECORD: &str = "etcd-members.json";
 /// Short, because the request delays a sync.
@@ -23,24 +23,25 @@ const LOCAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(in crate::host) struct Peers<'a> {
     pub(in crate::host) root: &'a Root,
-    pub(in crate::host) state_dir: &'a StateDir,
     pub(in crate::host) name: &'a NodeName,
     pub(in crate::host) k3s: &'a K3sFiles,
     pub(in crate::host) datastore: &'a Datastore,
     pub(in crate::host) cluster: &'a Cluster,
     pub(in crate::host) service: Service<'a>,
-    pub(in crate::host) checkpoints: Checkpoints<'a>,
 }
 
 impl Peers<'_> {
     /// Stores the member list of the local etcd, unless an operation may still undo it.
-    pub(super) async fn remember_members(&self) -> Result<(), TaskError> {
+    pub(super) async fn remember_members(
+        &self,
+        checkpoints: &Checkpoints<'_>,
+    ) -> Result<(), TaskError> {
         if let Some(members) = self.live_members().await
-            && self.checkpoints.stored()?.is_none()
+            && checkpoints.stored()?.is_none()
             && !self.remembered_members().is_ok_and(|it| it == members)
         {
             let (path, text) = (
-                self.state_dir.path().join(RECORD),
+                self.root.path(state::PATH).join(RECORD),
                 serde_json::to_vec(&members)?,
             );
             replace(&path, 0o600, &text, Durability::PowerLoss)
@@ -50,7 +51,7 @@ impl Peers<'_> {
     }
 
     pub(super) fn remembered_members(&self) -> Result<Vec<Member>, TaskError> {
-        let path = self.state_dir.path().join(RECORD);
+        let path = self.root.path(state::PATH).join(RECORD);
         match fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             members => members.map_err(|error| {
@@ -172,9 +173,12 @@ impl Peers<'_> {
         Ok((quorum.ok()).filter(|it| it.members.iter().any(|it| is_other(it) && !it.is_learner)))
     }
 
-    /// Fails if a reset would split the cluster in two.
-    pub(super) async fn ensure_no_peer_serves(&self, log: LogSink<'_>) -> Result<(), TaskError> {
-        let running = match self.serving_peers(log).await? {
+    /// The name of another server that would go on serving the cluster after a reset here.
+    pub(in crate::host) async fn running_peer(
+        &self,
+        log: LogSink<'_>,
+    ) -> Result<Option<String>, TaskError> {
+        Ok(match self.serving_peers(log).await? {
             Some(Quorum { url, members }) => {
                 let others = members
                     .iter()
@@ -187,8 +191,12 @@ impl Peers<'_> {
                 self.cluster.servers_without_etcd(self.name).await?.pop()
             }
             None => None,
-        };
-        running.map_or(Ok(()), |other| {
+        })
+    }
+
+    /// Fails if a reset would split the cluster in two.
+    pub(super) async fn ensure_no_peer_serves(&self, log: LogSink<'_>) -> Result<(), TaskError> {
+        self.running_peer(log).await?.map_or(Ok(()), |other| {
             Err(TaskError(format!(
                 "k3s still runs on {other}: stop it there first, disable it and end its pods, or send server.rejoin to repair only this server"
             )))

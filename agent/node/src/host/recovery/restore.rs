@@ -1,32 +1,23 @@
 //! The tasks of `cluster.restore` that check the snapshot and reset the cluster to it (OP-3).
 
 use std::fs;
-use std::path::PathBuf;
 
 use agent_core::pbx::k3s::token_hash;
 use agent_core::pbx::task::RestoreSource;
 use agent_drive::files::Root;
 use protocol::id::{OperationId, SnapshotName};
-use serde_json::Value;
-use zeroize::Zeroizing;
 
 use super::checkpoint::Checkpoints;
 use super::peers::Peers;
+use super::preflight::{Preflight, RestorePlan};
 use crate::host::bucket::Buckets;
-use crate::host::k3s::datastore::Datastore;
-use crate::host::k3s::encryption::{Keys, stale_key_state};
+use crate::host::k3s::K3sFiles;
+use crate::host::k3s::datastore::{Datastore, Workspace};
+use crate::host::k3s::encryption::stale_key_state;
 use crate::host::k3s::service::Service;
-use crate::host::k3s::snapshot::{Restorer, SnapshotError, required_encryption};
-use crate::host::k3s::{ENCRYPTION, K3sFiles, Token};
+use crate::host::k3s::snapshot::SnapshotError;
 use crate::host::systemd::Units;
-use crate::host::task::{LogSink, TaskError, file_error, task_error};
-
-/// A snapshot that this node can restore.
-struct RestorePlan {
-    file: PathBuf,
-    /// The changes to k3s's configuration.
-    settings: Vec<(&'static str, Value)>,
-}
+use crate::host::task::{LogSink, TaskError, file_error};
 
 pub(in crate::host) struct Restore<'a> {
     pub(in crate::host) root: &'a Root,
@@ -49,7 +40,7 @@ impl Restore<'_> {
         expected_token_hash: Option<&str>,
         log: LogSink<'_>,
     ) -> Result<(), TaskError> {
-        let own_hash = token_hash(self.own_token().await?.trim());
+        let own_hash = token_hash(self.preflight().own_token().await?.trim());
         if expected_token_hash.is_some_and(|hash| hash != own_hash) {
             return Err(SnapshotError::ForeignToken.into());
         }
@@ -89,41 +80,21 @@ impl Restore<'_> {
         name: &SnapshotName,
         source: &RestoreSource,
     ) -> Result<RestorePlan, TaskError> {
-        let (datastore, k3s) = (self.datastore, self.k3s);
         let bucket = match source {
             RestoreSource::Local => None,
             RestoreSource::S3(source) => Some(self.buckets.bucket_of(source)?),
         };
-        let file = datastore.prepare_snapshot(name, bucket.as_ref()).await?;
-        let settings = self.service.with_command_line(k3s.merged()).await?;
-        // An unreadable key file counts as none. A restore is the way to replace it, and it is copied first.
-        let own = Restorer {
-            keys: Keys::of_node(self.root).unwrap_or_default(),
-            token: self.own_token().await?,
-            agent_token: k3s.token_in(&settings, "agent-token").unwrap_or_default(),
-            settings,
-        };
-        Token::check("token", &own.token)?;
-        let path = file.clone();
-        let check = move || required_encryption(&path, &own);
-        let encrypts = tokio::task::spawn_blocking(check).await?;
-        let encrypts = encrypts.inspect_err(|_| datastore.discard_fetched())?;
-
-        let mut settings = vec![(ENCRYPTION, encrypts.into())];
-        if k3s.settings().contains_key("server") {
-            // An empty value overrides a `server` in config.yaml.
-            settings.extend([("server", "".into()), ("cluster-init", true.into())]);
-        }
-        k3s.check_membership(&settings)?;
-        self.service.check_overrides(&settings).await?;
-        Ok(RestorePlan { file, settings })
+        let preflight = self.preflight();
+        let plan = preflight.plan_restore(name, bucket.as_ref(), Workspace::Restore);
+        Ok(plan.await?)
     }
 
-    async fn own_token(&self) -> Result<Zeroizing<String>, TaskError> {
-        let settings = self.service.with_command_line(self.k3s.merged()).await?;
-        let token = self.k3s.token_with(&settings);
-        token.ok_or_else(|| {
-            task_error("cannot find the server token; set `token` in k3s's config.yaml")
-        })
+    fn preflight(&self) -> Preflight<'_> {
+        Preflight {
+            root: self.root,
+            k3s: self.k3s,
+            datastore: self.datastore,
+            service: &self.service,
+        }
     }
 }

@@ -138,7 +138,7 @@ impl Verification<'_> {
     }
 
     async fn note_members(&self) {
-        let failure = self.peers.remember_members().await.err();
+        let failure = self.peers.remember_members(&self.checkpoints).await.err();
         self.problems.set(
             &kinds::HOUSEKEEPING_FAILED,
             "cannot store the cluster's servers",

@@ -26,7 +26,10 @@ pub(super) struct Database {
 
 impl Database {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let file = File::open(path)?;
+        Self::of(File::open(path)?)
+    }
+
+    pub(super) fn of(file: File) -> io::Result<Self> {
         // The first two pages describe the last two transactions.
         let meta = |offset| {
             let mut page = [0; 80];

@@ -43,7 +43,7 @@ fn check(content: &[u8], token: &str, own_key: Option<u8>) -> Result<bool, Strin
         keys: own.unwrap_or_default(),
         ..Restorer::default()
     };
-    required_encryption(file.path(), &own).map_err(|it| it.to_string())
+    required_encryption(file.into_file(), &own).map_err(|it| it.to_string())
 }
 
 // rule OP-3

@@ -1,0 +1,120 @@
+//! `pbx-agent snapshot list` and `pbx-agent snapshot check` (CMD-14).
+
+use agent_drive::files::Root;
+use agent_node::host::download::Downloads;
+use agent_node::host::snapshots::{CheckReport, Listing, Snapshots, Verdict};
+use agent_node::trust::{self, CaFile};
+use anyhow::{Context as _, anyhow};
+use protocol::dialect::Dialect;
+use protocol::pbx::operation::SnapshotSource;
+use protocol::text::{escape_controls_in_lines, mask_urls};
+
+use crate::cli::SnapshotCommand;
+use crate::{Failure, print_line, read_config, runtime};
+
+const UNKNOWN: &str = "-";
+
+pub(crate) fn run(root: &Root, command: SnapshotCommand) -> Result<(), Failure> {
+    runtime()?.block_on(async {
+        let snapshots = open(root)?;
+        match command {
+            SnapshotCommand::List { source, json } => {
+                print_listing(&snapshots.list(source).await, json)
+            }
+            SnapshotCommand::Check { name, source, json } => {
+                let is_fallback = source.is_none();
+                print_report(&snapshots.check(&name, source).await, is_fallback, json)
+            }
+        }
+    })
+}
+
+fn open(root: &Root) -> anyhow::Result<Snapshots> {
+    let config = read_config(root, &Dialect::default())?.base;
+    let tls = trust::client_config(CaFile::of(root, &config))?;
+    let downloads = Downloads::with_tls(&tls, config.proxy.as_deref())?;
+    Ok(Snapshots::new(root, config.agent.node_name, downloads))
+}
+
+fn print_text(text: &str) -> Result<(), Failure> {
+    print_line(&escape_controls_in_lines(&mask_urls(text)))
+}
+
+fn print_listing(listing: &Listing, json: bool) -> Result<(), Failure> {
+    if json {
+        print_text(&serde_json::to_string_pretty(listing).context("cannot serialize the list")?)?;
+    } else if !listing.snapshots.is_empty() {
+        print_text(&table(listing))?;
+    } else if listing.errors.is_empty() {
+        print_text("no snapshots")?;
+    }
+    if listing.errors.is_empty() {
+        return Ok(());
+    }
+    let causes = listing.errors.join("; ");
+    Err(Failure::Failed(anyhow!("the list is incomplete: {causes}")))
+}
+
+fn table(listing: &Listing) -> String {
+    let names = listing
+        .snapshots
+        .iter()
+        .map(|copy| copy.name.as_str().len());
+    let width = names.max().unwrap_or_default().max("NAME".len());
+    let row = |name: &str, source: &str, taken: &str, size: &str| {
+        format!("{name:width$}  {source:6}  {taken:20}  {size:>10}")
+    };
+    let mut rows = vec![row("NAME", "SOURCE", "TAKEN", "BYTES")];
+    for copy in &listing.snapshots {
+        let taken = copy.taken_at.map(|time| time.to_string());
+        let size = copy.size.map(|bytes| bytes.to_string());
+        rows.push(row(
+            copy.name.as_str(),
+            copy.source.as_str(),
+            taken.as_deref().unwrap_or(UNKNOWN),
+            size.as_deref().unwrap_or(UNKNOWN),
+        ));
+    }
+    rows.join("\n")
+}
+
+/// `is_fallback` is set if the user named no source, so that the bucket was checked only for lack of a local copy.
+fn print_report(report: &CheckReport, is_fallback: bool, json: bool) -> Result<(), Failure> {
+    if json {
+        print_text(&serde_json::to_string_pretty(report).context("cannot serialize the result")?)?;
+    }
+    let name = &report.snapshot;
+    let subject = match report.source {
+        SnapshotSource::Local => format!("the local copy of {name}"),
+        SnapshotSource::S3 if is_fallback => format!("{name}, which has no local copy,"),
+        SnapshotSource::S3 => format!("the bucket's copy of {name}"),
+    };
+    match &report.verdict {
+        Verdict::Restorable if json => Ok(()),
+        Verdict::Restorable => print_text(&next_steps(report)),
+        Verdict::Rejected(reason) => Err(Failure::Unsafe(anyhow!(
+            "{subject} cannot be restored on this node: {reason}"
+        ))),
+        Verdict::NotChecked(reason) => Err(Failure::Failed(anyhow!(
+            "{subject} could not be checked: {reason}"
+        ))),
+    }
+}
+
+fn next_steps(report: &CheckReport) -> String {
+    let CheckReport {
+        snapshot, source, ..
+    } = report;
+    let mut lines = vec![format!(
+        "{snapshot} passes the checks of a restore on this node."
+    )];
+    if let Some(server) = &report.running_server {
+        lines.push(format!(
+            "k3s still runs on {server}. Disable it on all other servers and end their pods first, or the restore is refused."
+        ));
+    }
+    lines.push(format!(
+        r#"To restore it, send cluster.restore with {{"snapshot": "{snapshot}", "source": "{source}"}}."#
+    ));
+    lines.join("\n")
+}
