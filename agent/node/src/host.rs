@@ -7,7 +7,7 @@
 //! Each module imports only those below it in this list. Only `node` has the whole state, and
 //! `node::parts` lends the others their share.
 //!
-//! - `node`: the engine's ports, and the dispatch of tasks.
+//! - `node`: the engine's ports, and the dispatch of tasks; `snapshots`: the commands that list and check snapshots beside it.
 //! - `backups`, `diagnose`, `drain`: the smaller operations; `monitor`: snapshots, disk space and certificates;
 //!   `first_start`: the start of k3s in an enrollment; `restarts`: the crashes of units.
 //! - `recovery`: restores, rejoins and their undo.
@@ -18,7 +18,7 @@
 //! - `credentials`: the node's keys and sealed secrets.
 //! - `task`: the errors and logs of tasks; `problems`: the problems to report.
 //! - [`systemd`]: units; [`download`]: servers other than the portal.
-//! - `support`: randomness, time and large files.
+//! - `support`: randomness, time and large files; `scratch`: temporary files.
 
 mod backups;
 mod boot;
@@ -35,6 +35,9 @@ mod node;
 mod problems;
 mod recovery;
 mod restarts;
+mod scratch;
+#[doc(hidden)]
+pub mod snapshots;
 mod support;
 pub mod systemd;
 mod task;

@@ -308,6 +308,17 @@ pub fn peek(root: &Root) -> Result<RecoveredState, RecoveryError> {
     recover(identity_record, loaded_state).map(|(_, recovered)| recovered)
 }
 
+/// Like [`Records::open_sealed`], but takes no lock and changes no files.
+pub(crate) fn peek_sealed(root: &Root, sealed: &Sealed) -> Option<Secret> {
+    match state::load_read_only(root, IDENTITY, parse_record::<IdentityRecord>).ok()? {
+        LoadedRecord::Whole(record) | LoadedRecord::Previous { record, .. } => record
+            .keys
+            .iter()
+            .find_map(|keys| keys.sealing().open(sealed).ok()),
+        LoadedRecord::Nothing | LoadedRecord::Lost { .. } => None,
+    }
+}
+
 /// A record from a newer agent version parses as `Ok(Err(_))`, so that it is not treated as
 /// corrupt.
 type ParsedState = Result<Durable, LoadStateError>;

@@ -6,6 +6,7 @@ use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::KeyHandle;
 use agent_core::pbx::task::KeySlot;
 use agent_drive::crash_point;
+use agent_drive::files::Root;
 use protocol::pbx::enroll::EnrollResponse;
 use protocol::seal::{Sealed, Secret};
 use protocol::sign::rotation_proof_bytes;
@@ -13,8 +14,8 @@ use serde_json::value::RawValue;
 
 use super::support::random_bytes;
 use super::task::{TaskError, task_error};
-use crate::records::Records;
-use crate::state::{LoadedRecord, StateDir};
+use crate::records::{self, Records};
+use crate::state::{self, LoadedRecord, StateDir};
 
 const BOOTSTRAP: &str = "bootstrap.json";
 
@@ -114,14 +115,39 @@ impl SecretSource for Credentials<'_> {
     }
 
     fn bootstrap(&self) -> Result<EnrollResponse, TaskError> {
-        match self.state_dir.record(BOOTSTRAP)?.1 {
-            LoadedRecord::Whole(record) | LoadedRecord::Previous { record, .. } => {
-                parse_bootstrap(&record)
-            }
-            LoadedRecord::Nothing => Err(task_error("there is no bootstrap.json")),
-            LoadedRecord::Lost { lost: reason, .. } => {
-                Err(TaskError(format!("bootstrap.json: {reason}")))
-            }
+        required_bootstrap(self.state_dir.record(BOOTSTRAP)?.1)
+    }
+}
+
+/// The secrets as another process than the agent reads them: without the lock, and without setting a damaged file aside.
+pub(super) struct StoredSecrets(Root);
+
+impl StoredSecrets {
+    pub(super) fn of(root: &Root) -> Self {
+        Self(root.clone())
+    }
+}
+
+impl SecretSource for StoredSecrets {
+    fn open_sealed(&self, sealed: &Sealed) -> Option<Secret> {
+        records::peek_sealed(&self.0, sealed)
+    }
+
+    fn bootstrap(&self) -> Result<EnrollResponse, TaskError> {
+        required_bootstrap(state::load_read_only(&self.0, BOOTSTRAP, |record| {
+            Ok(record.to_owned())
+        })?)
+    }
+}
+
+fn required_bootstrap(loaded: LoadedRecord) -> Result<EnrollResponse, TaskError> {
+    match loaded {
+        LoadedRecord::Whole(record) | LoadedRecord::Previous { record, .. } => {
+            parse_bootstrap(&record)
+        }
+        LoadedRecord::Nothing => Err(task_error("there is no bootstrap.json")),
+        LoadedRecord::Lost { lost: reason, .. } => {
+            Err(TaskError(format!("bootstrap.json: {reason}")))
         }
     }
 }

@@ -95,13 +95,11 @@ impl Node<'_> {
     pub(super) fn peers(&self) -> Peers<'_> {
         Peers {
             root: &self.0.root,
-            state_dir: self.0.state_dir,
             name: &self.0.name,
             k3s: &self.0.k3s,
             datastore: &self.0.datastore,
             cluster: &self.0.cluster,
             service: self.service(),
-            checkpoints: self.checkpoints(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Restores, rejoins and their undo, on a node in a directory. Each test plays the part of the local k3s.
 
+mod cleanup;
 #[path = "../../../../../loadgen/base/src/process/host/etcd_snapshot.rs"]
 pub(in crate::host) mod etcd_snapshot;
 mod fence;

@@ -176,9 +176,14 @@ async fn snapshot_from_before_a_rejoin_is_still_local() {
     let (server, other) = pair().await;
     server.rejoin(&other, TOKEN).await.unwrap();
     let name = "nightly".parse().unwrap();
-    let file = server.node.0.datastore.prepare_snapshot(&name, None).await;
+    let file = server
+        .node
+        .0
+        .datastore
+        .prepare_snapshot(&name, None, k3s::datastore::Workspace::Restore)
+        .await;
     assert_eq!(
-        file.unwrap(),
+        file.unwrap().path,
         server.path("db-before-op_1/snapshots/nightly")
     );
 }
