@@ -7,7 +7,7 @@ use agent_node::trust::{self, CaFile};
 use anyhow::{Context as _, anyhow};
 use protocol::dialect::Dialect;
 use protocol::pbx::operation::SnapshotSource;
-use protocol::text::{escape_controls_in_lines, mask_urls};
+use protocol::text::escape_controls_in_lines;
 
 use crate::cli::SnapshotCommand;
 use crate::{Failure, print_line, read_config, runtime};
@@ -37,7 +37,7 @@ fn open(root: &Root) -> anyhow::Result<Snapshots> {
 }
 
 fn print_text(text: &str) -> Result<(), Failure> {
-    print_line(&escape_controls_in_lines(&mask_urls(text)))
+    print_line(&escape_controls_in_lines(text))
 }
 
 fn print_listing(listing: &Listing, json: bool) -> Result<(), Failure> {

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
-use agent_core::pbx::durable::StepData;
 use agent_drive::files::Root;
 use jiff::Timestamp;
 use protocol::id::{NodeName, SnapshotName};
@@ -23,11 +22,11 @@ use super::k3s::log::K3sLog;
 use super::k3s::retention::time_in_name;
 use super::k3s::service::Service;
 use super::problems::Problems;
+use super::recovery::checkpoint::is_replacement_running;
 use super::recovery::peers::Peers;
 use super::recovery::preflight::{Preflight, PreflightError};
 use super::systemd::Units;
 use super::task::{TaskError, file_error};
-use crate::records;
 
 /// etcd's default quota. The size of another operation's datastore is not known here.
 const DATASTORE_BYTES: u64 = 2 << 30;
@@ -250,13 +249,7 @@ impl Snapshots {
 
     /// Leaves space for etcd's log, and for a new datastore while a restore or a rejoin is running.
     fn workspace(&self) -> Result<Workspace, TaskError> {
-        let operation = records::peek(&self.root)?.durable.operation;
-        let is_replacing = operation.is_some_and(|running| {
-            matches!(
-                running.data,
-                StepData::ClusterRestore { .. } | StepData::ServerRejoin
-            )
-        });
+        let is_replacing = is_replacement_running(&self.root)?;
         let reserve = space_needed(if is_replacing { DATASTORE_BYTES } else { 0 });
         Ok(Workspace::Temporary { reserve })
     }

@@ -164,6 +164,21 @@ impl Cluster {
         Ok(())
     }
 
+    /// Fails unless the deletion of this Node has begun. A webhook can reject it with the status of a Node that is gone.
+    pub(in crate::host) async fn confirm_deletion(&self, node: &NodeName, uid: &Uid) -> Result<()> {
+        match self.node(node).await? {
+            Some(current)
+                if super::uid(&current) == *uid
+                    && current.metadata.deletion_timestamp.is_none() =>
+            {
+                Err(ApiError::Unexpected(format!(
+                    "the deleted Node {node} is still listed"
+                )))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Waits for the finalizers of a deleted Node, one of which removes its etcd member.
     pub(in crate::host) async fn wait_for_deletion(
         &self,

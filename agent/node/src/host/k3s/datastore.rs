@@ -480,6 +480,13 @@ fn io_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> Data
     }
 }
 
+fn store_json(path: &Path, record: &impl serde::Serialize) -> Result<(), DatastoreError> {
+    serde_json::to_vec(record)
+        .map_err(io::Error::from)
+        .and_then(|text| replace(path, 0o600, &text, Durability::PowerLoss))
+        .map_err(io_error(path, "writing it"))
+}
+
 /// The reason with which k3s ended, or else its last line.
 fn last_line(text: &str) -> String {
     let lines = || text.lines().rev().filter(|line| !line.trim().is_empty());

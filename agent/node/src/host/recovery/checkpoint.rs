@@ -4,6 +4,7 @@
 use std::{fs, io};
 
 use agent_core::internal::pbx::{Resolution, Reversal};
+use agent_core::pbx::durable::StepData;
 use agent_core::pbx::k3s::token_hash;
 use agent_drive::crash_point;
 use agent_drive::files::{Durability, Root, replace};
@@ -17,6 +18,7 @@ use crate::host::k3s::service::Service;
 use crate::host::k3s::{self, ConfigFiles, K3sFiles, retention};
 use crate::host::systemd::Units;
 use crate::host::task::{TaskError, file_error};
+use crate::records;
 use crate::state::StateDir;
 
 const RECORD: &str = "checkpoint.json";
@@ -105,6 +107,17 @@ impl UndoPlan {
             _ => self.reversal,
         }
     }
+}
+
+/// Whether the agent's stored state has a running restore or rejoin.
+pub(in crate::host) fn is_replacement_running(root: &Root) -> Result<bool, TaskError> {
+    let operation = records::peek(root)?.durable.operation;
+    Ok(operation.is_some_and(|running| {
+        matches!(
+            running.data,
+            StepData::ClusterRestore { .. } | StepData::ServerRejoin
+        )
+    }))
 }
 
 /// Takes, stores and commits the checkpoint.

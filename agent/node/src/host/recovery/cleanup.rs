@@ -8,7 +8,6 @@
 use std::time::{Duration, SystemTime};
 
 use agent_core::limits::Limits;
-use agent_core::pbx::durable::StepData;
 use agent_core::pbx::task::{Account, AccountName, Uid};
 use agent_drive::files::Root;
 use futures_util::future::{join, join_all};
@@ -16,7 +15,7 @@ use protocol::id::{NodeName, OperationId};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::checkpoint::Checkpoints;
+use super::checkpoint::{Checkpoints, is_replacement_running};
 use super::peers::Peers;
 use super::saved_nodes::SavedNodes;
 use crate::conditions::{Condition, node as kinds};
@@ -27,7 +26,6 @@ use crate::host::k3s::etcd::Member;
 use crate::host::support::{now, wait};
 use crate::host::systemd::Units;
 use crate::host::task::{TaskError, task_error};
-use crate::records;
 
 const ETCD_KEY: &str = "/pbx-agent/restore-cleanup";
 /// Short, because every cycle makes this request, which delays a sync.
@@ -163,13 +161,7 @@ impl Cleanup<'_> {
 
     /// An undo could put the previous data, which has the same UIDs, behind the API between two requests.
     fn is_replacing_datastore(&self) -> Result<bool, TaskError> {
-        let operation = records::peek(self.root)?.durable.operation;
-        let is_running = operation.is_some_and(|running| {
-            matches!(
-                running.data,
-                StepData::ClusterRestore { .. } | StepData::ServerRejoin
-            )
-        });
+        let is_running = is_replacement_running(self.root)?;
         let checkpoint = self.checkpoints.stored()?;
         Ok(is_running || checkpoint.is_some_and(|checkpoint| !checkpoint.is_undone()))
     }
@@ -282,6 +274,7 @@ impl Cleanup<'_> {
         }
         let uid = Uid(listed.uid.clone());
         self.saved_nodes.save_and_delete(name, &uid).await?;
+        self.cluster.confirm_deletion(name, &uid).await?;
         Ok(true)
     }
 }

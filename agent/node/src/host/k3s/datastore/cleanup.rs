@@ -4,11 +4,10 @@
 
 use std::{fs, io};
 
-use agent_drive::files::{Durability, replace};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Datastore, DatastoreError, io_error};
+use super::{Datastore, DatastoreError, io_error, store_json};
 
 const RECORD: &str = "/var/lib/rancher/k3s/server/db/etcd/pbx-cleanup.json";
 
@@ -48,10 +47,6 @@ impl Datastore {
         &self,
         record: &CleanupRecord<T>,
     ) -> Result<(), DatastoreError> {
-        let path = self.0.path(RECORD);
-        serde_json::to_vec(record)
-            .map_err(io::Error::from)
-            .and_then(|text| replace(&path, 0o600, &text, Durability::PowerLoss))
-            .map_err(io_error(&path, "writing it"))
+        store_json(&self.0.path(RECORD), record)
     }
 }

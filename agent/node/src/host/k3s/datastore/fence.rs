@@ -10,7 +10,7 @@ use agent_drive::crash_point;
 use agent_drive::files::{Durability, replace};
 use serde::{Deserialize, Serialize};
 
-use super::{Datastore, DatastoreError, io_error};
+use super::{Datastore, DatastoreError, io_error, store_json};
 use crate::host::systemd::Units;
 
 const FENCE: &str = "/var/lib/rancher/k3s/server/db/etcd/pbx-fence";
@@ -47,11 +47,7 @@ impl Datastore {
         &self,
         record: &FenceRecord,
     ) -> Result<(), DatastoreError> {
-        let path = self.0.path(RECORD);
-        serde_json::to_vec(record)
-            .map_err(io::Error::from)
-            .and_then(|text| replace(&path, 0o600, &text, Durability::PowerLoss))
-            .map_err(io_error(&path, "writing it"))
+        store_json(&self.0.path(RECORD), record)
     }
 
     /// The record comes last: without the fence, it would mean that the operator has lifted it.
