@@ -7,7 +7,7 @@ import time
 import pytest
 from lab import Server
 
-from kube import issue_certificate
+from kube import SECRETS, issue_certificate
 from processes import until
 
 
@@ -57,6 +57,24 @@ def test_bucket_retention_spares_on_demand_snapshots(server, seaweedfs):
     server.succeeds("snapshot.save", name="manual")
     assert len(list(seaweedfs[0].list_objects("snapshots", "private/manual"))) == 16
     assert server.kube.secret("pbx-etcd-s3")["etcd-s3-retention"] == "14"
+
+
+def test_retention_is_never_lowered_because_it_is_unknown(server):
+    secrets = server.lab.document["secrets"]
+    for number, (setting, expected) in enumerate([("20", "20"), ("many", "20")]):
+        with server.edited({"etcd-snapshot-retention": setting}):
+            server.converge(secrets=secrets | {"hcloud_network": f"other-{number}"})
+            assert server.kube.secret("pbx-etcd-s3")["etcd-s3-retention"] == expected
+    server.converge(secrets=secrets)
+    assert server.kube.secret("pbx-etcd-s3")["etcd-s3-retention"] == "14"
+
+
+def test_on_demand_snapshots_are_spared_without_a_retention_in_the_secret(server, seaweedfs):
+    for at in range(6):
+        seaweedfs[0].fput_object("snapshots", f"private/unset-n-1-{at}", __file__)
+    server.kube.patch(f"{SECRETS}/pbx-etcd-s3", data={"etcd-s3-retention": None})
+    server.succeeds("snapshot.save", name="unset")
+    assert len(list(seaweedfs[0].list_objects("snapshots", "private/unset"))) == 7
 
 
 def test_missing_snapshots_are_reported(server, seaweedfs):

@@ -145,7 +145,8 @@ def test_platform_is_removed_in_two_steps(server):
     kube.patch(PLATFORM, metadata={"labels": LABELS})
     server.addon_reaches("platform", "pending", "Flux")
     assert kube.get(PLATFORM)["spec"] == {"components": []}
-    kube.patch(f"{PLATFORM}/status", status={"observedGeneration": kube.get(PLATFORM)["metadata"]["generation"]})
+    generation = kube.get(PLATFORM)["metadata"]["generation"]
+    kube.patch(f"{PLATFORM}/status", status={"observedGeneration": generation, "inventory": {"entries": []}})
     for name in ("platform", "flux"):
         server.addon_reaches(name, "removed")
     assert not kube.get(PLATFORM)

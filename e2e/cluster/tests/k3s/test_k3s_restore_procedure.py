@@ -1,5 +1,7 @@
 """The manual's restore of three servers on real ones, twice at one address, and then abandoned."""
 
+import json
+
 import pytest
 from real_server import SLEEP_IMAGE
 
@@ -72,6 +74,16 @@ def restore(server, snapshot):
     return result
 
 
+def check_snapshot(server, snapshot):
+    """The first step, while all servers run."""
+    command = ["/var/lib/pbx-agent/bin/pbx-agent", "snapshot"]
+    with server.untouched():
+        assert snapshot in server.machine.run(*command, "list")
+        for source in ("local", "s3"):
+            report = json.loads(server.machine.run(*command, "check", snapshot, f"--source={source}", "--json"))
+            assert report["result"] == "restorable" and report["running_server"] in ("n-1", "n-2")
+
+
 def shut_down(*servers):
     """Keeps k3s down, and ends the pods."""
     for server in servers:
@@ -100,6 +112,7 @@ def test_documented_procedure(servers, saved, kubeconfig):
     first.mark("later")
     assert third.accepts(kubeconfig)
     [account] = first.succeeds("access.revoke", subject="leaver@example.org")["deleted"]
+    check_snapshot(third, snapshot)
     shut_down(first, second)
     assert restore(third, snapshot)["revoked"] == [account]
     assert not third.accepts(kubeconfig)
