@@ -18,6 +18,7 @@ use crate::failed_checks::{CheckCounts, ExchangePool, FailedCheck, StalledOperat
 use crate::fleet::PopulationMetrics;
 use crate::histogram::Histogram;
 use crate::label::ByLabel;
+use crate::observed::ObservedMetrics;
 use crate::panic::Panic;
 use crate::request_log::RequestLog;
 use crate::samples::Samples;
@@ -94,6 +95,8 @@ pub struct Details {
     pub cohorts: BTreeMap<usize, PopulationMetrics>,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub composition: Composition,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub observed: ObservedMetrics,
 }
 
 /// A map with numbers as its keys, which serde cannot read back from an object inside a flattened struct.
@@ -141,6 +144,7 @@ impl Details {
         self.traffic.add(&other.traffic);
         self.requests.add(other.requests);
         self.composition.add(&other.composition);
+        self.observed.add(other.observed);
         for (index, theirs) in other.cohorts {
             let ours = self.cohorts.entry(index).or_default();
             ours.requests.add(&theirs.requests);

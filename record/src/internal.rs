@@ -24,6 +24,11 @@ pub use crate::har::{
 pub use crate::history_store::{Event, Histories, Wait};
 pub use crate::invariant::table::{Definition, Invariant, Precondition, Scope};
 pub use crate::micros::describe_offset;
+pub use crate::observed::{
+    OBSERVED_STEPS_MAX, OBSERVED_URLS_MAX, ObservedMetrics, ObservedSeries, ObservedTarget,
+    PROCESS_CPU, PROCESS_FILES, PROCESS_MEMORY, Repeated, SERIES_PER_METRIC_MAX,
+    SERIES_PER_URL_MAX,
+};
 pub use crate::panic::Panic;
 pub use crate::plural::pluralize;
 pub use crate::progress_period::ProgressPeriod;

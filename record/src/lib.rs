@@ -46,6 +46,7 @@ pub mod invariant;
 pub mod label;
 pub mod latencies;
 pub mod micros;
+mod observed;
 pub mod offenders;
 pub mod outcome;
 mod panic;
