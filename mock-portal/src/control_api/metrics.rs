@@ -3,7 +3,7 @@
 //! Metric names, types, labels and help texts come from the catalogue in the `record` crate; this
 //! module only supplies the values. A scrape reads existing counters and needs no extra state.
 //! Every label (endpoint, outcome, state, kind) has a fixed set of values, so the number of series
-//! does not grow with the fleet.
+//! does not grow with the fleet. The standard metrics of the process follow them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +21,7 @@ use record::{ByLabel, Outcome};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 
-use super::ControlApi;
+use super::{ControlApi, process_metrics};
 use crate::latency::Buckets;
 
 /// The path of the metrics endpoint, relative to the root of the control address.
@@ -46,7 +46,7 @@ pub(super) fn metrics(api: &ControlApi) -> Response {
     }
     (
         [(CONTENT_TYPE, record::exposition::CONTENT_TYPE)],
-        exposition.into_text(),
+        exposition.into_text() + &process_metrics::text(),
     )
         .into_response()
 }

@@ -10,6 +10,7 @@ mod guard;
 pub mod metrics;
 mod page;
 pub(crate) mod parse;
+mod process_metrics;
 mod proxy;
 
 use std::pin::Pin;

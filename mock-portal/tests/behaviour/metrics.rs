@@ -125,7 +125,10 @@ async fn metrics_match_activity_and_catalogue() {
     ] {
         assert_eq!(values.get(name), Some(&value), "{name} in\n{text}");
     }
-    // The output has exactly the portal's metrics from the catalogue, each with help text.
+    assert!(values["process_cpu_seconds_total"] > 0.0);
+    assert!(values["process_resident_memory_bytes"] > 1e6);
+    assert!((5.0..values["process_max_fds"]).contains(&values["process_open_fds"]));
+    // The output has exactly the portal's metrics from the catalogue and those of the process, each with help text.
     let exposed: BTreeSet<&str> = text
         .lines()
         .filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next())
@@ -133,6 +136,13 @@ async fn metrics_match_activity_and_catalogue() {
     let catalogue = Metric::ALL.iter().map(|metric| metric.name());
     let expected: BTreeSet<&str> = catalogue
         .filter(|name| name.starts_with("mock_portal_"))
+        .chain([
+            "process_cpu_seconds_total",
+            "process_resident_memory_bytes",
+            "process_open_fds",
+            "process_max_fds",
+            "process_start_time_seconds",
+        ])
         .collect();
     assert_eq!(exposed, expected);
     running.shutdown().await;
