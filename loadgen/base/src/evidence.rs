@@ -6,6 +6,7 @@
 mod capture;
 mod error_page;
 mod excerpts;
+mod latency_limit;
 mod mask;
 mod offences;
 mod pool;
@@ -15,6 +16,7 @@ mod store;
 
 pub use self::capture::Capture;
 pub use self::error_page::error_text;
+pub use self::latency_limit::{Excess, LatencyLimit};
 pub use self::mask::Mask;
 pub use self::offences::{Offences, Source};
 pub use self::pool::build_pool;

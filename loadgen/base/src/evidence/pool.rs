@@ -4,20 +4,20 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use record::Micros;
 use record::agents::AgentName;
 use record::internal::{ExchangeGroup, ExchangePool, GROUPS_PER_TOPIC, RecordedExchange, Topic};
-use record::offenders::Period;
 
-use super::{Capture, Offences, StoredCapture};
+use super::{Capture, Excess, Offences, StoredCapture};
 
 /// The number of exchanges of one agent in a group.
 const GROUP_LENGTH: usize = 6;
 
 /// Groups `captures` by the `offences`, by the `agents` that an expectation may name, and as samples of failed and slow requests.
-/// `slowest` has the candidates for the period of each latency expectation.
+/// `over_limit` has the candidates for the latency expectations.
 pub fn build_pool(
     mut captures: Vec<Arc<StoredCapture>>,
-    slowest: &[(Period, Arc<StoredCapture>)],
+    over_limit: &[(Excess, Arc<StoredCapture>)],
     offences: &Offences,
     agents: &[AgentName],
     redact: impl Fn(&Capture, &str) -> RecordedExchange,
@@ -73,13 +73,20 @@ pub fn build_pool(
         };
         samples.entry(topic).or_default().push(stored);
     }
-    for (period, stored) in slowest {
-        let topic = Topic::SlowDuring(stored.endpoint, *period);
-        samples.entry(topic).or_default().push(stored);
-    }
+    groups.extend(over_limit.iter().map(|(excess, stored)| {
+        let problem = format!("the {} request had {excess}", stored.endpoint);
+        ExchangeGroup {
+            topic: Topic::OverLimit(excess.expectation),
+            rank: (
+                slowest_first(excess.measured),
+                stored.capture.at.to_string(),
+            ),
+            exchanges: vec![record(stored, Some(problem))],
+        }
+    }));
     for (topic, mut samples) in samples {
         match topic {
-            Topic::Slow(_) | Topic::SlowDuring(..) => {
+            Topic::Slow(_) => {
                 samples.sort_by_key(|it| Reverse(it.capture.duration));
             }
             _ => samples.sort_by_key(|it| it.capture.at),
@@ -92,10 +99,9 @@ pub fn build_pool(
                     let (endpoint, duration) = (stored.endpoint, stored.capture.duration);
                     // The first failure of each kind ranks before any second one.
                     let (rank, problem) = match (&topic, stored.status()) {
-                        (Topic::Slow(_) | Topic::SlowDuring(..), _) => (
-                            u64::from(u32::MAX).saturating_sub(duration.0),
-                            format!("took {duration}"),
-                        ),
+                        (Topic::Slow(_), _) => {
+                            (slowest_first(duration), format!("took {duration}"))
+                        }
                         (_, Some(status)) => (position, format!("failed with HTTP {status}")),
                         (_, None) => (position, "got no response".to_owned()),
                     };
@@ -112,4 +118,9 @@ pub fn build_pool(
     }
     groups.retain(|it| !it.exchanges.is_empty());
     ExchangePool::new(groups)
+}
+
+/// The rank of a request with this duration.
+fn slowest_first(duration: Micros) -> u64 {
+    u64::from(u32::MAX).saturating_sub(duration.0)
 }

@@ -1,6 +1,5 @@
 //! The captures of one metrics collector, in bounded memory.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
@@ -10,10 +9,9 @@ use protocol::endpoint::Endpoint;
 use record::Micros;
 use record::agents::AgentName;
 use record::internal::{CheckCounts, GROUPS_PER_KIND, GROUPS_PER_TOPIC};
-use record::offenders::Period;
 use scenario::internal::CompiledChecks;
 
-use super::{Capture, Offences, Redactor, Source};
+use super::{Capture, Excess, LatencyLimit, Offences, Redactor, Source};
 use crate::plan::population::AgentSpec;
 
 /// A routine sync is needed only until the content checks have seen it.
@@ -28,6 +26,9 @@ const OVERHEAD_BYTES: usize = 2 << 10;
 pub struct Recording {
     pub redactor: Redactor,
     pub checks: CompiledChecks,
+    pub latency_limits: Vec<LatencyLimit>,
+    /// Whether every agent is captured in front of the embedded portal, instead of a sample.
+    pub covers_all_agents: bool,
 }
 
 /// A capture with its agent.
@@ -103,11 +104,15 @@ pub struct Store {
     count: u64,
     /// By agent, the number of its latest capture.
     latest: Vec<u64>,
+    /// By agent, whether that capture belongs to the request in flight.
+    is_in_flight: Vec<bool>,
     recent: Ring,
     notable: Ring,
     failed: BTreeMap<(Endpoint, Option<u16>), Vec<Arc<StoredCapture>>>,
-    /// In the whole run, and in the period of each latency expectation.
-    slowest: BTreeMap<(Endpoint, Period), Vec<Arc<StoredCapture>>>,
+    /// The slowest successes of the whole run.
+    slowest: BTreeMap<Endpoint, Vec<Arc<StoredCapture>>>,
+    /// By latency expectation, the slowest requests above its limit.
+    over_limit: BTreeMap<usize, Vec<(Excess, Arc<StoredCapture>)>>,
     /// Protocol violations and failures of user-defined checks.
     pub offences: Offences,
     pub checks: BTreeMap<String, CheckCounts>,
@@ -118,18 +123,18 @@ impl UnwindSafe for Store {}
 impl RefUnwindSafe for Store {}
 
 impl Store {
-    /// `periods` are those of the latency expectations that evaluate the request.
     pub(crate) fn push(
         &mut self,
         agent: usize,
         spec: &Arc<AgentSpec>,
         endpoint: Endpoint,
         capture: Capture,
-        periods: impl Iterator<Item = Period>,
     ) {
         self.count += 1;
         self.latest.resize(self.latest.len().max(agent + 1), 0);
         self.latest[agent] = self.count;
+        self.is_in_flight.resize(self.latest.len(), false);
+        self.is_in_flight[agent] = true;
         let mut stored = Arc::new(StoredCapture {
             spec: Arc::clone(spec),
             number: self.count,
@@ -150,17 +155,30 @@ impl Store {
             }
             return;
         }
-        for period in periods.chain([Period::Run]) {
-            let slowest = self.slowest.entry((endpoint, period)).or_default();
-            let last = slowest.get(GROUPS_PER_TOPIC - 1);
-            // Several expectations may have the same period.
-            if last.is_none_or(|it| it.capture.duration < stored.capture.duration)
-                && slowest.iter().all(|it| it.number != stored.number)
-            {
-                slowest.push(Arc::clone(&stored));
-                slowest.sort_by_key(|it| Reverse(it.capture.duration));
-                slowest.truncate(GROUPS_PER_TOPIC);
-            }
+        let slowest = self.slowest.entry(endpoint).or_default();
+        keep_slowest(slowest, stored, |it| it.capture.duration);
+    }
+
+    /// Ends the agent's request, and keeps its capture for each limit that it exceeded.
+    pub(crate) fn end_request(&mut self, agent: usize, excesses: Vec<Excess>) {
+        // A request that was cut off, or that a fault kept from being sent, has no capture.
+        let is_captured = self.is_in_flight.get_mut(agent).is_some_and(std::mem::take);
+        if !is_captured || excesses.is_empty() {
+            return;
+        }
+        let find_in = |ring: &Ring| {
+            let number = self.latest[agent];
+            ring.captures
+                .iter()
+                .rfind(|it| it.number == number)
+                .cloned()
+        };
+        let Some(stored) = find_in(&self.recent).or_else(|| find_in(&self.notable)) else {
+            return;
+        };
+        for excess in excesses {
+            let slowest = self.over_limit.entry(excess.expectation).or_default();
+            keep_slowest(slowest, (excess, Arc::clone(&stored)), |it| it.0.measured);
         }
     }
 
@@ -225,12 +243,9 @@ impl Store {
         }
     }
 
-    /// The slowest successes in the periods of the latency expectations.
-    pub fn slowest_by_period(&self) -> impl Iterator<Item = (Period, Arc<StoredCapture>)> {
-        self.slowest
-            .iter()
-            .filter(|((_, period), _)| *period != Period::Run)
-            .flat_map(|((_, period), slowest)| slowest.iter().map(|it| (*period, Arc::clone(it))))
+    /// The slowest requests above the limit of each latency expectation.
+    pub fn over_limit(&self) -> impl Iterator<Item = (Excess, Arc<StoredCapture>)> {
+        self.over_limit.values().flatten().cloned()
     }
 
     /// Every capture that is still in memory, some more than once.
@@ -241,5 +256,14 @@ impl Store {
             .chain(samples)
             .cloned()
             .chain(self.offences.captures())
+    }
+}
+
+/// Adds `candidate` to a list of the slowest few, if it is one of them.
+fn keep_slowest<T>(slowest: &mut Vec<T>, candidate: T, duration: impl Fn(&T) -> Micros) {
+    let position = slowest.partition_point(|it| duration(it) >= duration(&candidate));
+    if position < GROUPS_PER_TOPIC {
+        slowest.insert(position, candidate);
+        slowest.truncate(GROUPS_PER_TOPIC);
     }
 }

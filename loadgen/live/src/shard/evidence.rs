@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use agent_drive::secrets::{self, SecretSet};
-use fleet_base::evidence::{Offences, Recording, Redactor, build_pool};
+use fleet_base::evidence::{LatencyLimit, Offences, Recording, Redactor, build_pool};
 use fleet_base::metrics::collector::lock;
 use fleet_base::worker::Command;
 use protocol::dialect::Dialect;
@@ -21,7 +21,13 @@ impl Shard {
             secrets::add_credential(key);
         }
         let checks = CompiledChecks::new(&self.scenario.checks);
+        let latency_limits = LatencyLimit::all(&self.scenario);
+        // A fault can delay exactly those agents that a sample lacks.
+        let may_miss_slow_agents =
+            !latency_limits.is_empty() && !self.scenario.fault_rules().is_empty();
         let recording = Arc::new(Recording {
+            covers_all_agents: !checks.is_empty() || may_miss_slow_agents,
+            latency_limits,
             redactor: Redactor::new(&self.transport, dialect).showing(checks.names()),
             checks,
         });
@@ -57,19 +63,19 @@ impl Command<Shard> for CollectExchanges {
 
     async fn run(mut self, shard: &mut Shard) -> Self::Response {
         let mut captures = std::mem::take(&mut shard.offending_captures);
-        let mut slowest = Vec::new();
+        let mut over_limit = Vec::new();
         let mut shared = None;
         for collector in &shard.collectors {
             let collector = lock(collector);
             captures.extend(collector.evidence.captures());
-            slowest.extend(collector.evidence.slowest_by_period());
+            over_limit.extend(collector.evidence.over_limit());
             self.offences.add(&collector.evidence.offences);
             shared.clone_from(&collector.evidence.recording);
         }
         let pool = shared.map(|recording| {
             build_pool(
                 captures,
-                &slowest,
+                &over_limit,
                 &self.offences,
                 &self.agents,
                 |capture, sender| recording.redactor.record(capture, sender),
