@@ -60,10 +60,12 @@ pub enum Topic {
     Failed(Endpoint, Option<u16>),
     /// One of the slowest successes.
     Slow(Endpoint),
-    /// One of the slowest successes in the period of a latency expectation.
+    /// One of the slowest successes in the period of a latency expectation. Only shards of 0.5.0 and earlier have it.
     SlowDuring(Endpoint, Period),
     /// The last exchanges of an agent that an expectation may name.
     Agent(AgentName),
+    /// One of the slowest requests above the limit of the latency expectation with this index.
+    OverLimit(usize),
 }
 
 /// Exchanges of one agent.
@@ -88,7 +90,9 @@ impl ExchangePool {
             *count += 1;
             let of_kind = match group.topic {
                 _ if *count > GROUPS_PER_TOPIC => return false,
-                Topic::Check(_) | Topic::Slow(_) | Topic::SlowDuring(..) => return true,
+                Topic::Check(_) | Topic::Slow(_) | Topic::SlowDuring(..) | Topic::OverLimit(_) => {
+                    return true;
+                }
                 Topic::Failed(..) => &mut failed,
                 Topic::Agent(_) => &mut agents,
             };

@@ -98,15 +98,6 @@ impl ViolationRule {
         is_in_period && self.endpoint.is_none_or(|it| it == endpoint)
     }
 
-    /// Whether the rule limits the duration of requests.
-    #[doc(hidden)]
-    pub fn is_about_latency(&self) -> bool {
-        matches!(
-            self.what,
-            ViolationKind::Service(..) | ViolationKind::Response(..) | ViolationKind::Connect(_)
-        )
-    }
-
     /// The state to check at the end of a second, and whether being in it is the violation. Returns
     /// `None` if the rule is not about states or does not apply at `at`. `window` is the run's
     /// measurement window.

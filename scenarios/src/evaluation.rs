@@ -131,7 +131,9 @@ impl Scenario {
         findings.no_data.extend(unchecked.problems);
         let has_documents = result.fleet.responses.agents_with_document > 0;
         let mut skipped = 0;
-        for (expectation, evaluation) in self.expect.iter().zip(&mut evaluations) {
+        for (index, (expectation, evaluation)) in
+            self.expect.iter().zip(&mut evaluations).enumerate()
+        {
             if let Some(skip) = skips.expectation(expectation, has_documents) {
                 skip.apply(evaluation);
                 skipped += 1;
@@ -140,7 +142,7 @@ impl Scenario {
                 }
                 continue;
             }
-            if !outcomes.record_expectation(expectation, evaluation, result.run.window) {
+            if !outcomes.record_expectation(expectation, evaluation, index) {
                 // Only an external target can supply a version that the scenario lacks.
                 let can_match =
                     result.run.portal.is_some() || self.unmatched_selector(expectation).is_none();

@@ -6,8 +6,6 @@ use record::internal::{
     ContentViolations, Declarations, Details, ExchangePool, ExpectedFailures, FailedCheck,
     RecordedExchange, Topic, shared_secrets_clause,
 };
-use record::micros::Window;
-use record::offenders::ViolationRule;
 use record::responses::Violation;
 use record::{Evaluation, Label as _, Outcome, RunResult, Verdict, invariant, summary};
 
@@ -82,44 +80,20 @@ impl<'a> Outcomes<'a> {
         removed
     }
 
-    /// Returns whether the expectation failed as expected. `window` is the run's measurement window.
+    /// Returns whether the expectation failed as expected. `index` is its position in the scenario.
     pub(crate) fn record_expectation(
         &mut self,
         expectation: &Expectation,
         evaluation: &mut Evaluation,
-        window: Window,
+        index: usize,
     ) -> bool {
         let agents = evaluation
             .broke
             .as_ref()
             .map_or(&[][..], ViolationDetails::agents);
         let applies = |only: Option<Endpoint>, to: &Endpoint| only.is_none_or(|it| it == *to);
-        let rule = expectation.expected.violation_criterion(window);
-        // A run can end before a period does.
-        let is_evaluated = |during| {
-            rule.is_some_and(|rule| {
-                ViolationRule { during, ..rule }.truncated_at(window.until) == rule
-            })
-        };
         let is_wanted = |topic: &Topic| match (&expectation.expected, topic) {
-            (
-                Expected::Latency {
-                    endpoint, outcome, ..
-                },
-                Topic::SlowDuring(of, period),
-            ) => {
-                outcome.is_none_or(Outcome::is_success)
-                    && applies(*endpoint, of)
-                    && is_evaluated(*period)
-            }
-            (
-                Expected::Latency {
-                    endpoint,
-                    outcome: None,
-                    ..
-                },
-                Topic::Failed(of, None),
-            ) => applies(*endpoint, of),
+            (Expected::Latency { .. }, Topic::OverLimit(of)) => *of == index,
             (
                 Expected::Count { endpoint, .. } | Expected::Retries { endpoint, .. },
                 Topic::Failed(of, _),
@@ -131,9 +105,10 @@ impl<'a> Outcomes<'a> {
             _ => false,
         };
         let mut exchanges = self.pool.select(is_wanted);
-        if exchanges.is_empty() {
+        // Requests within a latency limit would not explain its failure.
+        if exchanges.is_empty() && !matches!(expectation.expected, Expected::Latency { .. }) {
             let is_named = |it: &Topic| matches!(it, Topic::Agent(agent) if agents.contains(agent));
-            exchanges = self.pool.select(is_named);
+            exchanges = self.or_examples(self.pool.select(is_named));
         }
         let is_declared =
             |name: &String| self.declarations.checks.iter().any(|it| it.name == *name);
@@ -184,15 +159,7 @@ impl<'a> Outcomes<'a> {
         exchanges: Option<Vec<RecordedExchange>>,
     ) -> Option<&'a str> {
         let is_own = |it: &Topic| matches!(it, Topic::Check(check) if check == name);
-        let mut exchanges = exchanges.unwrap_or_else(|| self.pool.select(is_own));
-        // Errors are the most likely cause, and otherwise a sample shows what the portal sent.
-        if exchanges.is_empty() {
-            exchanges = self.pool.select(|it| matches!(it, Topic::Failed(..)));
-        }
-        if exchanges.is_empty() {
-            exchanges = self.pool.select(|it| matches!(it, Topic::Slow(_)));
-            exchanges.iter_mut().for_each(|it| it.problem = None);
-        }
+        let exchanges = exchanges.unwrap_or_else(|| self.or_examples(self.pool.select(is_own)));
         let reason = self
             .expected
             .record(name, Verdict::Fail)
@@ -204,6 +171,18 @@ impl<'a> Outcomes<'a> {
             exchanges,
         });
         reason
+    }
+
+    /// Replaces an empty list. Errors are the most likely cause, and otherwise a sample shows what the portal sent.
+    fn or_examples(&self, mut exchanges: Vec<RecordedExchange>) -> Vec<RecordedExchange> {
+        if exchanges.is_empty() {
+            exchanges = self.pool.select(|it| matches!(it, Topic::Failed(..)));
+        }
+        if exchanges.is_empty() {
+            exchanges = self.pool.select(|it| matches!(it, Topic::Slow(_)));
+            exchanges.iter_mut().for_each(|it| it.problem = None);
+        }
+        exchanges
     }
 
     /// Describes a run that only its declarations keep from failing, although no agent ever worked.

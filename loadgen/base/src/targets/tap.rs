@@ -17,7 +17,7 @@ use crate::evidence::{Capture, Recording};
 use crate::metrics::collector::AgentRecorder;
 use crate::plan::population::AgentSpec;
 
-/// How many agents of a collector are captured in front of the embedded portal, unless the scenario has checks of its own.
+/// How many agents of a collector are captured in front of the embedded portal, unless the recording covers all.
 const EMBEDDED_SAMPLE: usize = 32;
 
 /// One agent's tap. It sees the real exchange, before any fault in front of an external target changes it.
@@ -39,7 +39,7 @@ impl Tap {
     ) -> Option<Self> {
         let recording = recorder.with_collector(|collector, index| {
             let recording = collector.evidence.recording.as_ref()?;
-            (is_external || index < EMBEDDED_SAMPLE || !recording.checks.is_empty())
+            (is_external || index < EMBEDDED_SAMPLE || recording.covers_all_agents)
                 .then(|| Arc::clone(recording))
         })?;
         Some(Self {
@@ -98,7 +98,7 @@ impl Tap {
         });
         self.recorder.record(|collector, index, at| {
             collector.traces.extend(trace.map(|it| (index, it)));
-            collector.keep_exchange(index, &self.spec, endpoint, capture, at);
+            collector.keep_exchange(index, &self.spec, endpoint, capture);
             for (name, outcome) in outcomes {
                 collector.evidence.count_check(index, at, name, outcome);
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
 use protocol::pbx::call::ResponseBody;
-use record::Micros;
+use record::{Micros, Sample};
 
 use super::{MetricsCollector, Origin};
 use crate::content::{Checker, DecryptedContent, NewContent, SentReports};
@@ -14,21 +14,30 @@ use crate::evidence::Capture;
 use crate::plan::population::AgentSpec;
 
 impl MetricsCollector {
-    /// Stores the agent's exchange that ended at `at`.
+    /// Stores the exchange of the agent's request in flight.
     pub(crate) fn keep_exchange(
         &mut self,
         index: usize,
         spec: &Arc<AgentSpec>,
         endpoint: Endpoint,
         capture: Capture,
-        at: Micros,
     ) {
-        let started = self.agents[index].request_started;
-        let rules = self.fleet.unwanted.iter().map(|it| it.of);
-        let periods = rules
-            .filter(|it| it.is_about_latency() && it.covers(endpoint, started, at, self.window))
-            .map(|it| it.during);
-        self.evidence.push(index, spec, endpoint, capture, periods);
+        self.evidence.push(index, spec, endpoint, capture);
+    }
+
+    /// Keeps the exchange of a finished request for the latency limits that it exceeded. `is_timed` says whether those count it.
+    pub(super) fn end_exchange(&mut self, index: usize, request: &Sample, is_timed: bool) {
+        let Some(recording) = &self.evidence.recording else {
+            return;
+        };
+        let limits = recording.latency_limits.iter().filter(|limit| {
+            is_timed
+                && (limit.population.is_none() || limit.population == self.scope)
+                && limit.cohort.is_none_or(|it| self.is_in_cohort(index, it))
+        });
+        let excesses = limits.filter_map(|it| it.check(request, self.window));
+        let excesses = excesses.collect();
+        self.evidence.end_request(index, excesses);
     }
 
     /// Returns the parts of a successful response that must be decrypted and passed to [`Self::check_content`].

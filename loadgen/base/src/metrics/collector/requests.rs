@@ -92,6 +92,7 @@ impl MetricsCollector {
                 self.check_latest(index, |it| it.request_ended(index, call));
             }
         }
+        self.end_exchange(index, call, !is_injected && !is_dropped);
         self.record_in_cohorts(index, call, record);
         self.export_request(call, is_injected);
         self.record_connection(call);
