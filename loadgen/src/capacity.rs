@@ -12,6 +12,7 @@ use fleet::worker::Program;
 use record::Exit;
 use scenario::read_duration;
 
+use crate::observe::{ObserveArgs, ObserveCommand as _};
 use crate::version::{COMMIT, VERSION};
 
 pub(crate) const EXAMPLES: &str = "\
@@ -47,7 +48,7 @@ pub(crate) fn adapt_option(option: Arg) -> Arg {
 }
 
 #[derive(Debug, Args)]
-#[command(mut_args = adapt_option)]
+#[command(mut_args = adapt_option, confirm_observed_urls())]
 pub(crate) struct Options {
     #[command(flatten)]
     run: RunOptions,
@@ -55,6 +56,8 @@ pub(crate) struct Options {
     pace: PaceOptions,
     #[command(flatten)]
     search: SearchArgs,
+    #[command(flatten)]
+    observe: ObserveArgs,
 }
 
 #[derive(Debug, Args)]
@@ -93,12 +96,16 @@ impl SearchArgs {
 
 pub(crate) fn search(options: Options, program: Program) -> Result<Exit, Usage> {
     let settings = options.search.settings(&options.run)?;
+    let observer = options.observe.observer(&options.run)?;
     let frontend = Frontend {
         version: VERSION,
         commit: COMMIT,
         program,
         keeps_results: true,
-        show: |_: &fleet::run::Run, _: &_| None,
+        show: |run: &fleet::run::Run, _: &_| {
+            observer.start(run, console::output::print_diagnostic);
+            None
+        },
     };
     run_at_tempo(
         Mode::Capacity(settings),

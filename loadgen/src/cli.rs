@@ -10,6 +10,7 @@ use console::options::{EXIT_CODES, LOG, PaceOptions, ScenarioOptions, WorkerOpti
 use fleet::virtual_time::DIFFERENCES_FROM_LIVE;
 
 use crate::help::ArrangeHelp as _;
+use crate::observe::{ObserveArgs, ObserveCommand as _};
 
 /// Load-test a portal with a fleet of real agent engines and get a verdict.
 #[derive(Debug, Parser)]
@@ -95,6 +96,8 @@ Examples:
   loadgen run steady --agents 100 --out out
   loadgen run my.toml --duration 10m --screen off
   loadgen run my.toml --json | jq -r .result
+  loadgen run my.toml --portal http://127.0.0.1:8080 --tokens tokens.jsonl \\
+    --observe http://127.0.0.1:8080/metrics
   loadgen run my.toml --portal https://portal.example --tokens tokens.jsonl \\
     --i-own-this-target";
 
@@ -280,7 +283,8 @@ pub(crate) struct ViewOptions {
 #[command(
 mut_arg("command", |it| it.conflicts_with_all(["target", "shard", "shards"])),
 mut_arg("builds", |it| it.conflicts_with_all(["target", "shard", "shards"])),
-mut_group("BuildArgs", |it| it.requires("process"))
+mut_group("BuildArgs", |it| it.requires("process")),
+confirm_observed_urls()
 )]
 pub(crate) struct LiveRunOptions {
     #[command(flatten)]
@@ -311,6 +315,8 @@ pub(crate) struct LiveRunOptions {
     #[arg(long, value_name = "IP:PORT", env = "LOADGEN_METRICS")]
     pub metrics: Option<std::net::SocketAddr>,
     #[command(flatten)]
+    pub observe: Box<ObserveArgs>,
+    #[command(flatten)]
     pub screen: ScreenOptions,
     #[command(flatten)]
     pub build: Box<crate::agent_build::BuildArgs>,
@@ -326,6 +332,9 @@ pub(crate) struct LiveRunOptions {
 
 /// Options of `loadgen sim`.
 #[derive(Debug, Args)]
+#[command(reject_observe(
+    "a run in virtual time has no real target to observe; use `loadgen run`"
+))]
 pub(crate) struct SimOptions {
     #[command(flatten)]
     pub scenario: ScenarioOptions,

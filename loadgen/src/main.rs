@@ -17,6 +17,7 @@ mod kubernetes;
 mod list;
 mod merge;
 mod metrics;
+mod observe;
 mod probe;
 mod result_file;
 mod run;

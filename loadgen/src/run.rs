@@ -30,6 +30,7 @@ pub(crate) fn run(
     let panic_at = options.screen_breaks_at.map(Duration::from_secs);
     #[cfg(not(debug_assertions))]
     let panic_at: Option<Duration> = None;
+    let observer = options.observe.observer(&options.run)?;
     let (runtime, listener) = match options.metrics.map(crate::metrics::bind).transpose() {
         Ok(server) => server.unzip(),
         Err(error) => {
@@ -45,6 +46,7 @@ pub(crate) fn run(
         program,
         keeps_results: true,
         show: |run: &fleet::run::Run, out: &_| {
+            observer.start(run, console::output::print_diagnostic);
             if let Some((runtime, listener)) = runtime.as_ref().zip(listener) {
                 let server = crate::metrics::serve(listener, run.metrics());
                 let panics = run.panic_log();

@@ -11,7 +11,9 @@ pub use fleet_base::process::command::{BuildOptions, quoted};
 pub use fleet_base::virtual_time::outcome::SimulationOutcome;
 pub use fleet_base::virtual_time::trace::UnknownAgent;
 pub use fleet_conformance::internal::*;
-pub use fleet_live::internal::{MergeError, PlanError, measure_resources};
+pub use fleet_live::internal::{
+    MergeError, ObserveOptions, Observer, PlanError, measure_resources,
+};
 
 #[cfg(feature = "portal")]
 pub use crate::process_run::prepare_processes;

@@ -84,6 +84,8 @@ pub(super) struct Coordinator {
     /// Updated every second while it has a subscriber.
     pub(super) metrics: watch::Sender<Exposition>,
     pub(super) dashboard: watch::Sender<Dashboard>,
+    /// The run's clock, once it is set.
+    pub(super) started_clock: watch::Sender<Option<SystemClock>>,
     /// Present if this is one shard of a distributed run.
     pub(super) membership: Option<Membership>,
     /// Whether to stop once the run can no longer pass.
@@ -113,6 +115,7 @@ impl Coordinator {
             lost_shards: 0,
             metrics: watch::Sender::default(),
             dashboard: watch::Sender::default(),
+            started_clock: watch::Sender::default(),
             membership: None,
             aborts_on_failure: false,
             interim: ReportSum::default(),
@@ -248,6 +251,7 @@ impl Coordinator {
         };
         let at = SharedInstant::after(ahead);
         self.clock = SystemClock::starting_at(at.instant());
+        self.started_clock.send_replace(Some(self.clock));
         self.broadcast(async |shard| shard.agents.send(Begin { at }).await)
             .await;
         let started_at = wall_time(self.clock);

@@ -5,5 +5,6 @@
 pub use crate::calibration::measure_resources;
 pub use crate::capacity::PlanError;
 pub use crate::distributed::merge::MergeError;
+pub use crate::observer::{ObserveError, ObserveOptions, Observer, UrlProblem};
 #[cfg(feature = "portal")]
 pub use crate::processes::prepare as prepare_with_build;

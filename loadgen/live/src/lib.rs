@@ -21,6 +21,7 @@ pub mod distributed;
 pub mod internal;
 pub mod manifest_cache;
 pub mod node;
+mod observer;
 #[cfg(feature = "portal")]
 mod processes;
 pub mod run;

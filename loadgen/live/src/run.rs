@@ -9,6 +9,7 @@ use std::fs::File;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use agent_drive::client::Client;
 use fleet_base::panics::{self, PanicLog};
 use fleet_base::plan::population::split;
 use fleet_base::plan::preflight::{self, Requirements, Split, fit_scenario, fit_with_cpu};
@@ -31,6 +32,7 @@ use super::calibration::forecast_cpu;
 use super::capacity::{Event, Plan};
 use super::coordinator::Coordinator;
 use super::distributed::Membership;
+use super::observer::ObserverLink;
 pub use super::user_requests::{DashboardRequest, Interrupt};
 pub use fleet_base::plan::NotStarted;
 pub use fleet_base::setup::options::{ExternalOptions, ExternalPortal, Options, Sharding};
@@ -54,6 +56,8 @@ pub struct PreparedRun {
     obstacles: Obstacles,
     /// The lock that keeps other runs out of the identities directory.
     directory_lock: Option<File>,
+    /// The options for reaching an external target.
+    client: Client,
 }
 
 /// Like [`prepare`], with options for an external target.
@@ -121,6 +125,7 @@ pub(super) fn prepare_part(
         resources,
     };
     let mut directory_lock = None;
+    let client = target.as_ref().map(|it| it.client.clone());
     let (shards, unavailable) = match target {
         Some(mut target) => {
             directory_lock = target.directory_lock.take();
@@ -176,6 +181,7 @@ pub(super) fn prepare_part(
         cpu_forecast,
         obstacles,
         directory_lock,
+        client: client.unwrap_or_default(),
     })
 }
 
@@ -190,6 +196,7 @@ pub struct Run {
     panics: PanicLog,
     dashboard_requests: watch::Sender<DashboardRequest>,
     interrupt: watch::Sender<Interrupt>,
+    observer_link: ObserverLink,
     thread: JoinHandle<(RunResult, Decision)>,
 }
 
@@ -225,6 +232,10 @@ impl Run {
         self.panics.clone()
     }
 
+    pub(crate) fn observer_link(&self) -> &ObserverLink {
+        &self.observer_link
+    }
+
     /// The latest snapshot, updated every second.
     pub fn snapshots(&self) -> watch::Receiver<Snapshot> {
         self.snapshots.clone()
@@ -247,7 +258,10 @@ impl Run {
     #[doc(hidden)]
     pub fn wait_for_result(self) -> (RunResult, Decision) {
         match self.thread.join() {
-            Ok(outcome) => outcome,
+            Ok((mut result, decision)) => {
+                self.observer_link.add_to(&mut result);
+                (result, decision)
+            }
             Err(panic) => std::panic::resume_unwind(panic),
         }
     }
@@ -312,11 +326,13 @@ impl PreparedRun {
             interrupt,
             directory_lock,
             search,
+            client,
             ..
         } = self;
         let (metrics, dashboard) = (coordinator.metrics.clone(), coordinator.dashboard.clone());
         let progress_period = coordinator.progress_period.clone();
         let panics = coordinator.panics.clone();
+        let observer_link = ObserverLink::new(client, coordinator.started_clock.subscribe());
         let thread = std::thread::Builder::new()
             .name(ThreadGroup::Agents.thread_name().to_owned())
             .spawn(move || {
@@ -339,6 +355,7 @@ impl PreparedRun {
             snapshots,
             dashboard_requests,
             interrupt,
+            observer_link,
             thread,
         })
     }

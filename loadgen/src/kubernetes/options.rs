@@ -9,6 +9,7 @@ use fleet_kubernetes::{JobOptions, Limits, thousandths};
 use record::shard::SHARDS_MAX;
 
 use crate::capacity::{self, SearchArgs};
+use crate::observe::ObserveCommand as _;
 use crate::version::VERSION;
 
 pub(crate) const EXAMPLES: &str = "\
@@ -68,7 +69,8 @@ pub(super) struct CapacityCommand {
         .value_parser(clap::value_parser!(u64).range(1..=SHARDS_MAX))
         .help("Number of pods. Clusters are never split. Without --portal, each pod gets its own mock portal")),
     mut_arg("identities", |it| it.hide(true)),
-    mut_arg("source_address", |it| it.hide(true))
+    mut_arg("source_address", |it| it.hide(true)),
+    reject_observe("the pods do not read the target's metrics; use the cluster's own monitoring, or `loadgen run --shard`")
 )]
 pub(super) struct RunOptions {
     #[command(flatten)]

@@ -1,0 +1,373 @@
+//! Reads the target's Prometheus metrics during a run, for `--observe`.
+//!
+//! Each URL has a thread of its own, which publishes its series after every read. The run takes the latest ones when it ends and
+//! never waits for a read. The threads are not attached to the run's `PanicLog`, because nothing here may change the verdict.
+
+mod exposition;
+mod recorder;
+mod selector;
+mod url;
+
+use std::convert::Infallible;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use agent_drive::client::{Client, read_headers};
+use agent_drive::secrets::{SecretSet, redact_start};
+use agent_drive::tls::{Trust, client_config};
+use agent_drive::{Exchange, Failure, RawResponse, Settings, SystemClock, TimeoutMode, Transport};
+use fleet_base::usage::thread_cpu_us;
+use http::header::{ACCEPT, AUTHORIZATION, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Method};
+use record::Micros;
+use record::internal::{OBSERVED_URLS_MAX, ObservedTarget, RunResult};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use self::recorder::Recorder;
+use self::selector::Selector;
+use self::url::MetricsUrl;
+pub use self::url::UrlProblem;
+use crate::run::Run;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Longer than the interval, because a target's metrics matter most while it is slow.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_MIB_MAX: usize = 8;
+const NAMED_SERIES_MAX: usize = 16;
+/// The time between two reads is at least this multiple of the first one's CPU time, so that large responses cannot make agents late.
+const PAUSE_PER_CPU_TIME: u32 = 20;
+const ERROR_BYTES_MAX: usize = 300;
+const FORMATS: &str =
+    "text/plain;version=0.0.4,application/openmetrics-text;version=1.0.0;q=0.5,*/*;q=0.1";
+
+/// What to read, as given on the command line.
+#[derive(Clone, Copy)]
+pub struct ObserveOptions<'a> {
+    pub urls: &'a [String],
+    /// The series besides the default ones.
+    pub series: &'a [String],
+    pub headers: &'a [String],
+    pub owns_target: bool,
+}
+
+/// An invalid option. No message contains a credential.
+#[derive(Debug, thiserror::Error)]
+pub enum ObserveError {
+    #[error("--observe: URL {position} is invalid: {problem}")]
+    Url {
+        position: usize,
+        problem: UrlProblem,
+    },
+    #[error(
+        "--observe: {0} is not on this machine; if you are authorized to read it, add --i-own-this-target"
+    )]
+    NotOwned(String),
+    #[error("--observe: at most {OBSERVED_URLS_MAX} URLs can be read")]
+    TooManyUrls,
+    #[error(
+        "--observe-series: {0:?} is not a series; expected NAME or NAME{{LABEL=\"VALUE\",…}}, and one option for each"
+    )]
+    Series(String),
+    #[error("--observe-series: at most {NAMED_SERIES_MAX} series can be named")]
+    TooManySeries,
+    #[error("{0}")]
+    Header(String),
+    #[error(
+        "--observe-header: {0} has credentials of its own; remove them or the Authorization header"
+    )]
+    TwoCredentials(String),
+}
+
+/// Why a read gave no metrics.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error("cannot start reading: {0}")]
+    Start(#[from] io::Error),
+    #[error("{0}")]
+    Transport(String),
+    #[error("no complete response within {} s", TIMEOUT.as_secs())]
+    TimedOut,
+    #[error("the response is larger than {RESPONSE_MIB_MAX} MiB")]
+    TooLarge,
+    #[error(transparent)]
+    Connection(Failure),
+    #[error("HTTP {0}")]
+    Status(u16),
+    /// A redirect or a compressed body.
+    #[error("HTTP {0}, {1}")]
+    Obstacle(u16, String),
+    #[error("the response has no metrics in the Prometheus or OpenMetrics text format")]
+    NotMetrics,
+    #[error("the parser panicked")]
+    Panic,
+}
+
+/// The part of a run that its [`Observer`] uses.
+#[derive(Debug)]
+pub(crate) struct ObserverLink {
+    /// Supplies the certificates and the proxy. Its headers are for the portal only.
+    client: Client,
+    /// Has a value from the start of the run, and closes at its end.
+    clock: watch::Receiver<Option<SystemClock>>,
+    targets: watch::Sender<Vec<ObservedTarget>>,
+}
+
+impl ObserverLink {
+    pub(crate) fn new(client: Client, clock: watch::Receiver<Option<SystemClock>>) -> Self {
+        Self {
+            client,
+            clock,
+            targets: watch::Sender::default(),
+        }
+    }
+
+    /// Stores the series so far, and a note for everything that they lack.
+    pub(crate) fn add_to(&self, result: &mut RunResult) {
+        let mut targets = self.targets.borrow().clone();
+        for target in &mut targets {
+            target.shard = result.shard.as_ref().map(|it| it.id.index);
+            result.notes.extend(notes(target));
+        }
+        result.details.observed.targets = targets;
+    }
+}
+
+fn notes(target: &ObservedTarget) -> impl Iterator<Item = String> {
+    let remarks = target.remarks().into_iter();
+    remarks.map(|remark| format!("--observe {}: {remark}", target.url))
+}
+
+/// Validated options.
+pub struct Observer {
+    urls: Vec<MetricsUrl>,
+    selectors: Vec<Selector>,
+    headers: HeaderMap,
+}
+
+impl Observer {
+    /// Validates the options and registers their credentials as secrets. It does not connect.
+    ///
+    /// # Errors
+    /// The first invalid option.
+    pub fn new(options: ObserveOptions<'_>) -> Result<Self, ObserveError> {
+        let mut headers =
+            read_headers("--observe-header", options.headers).map_err(ObserveError::Header)?;
+        let formats = HeaderValue::from_static(FORMATS);
+        headers.entry(ACCEPT).or_insert(formats);
+        let user_agent = HeaderValue::from_static(concat!("loadgen/", env!("CARGO_PKG_VERSION")));
+        headers.entry(USER_AGENT).or_insert(user_agent);
+
+        let mut urls = Vec::new();
+        for (position, text) in (1..).zip(options.urls) {
+            let url = MetricsUrl::parse(text)
+                .map_err(|problem| ObserveError::Url { position, problem })?;
+            if !url.origin.is_loopback() && !options.owns_target {
+                return Err(ObserveError::NotOwned(url.to_string()));
+            }
+            if url.authorization.is_some() && headers.contains_key(AUTHORIZATION) {
+                return Err(ObserveError::TwoCredentials(url.to_string()));
+            }
+            if !urls.contains(&url) {
+                urls.push(url);
+            }
+            if urls.len() > OBSERVED_URLS_MAX {
+                return Err(ObserveError::TooManyUrls);
+            }
+        }
+
+        if options.series.len() > NAMED_SERIES_MAX {
+            return Err(ObserveError::TooManySeries);
+        }
+        let mut selectors = Selector::defaults();
+        for text in options.series {
+            let selector =
+                Selector::parse(text).ok_or_else(|| ObserveError::Series(text.clone()))?;
+            if !selectors.contains(&selector) {
+                selectors.push(selector);
+            }
+        }
+        Ok(Self {
+            urls,
+            selectors,
+            headers,
+        })
+    }
+
+    /// Reads every URL until the run ends. `warn` receives the problems of each first read, so that a mistake shows at once.
+    pub fn start(self, run: &Run, warn: fn(&str)) {
+        let link = run.observer_link();
+        for (index, url) in self.urls.into_iter().enumerate() {
+            let recorder = Recorder::new(url.to_string(), self.selectors.clone(), INTERVAL.into());
+            link.targets.send_modify(|it| it.push(recorder.target()));
+            let mut publisher = Publisher {
+                recorder,
+                targets: link.targets.clone(),
+                index,
+                warn,
+            };
+            let reader = Reader {
+                url,
+                headers: self.headers.clone(),
+                client: link.client.clone(),
+                publisher: publisher.clone(),
+            };
+            let clock = link.clock.clone();
+            let thread = std::thread::Builder::new().name("observer".to_owned());
+            if let Err(error) = thread.spawn(move || reader.run(clock)) {
+                publisher.publish(Micros::ZERO, Err(error.into()));
+            }
+        }
+    }
+}
+
+/// Records the reads of one URL, and hands the series to the run.
+#[derive(Clone)]
+struct Publisher {
+    recorder: Recorder,
+    targets: watch::Sender<Vec<ObservedTarget>>,
+    index: usize,
+    warn: fn(&str),
+}
+
+impl Publisher {
+    fn publish(&mut self, at: Micros, response: Result<RawResponse, ReadError>) {
+        if let Err(error) = response.and_then(|it| self.record(at, &it)) {
+            let error = redact_start(&error.to_string(), ERROR_BYTES_MAX, &SecretSet::default());
+            self.recorder.record_failure(at, error);
+        }
+        let target = self.recorder.target();
+        let warnings: Vec<String> = if target.reads == 1 {
+            notes(&target).collect()
+        } else {
+            Vec::new()
+        };
+        self.targets.send_modify(|it| it[self.index] = target);
+        for warning in warnings {
+            (self.warn)(&format!("{warning} (first read; reading continues)"));
+        }
+    }
+
+    fn record(&mut self, at: Micros, response: &RawResponse) -> Result<(), ReadError> {
+        if let Some(obstacle) = response.describe_obstacle() {
+            return Err(ReadError::Obstacle(response.status, obstacle));
+        }
+        if response.status != 200 {
+            return Err(ReadError::Status(response.status));
+        }
+        let text = String::from_utf8_lossy(&response.body);
+        let record = || {
+            if !exposition::is_exposition(&text) {
+                return Err(ReadError::NotMetrics);
+            }
+            self.recorder.record(at, &text);
+            Ok(())
+        };
+        catch_unwind(AssertUnwindSafe(record)).unwrap_or(Err(ReadError::Panic))
+    }
+}
+
+/// Reads one URL.
+struct Reader {
+    url: MetricsUrl,
+    headers: HeaderMap,
+    client: Client,
+    publisher: Publisher,
+}
+
+impl Reader {
+    fn run(mut self, clock: watch::Receiver<Option<SystemClock>>) {
+        if let Err(error) = self.read_during_run(clock) {
+            self.publisher.publish(Micros::ZERO, Err(error));
+        }
+    }
+
+    fn read_during_run(
+        &mut self,
+        mut clock: watch::Receiver<Option<SystemClock>>,
+    ) -> Result<(), ReadError> {
+        let transport = self.transport().map_err(ReadError::Transport)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        runtime.block_on(async {
+            let Ok(Some(started)) = clock.wait_for(Option::is_some).await.map(|it| *it) else {
+                return;
+            };
+            tokio::select! {
+                biased;
+                _ = clock.wait_for(Option::is_none) => {}
+                never = self.read_repeatedly(&transport, started.started()) => match never {},
+            }
+        });
+        Ok(())
+    }
+
+    fn transport(&self) -> Result<Transport, String> {
+        let origin = &self.url.origin;
+        let tls = if origin.is_secure() {
+            self.client.tls()?
+        } else {
+            client_config(&Trust::Only(Vec::new())).map_err(|error| error.to_string())?
+        };
+        let proxy = self.client.proxy()?.filter(|_| !origin.is_loopback());
+        let mut settings = Settings {
+            proxy: proxy.and_then(|url| url.to_string().parse().ok()),
+            answer_bytes_max: RESPONSE_MIB_MAX << 20,
+            ..Settings::default()
+        };
+        settings.time_outs.connect = TIMEOUT;
+        settings.time_outs.request = TIMEOUT;
+        let mut headers = self.headers.clone();
+        if let Some(credentials) = &self.url.authorization {
+            headers.insert(AUTHORIZATION, credentials.clone());
+        }
+        Transport::customized(origin.clone(), &tls, settings, headers, Vec::new())
+            .map_err(|error| error.to_string())
+    }
+
+    /// Reads at multiples of the interval after `start`, one read at a time.
+    async fn read_repeatedly(&mut self, transport: &Transport, start: Instant) -> Infallible {
+        let mut due = start;
+        loop {
+            sleep_until(due).await;
+            let cpu_before_us = thread_cpu_us();
+            let response = self.fetch(transport).await;
+            // A busy server makes a request wait first, and takes the values just before it responds.
+            let at = if response.is_ok() {
+                Instant::now()
+            } else {
+                due
+            };
+            self.publisher
+                .publish(at.duration_since(start).into(), response);
+
+            let cpu_time = Duration::from_micros(thread_cpu_us().saturating_sub(cpu_before_us));
+            let earliest = Instant::now().max(due + cpu_time * PAUSE_PER_CPU_TIME);
+            due += INTERVAL;
+            while due < earliest {
+                let skipped_at = due.duration_since(start).into();
+                self.publisher.recorder.record_skipped_read(skipped_at);
+                due += INTERVAL;
+            }
+        }
+    }
+
+    /// Uses a new connection, which the server cannot have closed as idle.
+    async fn fetch(&self, transport: &Transport) -> Result<RawResponse, ReadError> {
+        let request = Exchange {
+            method: Method::GET,
+            path: &self.url.path_and_query,
+            headers: HeaderMap::new(),
+            body: Default::default(),
+            patience: TimeoutMode::Whole,
+        };
+        let response = transport.connection().exchange(request, &mut ()).await;
+        response.map_err(|failure| match failure {
+            Failure::TimedOutAnswer => ReadError::TimedOut,
+            Failure::AnswerTooLarge => ReadError::TooLarge,
+            other => ReadError::Connection(other),
+        })
+    }
+}

@@ -1,0 +1,98 @@
+//! Chooses series by their name and labels.
+
+use std::collections::BTreeMap;
+
+use record::internal::{PROCESS_CPU, PROCESS_FILES, PROCESS_MEMORY};
+
+use super::exposition::{Sample, parse_sample};
+
+const SELECTOR_BYTES_MAX: usize = 500;
+/// A metric's name also selects the samples that a counter, a histogram or a summary derives from it, except the buckets.
+const SUFFIXES: [&str; 4] = ["", "_total", "_count", "_sum"];
+
+/// `NAME` or `NAME{LABEL="VALUE",…}`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Selector {
+    /// As the user wrote it.
+    pub(super) text: String,
+    pub(super) name: String,
+    labels: BTreeMap<String, String>,
+}
+
+impl Selector {
+    pub(super) fn defaults() -> Vec<Self> {
+        let names = [PROCESS_CPU, PROCESS_MEMORY, PROCESS_FILES];
+        names.into_iter().filter_map(Self::parse).collect()
+    }
+
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let text = text.trim();
+        if text.len() > SELECTOR_BYTES_MAX || text.contains(char::is_control) {
+            return None;
+        }
+        // A selector is a sample line without its value. The timestamp leaves no room for a number in `text`.
+        let Sample { name, labels, .. } = parse_sample(&format!("{text} 0 0"))?;
+        // The parser is lenient, and would take `a,b` or the `code!` of `code!="200"` for a name.
+        let is_name = |name: &String| {
+            let is_allowed = |it: char| it.is_alphanumeric() || "_:.".contains(it);
+            !name.is_empty() && name.chars().all(is_allowed)
+        };
+        (is_name(&name) && labels.keys().all(is_name)).then(|| Self {
+            text: text.to_owned(),
+            name,
+            labels,
+        })
+    }
+
+    pub(super) fn matches(&self, sample: &Sample) -> bool {
+        let suffix = sample.name.strip_prefix(&self.name);
+        // As in Prometheus, an empty label equals an absent one.
+        let has_label = |(name, value): (&String, &String)| {
+            sample.labels.get(name).map_or("", String::as_str) == value
+        };
+        suffix.is_some_and(|it| SUFFIXES.contains(&it)) && self.labels.iter().all(has_label)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn selects_by_name_and_equal_labels() {
+        for (selector, line, expected) in [
+            ("a", "a{x=\"1\"} 0", true),
+            ("a", "a_total 0", true),
+            ("a", "a_sum 0", true),
+            ("a", "a_bucket{le=\"1\"} 0", false),
+            ("a", "a_created 0", false),
+            ("a", "ab 0", false),
+            ("a{x=\"1\"}", "a{y=\"2\",x=\"1\"} 0", true),
+            ("a{x=\"1\"}", "a{x=\"10\"} 0", false),
+            ("a{x=\"1\"}", "a 0", false),
+        ] {
+            let sample = parse_sample(line).unwrap();
+            let is_match = Selector::parse(selector).unwrap().matches(&sample);
+            assert_eq!(is_match, expected, "{selector} and {line}");
+        }
+    }
+
+    #[test]
+    fn queries_and_lists_are_rejected() {
+        for text in [
+            "",
+            "a,b",
+            "a b",
+            "a 1",
+            "a*",
+            "rate(a[1m])",
+            "a{x=1}",
+            "a{x!=\"1\"}",
+            "a{x=~\"1\"}",
+            "{x=\"1\"}",
+            "# TYPE a gauge",
+        ] {
+            assert_eq!(Selector::parse(text), None, "{text}");
+        }
+    }
+}

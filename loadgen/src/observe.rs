@@ -1,0 +1,67 @@
+//! The options of `--observe`.
+
+use clap::builder::Resettable;
+use clap::{Arg, ArgGroup, Args, Command};
+use console::Usage;
+use console::options::RunOptions;
+use fleet::internal::{ObserveOptions, Observer};
+
+const HEADING: &str = "The target's metrics";
+/// The options that can name another machine.
+const REMOTE: &str = "remote";
+
+#[derive(Debug, Args)]
+pub(crate) struct ObserveArgs {
+    /// Read Prometheus metrics from this URL every 2 s, and draw the process's CPU, memory and open files in the report. They never
+    /// change the verdict. Repeatable.
+    #[arg(long, value_name = "URL", env = "LOADGEN_OBSERVE", help_heading = HEADING, hide_env_values = true)]
+    observe: Vec<String>,
+    /// Another metric to draw, such as db_connections or 'http_requests_total{code="503"}'. Counters are drawn as rates. Repeatable.
+    #[arg(long, value_name = "SERIES", requires = "observe", env = "LOADGEN_OBSERVE_SERIES", help_heading = HEADING)]
+    observe_series: Vec<String>,
+    /// Header for requests to every --observe URL, or @FILE with one header per line. Repeatable.
+    #[arg(long, value_name = "NAME: VALUE", requires = "observe", env = "LOADGEN_OBSERVE_HEADER", help_heading = HEADING, hide_env_values = true)]
+    observe_header: Vec<String>,
+}
+
+impl ObserveArgs {
+    pub(crate) fn observer(&self, run: &RunOptions) -> Result<Observer, Usage> {
+        let options = ObserveOptions {
+            urls: &self.observe,
+            series: &self.observe_series,
+            headers: &self.observe_header,
+            owns_target: run.i_own_this_target,
+        };
+        Observer::new(options).map_err(|error| Usage(error.to_string()))
+    }
+}
+
+/// Adapts a command's derived options to `--observe`.
+pub(crate) trait ObserveCommand {
+    /// Lets `--i-own-this-target` confirm an observed URL in a run without `--portal`.
+    fn confirm_observed_urls(self) -> Self;
+    /// Makes `--observe` an error that gives this reason.
+    fn reject_observe(self, reason: &'static str) -> Self;
+}
+
+impl ObserveCommand for Command {
+    fn confirm_observed_urls(self) -> Self {
+        let remote = ArgGroup::new(REMOTE).args(["portal", "manager", "observe"]);
+        self.group(remote.multiple(true))
+            .mut_args(|option| match option.get_id().as_str() {
+                "i_own_this_target" => option.requires(Resettable::Reset).requires(REMOTE),
+                _ => option,
+            })
+    }
+
+    fn reject_observe(self, reason: &'static str) -> Self {
+        let option = Arg::new("observe")
+            .long("observe")
+            .value_name("URL")
+            .hide(true)
+            // This also keeps the URL out of the error.
+            .hide_env_values(true)
+            .value_parser(move |_: &str| Err::<String, _>(reason));
+        self.arg(option)
+    }
+}
