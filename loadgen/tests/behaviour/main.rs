@@ -32,6 +32,8 @@
 //! | [`statistics`] | percentiles and verdict lines that must not mislead |
 //! | [`overload`] | the CPU forecast, `--ramp`, and what a late run says |
 //! | [`histories`] | the agent histories that explain a failure |
+//! | [`latency_evidence`] | the exchanges that explain a failed latency limit |
+//! | [`observe`] | `--observe`: failed reads, credentials and shards |
 //! | [`verdicts`] | verdicts on fleets that lose agents |
 //! | [`program`], [`portal`], [`pauses`] | helpers: the binary in a temporary directory; a portal and a proxy; repeating a check |
 
@@ -53,9 +55,11 @@ mod external;
 mod faulty_portals;
 mod histories;
 mod interrupts;
+mod latency_evidence;
 mod live_vs_sim;
 mod load;
 mod merge;
+mod observe;
 mod obstacles;
 mod output;
 mod overload;
