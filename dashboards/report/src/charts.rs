@@ -1,5 +1,6 @@
 //! Selects the data and the marks of each chart.
 
+mod observed;
 mod overview;
 
 use std::cmp::Reverse;
@@ -15,7 +16,8 @@ use record::{Endpoint, Label as _, Micros, Outcome, RunResult};
 use serde_json::Value;
 
 use crate::marks::{Kind, Mark};
-use crate::plot::{Axis, COLORS, Line, Plot, Unit};
+use crate::palette::{COLORS, Meaning};
+use crate::plot::{Axis, Line, Plot, Unit, Zeros};
 use crate::tables::{is_error, is_virtual};
 use crate::{FaultBand, distribution, faults};
 
@@ -113,21 +115,21 @@ impl<'a> TimeCharts<'a> {
             let started = |bucket| series.started_in(bucket, *endpoint);
             self.rate(endpoint.label(), &points, started)
         });
-        let plot = |title, points: &[Window], lines| {
-            self.plot(title, points, Unit::Number, lines, &self.marks)
-        };
         let mut charts = vec![
-            plot(
+            self.plot(
                 format!("Requests per second{means}"),
                 &points,
+                Unit::Number,
                 rates.collect(),
+                &self.marks,
             ),
-            plot(
+            self.plot_endings(
                 format!("Errors per second{means}"),
                 &points,
                 self.errors(&points),
+                &self.marks,
             ),
-            plot("Agents by state".to_owned(), &steps, self.states(&steps)),
+            self.states(&steps),
         ];
         for (title, groups) in composition.charts() {
             let newest = groups.len().saturating_sub(COLORS.len());
@@ -205,7 +207,7 @@ impl<'a> TimeCharts<'a> {
         lines.collect()
     }
 
-    fn states(&self, steps: &[Window]) -> Vec<Line<'static>> {
+    fn states(&self, steps: &[Window]) -> Value {
         let result = self.result;
         // In a capacity search, the paused agents would dwarf the running ones.
         let is_shown = |state: &Gauge| *state != Gauge::Waiting || result.capacity.is_none();
@@ -222,13 +224,15 @@ impl<'a> TimeCharts<'a> {
                 .collect();
             Line { name, values }
         };
-        Gauge::STATES
-            .into_iter()
-            .filter(is_shown)
-            .map(line)
-            .collect()
+        let states: Vec<Gauge> = Gauge::STATES.into_iter().filter(is_shown).collect();
+        let lines = states.iter().copied().map(line).collect();
+        let title = "Agents by state".to_owned();
+        let mut plot = self.time_plot(title, steps, Unit::Number, lines, &self.marks);
+        plot.meanings = states.into_iter().map(meaning_of_state).collect();
+        plot.lay_out()
     }
 
+    /// A chart whose lines are neither good nor bad.
     fn plot(
         &self,
         title: String,
@@ -237,18 +241,65 @@ impl<'a> TimeCharts<'a> {
         lines: Vec<Line<'_>>,
         marks: &[Mark],
     ) -> Value {
+        self.time_plot(title, points, unit, lines, marks).lay_out()
+    }
+
+    /// A chart of request rates, whose lines are named after how the requests ended.
+    fn plot_endings(
+        &self,
+        title: String,
+        points: &[Window],
+        lines: Vec<Line<'_>>,
+        marks: &[Mark],
+    ) -> Value {
+        let meanings = lines.iter().map(|it| Meaning::of_ending(it.name)).collect();
+        let mut plot = self.time_plot(title, points, Unit::Number, lines, marks);
+        plot.meanings = meanings;
+        plot.lay_out()
+    }
+
+    fn time_plot<'p>(
+        &self,
+        title: String,
+        points: &[Window],
+        unit: Unit,
+        lines: Vec<Line<'p>>,
+        marks: &'p [Mark],
+    ) -> Plot<'p> {
         let step = points.first().map_or(1.0, |it| it.length().as_seconds());
         let middle = |it: &Window| (it.from + it.until).as_seconds() / 2.0;
-        let plot = Plot {
+        let started_at_ms =
+            (!is_virtual(self.result)).then(|| self.result.run.started_at.unix_ms());
+        Plot {
             title,
-            axis: Axis::Time { step },
+            axis: Axis::Time {
+                step,
+                started_at_ms,
+            },
             end: self.run.until.as_seconds(),
             positions: points.iter().map(middle).collect(),
             unit,
+            meanings: vec![Meaning::Neutral; lines.len()],
             lines,
+            zeros: Zeros::Omitted,
             marks,
-        };
-        plot.lay_out()
+        }
+    }
+}
+
+fn meaning_of_state(state: Gauge) -> Meaning {
+    match state {
+        Gauge::Healthy => Meaning::Success,
+        Gauge::BackingOff | Gauge::ToldToWait | Gauge::Idle => Meaning::Error,
+        Gauge::Waiting
+        | Gauge::Enrolling
+        | Gauge::Updating
+        | Gauge::Down
+        | Gauge::Connected
+        | Gauge::InFlight
+        | Gauge::Operating
+        | Gauge::Converged
+        | Gauge::Enrolled => Meaning::Neutral,
     }
 }
 
@@ -287,6 +338,8 @@ pub(crate) fn by_percentile(result: &RunResult) -> Value {
         positions: nines.into(),
         unit: Unit::Micros,
         lines: Endpoint::ALL.iter().map(line).collect(),
+        meanings: vec![Meaning::Neutral; Endpoint::ALL.len()],
+        zeros: Zeros::Omitted,
         marks: &[],
     };
     plot.lay_out()
@@ -315,20 +368,32 @@ pub(crate) fn by_agents(capacity: &Capacity) -> Vec<Value> {
         )
     };
     let marks = Vec::from_iter(capacity.upper_bound.map(beyond));
-    let chart = |title: &str, unit, lines| {
+    let chart = |title: &str, unit, meaning, lines: Vec<Line<'_>>| {
         let plot = Plot {
             title: title.to_owned(),
             axis: Axis::Agents,
             end,
             positions: sizes.keys().map(|it| *it as f64).collect(),
             unit,
+            meanings: vec![meaning; lines.len()],
             lines,
+            zeros: Zeros::Omitted,
             marks: &marks,
         };
         plot.lay_out()
     };
     vec![
-        chart("Response time against agents", Unit::Micros, latency),
-        chart("Failed requests against agents (%)", Unit::Number, errors),
+        chart(
+            "Response time against agents",
+            Unit::Micros,
+            Meaning::Neutral,
+            latency,
+        ),
+        chart(
+            "Failed requests against agents (%)",
+            Unit::Number,
+            Meaning::Error,
+            errors,
+        ),
     ]
 }

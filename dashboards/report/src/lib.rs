@@ -21,6 +21,7 @@ mod findings;
 mod histories;
 pub mod junit;
 mod marks;
+mod palette;
 mod plot;
 mod script;
 mod spreadsheet;
@@ -79,6 +80,9 @@ pub fn html_with_details(
         "overview": time_charts.overview(details),
         "omitted": details.omitted_incidents,
             "about": tables::about(result),
+            "totals": tables::totals(result),
+            "observed": time_charts.observed(details),
+            "omitted_observed": details.observed.omitted_targets,
             "findings": findings::for_html(details),
             "responses": time_charts.by_endpoint(&details.findings),
             "histories": histories::by_expectation(result),

@@ -106,7 +106,7 @@ struct Label<'a> {
 impl<'a> Label<'a> {
     fn new(mark: &'a Mark, names: &[&str], end: f64, char_width: f64) -> Self {
         let text = label_text(names);
-        let width = text.chars().count() as f64 * char_width;
+        let width = (text.chars().count() as f64 * char_width).min(1.0);
         let start = mark.ranges[0][0] / end;
         let left = start.min(1.0 - width);
         let right = (mark.ranges[mark.ranges.len() - 1][1] / end).max(left + width);
@@ -124,7 +124,7 @@ impl<'a> Label<'a> {
     }
 }
 
-/// As many names as fit into one label.
+/// As many names as fit into one label, and at least one. The page wraps a label that is too long.
 fn label_text(names: &[&str]) -> String {
     let with = |shown: usize| match names.len() - shown {
         0 => names.join(", "),
@@ -134,13 +134,7 @@ fn label_text(names: &[&str]) -> String {
         .rev()
         .map(with)
         .find(|it| it.chars().count() <= LABEL_CHARS_MAX)
-        .unwrap_or_else(|| {
-            with(1)
-                .chars()
-                .take(LABEL_CHARS_MAX - 1)
-                .chain(['…'])
-                .collect()
-        })
+        .unwrap_or_else(|| with(1))
 }
 
 /// Lays out a labelled bar for each mark, in rows. Marks of one kind with the same ranges share a bar.
@@ -262,6 +256,8 @@ mod tests {
             label_text(&[long.as_str(); 3]),
             format!("{long} and 2 more")
         );
+        let longer = "x".repeat(200);
+        assert_eq!(label_text(&[&longer]), longer);
     }
 
     #[test]

@@ -3,12 +3,15 @@
 //! The SVG is stretched to the page's width, and the labels are HTML, so they keep their size. The script repeats the choice of ticks
 //! and the formats of this file.
 
+use std::ops::Range;
+
 use record::Micros;
 use record::evaluation::grouped;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::marks::{self, Mark};
+use crate::palette::{self, Meaning};
 
 /// The width and the height of the SVG's coordinate system.
 const SIZE: f64 = 1_000.0;
@@ -16,16 +19,12 @@ const SIZE: f64 = 1_000.0;
 const POINTS_MAX: usize = 520;
 const X_INTERVALS_MAX: f64 = 6.0;
 const Y_INTERVALS_MAX: f64 = 6.0;
-/// The space above the highest value.
+/// The space above the highest value, and below the lowest if that is negative.
 const HEADROOM: f64 = 1.08;
 /// Round distances between the ticks of a time axis, in seconds.
 const TIME_STEPS: [f64; 16] = [
     1.0, 2.0, 5.0, 10.0, 15.0, 30.0, 60.0, 120.0, 300.0, 600.0, 900.0, 1_800.0, 3_600.0, 7_200.0,
     14_400.0, 21_600.0,
-];
-/// Legible on light and dark backgrounds.
-pub(crate) const COLORS: [&str; 8] = [
-    "#3b82f6", "#d98200", "#10a375", "#a855f7", "#e5484d", "#06acca", "#db62a8", "#878c96",
 ];
 
 /// The horizontal axis.
@@ -35,6 +34,8 @@ pub(crate) enum Axis {
     /// Seconds since the start of the run. Each point covers `step` of them; the last may cover fewer.
     Time {
         step: f64,
+        /// The start as Unix time, unless the run was in virtual time.
+        started_at_ms: Option<i64>,
     },
     /// The number of nines: 1 is p90, and 2 is p99.
     Percentile,
@@ -47,6 +48,13 @@ pub(crate) enum Axis {
 pub(crate) enum Unit {
     Micros,
     Number,
+}
+
+/// What becomes of a line whose values are all zero.
+#[derive(Clone, Copy)]
+pub(crate) enum Zeros {
+    Omitted,
+    Drawn,
 }
 
 pub(crate) struct Line<'a> {
@@ -63,24 +71,33 @@ pub(crate) struct Plot<'a> {
     pub(crate) positions: Vec<f64>,
     pub(crate) unit: Unit,
     pub(crate) lines: Vec<Line<'a>>,
+    /// One for each line.
+    pub(crate) meanings: Vec<Meaning>,
+    pub(crate) zeros: Zeros,
     pub(crate) marks: &'a [Mark],
 }
 
 impl Plot<'_> {
-    /// The values for the template's `figure` macro. Lines that never exceed zero are left out.
+    /// The values for the template's `figure` macro. Lines without values are left out.
     pub(crate) fn lay_out(&self) -> Value {
-        let colored = self.lines.iter().zip(COLORS);
-        let lines: Vec<_> = colored
-            .filter(|(line, _)| highest(&line.values) > Some(0.0))
-            .collect();
-        let peaks: Vec<_> = lines.iter().map(|(it, _)| highest(&it.values)).collect();
-        let Some(peak) = highest(&peaks) else {
-            return json!({"title": self.title});
+        let is_drawn = |line: &Line<'_>| match self.zeros {
+            Zeros::Omitted => highest(&line.values) > Some(0.0),
+            Zeros::Drawn => highest(&line.values).is_some(),
         };
-        let top = HEADROOM * peak;
-        let drawn = lines.iter().map(|(line, color)| {
-            let [path, dots] = self.paths(line, top);
-            json!({"name": line.name, "color": color, "path": path, "dots": dots})
+        let stroked = self.lines.iter().zip(palette::strokes(&self.meanings));
+        let lines: Vec<_> = stroked.filter(|(line, _)| is_drawn(line)).collect();
+        if lines.is_empty() {
+            return json!({"title": self.title});
+        }
+        let all_values: Vec<_> = lines
+            .iter()
+            .flat_map(|(it, _)| &it.values)
+            .copied()
+            .collect();
+        let range = vertical_range(&all_values);
+        let drawn = lines.iter().map(|(line, stroke)| {
+            let [path, dots] = self.paths(line, &range);
+            json!({"name": line.name, "stroke": stroke, "path": path, "dots": dots})
         });
         let values = lines.iter().map(|(line, _)| {
             let values = line.values.iter();
@@ -98,8 +115,8 @@ impl Plot<'_> {
             "title": self.title,
             "end": self.end,
             "lines": Value::from_iter(drawn),
-            "x_ticks": ticks(self.end, self.axis.tick_step(self.end), |it| self.axis.format(it)),
-            "y_ticks": ticks(top, round_step(top / Y_INTERVALS_MAX), |it| self.unit.format(it)),
+            "x_ticks": ticks(&(0.0..self.end), self.axis.tick_step(self.end), |it| self.axis.format(it)),
+            "y_ticks": ticks(&range, round_step((range.end - range.start) / Y_INTERVALS_MAX), |it| self.unit.format(it)),
             "bands": marks::bands(self.marks, self.end),
             "lanes": marks::lanes(self.marks, self.end),
             "data": data.to_string(),
@@ -107,13 +124,13 @@ impl Plot<'_> {
     }
 
     /// The path of a line, and that of its dots. A point gets a dot if it has no neighbour or is a fleet size.
-    fn paths(&self, line: &Line<'_>, top: f64) -> [String; 2] {
+    fn paths(&self, line: &Line<'_>, range: &Range<f64>) -> [String; 2] {
         let group = self.positions.len().div_ceil(POINTS_MAX).max(1);
         let groups = self.positions.chunks(group).zip(line.values.chunks(group));
         let points: Vec<Option<String>> = groups
             .map(|(positions, values)| {
                 let x = positions[positions.len() / 2] / self.end * SIZE;
-                let y = SIZE - highest(values)? / top * SIZE;
+                let y = SIZE - share(highest(values)?, range) * SIZE;
                 Some(format!("{x:.1} {y:.0}"))
             })
             .collect();
@@ -176,15 +193,34 @@ fn round_step(least: f64) -> f64 {
     step.unwrap_or(10.0 * power)
 }
 
-/// The multiples of `step` up to `end`, each with its label and its position in percent.
-fn ticks(end: f64, step: f64, format: impl Fn(f64) -> String) -> Vec<Value> {
-    let values = (0..=(end / step) as u64).map(|index| index as f64 * step);
-    let tick = |value| json!({"text": format(value), "at": marks::percent(value / end)});
+/// The range of the vertical axis, which includes zero.
+fn vertical_range(values: &[Option<f64>]) -> Range<f64> {
+    let bottom = values.iter().flatten().copied().fold(0.0, f64::min);
+    let top = values.iter().flatten().copied().fold(0.0, f64::max);
+    if bottom < top {
+        HEADROOM * bottom..HEADROOM * top
+    } else {
+        0.0..HEADROOM
+    }
+}
+
+/// The position of a value on an axis, from 0 to 1.
+fn share(value: f64, range: &Range<f64>) -> f64 {
+    (value - range.start) / (range.end - range.start)
+}
+
+/// The multiples of `step` in `range` or at its end, each with its label and its position in percent.
+fn ticks(range: &Range<f64>, step: f64, format: impl Fn(f64) -> String) -> Vec<Value> {
+    let indexes = (range.start / step) as i64..=(range.end / step) as i64;
+    let values = indexes.map(|index| index as f64 * step);
+    let tick = |value| json!({"text": format(value), "at": marks::percent(share(value, range))});
     values.map(tick).collect()
 }
 
 fn number(value: f64) -> String {
-    if value >= 1_000.0 {
+    if value < 0.0 {
+        format!("-{}", number(-value))
+    } else if value >= 1_000.0 {
         grouped(value.round() as u64)
     } else {
         ((value * 1e4).round() / 1e4).to_string()
@@ -193,10 +229,10 @@ fn number(value: f64) -> String {
 
 /// Keeps the page small: a whole number from 100 on, and three significant digits below.
 fn compact(value: f64) -> Value {
-    if value >= 100.0 || value.fract() == 0.0 {
-        return json!(value.round() as u64);
+    if value.abs() >= 100.0 || value.fract() == 0.0 {
+        return json!(value.round() as i64);
     }
-    let scale = 10_f64.powf(2.0 - value.log10().floor());
+    let scale = 10_f64.powf(2.0 - value.abs().log10().floor());
     json!((value * scale).round() / scale)
 }
 
@@ -207,7 +243,10 @@ mod tests {
     fn lay_out(values: Vec<Option<f64>>) -> Value {
         let plot = Plot {
             title: "title".to_owned(),
-            axis: Axis::Time { step: 1.0 },
+            axis: Axis::Time {
+                step: 1.0,
+                started_at_ms: None,
+            },
             end: values.len() as f64,
             positions: (0..values.len()).map(|it| it as f64 + 0.5).collect(),
             unit: Unit::Micros,
@@ -215,6 +254,8 @@ mod tests {
                 name: "p50",
                 values,
             }],
+            meanings: vec![Meaning::Neutral],
+            zeros: Zeros::Omitted,
             marks: &[],
         };
         plot.lay_out()
@@ -249,6 +290,21 @@ mod tests {
         assert_eq!(
             labels(&chart["x_ticks"]),
             ["0 s", "30 min", "60 min", "90 min", "2 h"]
+        );
+    }
+
+    #[test]
+    fn axis_extends_below_zero_for_negative_values() {
+        assert_eq!(
+            vertical_range(&[Some(-50.0), None, Some(25.0)]),
+            -54.0..27.0
+        );
+        assert_eq!(vertical_range(&[Some(0.0)]), 0.0..HEADROOM);
+        let ticks = ticks(&(-2_500.0..1_500.0), 1_000.0, number);
+        assert_eq!(labels(&ticks.into()), ["-2,000", "-1,000", "0", "1,000"]);
+        assert_eq!(
+            [-120.4, -0.123_4].map(compact),
+            [json!(-120), json!(-0.123)]
         );
     }
 

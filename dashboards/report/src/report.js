@@ -34,6 +34,21 @@ function duration(micros) {
   return elapsed(micros / 1e6);
 }
 
+// A period in seconds since the start of the run, as `2027-01-15 10:00:04 to 10:00:06 UTC`.
+function utc(startedAtMs, period) {
+  const [from, until] = period.map((seconds) => new Date(startedAtMs + 1000 * seconds).toISOString().split(/[T.]/));
+  return `${from[0]} ${from[1]} to ${until[0] === from[0] ? "" : `${until[0]} `}${until[1]} UTC`;
+}
+
+// The start and the end of a point on a time axis.
+const periodOf = (middle, index, { step }) => [index * step, 2 * middle - index * step];
+
+// The bottom and the top of the vertical axis, which includes zero. Null if all values are zero or missing.
+function verticalRange(values) {
+  const range = [Math.min, Math.max].map((pick) => HEADROOM * values.reduce((extreme, value) => pick(extreme, value ?? 0), 0));
+  return range[0] < range[1] ? range : null;
+}
+
 function percentile(nines) {
   return nines < 1e-9 ? "min" : `p${Number((100 - 10 ** (2 - nines)).toFixed(Math.ceil(nines) - 1))}`;
 }
@@ -50,7 +65,7 @@ const AXES = {
   time: {
     tickStep: (least) => TIME_STEPS.find((step) => step >= least) ?? 43200 * Math.max(1, roundStep(least / 43200)),
     format: elapsed,
-    describe: (middle, index, { step }) => `${elapsed(index * step)} to ${elapsed(2 * middle - index * step)}`,
+    describe: (...point) => periodOf(...point).map(elapsed).join(" to "),
     spanMin: ({ step }) => 4 * step,
   },
   percentile: { tickStep: roundStep, format: percentile, describe: percentile, spanMin: () => 0.5 },
@@ -71,7 +86,7 @@ function element(name, className, ...children) {
 
 function drawTicks(axis, from, until, step, format) {
   const ticks = [];
-  for (let index = Math.max(0, Math.ceil(from / step)); index * step <= until; index++) {
+  for (let index = Math.ceil(from / step) || 0; index * step <= until; index++) {
     const tick = element("span", "", format(index * step));
     tick.style.setProperty("--at", percent((index * step - from) / (until - from)));
     ticks.push(tick);
@@ -142,6 +157,8 @@ class Chart {
     this.plot.setAttribute("aria-describedby", "usage");
     view.charts.push(this);
     this.listen();
+    this.stackCrowdedLabels();
+    addEventListener("resize", () => this.stackCrowdedLabels());
   }
 
   listen() {
@@ -261,6 +278,8 @@ class Chart {
     if (index === null) return;
     this.selected = index;
     this.tooltip.append(element("b", "", this.axis.describe(position, index, this.data.axis)));
+    const startedAtMs = this.data.axis.started_at_ms ?? null;
+    if (startedAtMs !== null) this.tooltip.append(element("p", "muted", utc(startedAtMs, periodOf(position, index, this.data.axis))));
     for (const { button, values } of this.lines.filter((line) => line.isShown)) {
       const name = element("span", "", ...button.cloneNode(true).childNodes);
       const value = values[index] === null ? "none" : UNITS[this.data.unit](values[index]);
@@ -284,22 +303,23 @@ class Chart {
     const { figure, view } = this;
     const [first, end] = this.visiblePoints();
     const shown = this.lines.filter((line) => line.isShown);
-    const peak = (from, until) => highest(shown.map((line) => highest(line.values.slice(from, until))));
-    const top = HEADROOM * (peak(first, end) || peak() || 1);
+    const rangeOf = (from, until) => verticalRange(shown.flatMap((line) => line.values.slice(from, until)));
+    const [bottom, top] = rangeOf(first, end) ?? rangeOf() ?? [0, HEADROOM];
     for (const line of this.lines) {
       // The points on either side continue the line to the edges.
-      const paths = line.isShown ? this.paths(line.values, Math.max(0, first - 1), end + 1, top) : ["", ""];
+      const paths = line.isShown ? this.paths(line.values, Math.max(0, first - 1), end + 1, bottom, top) : ["", ""];
       paths.forEach((path, index) => line.shape.children[index].setAttribute("d", path));
     }
     drawTicks(figure.querySelector(".x-axis"), view.from, view.until, this.axis.tickStep(view.span / X_INTERVALS_MAX), this.axis.format);
-    drawTicks(figure.querySelector(".y-axis"), 0, top, roundStep(top / Y_INTERVALS_MAX), UNITS[this.data.unit]);
+    drawTicks(figure.querySelector(".y-axis"), bottom, top, roundStep((top - bottom) / Y_INTERVALS_MAX), UNITS[this.data.unit]);
     for (const image of figure.querySelectorAll("svg.marks")) image.setAttribute("viewBox", `${view.from} 0 ${view.span} 1`);
     for (const label of figure.querySelectorAll(".lane > div")) this.placeLabel(label);
+    this.stackCrowdedLabels();
     this.resetButton.hidden = view.span >= view.end * (1 - 1e-9);
     this.select(null);
   }
 
-  paths(values, first, end, top) {
+  paths(values, first, end, bottom, top) {
     const positions = this.data.positions.slice(first, end);
     const group = Math.ceil(positions.length / POINTS_MAX);
     const segments = [[]];
@@ -308,11 +328,20 @@ class Chart {
       const value = highest(values.slice(first + start, first + start + size));
       const x = this.view.shareOf(positions[start + Math.floor(size / 2)]) * SIZE;
       if (value === null) segments.push([]);
-      else segments.at(-1).push(`${x.toFixed(1)} ${(SIZE - (value / top) * SIZE).toFixed(0)}`);
+      else segments.at(-1).push(`${x.toFixed(1)} ${(SIZE - ((value - bottom) / (top - bottom)) * SIZE).toFixed(0)}`);
     }
     const lines = segments.filter((points) => points.length > 1);
     const dots = segments.filter((points) => points.length === 1 || this.data.axis.kind === "agents").flat();
     return [lines.map((points) => `M${points.join("L")}`).join(""), dots.map((point) => `M${point}h.01`).join("")];
+  }
+
+  // Gives each label a row of its own if one would have to wrap beside its neighbour.
+  stackCrowdedLabels() {
+    for (const lane of this.figure.querySelectorAll(".lane")) {
+      lane.classList.remove("stacked");
+      const wraps = (text) => text.offsetHeight > 1.5 * parseFloat(getComputedStyle(text).lineHeight);
+      lane.classList.toggle("stacked", [...lane.querySelectorAll("span")].some(wraps));
+    }
   }
 
   placeLabel(label) {
@@ -321,8 +350,8 @@ class Chart {
     const bar = label.querySelector("path").getBBox();
     const edge = (percentOfRun) => percent(clamp(view.shareOf((percentOfRun / 100) * view.end), 0, 1));
     text.hidden = bar.x > view.until || bar.x + bar.width < view.from;
-    text.style.setProperty("--from", edge(text.dataset.from));
-    text.style.setProperty("--until", edge(text.dataset.until));
+    label.style.setProperty("--from", edge(text.dataset.from));
+    label.style.setProperty("--until", edge(text.dataset.until));
   }
 }
 

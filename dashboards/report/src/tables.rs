@@ -7,7 +7,6 @@ use record::evaluation::grouped;
 use record::fleet::OperationEnd;
 use record::internal::{Details, LoggedRequest, pluralize};
 use record::responses::ErrorKind;
-use record::series::Gauge;
 use record::timeline::StepStatus;
 use record::{
     Label as _, Micros, Outcome, Quantity, RunResult, Verdict, invariant, requests, summary,
@@ -72,6 +71,11 @@ impl Table {
         });
         self.tones = rows.collect();
         self
+    }
+
+    /// Highlights the rows that have errors, in their column `Errors`.
+    fn with_toned_errors(self, has_errors: &[bool]) -> Self {
+        self.toned(|row, column, _| (column == "Errors" && has_errors[row]).then_some(Tone::Bad))
     }
 
     pub(crate) fn with_toned_results(self) -> Self {
@@ -188,13 +192,11 @@ pub(crate) fn capacity(result: &RunResult) -> Table {
     .with_toned_results()
 }
 
-/// Only in virtual time do requests succeed without any connection.
+/// Every release starts its simulations at this time, which has passed. A result has no other mark of virtual time.
+const VIRTUAL_START_UNIX_MS: i64 = 1_796_000_523_000;
+
 pub(crate) fn is_virtual(result: &RunResult) -> bool {
-    let is_pbx = result.account.endpoint(record::Endpoint::Sync).successes() > 0;
-    is_pbx
-        && result.series.len() > 2
-        && (0..result.series.len())
-            .all(|bucket| result.series.gauge_in(bucket, Gauge::Connected) == 0.0)
+    result.run.started_at.unix_ms() == VIRTUAL_START_UNIX_MS
 }
 
 pub(crate) fn about(result: &RunResult) -> String {
@@ -234,7 +236,8 @@ pub(crate) fn details(result: &RunResult, details: &Details) -> Vec<Table> {
         endpoints(result),
         whole_run(result),
         operations(result),
-        Table::new("Errors", ["Count", "Error", "Example"], errors),
+        Table::new("Errors", ["Count", "Error", "Example"], errors)
+            .toned(|_, column, _| (column == "Error").then_some(Tone::Bad)),
         evidence::offending_requests(details),
         request_log("Failed requests", &details.requests.failed, details),
         request_log("Slowest requests", &details.requests.slowest, details),
@@ -298,7 +301,8 @@ fn request_log(title: &'static str, requests: &[LoggedRequest], details: &Detail
     )
     .toned(|row, column, _| {
         let check = evidence::failed_check(details, &requests[row].trace.request_id);
-        check.filter(|_| column == "Outcome").map(|_| Tone::Bad)
+        let has_failed = check.is_some() || is_error(requests[row].outcome);
+        (column == "Outcome" && has_failed).then_some(Tone::Bad)
     })
 }
 
@@ -357,29 +361,32 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
 }
 
 fn endpoints(result: &RunResult) -> Table {
-    let rows = result
-        .figures
-        .endpoints
-        .iter()
-        .filter(|(_, it)| it.ended > 0)
-        .map(|(endpoint, it)| {
-            let [p50, p95, p99, max] = [0, 1, 2, 3].map(|index| {
-                or_dash(
-                    it.response
-                        .map(|it| [it.p50, it.p95, it.p99, it.max][index]),
-                )
-            });
-            [
-                endpoint.to_string(),
-                grouped(it.ended),
-                or_dash(it.successes_per_second.map(Quantity::PerSecond)),
-                or_dash(it.error_share.map(Quantity::Share)),
-                p50,
-                p95,
-                p99,
-                max,
-            ]
+    let active = || {
+        result
+            .figures
+            .endpoints
+            .iter()
+            .filter(|(_, it)| it.ended > 0)
+    };
+    let has_errors: Vec<bool> = active().map(|(_, it)| it.error_share > Some(0.0)).collect();
+    let rows = active().map(|(endpoint, it)| {
+        let [p50, p95, p99, max] = [0, 1, 2, 3].map(|index| {
+            or_dash(
+                it.response
+                    .map(|it| [it.p50, it.p95, it.p99, it.max][index]),
+            )
         });
+        [
+            endpoint.to_string(),
+            grouped(it.ended),
+            or_dash(it.successes_per_second.map(Quantity::PerSecond)),
+            or_dash(it.error_share.map(Quantity::Share)),
+            p50,
+            p95,
+            p99,
+            max,
+        ]
+    });
     Table::new(
         window(result),
         [
@@ -394,11 +401,40 @@ fn endpoints(result: &RunResult) -> Table {
         ],
         rows,
     )
+    .with_toned_errors(&has_errors)
+}
+
+/// The totals of the first screen. They include the warm-up, like the charts and the incidents beside them.
+pub(crate) fn totals(result: &RunResult) -> Table {
+    let rows = requests::whole_run(result);
+    let has_errors: Vec<bool> = rows.iter().map(|it| it.errors > 0).collect();
+    let cells = rows.iter().map(|it| {
+        let [p50, p95, p99, _] = it.percentiles();
+        [
+            it.endpoint.to_string(),
+            grouped(it.requests),
+            grouped(it.errors),
+            p50,
+            p95,
+            p99,
+        ]
+    });
+    let title = if rows
+        .iter()
+        .any(|it| it.is_approximate && it.response.is_some())
+    {
+        "Whole run; times of successful requests (~ is approximate)"
+    } else {
+        "Whole run; times of successful requests"
+    };
+    let columns = ["Endpoint", "Requests", "Errors", "p50", "p95", "p99"];
+    Table::new(title, columns, cells).with_toned_errors(&has_errors)
 }
 
 /// Shows the requests of the warm-up too, which usually include the enrollments. Empty without a warm-up.
 fn whole_run(result: &RunResult) -> Table {
     let rows = requests::has_warm_up(result).then(|| requests::whole_run(result));
+    let has_errors: Vec<bool> = rows.iter().flatten().map(|it| it.errors > 0).collect();
     Table::new(
         "Requests in the whole run",
         [
@@ -418,6 +454,7 @@ fn whole_run(result: &RunResult) -> Table {
             ]
         }),
     )
+    .with_toned_errors(&has_errors)
 }
 
 pub(crate) fn is_error(outcome: Outcome) -> bool {

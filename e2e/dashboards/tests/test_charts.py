@@ -89,10 +89,12 @@ def test_hover_shows_the_recorded_values(show, browser, storm):
     rates = "#load figure:first-child"
     point_at(browser, rates, 64.5 / 240).perform()
     syncs, manifests = (storm["series"]["started"][it][64] for it in ("sync", "manifest"))
-    assert tooltip(browser, rates)[:4] == ["64 s to 65 s", "enroll 0", f"sync {syncs}", f"manifest {manifests}"]
+    assert storm["run"]["started_at"] == "2026-12-26T09:44:41.803Z"
+    utc = "2026-12-26 09:45:45 to 09:45:46 UTC"
+    assert tooltip(browser, rates)[:5] == ["64 s to 65 s", utc, "enroll 0", f"sync {syncs}", f"manifest {manifests}"]
     assert "fault tampered" in tooltip(browser, rates)
     point_at(browser, SYNC, 152.5 / 240).perform()
-    heading, *values, mark = tooltip(browser, SYNC)
+    heading, _, *values, mark = tooltip(browser, SYNC)
     assert (heading, mark) == ("2 min 32 s to 2 min 33 s", "finding 1. stalls")
     assert [(it[:3], it[-3:]) for it in values] == [("p50", " ms"), ("p95", " ms"), ("p99", " ms")]
     assert tooltip(browser, rates) == []

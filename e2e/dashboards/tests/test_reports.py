@@ -112,7 +112,7 @@ def test_failures_come_first_and_text_stays_text(loadgen, browser):
 
     Path("page.html").write_text(reports["html"])
     browser.get(Path("page.html").resolve().as_uri())
-    assert browser.one("td") == browser.one("td.bad") and browser.one("td").text == "fail"
+    assert browser.one("main td") == browser.one("main td.bad") and browser.one("main td").text == "fail"
     assert rows_of(browser, "#faults") == [["f", "60 s to 8 min", "HTTP 503 internal"]]
     assert rows_of(browser, "#notes") == [["<img src=x> is code"], ["one ` stays"]]
     assert browser.one("#notes code").text == "<img src=x>"
