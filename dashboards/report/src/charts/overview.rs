@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use super::{TimeCharts, micros};
 use crate::marks::{self, Kind, Mark};
-use crate::plot::{COLORS, Line, Unit};
+use crate::palette::COLORS;
+use crate::plot::{Line, Unit};
 
 /// Rows of labels that leave room for both charts.
 const LANES_MAX: usize = 5;
@@ -38,7 +39,7 @@ impl TimeCharts<'_> {
                 (0..points.len()).map(|point| rare.iter().map(|(_, counts)| counts[point]).sum());
             outcomes.push(("other".to_owned(), sums.collect()));
         }
-        let mut rates = Vec::from_iter(outcomes.iter().map(|(name, counts)| {
+        let rates = Vec::from_iter(outcomes.iter().map(|(name, counts)| {
             Line {
                 name,
                 values: points
@@ -48,14 +49,6 @@ impl TimeCharts<'_> {
                     .collect(),
             }
         }));
-        // The third colour is green, which no failure may have.
-        rates.insert(
-            rates.len().min(2),
-            Line {
-                name: "",
-                values: Vec::new(),
-            },
-        );
         let times = [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)].map(|(name, quantile)| Line {
             name,
             values: points
@@ -63,10 +56,9 @@ impl TimeCharts<'_> {
                 .map(|it| sent.quantile(*it, quantile).map(micros))
                 .collect(),
         });
-        let mut rates = self.plot(
+        let mut rates = self.plot_endings(
             "Requests sent per second, by outcome".to_owned(),
             &points,
-            Unit::Number,
             rates,
             &marks,
         );
@@ -83,7 +75,7 @@ impl TimeCharts<'_> {
         vec![rates, times]
     }
 
-    fn overview_marks(&self, details: &Details) -> Vec<Mark> {
+    pub(super) fn overview_marks(&self, details: &Details) -> Vec<Mark> {
         let mut marks = self.marks.clone();
         for (number, finding) in (1_usize..)
             .zip(&details.findings)
