@@ -24,6 +24,8 @@ pub const SERIES_PER_URL_MAX: usize = 64;
 pub const SERIES_PER_METRIC_MAX: usize = 8;
 /// The number of values in a series. A longer run doubles the time that each covers.
 pub const OBSERVED_STEPS_MAX: u64 = 512;
+/// After a longer read, the time of its values can be too uncertain for a rate over one interval.
+pub const SLOW_READ: Micros = Micros::from_ms(500);
 
 /// The metrics that `--observe` read.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -56,6 +58,9 @@ pub struct ObservedTarget {
     /// Why the first failed read failed.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub first_error: Option<String>,
+    /// The successful reads that took longer than 500 ms.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub slow_reads: Option<Repeated>,
     /// The reads that were not started, because the previous one was slow or large.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub skipped_reads: Option<Repeated>,
@@ -115,6 +120,13 @@ impl ObservedTarget {
     /// Explains each gap and each absent series.
     pub fn remarks(&self) -> Vec<String> {
         let mut remarks: Vec<String> = self.failure_remark().into_iter().collect();
+        if let Some(slow) = self.slow_reads {
+            remarks.push(format!(
+                "{} took longer than {SLOW_READ}, {}; rates there have fewer points",
+                pluralize(slow.count, "read"),
+                slow.when()
+            ));
+        }
         if let Some(skipped) = self.skipped_reads {
             remarks.push(format!(
                 "skipped {} after a slow or large one, {}",

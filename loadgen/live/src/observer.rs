@@ -15,13 +15,15 @@ use std::time::Duration;
 
 use agent_drive::client::{Client, read_headers};
 use agent_drive::secrets::{SecretSet, redact_start};
-use agent_drive::tls::{Trust, client_config};
+use agent_drive::tls::{TlsConfigError, Trust, client_config};
+use agent_drive::transport::InvalidHost;
 use agent_drive::{Exchange, Failure, RawResponse, Settings, SystemClock, TimeoutMode, Transport};
 use fleet_base::usage::thread_cpu_us;
 use http::header::{ACCEPT, AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method};
 use record::Micros;
 use record::internal::{OBSERVED_URLS_MAX, ObservedTarget, RunResult};
+use record::micros::Window;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -85,8 +87,13 @@ pub enum ObserveError {
 enum ReadError {
     #[error("cannot start reading: {0}")]
     Start(#[from] io::Error),
+    /// The client's released functions have only a text.
     #[error("{0}")]
     Transport(String),
+    #[error(transparent)]
+    Tls(#[from] TlsConfigError),
+    #[error(transparent)]
+    Host(#[from] InvalidHost),
     #[error("no complete response within {} s", TIMEOUT.as_secs())]
     TimedOut,
     #[error("the response is larger than {RESPONSE_MIB_MAX} MiB")]
@@ -216,7 +223,7 @@ impl Observer {
             let clock = link.clock.clone();
             let thread = std::thread::Builder::new().name("observer".to_owned());
             if let Err(error) = thread.spawn(move || reader.run(clock)) {
-                publisher.publish(Micros::ZERO, Err(error.into()));
+                publisher.add_failure(Micros::ZERO, &error.into());
             }
         }
     }
@@ -232,24 +239,41 @@ struct Publisher {
 }
 
 impl Publisher {
-    fn publish(&mut self, at: Micros, response: Result<RawResponse, ReadError>) {
-        if let Err(error) = response.and_then(|it| self.record(at, &it)) {
-            let error = redact_start(&error.to_string(), ERROR_BYTES_MAX, &SecretSet::default());
-            self.recorder.record_failure(at, error);
-        }
-        let target = self.recorder.target();
-        let warnings: Vec<String> = if target.reads == 1 {
-            notes(&target).collect()
-        } else {
-            Vec::new()
-        };
-        self.targets.send_modify(|it| it[self.index] = target);
-        for warning in warnings {
-            (self.warn)(&format!("{warning} (first read; reading continues)"));
+    fn add_read(&mut self, request: Window, response: Result<RawResponse, ReadError>) {
+        match response.and_then(|it| self.record(request, &it)) {
+            Ok(()) => self.publish_read(),
+            Err(error) => self.add_failure(request.from, &error),
         }
     }
 
-    fn record(&mut self, at: Micros, response: &RawResponse) -> Result<(), ReadError> {
+    fn add_failure(&mut self, at: Micros, error: &ReadError) {
+        let error = redact_start(&error.to_string(), ERROR_BYTES_MAX, &SecretSet::default());
+        self.recorder.record_failure(at, error);
+        self.publish_read();
+    }
+
+    fn add_skipped_read(&mut self, at: Micros) {
+        self.recorder.record_skipped_read(at);
+        self.publish();
+    }
+
+    fn publish_read(&self) {
+        let target = self.publish();
+        if target.reads == 1 {
+            for note in notes(&target) {
+                (self.warn)(&format!("{note} (first read)"));
+            }
+        }
+    }
+
+    fn publish(&self) -> ObservedTarget {
+        let target = self.recorder.target();
+        self.targets
+            .send_modify(|it| it[self.index].clone_from(&target));
+        target
+    }
+
+    fn record(&mut self, request: Window, response: &RawResponse) -> Result<(), ReadError> {
         if let Some(obstacle) = response.describe_obstacle() {
             return Err(ReadError::Obstacle(response.status, obstacle));
         }
@@ -261,7 +285,7 @@ impl Publisher {
             if !exposition::is_exposition(&text) {
                 return Err(ReadError::NotMetrics);
             }
-            self.recorder.record(at, &text);
+            self.recorder.record(request, &text);
             Ok(())
         };
         catch_unwind(AssertUnwindSafe(record)).unwrap_or(Err(ReadError::Panic))
@@ -279,7 +303,7 @@ struct Reader {
 impl Reader {
     fn run(mut self, clock: watch::Receiver<Option<SystemClock>>) {
         if let Err(error) = self.read_during_run(clock) {
-            self.publisher.publish(Micros::ZERO, Err(error));
+            self.publisher.add_failure(Micros::ZERO, &error);
         }
     }
 
@@ -287,7 +311,7 @@ impl Reader {
         &mut self,
         mut clock: watch::Receiver<Option<SystemClock>>,
     ) -> Result<(), ReadError> {
-        let transport = self.transport().map_err(ReadError::Transport)?;
+        let transport = self.transport()?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -304,14 +328,15 @@ impl Reader {
         Ok(())
     }
 
-    fn transport(&self) -> Result<Transport, String> {
+    fn transport(&self) -> Result<Transport, ReadError> {
         let origin = &self.url.origin;
         let tls = if origin.is_secure() {
-            self.client.tls()?
+            self.client.tls().map_err(ReadError::Transport)?
         } else {
-            client_config(&Trust::Only(Vec::new())).map_err(|error| error.to_string())?
+            client_config(&Trust::Only(Vec::new()))?
         };
-        let proxy = self.client.proxy()?.filter(|_| !origin.is_loopback());
+        let proxy = self.client.proxy().map_err(ReadError::Transport)?;
+        let proxy = proxy.filter(|_| !origin.is_loopback());
         let mut settings = Settings {
             proxy: proxy.and_then(|url| url.to_string().parse().ok()),
             answer_bytes_max: RESPONSE_MIB_MAX << 20,
@@ -323,34 +348,34 @@ impl Reader {
         if let Some(credentials) = &self.url.authorization {
             headers.insert(AUTHORIZATION, credentials.clone());
         }
-        Transport::customized(origin.clone(), &tls, settings, headers, Vec::new())
-            .map_err(|error| error.to_string())
+        Ok(Transport::customized(
+            origin.clone(),
+            &tls,
+            settings,
+            headers,
+            Vec::new(),
+        )?)
     }
 
     /// Reads at multiples of the interval after `start`, one read at a time.
     async fn read_repeatedly(&mut self, transport: &Transport, start: Instant) -> Infallible {
+        let run_time = |at: Instant| Micros::from(at.duration_since(start));
         let mut due = start;
+        let mut paused_until = start;
         loop {
             sleep_until(due).await;
-            let cpu_before_us = thread_cpu_us();
-            let response = self.fetch(transport).await;
-            // A busy server makes a request wait first, and takes the values just before it responds.
-            let at = if response.is_ok() {
-                Instant::now()
+            if due < paused_until {
+                self.publisher.add_skipped_read(run_time(due));
             } else {
-                due
-            };
-            self.publisher
-                .publish(at.duration_since(start).into(), response);
-
-            let cpu_time = Duration::from_micros(thread_cpu_us().saturating_sub(cpu_before_us));
-            let earliest = Instant::now().max(due + cpu_time * PAUSE_PER_CPU_TIME);
-            due += INTERVAL;
-            while due < earliest {
-                let skipped_at = due.duration_since(start).into();
-                self.publisher.recorder.record_skipped_read(skipped_at);
-                due += INTERVAL;
+                let cpu_before_us = thread_cpu_us();
+                let from = run_time(Instant::now());
+                let response = self.fetch(transport).await;
+                let until = run_time(Instant::now());
+                self.publisher.add_read(Window { from, until }, response);
+                let cpu_time = Duration::from_micros(thread_cpu_us().saturating_sub(cpu_before_us));
+                paused_until = Instant::now().max(due + cpu_time * PAUSE_PER_CPU_TIME);
             }
+            due += INTERVAL;
         }
     }
 

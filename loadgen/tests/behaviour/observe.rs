@@ -127,7 +127,7 @@ fn first_failure_is_printed_at_once_and_kept_after_an_interrupt() {
     let silent = Exporter::sending(String::new());
     let dir = small_run();
     let mut run = dir.start(&[&silent.option(), "--duration=1h"]);
-    run.wait_for_line("no complete response within 5 s (first read; reading continues)");
+    run.wait_for_line("no complete response within 5 s (first read)");
     run.signal("-INT");
     assert_eq!(run.wait().status.code(), Some(130));
     let target = &targets(&dir)[0];

@@ -7,8 +7,9 @@ use agent_drive::secrets::{SecretSet, redact_start};
 use record::Micros;
 use record::internal::{
     OBSERVED_STEPS_MAX, ObservedSeries, ObservedTarget, Repeated, SERIES_PER_METRIC_MAX,
-    SERIES_PER_URL_MAX,
+    SERIES_PER_URL_MAX, SLOW_READ,
 };
+use record::micros::Window;
 
 use super::exposition::{Sample, samples};
 use super::selector::Selector;
@@ -18,6 +19,8 @@ const LABEL_BYTES_MAX: usize = 120;
 const PROCESS_START: &str = "process_start_time_seconds";
 /// Clients derive the start time from the boot time, which can move by a second when the clock is adjusted.
 const START_TOLERANCE_SECONDS: f64 = 1.0;
+/// A rate covers at least this multiple of the uncertainty of its period, so that a slow read cannot look like a peak.
+const PERIOD_PER_UNCERTAINTY: u64 = 4;
 
 #[derive(Debug, Clone)]
 pub(super) struct Recorder {
@@ -38,6 +41,8 @@ struct Series {
     labels: BTreeMap<String, String>,
     is_counter: bool,
     latest: Option<Reading>,
+    /// The reading at which a counter's next rate begins.
+    baseline: Option<Reading>,
     steps: Vec<Mean>,
 }
 
@@ -45,7 +50,10 @@ struct Series {
 struct Reading {
     /// The number of the read, counting the failed ones.
     read: u64,
+    /// The middle of the request. The server took the value at some time during it.
     at: Micros,
+    /// Half the duration of the request.
+    uncertainty: Micros,
     value: f64,
 }
 
@@ -81,8 +89,13 @@ impl Recorder {
         Repeated::record(&mut self.summary.skipped_reads, at);
     }
 
-    /// Records the metrics that were read at `at`.
-    pub(super) fn record(&mut self, at: Micros, text: &str) {
+    /// Records the metrics that a request returned.
+    pub(super) fn record(&mut self, request: Window, text: &str) {
+        let uncertainty = Micros(request.length().0 / 2);
+        let at = request.from + uncertainty;
+        if request.length() > SLOW_READ {
+            Repeated::record(&mut self.summary.slow_reads, request.from);
+        }
         self.make_room_for(at);
         let read = self.summary.reads + 1;
         let mut has_reset = self.update_process_start(text);
@@ -98,9 +111,14 @@ impl Recorder {
             if !self.select(&sample) {
                 continue;
             }
-            let value = sample.value;
+            let reading = Reading {
+                read,
+                at,
+                uncertainty,
+                value: sample.value,
+            };
             match self.find_or_add(&sample) {
-                Some(series) => has_reset |= series.record(Reading { read, at, value }, step),
+                Some(series) => has_reset |= series.record(reading, step),
                 None => *omitted.entry(sample.name).or_default() += 1,
             }
         }
@@ -184,6 +202,7 @@ impl Recorder {
                 .collect(),
             is_counter: sample.is_counter,
             latest: None,
+            baseline: None,
             steps: Vec::new(),
         });
         self.series.last_mut()
@@ -191,7 +210,7 @@ impl Recorder {
 }
 
 impl Series {
-    /// Returns whether a counter has fallen. A counter has a rate only between two consecutive reads without a reset.
+    /// Returns whether a counter has fallen. A rate never spans a failed read or a reset.
     fn record(&mut self, reading: Reading, step: Micros) -> bool {
         let previous = self.latest;
         let is_duplicate = previous.is_some_and(|it| it.read == reading.read);
@@ -203,19 +222,25 @@ impl Series {
             self.add(reading.at, reading.value, step);
             return false;
         }
-        let Some(previous) = previous else {
-            return false;
-        };
-        if reading.value < previous.value {
-            return true;
+        let has_fallen = previous.is_some_and(|it| reading.value < it.value);
+        let is_consecutive = previous.is_some_and(|it| it.read + 1 == reading.read);
+        match self.baseline.filter(|_| is_consecutive && !has_fallen) {
+            Some(baseline) => self.add_rate(baseline, reading, step),
+            None => self.baseline = Some(reading),
         }
-        let elapsed = reading.at.since(previous.at);
-        if previous.read + 1 == reading.read && elapsed > Micros::ZERO {
-            let middle = previous.at + Micros(elapsed.0 / 2);
-            let rate = (reading.value - previous.value) / elapsed.as_seconds();
+        has_fallen
+    }
+
+    /// Keeps the baseline for a later reading if the period is still too short.
+    fn add_rate(&mut self, baseline: Reading, reading: Reading, step: Micros) {
+        let period = reading.at.since(baseline.at);
+        let uncertainty = baseline.uncertainty + reading.uncertainty;
+        if period.0 > PERIOD_PER_UNCERTAINTY * uncertainty.0 {
+            let middle = baseline.at + Micros(period.0 / 2);
+            let rate = (reading.value - baseline.value) / period.as_seconds();
             self.add(middle, rate, step);
+            self.baseline = Some(reading);
         }
-        false
     }
 
     fn add(&mut self, at: Micros, value: f64, step: Micros) {
@@ -267,7 +292,13 @@ mod tests {
             let at = Micros::from_seconds(2 * number);
             match response.as_ref() {
                 FAILS => recorder.record_failure(at, "HTTP 503".to_owned()),
-                text => recorder.record(at, text),
+                text => recorder.record(
+                    Window {
+                        from: at,
+                        until: at,
+                    },
+                    text,
+                ),
             }
         }
         recorder.target()
@@ -306,6 +337,36 @@ mod tests {
         let target = observe(&["a"], reads);
         assert_eq!(target.series[0].values, [Some(1.0), None, Some(1.0)]);
         assert_eq!(target.resets.unwrap().count, 1);
+    }
+
+    #[test]
+    fn slow_reads_do_not_distort_a_rate() {
+        // The server takes its values at the start or at the end of a read.
+        for share in [0.0, 1.0] {
+            let selectors = vec![Selector::parse("a").unwrap()];
+            let mut recorder = Recorder::new(String::new(), selectors, Micros::from_seconds(2));
+            let slow = [4, 8, 12, 16].map(|from| (from, 3));
+            let quick = (10..20).map(|it| (2 * it, 0));
+            for (from, seconds) in [(0, 0), (2, 0)].into_iter().chain(slow).chain(quick) {
+                let request = Window {
+                    from: Micros::from_seconds(from),
+                    until: Micros::from_seconds(from + seconds),
+                };
+                recorder.record(
+                    request,
+                    &format!("a_total {}", from as f64 + share * seconds as f64),
+                );
+            }
+            let target = recorder.target();
+            let rates = &target.series[0].values;
+            assert!(
+                rates.iter().flatten().all(|it| (0.75..=1.25).contains(it)),
+                "{rates:?}"
+            );
+            assert!(rates[2..10].iter().any(Option::is_some), "{rates:?}");
+            assert_eq!(rates[18], Some(1.0));
+            assert_eq!(target.slow_reads.unwrap().count, 4);
+        }
     }
 
     #[test]

@@ -35,7 +35,7 @@ impl Selector {
         // The parser is lenient, and would take `a,b` or the `code!` of `code!="200"` for a name.
         let is_name = |name: &String| {
             let is_allowed = |it: char| it.is_alphanumeric() || "_:.".contains(it);
-            !name.is_empty() && name.chars().all(is_allowed)
+            name.starts_with(|it: char| !it.is_numeric()) && name.chars().all(is_allowed)
         };
         (is_name(&name) && labels.keys().all(is_name)).then(|| Self {
             text: text.to_owned(),
