@@ -294,9 +294,8 @@ class Chart {
     if (marks.length > TOOLTIP_MARKS_MAX) this.tooltip.append(element("p", "", `and ${marks.length - TOOLTIP_MARKS_MAX} more`));
 
     const share = this.view.shareOf(position);
-    const room = this.plot.clientWidth - this.tooltip.offsetWidth;
     const left = share * this.plot.clientWidth + (share < 0.5 ? 12 : -12 - this.tooltip.offsetWidth);
-    this.tooltip.style.left = `${clamp(left, 0, room)}px`;
+    this.tooltip.style.left = `clamp(0px, ${left}px, 100% - ${this.tooltip.offsetWidth}px)`;
   }
 
   draw() {

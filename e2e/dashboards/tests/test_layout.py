@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from selenium.webdriver import Keys
 
-LONG_NAME = "a-fault-with-a-name-that-is-much-longer-than-a-narrow-chart"
+LONG_NAME = "a-fault-whose-name-fills-a-narrow-chart"
 TWO_PROBLEMS = f"""
 name = "two-problems"
 duration = "10m"
@@ -16,7 +16,7 @@ population = [{{ name = "nodes", count = 60 }}]
 timeline = [
   {{ at = "2m", do.inject = {{ name = "slow", fault.delay = "800ms", when.node = "nodes-1*", lasts = "6m" }} }},
   {{ at = "7m", do.inject = {{ name = "{LONG_NAME}", fault.problem.code = "internal", lasts = "1m" }} }},
-  {{ at = "9m", do.operation = {{ kind = "snapshot.save", params.name = "nightly" }} }},
+  {{ at = "9m", repeat = {{ every = "6s", times = 3, split = true }}, do.operation.kind = "agent.rotate_key" }},
 ]
 expect = [
   {{ share = {{ endpoint = "sync", outcome = "ok", at_least = 0.999 }} }},

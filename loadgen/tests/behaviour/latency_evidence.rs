@@ -49,8 +49,8 @@ fn each_limit_shows_the_slow_requests_of_its_own_population() {
     let evidence = evidence(
         r#"{ at = "0s", do.inject = { name = "a", fault.delay = "3s", when = { endpoint = "sync", node = "nodes-100" } } },
            { at = "0s", do.inject = { name = "b", fault.delay = "4s", when = { endpoint = "sync", node = "others-1" } } }"#,
-        r#"{ latency = { of = "service", percentile = 100, at_most = "1500ms" }, population = "nodes" },
-           { latency = { of = "service", percentile = 100, at_most = "1500ms" }, population = "others" }"#,
+        r#"{ latency = { of = "service", percentile = 100, at_most = "1500ms", population = "nodes" } },
+           { latency = { of = "service", percentile = 100, at_most = "1500ms", population = "others" } }"#,
     );
     assert_slow_requests_of("nodes-100", &evidence[0]);
     assert_slow_requests_of("others-1", &evidence[1]);
