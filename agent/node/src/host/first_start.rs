@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use agent_core::internal::pbx::FIRST_START_MS;
 use agent_drive::files::{Durability, replace};
+use jiff::Timestamp;
 use protocol::pbx::sync::UnitState;
 use tokio::time::{Instant, timeout_at};
 
@@ -101,6 +102,12 @@ impl FirstStart<'_> {
         if let Some(reason) = log.exit_reason(since).await {
             return TaskError(format!("k3s failed to start: {reason}"));
         }
+        // A k3s that hangs may have logged its error only once.
+        let started_at = self.service.units.started_at(UNIT).await.ok();
+        let started_at = started_at.and_then(|time| Timestamp::try_from(time).ok());
+        let since = started_at
+            .filter(|time| *time > Timestamp::UNIX_EPOCH)
+            .unwrap_or(since);
         TaskError(match log.last_error(since).await {
             Some(error) => format!("{symptom}; its last error was {error}"),
             None => format!("{symptom}; see `journalctl -u k3s`"),

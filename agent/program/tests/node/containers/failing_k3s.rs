@@ -120,10 +120,13 @@ fn first_start_that_hangs_is_repaired_by_a_restore() {
     node.wait_for_problem("k3s has not finished starting; its last error was");
     node.lab
         .prepare_snapshot(&node.exec(&["cat", "/etc/rancher/k3s/config.yaml"]));
+    let snapshots = "/var/lib/rancher/k3s/server/db/snapshots";
+    node.exec(&["mkdir", "-p", snapshots]);
+    node.copy(&node.lab.path("snapshot").display().to_string(), snapshots);
     node.exec(&["touch", "/hold"]);
     let id = node.lab.post(
         "cluster.restore",
-        &json!({"snapshot": "snapshot", "source": "s3"}),
+        &json!({"snapshot": "snapshot", "source": "local"}),
     );
     let reset = format!("pbx-restore-{id}.service");
     node.wait_until("the reset", |node| {
