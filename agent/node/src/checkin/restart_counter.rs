@@ -6,31 +6,11 @@ use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::internal::checkin::{ManagedService, POSTSRSD_UNIT};
 use protocol::checkin::Service;
-use zbus::proxy::CacheProperties;
 
 use super::host::LEGACY_POSTFIX_UNIT;
 use crate::host::systemd::Units;
 
-#[zbus::proxy(
-    interface = "org.freedesktop.systemd1.Manager",
-    default_service = "org.freedesktop.systemd1",
-    default_path = "/org/freedesktop/systemd1"
-)]
-trait Manager {
-    fn get_unit(&self, name: &str) -> zbus::Result<zbus::OwnedObjectPath>;
-}
-
-#[zbus::proxy(
-    interface = "org.freedesktop.systemd1.Service",
-    default_service = "org.freedesktop.systemd1",
-    assume_defaults = false
-)]
-trait Service {
-    #[zbus(property(emits_changed_signal = "false"), name = "NRestarts")]
-    fn n_restarts(&self) -> zbus::Result<u32>;
-}
-
-/// The `NRestarts` of each managed unit that is loaded. A requested start or restart resets it to 0.
+/// The `NRestarts` of each managed unit. A requested start or restart resets it to 0.
 pub(super) async fn read_all(
     units: &Units,
     facts: &BootFacts,
@@ -50,19 +30,9 @@ pub(super) async fn read_all(
     }
     let mut counts = BTreeMap::new();
     for unit in names {
-        counts.extend(read(units, unit).await.map(|count| (unit, count)));
+        if let Ok(count) = units.automatic_restarts(unit).await {
+            counts.insert(unit, count);
+        }
     }
     counts
-}
-
-async fn read(units: &Units, unit: &str) -> Option<u32> {
-    let Units::Systemd(bus) = units else {
-        return None;
-    };
-    let manager = ManagerProxy::new(bus).await.ok()?;
-    let path = manager.get_unit(unit).await.ok()?;
-    let service = ServiceProxy::builder(bus)
-        .path(path)
-        .cache_properties(CacheProperties::No);
-    service.build().await.ok()?.n_restarts().await.ok()
 }

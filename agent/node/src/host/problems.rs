@@ -18,6 +18,7 @@ pub(super) enum HostDuty {
     RestartLease,
     EncryptionKeys,
     RestartCount,
+    CleanupLookup,
 }
 
 impl HostDuty {
@@ -32,6 +33,10 @@ impl HostDuty {
             }
             Self::EncryptionKeys => kinds::DUTY_FAILING
                 .about("encryption_keys", message("checking the encryption keys")),
+            Self::CleanupLookup => kinds::DUTY_FAILING.about(
+                "cleanup_lookup",
+                message("looking for work that a restore has left"),
+            ),
             Self::RestartCount => {
                 kinds::DUTY_FAILING.about("restart_count", message("counting the restarts of k3s"))
             }

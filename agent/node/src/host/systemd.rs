@@ -448,7 +448,7 @@ impl Units {
     }
 
     /// How often systemd has restarted a service by itself. A requested start or restart is not counted, and resets the number.
-    pub(super) async fn automatic_restarts(&self, unit: &str) -> Result<u32, UnitError> {
+    pub(crate) async fn automatic_restarts(&self, unit: &str) -> Result<u32, UnitError> {
         match self {
             Self::Systemd(bus) => Ok(service(bus, unit).await?.automatic_restarts().await?),
             Self::Noted(_) => Ok(0),

@@ -127,6 +127,7 @@ impl Node<'_> {
         Cleanup {
             root: &self.0.root,
             name: &self.0.name,
+            problems: &self.0.problems,
             units: &self.0.units,
             datastore: &self.0.datastore,
             cluster: &self.0.cluster,

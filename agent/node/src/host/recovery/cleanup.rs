@@ -23,6 +23,7 @@ use crate::host::cluster::{ADMISSION_TIMEOUT, AccountSet, ApiError, Cluster, Nod
 use crate::host::k3s;
 use crate::host::k3s::datastore::{CleanupRecord, Datastore};
 use crate::host::k3s::etcd::Member;
+use crate::host::problems::{HostDuty, Problems};
 use crate::host::support::{now, wait};
 use crate::host::systemd::Units;
 use crate::host::task::{TaskError, task_error};
@@ -47,6 +48,7 @@ struct Restored {
 pub(in crate::host) struct Cleanup<'a> {
     pub(in crate::host) root: &'a Root,
     pub(in crate::host) name: &'a NodeName,
+    pub(in crate::host) problems: &'a Problems,
     pub(in crate::host) units: &'a Units,
     pub(in crate::host) datastore: &'a Datastore,
     pub(in crate::host) cluster: &'a Cluster,
@@ -138,10 +140,7 @@ impl Cleanup<'_> {
             Err(TaskError(cause)) => return Some(incomplete(&cause)),
             Ok(Some(CleanupRecord::Unlisted | CleanupRecord::Listed(_))) => None,
             Ok(Some(CleanupRecord::Finished) | None) if !is_api_up => return None,
-            Ok(Some(CleanupRecord::Finished) | None) => match self.shared_record().await {
-                Ok(shared) => Some(shared?),
-                Err(TaskError(cause)) => return Some(kinds::HOUSEKEEPING_FAILED.with(cause)),
-            },
+            Ok(Some(CleanupRecord::Finished) | None) => Some(self.look_for_shared_work().await?),
         };
         let attempt = async {
             if self.is_replacing_datastore()? {
@@ -159,11 +158,23 @@ impl Cleanup<'_> {
         Some(incomplete(&cause))
     }
 
+    /// The unfinished cleanup of another server's restore. Every cycle looks for one, so only repeated failures are reported.
+    async fn look_for_shared_work(&self) -> Option<Restored> {
+        match self.shared_record().await {
+            Ok(shared) => {
+                self.problems.record(HostDuty::CleanupLookup, Ok(()));
+                shared
+            }
+            Err(TaskError(cause)) => {
+                self.problems.record(HostDuty::CleanupLookup, Err(cause));
+                None
+            }
+        }
+    }
+
     /// An undo could put the previous data, which has the same UIDs, behind the API between two requests.
     fn is_replacing_datastore(&self) -> Result<bool, TaskError> {
-        let is_running = is_replacement_running(self.root)?;
-        let checkpoint = self.checkpoints.stored()?;
-        Ok(is_running || checkpoint.is_some_and(|checkpoint| !checkpoint.is_undone()))
+        Ok(is_replacement_running(self.root)? || self.checkpoints.is_unsettled()?)
     }
 
     async fn finish_own(&self) -> Result<(), TaskError> {
