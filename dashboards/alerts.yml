@@ -39,6 +39,21 @@ groups:
         annotations:
           summary: "The agent crashed or was killed three times within an hour, most recently in the last 30 minutes"
           description: "See `journalctl -u pbx-agent`. `pbx-agent status` has the message."
+      - alert: PbxAgentRestarting
+        expr: >-
+          count_over_time(pbx_agent_condition{code="unit_restarting", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="unit_restarting", severity!="info"}[20m:30s]) > 10
+          or ALERTS{alertname="PbxAgentRestarting", code="unit_restarting"})
+        labels: { code: unit_restarting, severity: critical }
+        annotations:
+          summary: "systemd restarted k3s three times within an hour, most recently in the last 30 minutes"
+          description: "See `journalctl -u k3s`. `pbx-agent status` has the message."
+          subjects: >-
+            {{ range printf "count_over_time(pbx_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
+            {{ $same := eq (len .Labels) (len $labels) -}}
+            {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
+            {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
       - alert: PbxAgentProblems
         expr: >-
           count_over_time(pbx_agent_condition{code="disk_full", severity!="info"}[35m:30s]) > 4
@@ -89,6 +104,16 @@ groups:
         annotations:
           summary: "A failed restore or rejoin has left work to do"
           description: "Follow the message. `pbx-agent status` has the message."
+      - alert: PbxAgentProblems
+        expr: >-
+          count_over_time(pbx_agent_condition{code="restore_cleanup_incomplete", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="restore_cleanup_incomplete", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="restore_cleanup_incomplete"})
+        labels: { code: restore_cleanup_incomplete, severity: warning }
+        annotations:
+          summary: "A restore has brought back issued access or stale Nodes that are not deleted yet"
+          description: "Remove the obstacle in the message, such as a webhook without a backend; the agent tries again in each cycle. `pbx-agent status` has the message."
       - alert: PbxAgentClusterReplaced
         expr: >-
           count_over_time(pbx_agent_condition{code="cluster_replaced", severity!="info"}[35m:30s]) > 4
@@ -247,7 +272,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="cluster_upkeep_failed"})
         labels: { code: cluster_upkeep_failed, severity: warning }
         annotations:
-          summary: "The leader cannot update the `edit` role or retry Helm jobs"
+          summary: "The leader keeps failing to update the `edit` role or to retry Helm jobs"
           description: "See `journalctl -u pbx-agent`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
@@ -341,6 +366,21 @@ groups:
           description: "Follow the message. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
+          count_over_time(pbx_agent_condition{code="duty_failing", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="duty_failing", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="duty_failing"})
+        labels: { code: duty_failing, severity: warning }
+        annotations:
+          summary: "A recurring duty, such as renewing the leader's Lease, keeps failing or hangs"
+          description: "Correct the cause of its last error. `pbx-agent status` has the message."
+          subjects: >-
+            {{ range printf "count_over_time(pbx_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
+            {{ $same := eq (len .Labels) (len $labels) -}}
+            {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
+            {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
+      - alert: PbxAgentProblems
+        expr: >-
           count_over_time(pbx_agent_condition{code="other_problem", severity!="info"}[35m:30s]) > 4
           and ignoring (alertname, alertstate, severity) (
           count_over_time(pbx_agent_condition{code="other_problem", severity!="info"}[120m:30s]) > 90
@@ -395,7 +435,7 @@ groups:
           or ALERTS{alertname="OpensourceAgentServiceFailed", code="service_restarting"})
         labels: { code: service_restarting, severity: critical }
         annotations:
-          summary: "The agent had to start a daemon three times within an hour, most recently in the last 10 minutes"
+          summary: "The agent or systemd had to start a daemon again three times within an hour, most recently in the last 30 minutes"
           description: "See the daemon's journal. `opensource-agent status` has the message."
           subjects: >-
             {{ range printf "count_over_time(opensource_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
@@ -417,6 +457,16 @@ groups:
             {{ $same := eq (len .Labels) (len $labels) -}}
             {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
             {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
+      - alert: OpensourceAgentUdpLimitReached
+        expr: >-
+          count_over_time(opensource_agent_condition{code="udp_limit_reached", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(opensource_agent_condition{code="udp_limit_reached", severity!="info"}[20m:30s]) > 10
+          or ALERTS{alertname="OpensourceAgentUdpLimitReached", code="udp_limit_reached"})
+        labels: { code: udp_limit_reached, severity: warning }
+        annotations:
+          summary: "Within the last 15 minutes, nginx dropped datagrams of new clients at its limit of UDP sessions"
+          description: "If the clients are legitimate, raise the limit with the settings in the message. `opensource-agent status` has the message."
       - alert: OpensourceAgentChangeNotApplied
         expr: >-
           count_over_time(opensource_agent_condition{code="change_not_applied", severity!="info"}[35m:30s]) > 4
@@ -426,7 +476,7 @@ groups:
         labels: { code: change_not_applied, severity: warning }
         annotations:
           summary: "A daemon runs, but all or part of its configuration was not applied"
-          description: "Correct the entry, certificate or setting that the message names. `opensource-agent status` has the message."
+          description: "Remove the cause that the message names, unless it has passed. The agent tries again by itself, and `opensource-agent retry` does so at once. `opensource-agent status` has the message."
           subjects: >-
             {{ range printf "count_over_time(opensource_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
             {{ $same := eq (len .Labels) (len $labels) -}}
@@ -457,6 +507,21 @@ groups:
         annotations:
           summary: "A volume could not be set up"
           description: "Correct the mount or path that the message names. `opensource-agent status` has the message."
+          subjects: >-
+            {{ range printf "count_over_time(opensource_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
+            {{ $same := eq (len .Labels) (len $labels) -}}
+            {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
+            {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
+      - alert: OpensourceAgentDutyFailing
+        expr: >-
+          count_over_time(opensource_agent_condition{code="duty_failing", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(opensource_agent_condition{code="duty_failing", severity!="info"}[20m:30s]) > 10
+          or ALERTS{alertname="OpensourceAgentDutyFailing", code="duty_failing"})
+        labels: { code: duty_failing, severity: warning }
+        annotations:
+          summary: "Recurring work, such as storing the state or removing old mailboxes, has failed three times in a row"
+          description: "Remove the cause that the message names. The agent keeps trying. `opensource-agent status` has the message."
           subjects: >-
             {{ range printf "count_over_time(opensource_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
             {{ $same := eq (len .Labels) (len $labels) -}}
