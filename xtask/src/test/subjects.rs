@@ -250,6 +250,7 @@ pub(super) const CLUSTER: Subject = Paths(&[
     "agent/node/src/host",
     "!agent/node/src/host/boot",
     "agent/node/src/redact",
+    "agent/program/src/snapshot",
     "loadgen/kubernetes",
     "loadgen/live/src/distributed",
     "loadgen/src/kubernetes",
