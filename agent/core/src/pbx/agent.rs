@@ -167,7 +167,7 @@ impl Machine for Agent {
             Input::Performed(ticket, result) => self.handle_task_result(ticket, result),
             Input::Probed(ticket, evidence) => self.handle_probe_result(ticket, evidence),
             Input::Leased(ticket, reply) => {
-                self.election.handle_reply(&mut self.shared, ticket, reply)
+                self.election.handle_reply(&mut self.shared, ticket, reply);
             }
         }
         self.update_leadership();

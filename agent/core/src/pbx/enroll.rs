@@ -440,13 +440,13 @@ impl Enroller {
                 self.begin_step(shared, EnrollStep::DropToken);
             }
             (EnrollStep::DropToken, TaskOutput::Plain) => {
-                self.begin_step(shared, EnrollStep::WriteK3s)
+                self.begin_step(shared, EnrollStep::WriteK3s);
             }
             (EnrollStep::WriteK3s, TaskOutput::Plain) => {
-                self.begin_step(shared, EnrollStep::StartK3s)
+                self.begin_step(shared, EnrollStep::StartK3s);
             }
             (EnrollStep::StartK3s, TaskOutput::Plain) => {
-                self.begin_step(shared, EnrollStep::WaitApi)
+                self.begin_step(shared, EnrollStep::WaitApi);
             }
             (EnrollStep::WaitApi, TaskOutput::Plain) => {
                 self.begin_step(shared, EnrollStep::WriteSecrets);

@@ -16,7 +16,7 @@ const RECORD: &str = "/run/opensource-agent/udp-drops.json";
 pub(super) fn collect(root: &Root) -> io::Result<()> {
     let mut found = BTreeSet::new();
     drain(root, UDP_LIMIT_LOG, |line| {
-        found.extend(UdpDrop::parse(line))
+        found.extend(UdpDrop::parse(line));
     })?;
     if found.is_empty() {
         return Ok(());

@@ -119,7 +119,7 @@ impl Monitor<'_> {
                 );
             }
             Err(TaskError(cause)) if api_is_up => {
-                self.problems.record(HostDuty::EncryptionKeys, Err(cause))
+                self.problems.record(HostDuty::EncryptionKeys, Err(cause));
             }
             Err(TaskError(cause)) => tracing::debug!("cannot check the encryption keys: {cause}"),
         }
