@@ -33,7 +33,7 @@ pub use crate::panic::Panic;
 pub use crate::plural::pluralize;
 pub use crate::progress_period::ProgressPeriod;
 pub use crate::request_log::{LoggedRequest, RequestLog, RequestTrace};
-pub use crate::result::complete::RunResult;
+pub use crate::result::complete::{RunResult, VIRTUAL_START};
 pub use crate::sent::{Ending, Origin, SentRequests};
 pub use crate::step_span::StepSpan;
 pub use crate::unanswered::Unanswered;

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use record::capacity::Measurement;
 use record::evaluation::grouped;
 use record::fleet::OperationEnd;
-use record::internal::{Details, LoggedRequest, pluralize};
+use record::internal::{Details, LoggedRequest, VIRTUAL_START, pluralize};
 use record::responses::ErrorKind;
 use record::timeline::StepStatus;
 use record::{
@@ -192,11 +192,8 @@ pub(crate) fn capacity(result: &RunResult) -> Table {
     .with_toned_results()
 }
 
-/// Every release starts its simulations at this time, which has passed. A result has no other mark of virtual time.
-const VIRTUAL_START_UNIX_MS: i64 = 1_796_000_523_000;
-
 pub(crate) fn is_virtual(result: &RunResult) -> bool {
-    result.run.started_at.unix_ms() == VIRTUAL_START_UNIX_MS
+    result.run.started_at == VIRTUAL_START
 }
 
 pub(crate) fn about(result: &RunResult) -> String {

@@ -2,12 +2,16 @@
 
 use std::ops::{Deref, DerefMut};
 
+use protocol::time::Timestamp;
 use schemars::Schema;
 use serde::{Deserialize, Serialize};
 
 use crate::details::Details;
 use crate::invariant::UNCHECKED;
 use crate::result::{self, MergeError, PopulationPart, ReadError, RunInfo};
+
+/// The start of a run in virtual time, in every release. It lies in the past, and a result has no other mark of virtual time.
+pub const VIRTUAL_START: Timestamp = Timestamp::from_unix_ms(1_796_000_523_000);
 
 /// The whole content of `result.json`. Code that only reads released fields can take [`result::RunResult`] instead.
 #[derive(Debug, Clone, PartialEq, Serialize)]
