@@ -100,19 +100,40 @@ impl Conclusion {
             };
         }
         let whole = wordings.first().map_or("", String::as_str);
-        let start = String::from_iter(whole.chars().take(room - CUT.chars().count()));
-        // Half a clause could say something else than the whole.
-        let clause_end = ["; ", ": "]
-            .iter()
-            .find_map(|it| start.rfind(it).filter(|end| *end >= room / 4));
-        let sentence = match clause_end {
-            Some(end) => format!("{}{CUT}", &start[..end]),
-            None => format!("{}{CUT}", start.rsplit_once(' ').map_or("", |it| it.0)),
-        };
         Self {
-            sentence,
+            sentence: without_middle(whole, room).unwrap_or_else(|| without_end(whole, room)),
             remarks: vec![format!("in full: {whole}")],
         }
+    }
+}
+
+/// Keeps the first clause, which says what failed, and as many of the last as fit, because a message ends with its cause.
+fn without_middle(text: &str, room: usize) -> Option<String> {
+    let separators = text.match_indices([':', ';']).map(|(index, _)| index);
+    let mut separators = separators.filter(|index| text[index + 1..].starts_with(' '));
+    let first = separators.next().filter(|it| *it < room / 2)?;
+    let mut shortest = None;
+    for index in separators {
+        let shorter = format!("{}{CUT}{}", &text[..=first], &text[index + 1..]);
+        if shorter.chars().count() <= room {
+            return Some(shorter);
+        }
+        shortest = Some(shorter);
+    }
+    // The start of the cause says more than the clauses before it.
+    let start: String = shortest?.chars().take(room - CUT.chars().count()).collect();
+    Some(format!("{}{CUT}", start.rsplit_once(' ')?.0))
+}
+
+fn without_end(text: &str, room: usize) -> String {
+    let start: String = text.chars().take(room - CUT.chars().count()).collect();
+    // Half a clause could say something else than the whole.
+    let clause_end = ["; ", ": "]
+        .iter()
+        .find_map(|it| start.rfind(it).filter(|end| *end >= room / 4));
+    match clause_end {
+        Some(end) => format!("{}{CUT}", &start[..end]),
+        None => format!("{}{CUT}", start.rsplit_once(' ').map_or("", |it| it.0)),
     }
 }
 
@@ -123,6 +144,26 @@ fn room(exit: Exit) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cut_line_keeps_the_cause() {
+        let agent = "x".repeat(120);
+        let text = format!("2 violations: {agent}: generation 3: addons is missing");
+        assert_eq!(
+            Conclusion::new(Exit::Broken, &[text]).sentence,
+            "2 violations: … generation 3: addons is missing"
+        );
+    }
+
+    #[test]
+    fn long_cause_keeps_its_start() {
+        let id = "x".repeat(150);
+        let text = format!("2 violations: n-1: addons is missing ({id})");
+        assert_eq!(
+            Conclusion::new(Exit::Broken, &[text]).sentence,
+            "2 violations: … addons is missing …"
+        );
+    }
 
     #[test]
     fn last_line_is_short_and_nothing_is_lost() {

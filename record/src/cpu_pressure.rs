@@ -108,8 +108,8 @@ impl CpuPressure {
         }
     }
 
-    /// The cause in a few words, for a run in progress.
-    pub(crate) fn brief_cause(&self) -> String {
+    /// The cause in a few words.
+    pub fn brief_cause(&self) -> String {
         let usage = self.usage;
         let (subject, used) = match self.cause {
             LatenessCause::CgroupLimit => ("its CPU limit allows", usage.limit.unwrap_or_default()),

@@ -75,10 +75,10 @@ pub struct Details {
     pub breakdown: Breakdown,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub sent: SentRequests,
-    /// The five most harmful incidents, in that order.
+    /// Up to 200 incidents: first those that explain a failed expectation, and then the most harmful. Version 0.5.0 stored five.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub incidents: Vec<Incident>,
-    /// The number of smaller incidents.
+    /// The number of further incidents.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub omitted_incidents: u64,
     #[serde(skip_serializing_if = "crate::is_default")]
@@ -209,6 +209,7 @@ pub struct Dashboard {
     pub composition: Composition,
     pub generator: crate::generator_status::GeneratorStatus,
     pub waiting: crate::waiting::Waiting,
+    pub wrong_responses: crate::sent::WrongResponses,
 }
 
 impl Dashboard {

@@ -12,19 +12,23 @@ mod load;
 mod parts;
 mod server_timing;
 
+use std::collections::BTreeMap;
+
 use protocol::endpoint::Endpoint;
 use protocol::internal::string_enum;
+use protocol::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use self::history::History;
-pub use self::incidents::{Incident, Recovery};
+pub use self::history::noun as request_noun;
+pub use self::incidents::{FailedExpectation, INCIDENTS_SHOWN, Incident, Measure, Recovery, Row};
 use crate::breakdown::Breakdown;
 use crate::micros::{Micros, Window};
 use crate::outcome::Outcome;
+use crate::result::PopulationPart;
 use crate::sent::{Origin, SentRequests};
 use crate::series::Series;
-use crate::timeline::Step;
 
 string_enum! {
     /// A kind of incident, or a pattern in the portal's response times.
@@ -47,13 +51,25 @@ string_enum! {
         Slow = "slow",
         /// An incident in which many agents needed a new connection.
         Reconnects = "reconnects",
+        /// An incident in which syncs returned a wrong document.
+        WrongContent = "wrong_content",
+        /// An incident in which syncs returned an earlier document.
+        StaleDocument = "stale_document",
+        /// An incident in which responses failed one of the scenario's own checks.
+        FailedCheck = "failed_check",
     }
 }
 
 impl FindingKind {
     pub fn is_incident(self) -> bool {
         match self {
-            Self::Errors | Self::NoResponse | Self::Slow | Self::Reconnects => true,
+            Self::Errors
+            | Self::NoResponse
+            | Self::Slow
+            | Self::Reconnects
+            | Self::WrongContent
+            | Self::StaleDocument
+            | Self::FailedCheck => true,
             Self::Drift | Self::Stalls | Self::Saturation | Self::FleetGrowth | Self::SlowPart => {
                 false
             }
@@ -88,8 +104,13 @@ pub struct Observed<'a> {
     pub window: Window,
     /// The size of the fleet.
     pub agents: u64,
-    pub timeline: &'a [Step],
+    pub populations: &'a [PopulationPart],
+    /// `None` in virtual time.
+    pub started_at: Option<Timestamp>,
     pub causes: &'a [Cause],
+    /// Further ways in which the scenario explains incidents. Unlike `causes`, they do not disturb trends.
+    pub side_effects: &'a [Cause],
+    pub failed_expectations: &'a [FailedExpectation],
     /// The times before and after which response times are not comparable, for example because the document differs.
     pub changes: &'a [Micros],
     /// Whether a fault triggered whose kind and time were not recorded.
@@ -109,25 +130,35 @@ pub struct Cause {
     pub endpoint: Option<Endpoint>,
     /// The failures that it can cause.
     pub outcomes: Vec<Outcome>,
+    /// The only HTTP statuses of those failures. Empty for any.
+    pub statuses: Vec<u16>,
     /// The longest time that it usually adds to a request.
     pub delay: Micros,
     /// Whether each request that it affects is recorded as injected.
     pub is_marked: bool,
+    /// Whether it can make documents wrong.
+    pub alters_documents: bool,
+    /// Whether it is a fault that had not ended when the run did.
+    pub is_active_at_end: bool,
+    /// The only populations that it affects. Empty for all.
+    pub populations: Vec<String>,
 }
 
 /// What a run showed, apart from its verdict.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Diagnosis {
-    /// The most harmful first.
+    /// First those that explain a failed expectation, and then the most harmful.
     pub incidents: Vec<Incident>,
     pub omitted_incidents: u64,
+    /// By the index of a failed expectation, the incident that explains it, in a few words.
+    pub explanations: BTreeMap<usize, String>,
     /// The same incidents, followed by the trends.
     pub findings: Vec<Finding>,
 }
 
 pub fn diagnose(observed: &Observed<'_>) -> Diagnosis {
-    let (incidents, omitted_incidents) = incidents::find(observed);
-    let mut findings = Vec::from_iter(incidents.iter().map(Incident::finding));
+    let mut diagnosis = incidents::find(observed);
+    let incidents = &diagnosis.incidents;
     // Trends are read from successes, which say little about a target that failed much of its fleet.
     let has_outage = incidents.iter().any(|it| {
         it.origin == Origin::Target
@@ -137,15 +168,11 @@ pub fn diagnose(observed: &Observed<'_>) -> Diagnosis {
     if observed.has_real_times && !observed.has_unknown_faults && !has_outage {
         for endpoint in [Endpoint::Sync, Endpoint::CheckIn] {
             if let Some(history) = History::new(observed, endpoint) {
-                findings.extend(trends(&history, &incidents));
+                diagnosis.findings.extend(trends(&history, incidents));
             }
         }
     }
-    Diagnosis {
-        incidents,
-        omitted_incidents,
-        findings,
-    }
+    diagnosis
 }
 
 fn trends(history: &History<'_>, incidents: &[Incident]) -> Vec<Finding> {

@@ -348,30 +348,18 @@ impl Evaluation {
         evaluation
     }
 
-    /// Ever shorter forms of [`Self::message`].
+    /// Why it was violated, if the scenario and the result show that.
     #[doc(hidden)]
-    pub fn short_messages(&self) -> Vec<String> {
-        let mut short = self.naming_few();
-        let mut messages = vec![short.message_with_cause()];
-        for remove in [
-            |it: &mut ViolationDetails| it.cause = None,
-            |it: &mut ViolationDetails| it.by = None,
-        ] {
-            short.broke.iter_mut().for_each(remove);
-            messages.push(short.message());
-        }
-        [messages, self.shortest_messages()].concat()
+    pub fn cause(&self) -> Option<&str> {
+        self.broke.as_ref()?.cause.as_deref()
     }
 
-    /// The expectation with its value, and then its duty alone.
+    /// When it was first violated, and by whom if they are few: `first at 74 s, by n-7`.
     #[doc(hidden)]
-    pub fn shortest_messages(&self) -> Vec<String> {
-        let value = self
-            .formatted_value()
-            .unwrap_or_else(|| "no data".to_owned());
-        let mut messages = vec![format!("{}: {value}", self.headline())];
-        messages.extend(self.violated_duty().map(str::to_owned));
-        messages
+    pub fn time_and_agents(&self) -> Option<String> {
+        let mut short = self.naming_few();
+        short.broke.as_mut()?.cause = None;
+        short.violation().map(ToString::to_string)
     }
 
     /// Like [`Self::message`], with the cause even if it names neither a time nor an agent.

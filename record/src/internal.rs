@@ -10,7 +10,8 @@ pub use crate::cpu_pressure::{CpuPressure, CpuUsage, LatenessCause};
 pub use crate::declarations::{Declaration, Declarations, ExpectedFailures, shared_secrets_clause};
 pub use crate::details::{Dashboard, Details, Traffic};
 pub use crate::diagnosis::{
-    Cause, Diagnosis, Finding, FindingKind, Incident, Observed, Recovery, diagnose,
+    Cause, Diagnosis, FailedExpectation, Finding, FindingKind, INCIDENTS_SHOWN, Incident, Measure,
+    Observed, Recovery, Row, diagnose, request_noun,
 };
 pub use crate::failed_checks::{
     CheckCounts, ExchangeGroup, ExchangePool, FailedCheck, GROUPS_PER_KIND, GROUPS_PER_TOPIC,
@@ -34,7 +35,9 @@ pub use crate::plural::pluralize;
 pub use crate::progress_period::ProgressPeriod;
 pub use crate::request_log::{LoggedRequest, RequestLog, RequestTrace};
 pub use crate::result::complete::{RunResult, VIRTUAL_START};
-pub use crate::sent::{Ending, Origin, SentRequests};
+pub use crate::sent::{
+    Ending, Occurrence, Origin, Sender, SentRecorder, SentRequests, Symptom, WrongResponses,
+};
 pub use crate::step_span::StepSpan;
 pub use crate::unanswered::Unanswered;
 pub use crate::waiting::{InFlight, Waiting};

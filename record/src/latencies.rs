@@ -389,12 +389,6 @@ const fn bin_of(duration: Micros) -> usize {
     log_linear::<BITS>(duration)
 }
 
-/// The shortest duration in the same bin.
-pub(crate) fn bin_start(duration: Micros) -> Micros {
-    let shift = duration.0.max(1).ilog2().saturating_sub(BITS);
-    Micros(duration.0 >> shift << shift)
-}
-
 /// The midpoint of a bin.
 const fn midpoint(bin: usize) -> Micros {
     if bin < BINS_PER_OCTAVE {

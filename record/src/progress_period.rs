@@ -19,6 +19,7 @@ impl ProgressPeriod {
         self.until = at;
         self.requests.add(requests);
         self.requests.waiting = requests.waiting;
+        self.requests.wrong_responses = requests.wrong_responses;
     }
 
     /// Adds the generator's status in the latest sample.
@@ -55,6 +56,7 @@ impl ProgressPeriod {
             &rates,
             self.requests.lateness(),
             self.requests.waiting,
+            self.requests.wrong_responses,
             self.generator.warning(),
         )
     }

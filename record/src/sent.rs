@@ -2,7 +2,11 @@
 //!
 //! The [series](crate::series) count a request when it ends, which for a timeout is 30 s after the trouble began, and have durations
 //! only for successes. Here, every request has its duration. After [`BUCKETS_MAX`] buckets their width doubles. Each value is a sum
-//! or a maximum, so shards merge exactly in any order.
+//! or a maximum, so shards merge exactly in any order. A request that went wrong is also counted in the [`track`] of each of its symptoms.
+
+mod recorder;
+mod symptom;
+mod track;
 
 use std::ops::Range;
 
@@ -11,8 +15,12 @@ use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::recorder::{Occurrence, Sender, SentRecorder};
+pub(crate) use self::symptom::{ABORTED_WAIT_MIN, SLOW_LEVELS};
+pub use self::symptom::{Symptom, WrongResponses};
+pub(crate) use self::track::{Spell, SpellNames, Track};
 use crate::fleet::Kind;
-use crate::label::ByLabel;
+use crate::label::{ByLabel, Label as _};
 use crate::latencies::{CompactBins, Row};
 use crate::micros::{Micros, Window};
 use crate::outcome::{Class, Outcome};
@@ -96,6 +104,12 @@ pub struct SentRequests {
     last_failures: Vec<u64>,
     /// 1 if an agent ran an operation of this kind.
     operations: ByLabel<Kind, Vec<u64>>,
+    /// When the last request that was not aborted was sent, in microseconds.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    last_sent: ByLabel<Endpoint, Micros>,
+    /// The requests that went wrong, sorted by endpoint, origin and symptom. Empty in the results of 0.5.0.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    symptoms: Vec<Track>,
 }
 
 /// How two values of a column merge.
@@ -108,11 +122,11 @@ impl SentRequests {
     }
 
     #[inline]
-    pub fn record(&mut self, mut ending: Ending, sent_at: Micros, duration: Micros) {
-        // Keeps the number of groups small, whatever the target sends.
-        ending.status = ending
-            .status
-            .filter(|it| matches!(it, 200..=208 | 300..=308 | 400..=451 | 495..=530));
+    fn record(&mut self, ending: Ending, sent_at: Micros, duration: Micros) {
+        if ending.outcome != Outcome::Aborted {
+            let last = &mut self.last_sent[ending.endpoint];
+            *last = sent_at.max(*last);
+        }
         let bucket = self.bucket(sent_at);
         self.row(ending).at_mut(bucket).record(duration);
     }
@@ -156,6 +170,21 @@ impl SentRequests {
         for group in &other.groups {
             self.row(group.ending).add(&group.durations);
         }
+        for (endpoint, theirs) in other.last_sent.iter() {
+            self.last_sent[endpoint] = self.last_sent[endpoint].max(*theirs);
+        }
+        for theirs in std::mem::take(&mut other.symptoms) {
+            let position = self
+                .symptoms
+                .binary_search_by(|it| it.key().cmp(&theirs.key()));
+            match position {
+                Ok(index) => {
+                    self.symptoms[index].spells.extend(theirs.spells);
+                    self.symptoms[index].normalize();
+                }
+                Err(index) => self.symptoms.insert(index, theirs),
+            }
+        }
         for ((ours, merge), (theirs, _)) in self.columns().into_iter().zip(other.columns()) {
             for (bucket, value) in theirs.iter().enumerate() {
                 update(ours, bucket..bucket + 1, *value, merge);
@@ -173,7 +202,8 @@ impl SentRequests {
         self.width_seconds.steps(window, BUCKETS_MAX).collect()
     }
 
-    /// For each name of an outcome, such as `HTTP 502`, the number of requests in each of `windows`.
+    /// For each name of an outcome, such as `HTTP 502`, the number of requests in each of `windows`. A sync with a wrong or stale
+    /// document counts as that, and not as `ok`. A failed check has a count of its own, in addition to the request's outcome.
     pub fn counts_by_outcome(&self, windows: &[Window]) -> Vec<(String, Vec<u64>)> {
         let mut outcomes: Vec<(String, Vec<u64>)> = Vec::new();
         for group in &self.groups {
@@ -192,7 +222,38 @@ impl SentRequests {
                     .sum::<u64>();
             }
         }
+        for track in &self.symptoms {
+            if let Some(label) = track.symptom.content_label() {
+                self.count_content(track, label, windows, &mut outcomes);
+            }
+        }
         outcomes
+    }
+
+    fn count_content(
+        &self,
+        track: &Track,
+        label: &str,
+        windows: &[Window],
+        outcomes: &mut Vec<(String, Vec<u64>)>,
+    ) {
+        if outcomes.iter().all(|(name, _)| name != label) {
+            outcomes.push((label.to_owned(), vec![0; windows.len()]));
+        }
+        let affected = track.by_bucket(BUCKETS_MAX);
+        let replaces_ok = matches!(track.symptom, Symptom::Document { .. });
+        for (name, counts) in outcomes {
+            for (count, window) in counts.iter_mut().zip(windows) {
+                let buckets = self.width_seconds.buckets(*window, BUCKETS_MAX);
+                let during = affected.get(buckets).unwrap_or_default();
+                let during = during.iter().copied().fold(0, u64::saturating_add);
+                if name == label {
+                    *count = count.saturating_add(during);
+                } else if replaces_ok && name == Outcome::Ok.label() {
+                    *count = count.saturating_sub(during);
+                }
+            }
+        }
     }
 
     /// How long the requests that were sent in `window` waited, at `quantile`, whatever their outcome.
@@ -231,36 +292,13 @@ impl SentRequests {
         self.due_millionths as f64 / 1e6
     }
 
-    /// Of the agents that were failing in these buckets, when the last one that synced again did so.
-    pub(crate) fn synced_again_by(&self, buckets: Range<usize>) -> Option<Micros> {
-        let times = self
-            .synced_again_by
-            .iter()
-            .take(buckets.end)
-            .skip(buckets.start);
-        times.max().filter(|at| **at > 0).map(|at| Micros(*at))
+    pub(crate) fn tracks(&self) -> &[Track] {
+        &self.symptoms
     }
 
-    /// Of the agents that were failing in these buckets, how many never synced again.
-    pub(crate) fn never_synced_again(&self, buckets: Range<usize>) -> u64 {
-        let before = |column: &[u64], end| {
-            column
-                .iter()
-                .take(end)
-                .copied()
-                .fold(0, u64::saturating_add)
-        };
-        before(&self.first_failures, buckets.end)
-            .saturating_sub(before(&self.last_failures, buckets.start))
-    }
-
-    /// The kinds of operation that ran in a bucket, each with the bucket after its last one in the run.
-    pub(crate) fn operations_in(&self, bucket: usize) -> impl Iterator<Item = (Kind, usize)> {
-        let running = self
-            .operations
-            .iter()
-            .filter(move |(_, it)| it.get(bucket) > Some(&0));
-        running.map(|(kind, column)| (kind, column.len()))
+    /// When the last request that was not aborted was sent.
+    pub(crate) fn last_sent(&self, endpoint: Endpoint) -> Micros {
+        self.last_sent[endpoint]
     }
 
     #[inline]
@@ -289,6 +327,7 @@ impl SentRequests {
     fn widen(&mut self) {
         self.width_seconds.double();
         self.groups.iter_mut().for_each(|it| it.durations.halve());
+        self.symptoms.iter_mut().for_each(Track::halve);
         for (column, merge) in self.columns() {
             *column = column
                 .chunks(2)
@@ -320,31 +359,45 @@ fn update(column: &mut Vec<u64>, buckets: Range<usize>, value: u64, merge: Merge
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::label::Label as _;
+    use crate::agents::AgentName;
 
-    fn recorded(numbers: impl Iterator<Item = u64>) -> SentRequests {
-        let mut sent = SentRequests::default();
-        for number in numbers {
-            let at = Micros::from_seconds(number * number);
-            let ending = Ending {
-                endpoint: Endpoint::Sync,
-                outcome: Outcome::Status5xx,
-                status: Some(500 + number as u16),
-                origin: Origin::Target,
-                reconnected: false,
+    const AGENTS: u64 = 40;
+
+    /// The agents send at growing distances for 44 hours, and each stops at another time.
+    fn recorded(agents: Range<u64>) -> SentRequests {
+        let mut recorder = SentRecorder::default();
+        for (index, agent) in agents.enumerate() {
+            let name = || AgentName {
+                cluster: format!("c-{}", agent / 3),
+                node: format!("n-{agent}"),
             };
-            sent.register(Micros::from_seconds(7));
-            sent.record(ending, at, Micros::from_ms(number));
-            sent.record_failing_agent(Micros(at.0 / 2), at, (number % 2 == 0).then_some(at));
-            sent.record_operation(Kind::all()[number as usize % 2], at, at);
+            recorder.set_population(index, if agent < 7 { "few" } else { "many" });
+            recorder.requests_mut().register(Micros::from_seconds(7));
+            for number in 0..10 * (agent + 1) {
+                let at = Micros::from_seconds(number * number + agent);
+                let has_failed = (number * 7 + agent * agent) % 11 < 3;
+                let status = has_failed.then_some(464 + (number % 2) as u16);
+                let ending = Ending {
+                    endpoint: Endpoint::Sync,
+                    outcome: status.map_or(Outcome::Ok, Outcome::of_status),
+                    status,
+                    origin: Origin::Target,
+                    reconnected: false,
+                };
+                let sender = Sender { index, name: &name };
+                recorder.record(sender, ending, None, at, Micros::from_ms(number));
+                let requests = recorder.requests_mut();
+                requests.record_failing_agent(Micros(at.0 / 2), at, has_failed.then_some(at));
+                requests.record_operation(Kind::all()[number as usize % 2], at, at);
+            }
         }
-        sent
+        recorder.finish()
     }
 
     #[test]
     fn shards_of_different_lengths_merge_exactly_in_bounded_memory() {
-        let whole = recorded(0..400);
-        for parts in [[0..20, 20..100, 100..400], [100..400, 0..20, 20..100]] {
+        let whole = recorded(0..AGENTS);
+        for parts in [[0..2, 2..10, 10..AGENTS], [10..AGENTS, 0..2, 2..10]] {
             let mut merged = SentRequests::default();
             for part in parts {
                 let text = serde_json::to_string(&recorded(part)).unwrap();
@@ -352,8 +405,9 @@ mod tests {
             }
             assert_eq!(merged, whole);
         }
-        assert_eq!(whole.groups.len(), 32);
         assert_eq!(whole.width_seconds(), 256);
-        assert_eq!(whole.never_synced_again(0..BUCKETS_MAX), 200);
+        assert_eq!(whole.groups.len(), 3);
+        // Two statuses, and two levels of slowness.
+        assert_eq!(whole.symptoms.len(), 4);
     }
 }

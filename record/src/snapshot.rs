@@ -18,6 +18,7 @@ use crate::label::{ByLabel, Label};
 use crate::latencies::CompactBins;
 use crate::micros::Micros;
 use crate::outcome::Outcome;
+use crate::sent::WrongResponses;
 use crate::series::Gauge;
 use crate::timeline::Step;
 use crate::verdict::Verdict;
@@ -145,6 +146,10 @@ pub struct RecentMetrics {
     #[doc(hidden)]
     #[serde(default)]
     pub waiting: Waiting,
+    /// Since the start of the run.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub wrong_responses: WrongResponses,
 }
 
 /// One endpoint's requests since the previous snapshot.
@@ -179,6 +184,7 @@ impl RecentMetrics {
     /// Merges another worker's metrics for the same period.
     pub fn add(&mut self, other: &RecentMetrics) {
         self.waiting.add(other.waiting);
+        self.wrong_responses.add(other.wrong_responses);
         self.lateness.add_all(&other.lateness);
         for (endpoint, theirs) in other.calls.iter() {
             let requests = &mut self.calls[endpoint];
@@ -272,6 +278,7 @@ pub fn progress_line(snapshot: &Snapshot) -> String {
         rates,
         snapshot.lateness,
         Waiting::default(),
+        WrongResponses::default(),
         None,
     )
 }
@@ -284,6 +291,7 @@ pub(crate) fn format_line(
     rates: &ByLabel<Endpoint, Rate>,
     lateness: Option<Percentiles>,
     waiting: Waiting,
+    wrong_responses: WrongResponses,
     warning: Option<String>,
 ) -> String {
     let mut line = format!(
@@ -307,6 +315,9 @@ pub(crate) fn format_line(
         (Part::Fleet, line),
         (Part::Outcomes, format_outcomes(snapshot)),
     ];
+    if !wrong_responses.is_empty() {
+        parts.push((Part::WrongResponses, wrong_responses.to_string()));
+    }
     if !waiting.is_empty() {
         parts.push((Part::Waiting, waiting.to_string()));
     }
@@ -350,6 +361,7 @@ pub(crate) fn format_line(
 enum Part {
     Fleet,
     Outcomes,
+    WrongResponses,
     Waiting,
     Failures,
     Times,

@@ -1,11 +1,14 @@
 //! Adds the findings to the result of a run. `record` makes them, and learns here what the scenario did to the portal.
 
+mod side_effects;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use protocol::problem::ProblemCode;
 use record::internal::{Cause, Details, FindingKind, Observed, Origin, Recovery, diagnose};
 use record::micros::Window;
-use record::{Micros, RunResult};
+use record::{Evaluation, Micros, RunResult};
 
 use crate::fault::effects::{Effects, TIMEOUTS};
 use crate::fault::lifetime::lifetimes;
@@ -13,11 +16,17 @@ use crate::scenario::validated::Scenario;
 use crate::timeline::entry::{Action, Defect};
 
 impl Scenario {
-    /// Replaces the findings of a run.
-    pub(crate) fn add_findings(&self, result: &RunResult, details: &mut Details, is_live: bool) {
+    /// Replaces the findings of a run. Returns the incident that explains each failed evaluation, in a few words, by the latter's index.
+    pub(crate) fn add_findings(
+        &self,
+        result: &RunResult,
+        evaluations: &[Evaluation],
+        details: &mut Details,
+        is_live: bool,
+    ) -> BTreeMap<usize, String> {
         // A capacity search changes the load itself, and has its own findings.
         if result.capacity.is_some() {
-            return;
+            return BTreeMap::new();
         }
         let changes = self
             .performed_steps(result)
@@ -40,8 +49,11 @@ impl Scenario {
             breakdown: &details.breakdown,
             window: result.run.window,
             agents: result.fleet.agents,
-            timeline: &result.timeline,
+            populations: &result.populations,
+            started_at: is_live.then_some(result.run.started_at),
             causes: &self.causes(result),
+            side_effects: &self.side_effects(result),
+            failed_expectations: &self.failed_expectations(evaluations, result.run.window),
             changes: &Vec::from_iter(changes.map(|(at, _)| at)),
             has_unknown_faults: self.has_unknown_faults(result),
             has_real_times: is_live
@@ -51,6 +63,7 @@ impl Scenario {
         details.findings = diagnosis.findings;
         details.incidents = diagnosis.incidents;
         details.omitted_incidents = diagnosis.omitted_incidents;
+        diagnosis.explanations
     }
 
     /// Whether the user added a fault rule to the embedded portal during the run. Its kind and its time are not recorded.
@@ -71,6 +84,7 @@ impl Scenario {
                 {
                     return;
                 }
+                let is_active_at_end = is_rule && window.until >= end;
                 if effects.is_permanent {
                     window.until = end;
                 }
@@ -80,8 +94,12 @@ impl Scenario {
                     window,
                     endpoint,
                     outcomes: effects.outcomes,
+                    statuses: Vec::new(),
                     delay: effects.delay.into(),
                     is_marked: is_rule && result.run.portal.is_some() && !effects.is_indirect,
+                    alters_documents: false,
+                    is_active_at_end,
+                    populations: Vec::new(),
                 });
             };
         let profile = self.portal.profile.initial_rules(self.portal.chance);

@@ -190,7 +190,7 @@ impl Scenario {
             clauses.extend(details.panics.first().map(|panic| format!("also, {panic}")));
         }
         clauses.extend(outcomes.finish(result, details));
-        self.add_findings(result, details, is_live);
+        let explanations = self.add_findings(result, &evaluations, details, is_live);
         details.conclusion = Some(match decision.exit {
             Exit::Held => {
                 clauses.extend(diagnosis::slowdown(details));
@@ -201,8 +201,18 @@ impl Scenario {
                 conclusion
             }
             exit => {
-                let failures = self.failure_wordings(exit, &findings, &evaluations, details);
-                Conclusion::of_failures(exit, &failures, &clauses)
+                let failed =
+                    self.failure_wordings(&evaluations, result.run.window, details, &explanations);
+                let problems = self.problem_wordings(exit, &findings, &evaluations, failed);
+                let mut conclusion = Conclusion::of_failures(exit, &problems, &clauses);
+                // A shorter form has more room for the cause. The whole message is then in a remark.
+                if let Some([whole]) = problems.first().map(Vec::as_slice)
+                    && conclusion.sentence != *whole
+                    && let Some(short) = self.short_form(whole, result, details)
+                {
+                    conclusion.sentence = Conclusion::new(exit, &[short]).sentence;
+                }
+                conclusion
             }
         });
         decision
@@ -216,20 +226,33 @@ impl Scenario {
         (decision, clauses)
     }
 
-    /// The wordings of everything that kept the run from passing, the worst first.
-    fn failure_wordings(
+    /// The message of a violated invariant without the invariant's description, or that of an overload without its remedy.
+    fn short_form(&self, message: &str, result: &RunResult, details: &Details) -> Option<String> {
+        let mut reports = result.referees.iter();
+        if let Some(report) = reports.find(|it| describe_violations(it) == message) {
+            return Some(format!(
+                "invariant {} had {}: {}",
+                record::invariant::name(report.number),
+                pluralize(report.breaches, "violation"),
+                report.broken.first()?
+            ));
+        }
+        let cause = CpuPressure::worst(&details.cpu_pressure)?.brief_cause();
+        let whole = self.overloaded(result, details);
+        let index = whole.iter().position(|it| it == message)?;
+        self.overload_messages(result, &cause)
+            .into_iter()
+            .nth(index)
+    }
+
+    /// The wordings of everything that kept the run from passing, the worst first. `failed` has those of the failed expectations.
+    fn problem_wordings(
         &self,
         exit: Exit,
         findings: &Findings,
         evaluations: &[Evaluation],
-        details: &Details,
+        failed: Vec<Vec<String>>,
     ) -> Vec<Vec<String>> {
-        let failed = evaluations
-            .iter()
-            .enumerate()
-            .filter(|(_, it)| it.verdict == Verdict::Fail);
-        let failed = failed.map(|(index, it)| (self.expect.get(index), it));
-        let failed = worst_failure::wordings(failed.collect(), &details.incidents);
         match exit {
             Exit::NotHeld => failed,
             Exit::Broken if findings.overloaded.is_empty() => {
@@ -441,6 +464,11 @@ impl Scenario {
     pub(crate) fn overloaded(&self, result: &RunResult, details: &Details) -> Vec<String> {
         let advice = CpuPressure::worst(&details.cpu_pressure)
             .map_or_else(|| OVERLOAD_ADVICE.to_owned(), ToString::to_string);
+        self.overload_messages(result, &advice)
+    }
+
+    /// `advice` follows each sign of lateness.
+    fn overload_messages(&self, result: &RunResult, advice: &str) -> Vec<String> {
         let mut messages = Vec::new();
         let limit = Micros::from(self.generator.lateness_p99_at_most);
         if let Some(lateness) = result.samples.lateness.quantile(0.99)

@@ -22,11 +22,13 @@
 
 mod budget;
 mod cohort;
+mod concern;
 mod dependency;
 mod describe;
 mod evaluate;
 mod evidence;
 pub(crate) mod expectation;
+pub(crate) mod failure;
 mod latency;
 mod limit;
 mod measure;

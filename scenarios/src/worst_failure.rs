@@ -1,97 +1,106 @@
 //! Ranks the failed expectations of a run, and words them for its last line.
 
-use record::internal::{FindingKind, Incident, Origin, Recovery};
-use record::{Endpoint, Evaluation, Verdict};
+use std::collections::BTreeMap;
 
-use crate::expect::expectation::{Expectation, Expected};
+use record::internal::{Details, Origin};
+use record::micros::Window;
+use record::{Evaluation, Verdict};
 
-/// What an expectation measures, as far as an incident can show it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Subject {
-    /// Of one endpoint, or of all.
-    Outcomes(Option<Endpoint>),
-    Durations(Option<Endpoint>),
-    /// The fleet's progress, which suffers from both.
-    Progress,
-    Other,
-}
+use crate::expect::expectation::Expected;
+use crate::expect::failure::value_and_limit;
+use crate::scenario::validated::Scenario;
 
-fn subject(expected: &Expected) -> Subject {
-    match expected {
-        Expected::Share { endpoint, .. } => Subject::Outcomes(Some(*endpoint)),
-        Expected::Count { endpoint, .. } => Subject::Outcomes(*endpoint),
-        Expected::Latency { endpoint, .. } => Subject::Durations(*endpoint),
-        Expected::Enrolled { .. }
-        | Expected::Throughput { .. }
-        | Expected::Staleness { .. }
-        | Expected::SyncDeficit { .. }
-        | Expected::Recovery { .. } => Subject::Progress,
-        Expected::Convergence { .. }
-        | Expected::CountPerAgent { .. }
-        | Expected::Operations { .. }
-        | Expected::Updated { .. }
-        | Expected::Results { .. }
-        | Expected::Agents { .. }
-        | Expected::Retries { .. }
-        | Expected::Peak { .. }
-        | Expected::DuplicateIdentities { .. } => Subject::Other,
+impl Scenario {
+    /// The wordings of each failed expectation and check, from the longest to the shortest. The failure that the target's worst
+    /// incident explains comes first, and the others keep the scenario's order. `explanations` are by the index of an evaluation.
+    pub(crate) fn failure_wordings(
+        &self,
+        evaluations: &[Evaluation],
+        window: Window,
+        details: &Details,
+        explanations: &BTreeMap<usize, String>,
+    ) -> Vec<Vec<String>> {
+        let all = evaluations.iter().enumerate();
+        let mut failed: Vec<_> = all.filter(|(_, it)| it.verdict == Verdict::Fail).collect();
+        failed.sort_by_key(|(index, _)| self.rank(*index, details));
+        let word = |(index, evaluation): (usize, &Evaluation)| {
+            let explanation = explanations.get(&index).map(String::as_str);
+            let subjects = self.subjects(index, evaluation, window);
+            let reasons = reasons(evaluation, explanation, index >= self.expect.len());
+            // A reason is worth more than a longer subject.
+            let wordings = reasons.iter().flat_map(|reason| {
+                let subjects = subjects.iter();
+                subjects.map(move |subject| format!("{subject}{reason}"))
+            });
+            let duty = evaluation.violated_duty().map(str::to_owned);
+            wordings.chain(duty).collect()
+        };
+        failed.into_iter().map(word).collect()
     }
-}
 
-/// The wordings of each failure, the worst failure first. That is the one which measures the worst of the `incidents`, and otherwise
-/// the first in the scenario. The scenario's own checks have no `Expectation`.
-pub(crate) fn wordings(
-    mut failed: Vec<(Option<&Expectation>, &Evaluation)>,
-    incidents: &[Incident],
-) -> Vec<Vec<String>> {
-    let incident = incidents
-        .first()
-        .filter(|it| it.origin == Origin::Target && it.kind != FindingKind::Reconnects);
-    // A stray error does not explain a failure beside an injected outage.
-    let incident = incident.filter(|it| {
-        it.recovery == Recovery::NotRecovered
-            || incidents
-                .iter()
-                .all(|other| other.origin == Origin::Target || other.failures() <= it.failures())
-    });
-    let rank = |expected: Option<&Expectation>| {
-        let incident = incident?;
-        let affects =
-            |endpoint: Option<Endpoint>| endpoint.is_none_or(|it| incident.endpoints.contains(&it));
-        match subject(&expected?.expected) {
-            Subject::Outcomes(endpoint) => {
-                (affects(endpoint) && incident.failures() > 0).then_some(3)
-            }
-            Subject::Durations(endpoint) => (affects(endpoint)
-                && matches!(incident.kind, FindingKind::Slow | FindingKind::NoResponse))
-            .then_some(2),
-            Subject::Progress => [Endpoint::Enroll, Endpoint::Sync, Endpoint::CheckIn]
-                .into_iter()
-                .any(|it| affects(Some(it)))
-                .then_some(1),
-            Subject::Other => None,
-        }
-    };
-    failed.sort_by_key(|(expected, _)| std::cmp::Reverse(rank(*expected)));
-    let mut wordings = Vec::from_iter(failed.iter().map(|(expectation, evaluation)| {
+    /// The lower, the worse.
+    fn rank(&self, index: usize, details: &Details) -> (usize, u8) {
+        let mut incidents = details.incidents.iter();
+        let Some(incident) =
+            incidents.position(|it| it.origin == Origin::Target && it.explains.contains(&index))
+        else {
+            return (usize::MAX, 0);
+        };
+        // Of several that one incident explains, the most direct measurement.
+        let distance = match self.expect.get(index).map(|it| &it.expected) {
+            None | Some(Expected::Share { .. } | Expected::Count { .. }) => 0,
+            Some(Expected::Latency { .. }) => 1,
+            Some(_) => 2,
+        };
+        (incident, distance)
+    }
+
+    /// What was measured and what was expected, from the longest wording to the shortest.
+    fn subjects(&self, index: usize, evaluation: &Evaluation, window: Window) -> Vec<String> {
+        let expectation = self.expect.get(index);
+        let check = index
+            .checked_sub(self.expect.len())
+            .and_then(|it| self.checks.get(it));
+        let measured = expectation
+            .and_then(|it| it.failure_text(evaluation, window))
+            .or_else(|| check?.failure_text(evaluation))
+            .unwrap_or_else(|| format!("not met: {}", evaluation.text));
         let title = expectation.and_then(|it| it.title.as_ref());
-        let mut messages = evaluation.short_messages();
-        messages.extend(title.map(|title| format!("not met: {title}")));
-        messages
-    }));
-    if let (Some(incident), Some((expected, _)), Some(worst)) =
-        (incident, failed.first(), wordings.first_mut())
-        && rank(*expected).is_some()
-        && incident.failures() > 0
-    {
-        // The time of a violation is when a request ended, and would contradict that of the incident.
-        let subjects = failed[0].1.shortest_messages().into_iter();
-        worst.splice(
-            ..0,
-            subjects.map(|it| format!("{it}; {} ({})", incident.brief, incident.when)),
-        );
+        match (evaluation.violated_duty(), title) {
+            (Some(duty), _) => {
+                let brief = value_and_limit(evaluation).map(|it| format!("{duty}: {it}"));
+                [format!("{duty}; {measured}")]
+                    .into_iter()
+                    .chain(brief)
+                    .collect()
+            }
+            (None, Some(title)) => vec![format!("{measured} [{title}]"), measured],
+            (None, None) => vec![measured],
+        }
     }
-    wordings
+}
+
+/// What can follow the measurement, from the most informative to nothing.
+fn reasons(evaluation: &Evaluation, incident: Option<&str>, is_check: bool) -> Vec<String> {
+    let cause = evaluation.cause();
+    // The time of a violation is when a request ended, and would contradict that of an incident.
+    let context = match incident {
+        Some(incident) => Some(format!(": {incident}")),
+        None => evaluation
+            .time_and_agents()
+            .map(|it| format!(", violated {it}")),
+    };
+    let both = context.as_ref().zip(cause);
+    let both = both.map(|(context, cause)| format!("{context}; {cause}"));
+    let cause = cause.map(|it| format!(": {it}"));
+    // The incident of a check has only its times, whereas the cause says what was wrong.
+    let ordered = if incident.is_some() && !is_check {
+        [both, context, cause]
+    } else {
+        [both, cause, context]
+    };
+    let reasons = ordered.into_iter().flatten();
+    reasons.chain([String::new()]).collect()
 }
 
 /// A shorter wording for an expectation that is undecided although it has a value. Cutting its message would lose the reason.

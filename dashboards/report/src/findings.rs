@@ -36,7 +36,7 @@ pub(crate) fn markdown(details: &Details) -> String {
     });
     let omitted = match details.omitted_incidents {
         0 => String::new(),
-        count => format!("\nAnd {}.\n", pluralize(count, "smaller incident")),
+        count => format!("\nAnd {}.\n", pluralize(count, "more incident")),
     };
     format!("\n## Findings\n\n{}{omitted}", String::from_iter(items))
 }

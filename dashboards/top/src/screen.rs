@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use ratatui::Frame;
 use record::Snapshot;
 use record::agents::AgentQuery;
-use record::internal::{Dashboard, Finding};
+use record::internal::{Dashboard, Finding, INCIDENTS_SHOWN};
 use record::snapshot::Arrivals;
 use record::summary::finding_title;
 
@@ -142,7 +142,14 @@ impl Screen {
     #[doc(hidden)]
     pub fn set_findings(&mut self, findings: &[Finding]) {
         let text = |it: &Finding| strip_controls(&format!("{}: {}", finding_title(it), it.text));
-        self.findings = findings.iter().map(text).collect();
+        let (incidents, others): (Vec<_>, Vec<_>) =
+            findings.iter().partition(|it| it.kind.is_incident());
+        let hidden = incidents.len().saturating_sub(INCIDENTS_SHOWN);
+        let shown = incidents.into_iter().take(INCIDENTS_SHOWN).map(text);
+        self.findings = shown
+            .chain((hidden > 0).then(|| format!("more incidents in the report: {hidden}")))
+            .chain(others.into_iter().map(text))
+            .collect();
     }
 
     /// Appends a log line, without its control characters and escape sequences.

@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub use self::compare::{difference, differences};
-use self::documents::DocumentHistory;
+use self::documents::{Defect, DocumentHistory};
 use self::findings::{ContentKind, Violation};
 pub use self::findings::{Findings, Invariant, RESPONSE_INVARIANTS, Unchecked};
 use self::operations::OperationHistory;
@@ -118,6 +118,18 @@ struct AgentHistory {
 pub struct NewContent {
     document: bool,
     operation: bool,
+}
+
+impl NewContent {
+    pub(crate) fn has_document(self) -> bool {
+        self.document
+    }
+}
+
+impl DecryptedContent {
+    pub(crate) fn has_document(&self) -> bool {
+        self.document.is_some()
+    }
 }
 
 /// The results of one or more checkers at the end of a run.
@@ -219,6 +231,11 @@ impl Checker {
         self.reports
             .get(agent)?
             .finish(&self.agents[agent].name, id)
+    }
+
+    /// What is wrong with the agent's latest document, if anything is known to be.
+    pub(crate) fn document_defect(&self, agent: usize) -> Option<&Defect> {
+        self.agents[agent].documents.defect()
     }
 
     pub fn findings(&self) -> &Findings {
@@ -363,7 +380,7 @@ impl Checker {
             };
             history
                 .documents
-                .check_received(&context, peers, document, findings);
+                .check_received(&context, peers, &document, findings);
         }
         if let Some(offer) = decrypted.operation {
             let violation = self

@@ -1,8 +1,10 @@
 //! Findings as lines for the terminal.
 
+mod incidents;
+
 use agent_drive::secrets::scrub;
-use record::internal::{Details, Finding, pluralize};
-use record::summary::{compact, finding_title};
+use record::internal::{Details, Finding};
+use record::summary::finding_title;
 
 use crate::output::one_line;
 
@@ -12,42 +14,19 @@ const INDENT: &str = "  ";
 /// These stay on the line of their number.
 const UNITS: [&str; 6] = ["µs", "ms", "s", "min", "h", "%"];
 
-/// The incidents with their times in a column, followed by the other findings.
+/// The table of incidents, followed by the other findings.
 pub fn with_incidents(details: &Details) -> Vec<String> {
     let mut others = details.findings.clone();
     others.retain(|it| !it.kind.is_incident());
     let others = lines(&others);
-    let Some(column) = details
-        .incidents
-        .iter()
-        .map(|it| it.when.chars().count().min(40))
-        .max()
-    else {
+    if details.incidents.is_empty() {
         return others;
-    };
+    }
     let mut lines = vec![
         String::new(),
         "incidents, by the time when the requests were sent:".to_owned(),
     ];
-    for incident in &details.incidents {
-        let mut when = incident.when.as_str();
-        for line in wrap(
-            &one_line(&scrub(&incident.text)),
-            compact::WIDTH - column - 4,
-            "",
-        ) {
-            lines.push(format!(
-                "{INDENT}{:column$}  {line}",
-                std::mem::take(&mut when)
-            ));
-        }
-    }
-    if details.omitted_incidents > 0 {
-        lines.push(format!(
-            "{INDENT}and {}",
-            pluralize(details.omitted_incidents, "smaller incident")
-        ));
-    }
+    lines.extend(incidents::lines(details));
     lines.push(String::new());
     lines.extend(others.into_iter().skip(1));
     lines
@@ -77,7 +56,11 @@ fn wrap(text: &str, width: usize, indent: &str) -> Vec<String> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let is_unit = |word: &str| UNITS.contains(&word.trim_end_matches([',', '.', ';', ':', ')']));
     let mut lines: Vec<String> = Vec::new();
-    for group in words.chunk_by(|_, next| is_unit(next)) {
+    // A time such as `2 min 4 s` stays on one line.
+    let continues_time = |word: &str, next: &str| {
+        matches!(word, "h" | "min") && next.starts_with(|it: char| it.is_ascii_digit())
+    };
+    for group in words.chunk_by(|word, next| is_unit(next) || continues_time(word, next)) {
         let group = group.join(" ");
         match lines.last_mut() {
             Some(line) if line.chars().count() + group.chars().count() < width => {

@@ -655,11 +655,11 @@ fn display_mode_does_not_affect_result() {
     ];
     for (mode, (code, last, result)) in modes.into_iter().zip(&runs) {
         assert_counters_consistent(result);
-        let expected = "FAIL at least 90 % of sync requests end as `ok`: 25 %";
+        let expected = "FAIL only 25 % of syncs succeeded (expected 90 %)";
         assert_eq!(*code, Some(1), "{mode:?}");
         assert_eq!(result.exit_code, 1, "{mode:?}");
         // The incident that follows depends on the machine's timing.
-        let last = last.as_deref().unwrap_or(expected).split("; ").next();
+        let last = last.as_deref().unwrap_or(expected).get(..expected.len());
         assert_eq!(last, Some(expected), "{mode:?}");
         let mut samples = 0;
         for (endpoint, outcome, cell) in result.samples.cells() {

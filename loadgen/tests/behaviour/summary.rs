@@ -1,5 +1,7 @@
 //! The compact summary, as a terminal shows it.
 
+use record::internal::{Incident, Origin, RunResult};
+
 use crate::program::{ENROLLED, TestDir};
 
 /// Both streams of a command, in their order.
@@ -75,16 +77,15 @@ fn end_of_a_failure_says_what_failed_when_and_with_which_error() {
         let lines = screen(&dir, "sim s.toml");
         let end = words(&lines[lines.len().saturating_sub(24)..]);
         let failed = dir.result().account.total().ended[record::Outcome::Status5xx];
-        assert!(end.contains("were sent: 3 min"), "{end}");
-        assert!(
-            end.contains(&format!(
-                "All {failed} {endpoint}s got HTTP 502. Injected by fault `x`. Every affected agent had"
-            )),
-            "{end}"
-        );
+        assert!(end.contains("afterwards 3 min"), "{end}");
+        let row = format!("{endpoint} HTTP 502 {failed} of {failed} all 30 normal from ");
+        assert!(end.contains(&row), "{end}");
+        assert!(end.contains("Caused by fault `x`. Each affected"), "{end}");
         let verdict = lines.last().unwrap();
         assert!(
-            verdict.starts_with("FAIL at least 99 %") && !verdict.contains("nodes-"),
+            verdict.starts_with("FAIL only ")
+                && verdict.contains(" (expected 99 %): HTTP 502 from 3 min")
+                && verdict.ends_with(" (injected)"),
             "{verdict}"
         );
     }
@@ -120,7 +121,7 @@ fn every_request_is_counted_once_by_its_start() {
         let dir = TestDir::new();
         screen(&dir, &format!("sim {scenario} --agents 30"));
         let text = std::fs::read(dir.path("out/result.json")).unwrap();
-        let result = record::internal::RunResult::read(&text).unwrap();
+        let result = RunResult::read(&text).unwrap();
         let sent = &result.details.sent;
         let steps = sent.steps(record::micros::Window {
             from: record::Micros::ZERO,
@@ -148,7 +149,7 @@ fn progress_line_shows_hanging_requests_before_they_time_out() {
     );
     let text = words(&screen(&dir, "run s.toml --shards 2"));
     assert!(text.contains("| 4 requests WAITING for up to "), "{text}");
-    assert!(text.contains("Injected by fault `x`."), "{text}");
+    assert!(text.contains("Caused by fault `x`."), "{text}");
 }
 
 #[test]
@@ -157,6 +158,108 @@ fn few_agents_are_named_in_the_order_in_which_they_failed() {
     let expected =
         format!("share = {{ endpoint = 'sync', outcome = 'ok', at_least = 1.0 }}\n{later}");
     let dir = with_fault("pbx", "fault.page = 502, when.node = 'nodes-9'", &expected);
-    let verdict = screen(&dir, "sim s.toml").pop().unwrap();
-    assert!(verdict.ends_with("by nodes-9, nodes-2"), "{verdict}");
+    let lines = screen(&dir, "sim s.toml");
+    let failure = lines.iter().find(|it| it.starts_with("fail ")).unwrap();
+    assert!(failure.ends_with("by nodes-9, nodes-2"), "{failure}");
+    let verdict = lines.last().unwrap();
+    assert!(
+        verdict.contains(": HTTP 502 on nodes-9 from ")
+            && verdict.ends_with(", among other incidents"),
+        "{verdict}"
+    );
+}
+
+/// The incidents of a simulation, in their order.
+fn incidents(dir: &TestDir, arguments: &str) -> Vec<Incident> {
+    screen(dir, arguments);
+    let text = std::fs::read(dir.path("out/result.json")).unwrap();
+    RunResult::read(&text).unwrap().details.incidents
+}
+
+#[test]
+fn indirect_effects_of_the_scenario_are_labelled() {
+    let storm = incidents(&TestDir::new(), "sim storm-426 --agents 30");
+    assert!(storm[0].brief.contains("HTTP 426"), "{storm:#?}");
+    assert!(storm.iter().any(|it| it.brief.contains("HTTP 404")));
+    let clocks = incidents(&TestDir::new(), "sim clock-skew --agents 30");
+    let cause = "the scenario's wrong node clocks";
+    assert!(clocks.iter().any(|it| it.text.contains(cause)));
+    for incident in storm.iter().chain(&clocks) {
+        assert_eq!(incident.origin, Origin::Injected, "{incident:#?}");
+    }
+}
+
+#[test]
+fn fault_that_outlasts_the_run_is_no_failure_to_recover() {
+    for probability in [0.05, 1.0] {
+        let dir = TestDir::with_scenario(&format!(
+            "name = 's'\nduration = '8m'\npopulation = [{{ name = 'nodes', count = 30 }}]\n\
+             [[timeline]]\nat = '2m'\n\
+             do.inject = {{ name = 'x', fault.page = 502, when.probability = {probability}, lasts = '20m' }}\n\
+             [[expect]]\n{ENROLLED}\n"
+        ));
+        let text = &incidents(&dir, "sim s.toml")[0].text;
+        assert!(text.ends_with("the fault was still active."), "{text}");
+    }
+}
+
+#[test]
+fn verdict_cites_no_incident_that_does_not_explain_it() {
+    for expected in [
+        "latency = { of = 'response', percentile = 99, at_most = '20ms' }",
+        "share = { endpoint = 'sync', outcome = 'other_5xx', at_least = 0.9 }",
+        "count = { endpoint = 'enroll', outcome = 'ok', at_most = 1 }",
+    ] {
+        let dir = with_fault("pbx", "fault.page = 502", expected);
+        let verdict = screen(&dir, "sim s.toml").pop().unwrap();
+        assert!(
+            verdict.contains(" (expected ") && !verdict.contains("502"),
+            "{verdict}"
+        );
+    }
+}
+
+#[test]
+fn wrong_responses_show_in_progress_lines_incidents_and_the_first_chart() {
+    let dir = TestDir::with_scenario(
+        "name = 's'\nduration = '7s'\ngenerator.lateness_p99_at_most = '5s'\n\
+         population = [{ name = 'nodes', count = 4, tempo = 0.02, node = { boot_time = '0s', task_cost = '1ms' } }]\n\
+         portal.document = { release = '2026.11.1', agent_version = '1.4.0' }\n\
+         timeline = [{ at = '2s', do.inject = { name = 'x', fault.document = 'stale', lasts = '2s' } }]\n\
+         check = [{ name = 'etag', that = 'headers.etag is defined' }]\n\
+         expect = [{ enrolled = { exactly = 'all' } }]",
+    );
+    let lines = screen(&dir, "run s.toml --shards 2");
+    let text = words(&lines);
+    assert!(text.contains(" STALE documents, "), "{text}");
+    assert!(text.contains(" FAILED checks"), "{text}");
+    let report = std::fs::read_to_string(dir.path("out/report.html")).unwrap();
+    for name in ["got a stale document", "failed check", " UTC."] {
+        assert!(report.contains(name), "{name}: {text}");
+    }
+    let verdict = lines.last().unwrap();
+    assert!(
+        verdict.contains(" responses passed check `etag` (expected all)"),
+        "{verdict}"
+    );
+}
+
+#[test]
+fn incidents_of_the_previous_format_are_still_shown() {
+    let dir = TestDir::new();
+    let text = include_str!("../fixtures/result-aff4621.json");
+    std::fs::write(dir.path("result.json"), text).unwrap();
+    for command in [
+        "view .",
+        "report . --format html",
+        "report . --format markdown",
+    ] {
+        let line = format!("'{}' {command}", env!("CARGO_BIN_EXE_loadgen"));
+        let output = dir.shell(&line).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(
+            text.contains("62 s to 88 s") && text.contains("All 5 syncs got HTTP 502."),
+            "{command}: {text}"
+        );
+    }
 }

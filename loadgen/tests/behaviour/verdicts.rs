@@ -169,10 +169,13 @@ fn operation_cut_off_by_end_of_run_is_unfinished() {
 }
 
 #[test]
-fn first_release_result_round_trips() {
-    let text = include_str!("../fixtures/result-63906f7.json");
+fn released_results_round_trip() {
+    let first = include_str!("../fixtures/result-63906f7.json");
     assert_eq!(
-        RunResult::read(text.as_bytes()).unwrap().to_text(),
-        text.trim_end()
+        RunResult::read(first.as_bytes()).unwrap().to_text(),
+        first.trim_end()
     );
+    let with_incidents = include_str!("../fixtures/result-aff4621.json");
+    let result = record::internal::RunResult::read(with_incidents.as_bytes()).unwrap();
+    assert_eq!(result.to_text(), with_incidents.trim_end());
 }

@@ -139,7 +139,8 @@ impl<'a> History<'a> {
     }
 }
 
-pub(super) fn noun(endpoint: Endpoint) -> &'static str {
+/// What a request to this endpoint is called, such as `event upload`.
+pub fn noun(endpoint: Endpoint) -> &'static str {
     match endpoint {
         Endpoint::Enroll => "enrollment",
         Endpoint::Sync => "sync",

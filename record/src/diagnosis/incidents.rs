@@ -1,12 +1,18 @@
-//! Divides a run into normal periods and incidents, and states what was measured in each.
+//! Finds the incidents of a run. An incident is one symptom at one endpoint, and its numbers are never mixed with another's.
 //!
-//! [`requests`] gives each request a symptom or none. [`episodes`] finds the periods of each symptom, and joins those that belong
-//! together. [`description`] counts the requests of those periods and adds their [`context`]. Thresholds decide only what is
-//! reported, and never what is said about it.
+//! [`course`] counts the requests with and without a symptom over time, and [`periods`] divides that time. [`episodes`] selects the
+//! periods that are reported, and [`origin`] says whether the scenario or the generator caused them. [`agents`] and [`aftermath`] add
+//! who was affected and what followed, [`explanation`] which expectation failed because of it, and [`description`] the words.
+//! Thresholds decide only what is reported, and never what is said about it.
 
-mod context;
+mod aftermath;
+mod agents;
+mod course;
 mod description;
 mod episodes;
+mod explanation;
+mod origin;
+mod periods;
 mod requests;
 
 use std::collections::BTreeMap;
@@ -16,25 +22,31 @@ use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use self::agents::AffectedAgents;
+use self::course::Course;
+pub use self::explanation::{FailedExpectation, Measure};
 use self::requests::Requests;
-use super::{Finding, FindingKind, Observed};
+use super::{Diagnosis, Finding, FindingKind, Observed};
 use crate::micros::{Micros, Window};
-use crate::sent::Origin;
+use crate::sent::{Origin, Symptom};
 
-const LISTED_MAX: usize = 5;
-/// An incident with less than this share of the worst one's harm is only counted.
-const HARM_SHARE_MIN: f64 = 0.05;
+/// The most incidents in a result.
+const STORED_MAX: usize = 200;
+/// The most incidents on a terminal, unless more explain failed expectations.
+pub const INCIDENTS_SHOWN: usize = 8;
+/// Trouble that sustains itself takes a control plane down for good.
+const NOT_RECOVERED_WEIGHT: f64 = 4.0;
 
 string_enum! {
     /// What followed an incident.
     pub enum Recovery ("recovery") {
-        /// Requests were normal again, and no affected agent stayed away.
+        /// Enough later requests were free of the symptom, and no affected agent stayed away.
         Recovered = "recovered",
         /// It lasted until the end of the run.
         NotRecovered = "not_recovered",
-        /// It ended, but some agents did not sync again.
+        /// It ended, but some agents did not sync again. Only 0.5.0 reports this.
         Partial = "partial",
-        /// The run had too few normal requests after it to show that.
+        /// The run has too few requests to show either.
         Unknown = "unknown",
     }
 }
@@ -47,11 +59,49 @@ pub struct Seconds {
     pub until_s: u64,
 }
 
-/// Requests that failed, got no response, were slow or had to reconnect. All counts are of the requests that were sent to
-/// `endpoints` in `periods`. If the origin is `target`, they leave out injected outcomes.
+/// The part of an incident in which its symptom was much more frequent than in the rest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Peak {
+    pub period: Seconds,
+    pub affected: u64,
+    pub sent: u64,
+}
+
+/// The measurements that the incidents of 0.5.0 lack.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Measured {
+    pub symptom: Symptom,
+    /// The requests with the symptom.
+    pub affected: u64,
+    /// When the first of them was sent, in microseconds.
+    pub first_us: Micros,
+    /// When the last of them was sent.
+    pub last_us: Micros,
+    pub agents: AffectedAgents,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peak: Option<Peak>,
+    /// After a recovery, the time in which its endpoint had no incident.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub normal: Option<Seconds>,
+}
+
+/// An incident as a row of a table, after its `when` and its endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Row {
+    pub what: String,
+    pub requests: String,
+    pub agents: String,
+    pub afterwards: String,
+    /// Sentences below the row.
+    pub notes: Vec<String>,
+}
+
+/// One symptom at one endpoint. All counts are of the requests that were sent to that endpoint in `periods`. Unless the origin is
+/// `injected`, they leave out the failures that were injected in front of an external target. An incident of 0.5.0 can have several
+/// symptoms and endpoints.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Incident {
-    /// Its most harmful symptom: `errors`, `no_response`, `slow` or `reconnects`.
+    /// `errors`, `no_response`, `slow`, `reconnects`, `wrong_content`, `stale_document` or `failed_check`.
     pub kind: FindingKind,
     pub origin: Origin,
     pub periods: Vec<Seconds>,
@@ -60,24 +110,32 @@ pub struct Incident {
     pub every_s: Option<u64>,
     pub endpoints: Vec<Endpoint>,
     pub sent: u64,
-    /// Requests that timed out, or had waited unusually long when they were aborted.
+    /// For `no_response`, the requests that timed out, or had waited unusually long when they were aborted.
     pub no_response: u64,
-    /// The other failures, by HTTP status or outcome.
+    /// For `errors`, the failures by HTTP status or outcome.
     pub errors: BTreeMap<String, u64>,
-    /// Successes that took at least `slow_ms`, or the higher threshold of their own endpoint.
+    /// For `slow`, the successes that took at least `slow_ms`.
     pub slow: u64,
     pub slow_ms: u64,
-    /// Other successes that needed a new connection.
+    /// For `reconnects`, the successes that needed a new connection.
     pub reconnects: u64,
     pub recovery: Recovery,
+    /// After failures, when every affected agent had succeeded again. After other symptoms, their end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered_s: Option<u64>,
     /// The periods in words.
     pub when: String,
-    /// The main symptom in words.
+    /// The symptom and its count in words.
     pub brief: String,
-    /// All symptoms, the context and the recovery. It can contain names that the portal or the user chose.
+    /// Everything but `when` in words. It can contain names that the portal or the user chose.
     pub text: String,
+    /// The indexes of the failed expectations that it explains.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub explains: Vec<usize>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measured: Option<Measured>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub row: Option<Row>,
 }
 
 impl Incident {
@@ -96,50 +154,49 @@ impl Incident {
             .fold(self.no_response, u64::saturating_add)
     }
 
-    pub(super) fn finding(&self) -> Finding {
+    fn finding(&self) -> Finding {
         Finding {
             kind: self.kind,
             text: format!("{}: {}", self.when, self.text),
-            endpoint: self
-                .endpoints
-                .first()
-                .copied()
-                .filter(|_| self.endpoints.len() == 1),
+            endpoint: self.endpoints.first().copied(),
             periods: self.windows(),
             alternative: None,
         }
     }
 }
 
-/// The most harmful incidents in order, and the number of the others.
-pub(super) fn find(observed: &Observed<'_>) -> (Vec<Incident>, u64) {
-    let mut requests = Requests::new(observed);
-    for period in episodes::slow_periods(&requests) {
-        requests.attribute_lateness(period);
+/// A diagnosis without trends.
+pub(super) fn find(observed: &Observed<'_>) -> Diagnosis {
+    let requests = Requests::new(observed);
+    let tracks = observed.sent.tracks().iter();
+    let courses: Vec<_> = tracks.map(|it| Course::new(&requests, it)).collect();
+    let mut episodes = episodes::find(&courses);
+    let mut explanations = BTreeMap::new();
+    for failed in observed.failed_expectations {
+        let explanation = explanation::explain(&requests, failed, &mut episodes);
+        explanations.extend(explanation.map(|text| (failed.index, text)));
     }
-    let episodes = episodes::find(&requests);
+    episodes.retain(|it| it.is_notable || !it.explains.is_empty());
     let mut ranked = Vec::new();
     for episode in &episodes {
-        let incident = description::describe(&requests, episode, &episodes);
-        // Trouble that sustains itself takes a control plane down for good.
-        let weight = if incident.recovery == Recovery::NotRecovered {
-            4.0
+        let incident = description::describe(episode, &episodes);
+        let harm = if incident.recovery == Recovery::NotRecovered {
+            NOT_RECOVERED_WEIGHT * episode.harm()
         } else {
-            1.0
+            episode.harm()
         };
-        let harm = weight * episode.harm;
         // The user knows what the scenario injects, and wants to know what the target made of it.
         let is_news = incident.origin == Origin::Target && harm >= 1.0;
-        ranked.push((is_news, harm, incident));
+        ranked.push(((!incident.explains.is_empty(), is_news), harm, incident));
     }
     ranked.sort_by(|one, other| other.0.cmp(&one.0).then(other.1.total_cmp(&one.1)));
-    let harm_min = ranked.first().map_or(0.0, |it| HARM_SHARE_MIN * it.1);
-    let listed: Vec<_> = ranked
-        .into_iter()
-        .filter(|(_, harm, it)| *harm >= harm_min || it.origin == Origin::Injected)
-        .map(|(.., incident)| incident)
-        .take(LISTED_MAX)
-        .collect();
-    let omitted = episodes.len() - listed.len();
-    (listed, omitted as u64)
+    let explaining = episodes.iter().filter(|it| !it.explains.is_empty()).count();
+    let stored = ranked.into_iter().take(STORED_MAX.max(explaining));
+    let incidents: Vec<_> = stored.map(|(.., incident)| incident).collect();
+    Diagnosis {
+        omitted_incidents: (episodes.len() - incidents.len()) as u64,
+        explanations,
+        findings: incidents.iter().map(Incident::finding).collect(),
+        incidents,
+    }
 }

@@ -52,6 +52,7 @@ pub(super) fn saturation(history: &History<'_>) -> Option<Finding> {
 /// Reports responses that became slower while the fleet arrived, by more than `drift` explains.
 pub(super) fn growth(history: &History<'_>, drift: Option<&Drift>) -> Option<Finding> {
     let mut intervals = history.full_load();
+    let latest = Period::of(intervals[3 * intervals.len() / 4..].iter().copied());
     intervals.retain(|it| it.epoch == history.arrival_epoch());
     let all = Period::of(intervals.iter().copied());
     // A later change has nothing to do with the arrival.
@@ -69,7 +70,10 @@ pub(super) fn growth(history: &History<'_>, drift: Option<&Drift>) -> Option<Fin
         && ratio(unexplained, small.median()) >= GROWTH_MIN
         && unexplained.since(small.median()) > aging
         && is_noticeable(unexplained.since(small.median()), &full.lateness);
-    if !has_grown {
+    // Then the fleet's size was not what made it slow.
+    let was_fast_again = latest.count() >= RESPONSES_MIN
+        && ratio(latest.median(), small.median()) < GROWTH_MIN.sqrt();
+    if !has_grown || was_fast_again {
         return None;
     }
     let text = format!(

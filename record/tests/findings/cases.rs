@@ -32,8 +32,12 @@ fn delay(from: f64, until: f64) -> Cause {
         window,
         endpoint: None,
         outcomes: Vec::new(),
+        statuses: Vec::new(),
         delay: micros(2.0),
         is_marked: false,
+        alters_documents: false,
+        is_active_at_end: false,
+        populations: Vec::new(),
     }
 }
 

@@ -1,10 +1,16 @@
 //! The incidents of runs in which 60 agents send ten syncs in each of 120 seconds.
 
-use record::internal::{Breakdown, Diagnosis, Ending, Observed, Origin, SentRequests, diagnose};
+use protocol::time::Timestamp;
+use record::agents::AgentName;
+use record::internal::{
+    Breakdown, ContentKind, Diagnosis, Ending, FailedExpectation, Measure, Observed, Occurrence,
+    Origin, Sender, SentRecorder, Symptom, diagnose,
+};
 use record::micros::Window;
 use record::{Endpoint, Micros, Outcome, Series};
 
-use self::Reply::{Hang, Ms, Reconnect, Status};
+use self::Reply::{Hang, Ms, Reconnect, Status, WrongDocument};
+use crate::model::population;
 
 #[derive(Clone, Copy)]
 enum Reply {
@@ -12,21 +18,34 @@ enum Reply {
     Status(u16),
     Hang,
     Reconnect,
+    WrongDocument,
 }
 
 const NORMAL: Reply = Ms(25);
+const WINDOW: Window = Window {
+    from: Micros::from_seconds(25),
+    until: Micros::from_seconds(120),
+};
 
-/// `reply` gets the time in tenths of a second.
-fn diagnosis(reply: fn(u64) -> Reply) -> Diagnosis {
-    let mut sent = SentRequests::default();
+/// `reply` gets the time in tenths of a second. Agent `n-1` sends at 0, `n-2` at 1, and so on.
+fn diagnosis(reply: fn(u64) -> Reply, failed: &[Measure], started_at: Option<&str>) -> Diagnosis {
+    let mut recorder = SentRecorder::default();
     for agent in 0..60 {
-        sent.register(Micros::from_seconds(6));
-        let mut failing = None;
-        for tenth in (agent..1_200).step_by(60) {
-            let at = Micros::from_ms(100 * tenth);
+        recorder.requests_mut().register(Micros::from_seconds(6));
+        recorder.set_population(agent, "n");
+        let name = || AgentName {
+            cluster: format!("clu_n-{}", agent + 1),
+            node: format!("n-{}", agent + 1),
+        };
+        let sender = Sender {
+            index: agent,
+            name: &name,
+        };
+        for tenth in (agent as u64..1_200).step_by(60) {
+            let sent_at = Micros::from_ms(100 * tenth);
             let (outcome, status, ms) = match reply(tenth) {
                 Ms(ms) => (Outcome::Ok, None, ms),
-                Reconnect => (Outcome::Ok, None, 30),
+                Reconnect | WrongDocument => (Outcome::Ok, None, 25),
                 Status(status) => (Outcome::of_status(status), Some(status), 2),
                 Hang => (Outcome::TimedOutAnswer, None, 30_000),
             };
@@ -37,159 +56,275 @@ fn diagnosis(reply: fn(u64) -> Reply) -> Diagnosis {
                 origin: Origin::Target,
                 reconnected: matches!(reply(tenth), Reconnect),
             };
-            sent.record(ending, at, Micros::from_ms(ms));
-            if !outcome.is_success() {
-                failing.get_or_insert([at; 2])[1] = at;
-            } else if let Some([first, last]) = failing.take() {
-                sent.record_failing_agent(first, last, Some(at + Micros::from_ms(ms)));
+            recorder.record(sender, ending, None, sent_at, Micros::from_ms(ms));
+            if matches!(reply(tenth), WrongDocument) {
+                let occurrence = Occurrence {
+                    endpoint: Endpoint::Sync,
+                    origin: Origin::Target,
+                    symptom: Symptom::Document {
+                        kind: ContentKind::WrongDocument,
+                    },
+                    detail: "addons is missing",
+                    sent_at,
+                };
+                recorder.record_symptom(sender, occurrence);
             }
         }
-        if let Some([first, last]) = failing {
-            sent.record_failing_agent(first, last, None);
-        }
     }
+    let expectation = |(index, measure): (usize, &Measure)| FailedExpectation {
+        index,
+        measure: measure.clone(),
+        endpoint: Some(Endpoint::Sync),
+        window: WINDOW,
+        population: None,
+        violators: Vec::new(),
+    };
+    let failed: Vec<_> = failed.iter().enumerate().map(expectation).collect();
     diagnose(&Observed {
-        sent: &sent,
+        sent: &recorder.finish(),
         series: &Series::new(),
         breakdown: &Breakdown::default(),
-        window: Window {
-            from: Micros::from_seconds(25),
-            until: Micros::from_seconds(120),
-        },
+        window: WINDOW,
         agents: 60,
-        timeline: &[],
+        populations: &[population(60)],
+        started_at: started_at.and_then(|it| it.parse::<Timestamp>().ok()),
         causes: &[],
+        side_effects: &[],
+        failed_expectations: &failed,
         changes: &[],
         has_unknown_faults: false,
         has_real_times: true,
     })
 }
 
-fn texts(reply: fn(u64) -> Reply) -> Vec<String> {
-    diagnosis(reply)
-        .findings
-        .into_iter()
-        .map(|it| it.text)
-        .collect()
+/// The columns of each incident.
+fn rows(reply: fn(u64) -> Reply) -> Vec<String> {
+    let incidents = diagnosis(reply, &[], None).incidents.into_iter();
+    let columns = incidents.filter_map(|it| {
+        let row = it.row?;
+        Some([it.when, row.what, row.requests, row.agents, row.afterwards].join(" | "))
+    });
+    columns.collect()
+}
+
+fn slower_than(ms: u64) -> Measure {
+    Measure::Slower {
+        limit: Micros::from_ms(ms),
+        outcome: None,
+    }
 }
 
 #[test]
-fn outage_has_its_times_its_error_and_its_recovery_also_in_the_warm_up() {
+fn outage_has_its_times_its_real_status_and_its_recovery_also_in_the_warm_up() {
+    let outage = |at| match at {
+        110..190 => Status(464),
+        _ => NORMAL,
+    };
+    let found = diagnosis(outage, &[], Some("2026-12-31T23:59:45.400Z"));
     assert_eq!(
-        texts(|at| if (110..190).contains(&at) {
-            Status(502)
-        } else {
-            NORMAL
-        }),
-        ["11 s to 19 s: All 80 syncs got HTTP 502. Every affected agent had synced again by 25 s."]
+        found.findings[0].text,
+        "11 s to 19 s: All 80 syncs got HTTP 464. Agents: all 60. Each affected agent had a successful sync by 25 s. \
+         2026-12-31 23:59:56 to 2027-01-01 00:00:04 UTC. Afterwards: normal from 19 s."
     );
 }
 
 #[test]
-fn workers_that_hang_one_by_one_are_one_incident_from_the_first() {
-    assert_eq!(
-        texts(|at| if at >= 970 || at >= 550 && at % 50 == 0 {
-            Hang
-        } else {
-            NORMAL
-        }),
-        [
-            "55 s to the end: 239 of 650 syncs got no response. None succeeded from 97 s on. Did not recover."
-        ]
-    );
-}
-
-#[test]
-fn stalls_have_their_rhythm() {
-    assert_eq!(
-        texts(|at| if (200..220).contains(&(at % 300)) {
-            Ms(100 * (221 - at % 300))
-        } else {
-            NORMAL
-        }),
-        [
-            "every 30 s: In 4 periods of up to 2 s from 20 s on, all 80 syncs took 200 ms to 2.2 s instead of 26 ms."
-        ]
-    );
-}
-
-#[test]
-fn steady_error_rate_is_one_incident() {
-    assert_eq!(
-        texts(|at| if at >= 200 && at % 7 == 0 {
-            Status(503)
-        } else {
-            NORMAL
-        }),
-        ["20 s to the end: 143 of 1,000 syncs got HTTP 503. Did not recover."]
-    );
-}
-
-#[test]
-fn single_error_is_reported_unless_there_is_an_outage() {
-    assert_eq!(
-        texts(|at| if at == 300 { Status(500) } else { NORMAL }),
-        [
-            "30 s to 31 s: 1 of 10 syncs got HTTP 500. Every affected agent had synced again by 37 s."
-        ]
-    );
-    let both = diagnosis(|at| match at {
-        300 => Status(500),
-        700..800 => Status(502),
+fn errors_during_a_slow_period_keep_their_own_times_and_counts() {
+    let found = rows(|at| match at {
+        650.. if at % 7 < 2 => Status(503),
+        160.. => Ms(3_000),
         _ => NORMAL,
     });
-    assert_eq!((both.incidents.len(), both.omitted_incidents), (1, 1));
+    assert_eq!(
+        found,
+        [
+            "16 s to the end | slow: about 3 s instead of 26 ms | 882 of 1,040 | all 60 | did not recover",
+            "65 s to the end | HTTP 503 | 158 of 550 | all 60 | did not recover",
+        ]
+    );
 }
 
 #[test]
-fn trouble_that_outlasts_its_trigger_comes_first() {
-    let texts = texts(|at| match at {
-        ..300 => NORMAL,
-        300..600 => Status(502),
-        _ => Ms(3_000),
-    });
+fn few_slow_agents_are_named_beside_a_larger_problem() {
+    let portal = |at| match at {
+        650..800 if at % 10 != 9 => Status(503),
+        _ if at % 10 == 9 => Ms(830),
+        _ => NORMAL,
+    };
     assert_eq!(
-        texts[0],
-        "60 s to the end: All 600 syncs took about 3 s instead of 26 ms. Began as the agents returned after the failures that began at 30 s. Did not recover."
+        rows(portal),
+        [
+            "65 s to 80 s | HTTP 503 | 135 of 150 | 54 of 60 | recovered, but other incidents went on",
+            "whole run | slow: about 820 ms instead of 26 ms | 120 of 1,200 | the same 6 of 60 | did not recover",
+        ]
     );
+    let found = diagnosis(portal, &[slower_than(250), Measure::Failures], None);
+    let text = &found.incidents[1].text;
     assert!(
-        texts[1].starts_with("30 s to 60 s: All 300 syncs got HTTP 502."),
-        "{texts:?}"
+        text.contains("Affected: n-10, n-20, n-30, n-40, n-50, n-60."),
+        "{text}"
+    );
+    assert_eq!(
+        found.explanations.into_values().collect::<Vec<_>>(),
+        [
+            "slow responses on the same 6 agents in the whole run",
+            "HTTP 503 from 65 s to 80 s"
+        ]
     );
 }
 
 #[test]
-fn outage_within_a_slow_period_keeps_its_own_times() {
-    let found = diagnosis(|at| match at {
-        500..580 => Status(502),
-        200..1_000 => Ms(300),
+fn few_slow_agents_are_named_among_other_slow_responses() {
+    let portal = |at| match at {
+        _ if at % 10 == 9 => Ms(830),
+        _ if at % 23 == 0 => Ms(300),
         _ => NORMAL,
-    });
-    let times = Vec::from_iter(found.incidents.iter().map(|it| &it.when));
-    assert_eq!(times, ["50 s to 58 s", "20 s to 100 s"]);
+    };
+    let text = &diagnosis(portal, &[], None).incidents[0].text;
+    let note = "The 120 that took at least 590 ms came from only 6 agents: n-10, n-20, n-30, n-40, n-50, n-60.";
+    assert!(text.contains(note), "{text}");
 }
 
 #[test]
-fn lists_five_and_counts_the_rest() {
-    let found = diagnosis(|at| {
-        if at % 150 < 20 {
-            Status(500 + (at / 150) as u16)
-        } else {
-            NORMAL
-        }
+fn wrong_documents_are_an_incident() {
+    assert_eq!(
+        rows(|at| match at {
+            500..700 => WrongDocument,
+            _ => NORMAL,
+        }),
+        [
+            "50 s to 70 s | wrong document: addons is missing | 200 of 200 | all 60 | normal from 70 s"
+        ]
+    );
+}
+
+#[test]
+fn stalls_have_their_rhythm_also_beside_other_slow_periods() {
+    let found = rows(|at| match at {
+        _ if (200..220).contains(&(at % 300)) => Ms(100 * (221 - at % 300)),
+        60..110 | 930..980 => Ms(1_000),
+        _ => NORMAL,
     });
-    assert_eq!((found.incidents.len(), found.omitted_incidents), (5, 3));
+    assert_eq!(found.len(), 3, "{found:#?}");
+    assert_eq!(
+        found[0],
+        "every 30 s | slow: 200 ms to 2.2 s instead of 26 ms | 80 of 80 | at least 20 of 60 | the run cannot tell"
+    );
+}
+
+#[test]
+fn stray_slow_responses_do_not_blur_a_stall() {
+    assert_eq!(
+        rows(|at| match at {
+            200 | 280 | 700 | 1_190 => Ms(500),
+            450..550 => Ms(4_000),
+            _ => NORMAL,
+        }),
+        [
+            "45 s to 55 s | slow: about 4.1 s instead of 26 ms | 100 of 100 | all 60 | normal from 55 s"
+        ]
+    );
+}
+
+#[test]
+fn stall_is_found_among_a_steady_tail_of_slow_responses() {
+    let found = rows(|at| match at {
+        450..470 => Ms(3_000),
+        _ if at % 29 == 0 => Ms(200),
+        _ => NORMAL,
+    });
+    assert_eq!(found.len(), 1, "{found:#?}");
+    assert!(found[0].starts_with("45 s to 47 s | slow"), "{found:#?}");
+}
+
+#[test]
+fn recovery_is_not_claimed_or_denied_without_enough_requests() {
+    let afterwards = |reply| {
+        let found = rows(reply);
+        assert_eq!(found.len(), 1, "{found:#?}");
+        found[0].rsplit(" | ").next().map(str::to_owned)
+    };
+    let undecided: [fn(u64) -> Reply; 4] = [
+        // It begins just before the end.
+        |at| if at >= 1_170 { Hang } else { NORMAL },
+        // It ends just before the end.
+        |at| match at {
+            600..1_198 => Status(502),
+            _ => NORMAL,
+        },
+        // Not every agent has been heard again.
+        |at| match at {
+            600..1_170 => Status(502),
+            _ => NORMAL,
+        },
+        // It is too rare.
+        |at| if at % 97 == 0 { Status(502) } else { NORMAL },
+    ];
+    for portal in undecided {
+        assert_eq!(afterwards(portal).as_deref(), Some("the run cannot tell"));
+    }
+}
+
+#[test]
+fn single_error_is_kept_beside_an_outage() {
+    assert_eq!(
+        rows(|at| match at {
+            300 => Status(500),
+            700..800 => Status(502),
+            _ => NORMAL,
+        }),
+        [
+            "70 s to 80 s | HTTP 502 | 100 of 100 | all 60 | normal from 80 s",
+            "30 s to 31 s | HTTP 500 | 1 of 10 | 1 of 60 | normal from 31 s to 70 s",
+        ]
+    );
+}
+
+#[test]
+fn only_an_incident_that_accounts_for_the_failure_is_cited() {
+    let cited = |reply, measure| {
+        let found = diagnosis(reply, &[measure], None);
+        found.explanations.into_values().next()
+    };
+    let in_warm_up = |at| if at < 100 { Status(502) } else { NORMAL };
+    assert_eq!(cited(in_warm_up, Measure::Failures), None);
+    let quick_errors = |at| match at {
+        500..600 => Status(502),
+        _ => NORMAL,
+    };
+    assert_eq!(cited(quick_errors, slower_than(20)), None);
+    assert_eq!(
+        cited(quick_errors, Measure::OtherOutcomes(Outcome::NotModified)),
+        None
+    );
+    let one_slow = |at| if at == 500 { Ms(400) } else { NORMAL };
+    assert_eq!(cited(one_slow, slower_than(20)), None);
+    // It is too small to be reported otherwise.
+    assert_eq!(rows(one_slow), [""; 0]);
+    assert_eq!(
+        cited(one_slow, slower_than(250)).as_deref(),
+        Some("slow responses on n-21 from 50 s to 51 s")
+    );
+}
+
+#[test]
+fn keeps_200_and_counts_the_rest() {
+    let each_another = |at| match at {
+        ..250 => Status(400 + at as u16),
+        _ => NORMAL,
+    };
+    let found = diagnosis(each_another, &[], None);
+    assert_eq!((found.incidents.len(), found.omitted_incidents), (200, 50));
 }
 
 #[test]
 fn wave_of_reconnects_is_an_incident() {
     assert_eq!(
-        texts(|at| if (400..460).contains(&at) {
-            Reconnect
-        } else {
-            NORMAL
+        rows(|at| match at {
+            400..460 => Reconnect,
+            _ => NORMAL,
         }),
-        ["40 s to 46 s: All 60 syncs needed a new connection. The next ones were normal."]
+        ["40 s to 46 s | new connections | 60 of 60 | all 60 | normal from 46 s"]
     );
 }
 
@@ -201,15 +336,12 @@ fn ordinary_portals_have_none() {
         |at| if at < 60 { NORMAL } else { Reconnect },
         |at| Ms(if at < 600 { 15 } else { 90 }),
         |at| if at % 61 == 0 { Ms(400) } else { NORMAL },
-        |at| {
-            if (500..504).contains(&at) {
-                Ms(400)
-            } else {
-                NORMAL
-            }
+        |at| match at {
+            500..504 => Ms(400),
+            _ => NORMAL,
         },
     ];
     for portal in portals {
-        assert_eq!(texts(portal), [""; 0]);
+        assert_eq!(rows(portal), [""; 0]);
     }
 }

@@ -3,11 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use record::agents::AgentName;
 use record::internal::{
     AgentPace, Breakdown, Cause, Ending, Finding, Incident, Observed, Origin, ResponseSource,
-    SentRequests, diagnose,
+    Sender, SentRecorder, diagnose,
 };
 use record::micros::Window;
+use record::result::{IndexRange, PopulationPart, Protocol};
 use record::series::Gauge;
 use record::{ConnectTimes, Endpoint, Micros, Outcome, Recorder, Sample, TlsTimes};
 
@@ -94,6 +96,15 @@ pub(crate) struct Run {
     pub(crate) syncs: Vec<(f64, f64)>,
 }
 
+pub(crate) fn population(count: u64) -> PopulationPart {
+    PopulationPart {
+        name: "n".to_owned(),
+        protocol: Protocol::Pbx,
+        count,
+        ranges: vec![IndexRange { first: 0, count }],
+    }
+}
+
 pub(crate) fn micros(seconds: f64) -> Micros {
     Micros((seconds * 1e6) as u64)
 }
@@ -151,6 +162,7 @@ impl Model {
         let mut enrolled_at: Vec<f64> = Vec::new();
         let mut syncs = Vec::new();
         let mut samples = Vec::new();
+        let mut senders = Vec::new();
         let mut speed = 0.0;
         let speeds = Vec::from_iter((0..=self.duration as usize).map(|_| {
             speed = 0.9 * speed + 0.436 * self.wander * random.normal();
@@ -216,6 +228,7 @@ impl Model {
                 (_, true) => Outcome::TimedOutAnswer,
                 _ => Outcome::Ok,
             };
+            senders.push(agent as usize);
             samples.push(Sample {
                 endpoint,
                 outcome,
@@ -265,9 +278,9 @@ impl Model {
             )));
         }
 
-        let mut sent = SentRequests::default();
-        (0..self.agents).for_each(|_| sent.register(micros(self.interval)));
-        for sample in &samples {
+        let mut sent = SentRecorder::default();
+        (0..self.agents).for_each(|_| sent.requests_mut().register(micros(self.interval)));
+        for (sample, index) in samples.iter().zip(senders) {
             let ending = Ending {
                 endpoint: sample.endpoint,
                 outcome: sample.outcome,
@@ -275,7 +288,13 @@ impl Model {
                 origin: Origin::Target,
                 reconnected: false,
             };
-            sent.record(ending, sample.started, sample.ended.since(sample.started));
+            let name = || AgentName {
+                cluster: "c".to_owned(),
+                node: format!("n-{index}"),
+            };
+            let duration = sample.ended.since(sample.started);
+            let sender = Sender { index, name: &name };
+            sent.record(sender, ending, None, sample.started, duration);
             recorder.started(sample.endpoint, sample.started);
         }
         samples.sort_by_key(|sample| sample.ended);
@@ -292,12 +311,15 @@ impl Model {
             .into_iter()
             .for_each(|pace| breakdown.record_agent(pace));
         let diagnosis = diagnose(&Observed {
-            sent: &sent,
+            sent: &sent.finish(),
             series: &recorder.metrics().series,
             breakdown: &breakdown,
             window,
             agents: self.agents,
-            timeline: &[],
+            populations: &[population(self.agents)],
+            started_at: None,
+            side_effects: &[],
+            failed_expectations: &[],
             causes: &self.causes,
             changes: &[],
             has_unknown_faults: false,

@@ -5,6 +5,7 @@
 #![expect(clippy::print_stdout, reason = "`--nocapture` shows the rates")]
 
 use record::internal::FindingKind;
+use record::{Class, Outcome};
 
 use crate::model::{Model, Random, Routing, Run};
 
@@ -117,7 +118,11 @@ fn assert_true_counts(run: &Run) {
             incident.endpoints.contains(&it.endpoint)
                 && windows.iter().any(|window| window.contains(it.started))
         });
-        let failed = sent.clone().filter(|it| !it.outcome.is_success());
+        let failed = sent.clone().filter(|it| match incident.kind {
+            FindingKind::Errors => it.outcome == Outcome::Status5xx,
+            FindingKind::NoResponse => it.outcome.class() == Class::TimedOut,
+            _ => false,
+        });
         assert_eq!(
             [incident.sent, incident.failures()],
             [sent.count() as u64, failed.count() as u64],

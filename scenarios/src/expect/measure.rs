@@ -278,7 +278,7 @@ impl Expected {
             && !slow.are_concentrated()
         {
             let spread = format!(
-                "{} of {} agents had slow requests, and none stands out",
+                "{} of {} agents had slow requests",
                 grouped(slow.slow_agents),
                 grouped(slow.agents)
             );

@@ -395,10 +395,7 @@ fn failure_names_time_and_agents() {
         (none, ", violated first at 60 s, by n-7 in c"),
         (all, ", violated first at 60 s, by n-8 in c"),
         (none_in_range, ", violated first at 60 s, by n-9 in c"),
-        (
-            fast,
-            "; 1 of 10 agents had slow requests, and none stands out",
-        ),
+        (fast, "; 1 of 10 agents had slow requests"),
         (latency_of(Time::Response, 100.0, 10), ", by n-11 in c"),
         (
             healthy(Limit::AtLeast(share(0.81))),

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use record::internal::Details;
+use record::internal::{Details, INCIDENTS_SHOWN};
 use record::micros::Window;
 use record::summary::finding_title;
 use record::{Label as _, Outcome};
@@ -80,6 +80,7 @@ impl TimeCharts<'_> {
         for (number, finding) in (1_usize..)
             .zip(&details.findings)
             .filter(|(_, it)| it.kind.is_incident())
+            .take(INCIDENTS_SHOWN)
         {
             marks.push(self.mark(
                 Kind::Finding,

@@ -139,9 +139,11 @@ pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
         ..area
     };
     let waiting = Some(scene.details.waiting).filter(|it| !it.is_empty());
+    let wrong = Some(scene.details.wrong_responses).filter(|it| !it.is_empty());
     for warning in [
         scene.details.generator.warning(),
         waiting.map(|it| it.to_string()),
+        wrong.map(|it| format!("{it} so far")),
     ]
     .into_iter()
     .flatten()

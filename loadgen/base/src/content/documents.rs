@@ -27,6 +27,28 @@ pub(super) struct DocumentHistory {
     highest: Generation,
     /// A document that arrived before the control call which may have set it returned.
     pending: Option<Box<Pending>>,
+    /// What is wrong with the last document.
+    defect: Option<Box<Defect>>,
+}
+
+/// What is wrong with a document. A violation does not show that, because the return to a right document is one too.
+#[derive(Debug, Clone)]
+pub(crate) struct Defect {
+    pub(crate) kind: ContentKind,
+    /// It names no agent and quotes no value.
+    pub(crate) detail: String,
+    /// The first document of the same generation, if nothing else shows what is right.
+    original: Option<LastDocument>,
+}
+
+impl Defect {
+    fn new(kind: ContentKind, detail: String) -> Box<Self> {
+        Box::new(Self {
+            kind,
+            detail,
+            original: None,
+        })
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -53,6 +75,10 @@ pub(super) struct Context<'a> {
 }
 
 impl DocumentHistory {
+    pub(super) fn defect(&self) -> Option<&Defect> {
+        self.defect.as_deref()
+    }
+
     pub(super) fn is_new(&mut self, raw: &RawJson) -> bool {
         match &mut self.last {
             Some(last) if last.raw.is_same_as(raw) => false,
@@ -97,7 +123,65 @@ impl DocumentHistory {
         &mut self,
         context: &Context<'_>,
         peers: impl Iterator<Item = (&'a Recipient, &'a Self)>,
-        document: DecryptedDocument,
+        document: &DecryptedDocument,
+        findings: &mut Findings,
+    ) {
+        let previous = self.last.clone();
+        let violations = findings.violations();
+        self.check_invariants(context, peers, document, findings);
+        if self.defect.is_some() || findings.violations() > violations {
+            self.defect = self.find_defect(context, document, previous);
+        }
+    }
+
+    /// `document` is already the last one, and `previous` was before it.
+    fn find_defect(
+        &self,
+        context: &Context<'_>,
+        document: &DecryptedDocument,
+        previous: Option<LastDocument>,
+    ) -> Option<Box<Defect>> {
+        let generation = document.generation;
+        let cluster = &context.name.cluster;
+        let canary = foreign_canary(&document.secrets, cluster)
+            .or_else(|| foreign_canary(&document.extra_secrets, cluster));
+        if let Some((field, _)) = canary {
+            let detail = format!("{field} belongs to another cluster");
+            return Some(Defect::new(ContentKind::ForeignSecret, detail));
+        }
+        let is_latest = self.set.last().is_some_and(|(set, _)| *set == generation);
+        if generation < self.highest && !is_latest {
+            let detail = "its generation is lower than an earlier one".to_owned();
+            return Some(Defect::new(ContentKind::DecreasingGeneration, detail));
+        }
+        match self.compare(
+            context.name,
+            generation,
+            &document.content,
+            context.templates,
+        ) {
+            Comparison::Equal => None,
+            Comparison::Old { change, .. } => Some(Defect::new(ContentKind::OldDocument, change)),
+            Comparison::Different(change) => Some(Defect::new(ContentKind::WrongDocument, change)),
+            Comparison::Unknown(_) => {
+                let original = match &self.defect {
+                    Some(defect) => defect.original.clone()?,
+                    None => previous?,
+                };
+                Some(Box::new(Defect {
+                    kind: ContentKind::InconsistentDocument,
+                    detail: original.change_within_generation(self.last.as_ref()?)?,
+                    original: Some(original),
+                }))
+            }
+        }
+    }
+
+    fn check_invariants<'a>(
+        &mut self,
+        context: &Context<'_>,
+        peers: impl Iterator<Item = (&'a Recipient, &'a Self)>,
+        document: &DecryptedDocument,
         findings: &mut Findings,
     ) {
         let (name, generation) = (context.name, document.generation);
@@ -114,7 +198,7 @@ impl DocumentHistory {
         self.highest = self.highest.max(generation);
         let new = LastDocument {
             secrets_hash: hash(&document.secrets),
-            raw: document.raw,
+            raw: document.raw.clone(),
             generation,
         };
         let is_repeated = self.last.as_ref().map(|it| it.generation) == Some(generation);
@@ -199,15 +283,16 @@ impl DocumentHistory {
         if let Some(pending) = self.pending.take() {
             let content = serde_json::from_str(&pending.content).unwrap_or_default();
             let current = std::mem::replace(&mut findings.source, pending.source);
-            self.check(name, pending.generation, &content, templates, findings);
+            let defect = self.check(name, pending.generation, &content, templates, findings);
             findings.source = current;
+            let is_last = self.last.as_ref().map(|it| it.generation) == Some(pending.generation);
+            if is_last && self.defect.is_none() {
+                self.defect = defect;
+            }
         }
     }
 
-    /// Compares a document with the one that was set for its generation.
-    ///
-    /// A portal may also raise the generation without a control call. Such a document is wrong only
-    /// if it reverts to earlier content.
+    /// Checks a document against the one that was set for its generation, and returns what is wrong with it.
     fn check(
         &self,
         name: &Recipient,
@@ -215,17 +300,52 @@ impl DocumentHistory {
         content: &Value,
         templates: &[Arc<Template>],
         findings: &mut Findings,
-    ) {
-        let Some(at) = self.set.iter().rposition(|(set, _)| *set <= generation) else {
-            return findings.unchecked(Unchecked::DocumentNotSet);
-        };
-        let (set, index) = self.set[at];
-        if let Some(field) = self.foreign_secret(content, templates, set == generation) {
+    ) -> Option<Box<Defect>> {
+        let is_known = self.set.iter().any(|(set, _)| *set == generation);
+        if let Some(field) = self.foreign_secret(content, templates, is_known) {
             let text =
                 format!("{name}: generation {generation}: {field} was set only for other clusters");
             let violation = (ContentKind::ForeignSecret, text);
             findings.check(Invariant::SecretOwners, Some(violation));
         }
+        let (kind, violation, change) = match self.compare(name, generation, content, templates) {
+            Comparison::Equal => {
+                findings.check(Invariant::DocumentContent, None);
+                return None;
+            }
+            Comparison::Unknown(reason) => {
+                findings.unchecked(reason);
+                return None;
+            }
+            Comparison::Old { generation, change } => (
+                ContentKind::OldDocument,
+                format!("has the content of generation {generation}"),
+                change,
+            ),
+            Comparison::Different(change) => (
+                ContentKind::WrongDocument,
+                "differs from the document that was set".to_owned(),
+                change,
+            ),
+        };
+        let text = format!("{name}: generation {generation} {violation}: {change}");
+        findings.check(Invariant::DocumentContent, Some((kind, text)));
+        Some(Defect::new(kind, change))
+    }
+
+    /// A portal may also raise the generation without a control call. Such a document is wrong only
+    /// if it reverts to earlier content.
+    fn compare(
+        &self,
+        name: &Recipient,
+        generation: Generation,
+        content: &Value,
+        templates: &[Arc<Template>],
+    ) -> Comparison {
+        let Some(at) = self.set.iter().rposition(|(set, _)| *set <= generation) else {
+            return Comparison::Unknown(Unchecked::DocumentNotSet);
+        };
+        let (set, index) = self.set[at];
         let expected = |index: usize| templates[index].for_cluster(&name.cluster);
         let mismatch = |index: usize| {
             let current = expected(index);
@@ -235,27 +355,31 @@ impl DocumentHistory {
             })
         };
         let Some(change) = mismatch(index) else {
-            return findings.check(Invariant::DocumentContent, None);
+            return Comparison::Equal;
         };
         // A control call can fail after it took effect, or raise the generation in several steps.
         if set != generation && (index + 1..templates.len()).any(|it| mismatch(it).is_none()) {
-            return findings.check(Invariant::DocumentContent, None);
+            return Comparison::Equal;
         }
         let mut earlier = self.set[..at].iter().rev();
-        let (kind, violation) = match earlier.find(|(_, index)| mismatch(*index).is_none()) {
-            Some((old, _)) => (
-                ContentKind::OldDocument,
-                format!("has the content of generation {old}: {change}"),
-            ),
-            None if set == generation => (
-                ContentKind::WrongDocument,
-                format!("differs from the document that was set: {change}"),
-            ),
-            None => return findings.unchecked(Unchecked::GenerationNotSet),
-        };
-        let text = format!("{name}: generation {generation} {violation}");
-        findings.check(Invariant::DocumentContent, Some((kind, text)));
+        match earlier.find(|(_, index)| mismatch(*index).is_none()) {
+            Some(&(generation, _)) => Comparison::Old { generation, change },
+            None if set == generation => Comparison::Different(change),
+            None => Comparison::Unknown(Unchecked::GenerationNotSet),
+        }
     }
+}
+
+/// How a document compares with the one that was set for its generation.
+enum Comparison {
+    Equal,
+    /// It has the content of an earlier generation.
+    Old {
+        generation: Generation,
+        change: String,
+    },
+    Different(String),
+    Unknown(Unchecked),
 }
 
 impl LastDocument {

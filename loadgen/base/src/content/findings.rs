@@ -140,6 +140,11 @@ impl Findings {
         self.count(invariant, counts);
     }
 
+    /// The number of violations so far.
+    pub(super) fn violations(&self) -> u64 {
+        self.counts.values().map(|it| it.violations).sum()
+    }
+
     pub fn unchecked(&mut self, reason: Unchecked) {
         self.unchecked.insert(reason);
     }

@@ -600,3 +600,31 @@ fn added_parameter_counts_only_if_it_changes_the_effect() {
         assert_eq!(added.is_some(), counts, "{name} = {value}");
     }
 }
+
+#[test]
+fn a_document_is_wrong_only_until_the_right_one_returns() {
+    for is_set_by_run in [true, false] {
+        let mut fleet = Fleet::new();
+        let right = if is_set_by_run {
+            fleet.set(2, "")
+        } else {
+            fleet.template("").for_cluster(&"a".parse().unwrap())
+        };
+        let mut wrong = right.clone();
+        wrong["host"]["snapshot_retention"] = 1.into();
+        let changed = Some("host.snapshot_retention is 1 instead of 14");
+        let older = Some("its generation is lower than an earlier one");
+        for (generation, document, expected) in [
+            (2, &right, None),
+            (2, &wrong, changed),
+            (2, &wrong, changed),
+            (2, &right, None),
+            (1, &right, older),
+            (2, &right, None),
+        ] {
+            fleet.receive(0, generation, document.clone());
+            let defect = fleet.0.document_defect(0);
+            assert_eq!(defect.map(|it| it.detail.as_str()), expected);
+        }
+    }
+}

@@ -39,7 +39,7 @@ use protocol::pbx::operation::OperationKind;
 use record::agents::{AgentLog, AgentName};
 use record::fleet::{Fleet, OperationEnd, Recovery};
 use record::internal::{
-    Composition, Histories, InFlight, RequestLog, RequestTrace, SentRequests, Traffic,
+    Composition, Histories, InFlight, RequestLog, RequestTrace, SentRecorder, Traffic,
 };
 use record::label::ByLabel;
 use record::micros::Window;
@@ -87,7 +87,7 @@ pub struct MetricsCollector {
     #[doc(hidden)]
     pub traffic: Traffic,
     breakdown: BreakdownRecorder,
-    sent: SentRequests,
+    sent: SentRecorder,
     in_flight: InFlight,
     cohorts: Vec<Cohort>,
     composition: Composition,
@@ -162,7 +162,7 @@ impl MetricsCollector {
             convergence_from: Micros::ZERO,
             traffic: Traffic::default(),
             breakdown: BreakdownRecorder::default(),
-            sent: SentRequests::default(),
+            sent: SentRecorder::default(),
             in_flight: InFlight::default(),
             cohorts: Vec::new(),
             composition: Composition::default(),
@@ -250,7 +250,7 @@ impl MetricsCollector {
             convergence_from: self.convergence_from,
             traffic: self.traffic.clone(),
             breakdown: BreakdownRecorder::default(),
-            sent: SentRequests::default(),
+            sent: SentRecorder::default(),
             in_flight: InFlight::default(),
             cohorts: Vec::new(),
             composition: Composition::default(),
@@ -320,6 +320,8 @@ impl MetricsCollector {
             exits: false,
             last_call: None,
             failing: None,
+            is_close_announced: false,
+            was_close_announced: false,
             missed_manifest: false,
             violations: AgentViolations::default(),
             syncs_expected_since: None,

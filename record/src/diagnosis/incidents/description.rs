@@ -1,392 +1,627 @@
-//! Counts the requests of an episode, and says what happened to them and what followed.
+//! Puts an episode into numbers and words.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::endpoint::Endpoint;
+use protocol::time::Timestamp;
 
+use super::aftermath::Aftermath;
+use super::agents::{self, AffectedAgents, REPEATS_MIN};
 use super::episodes::Episode;
-use super::requests::{Buckets, LONG_WAIT, Requests, Symptom, is_periodic};
-use super::{Incident, Recovery, Seconds, context};
+use super::periods::{self, Counts};
+use super::requests::{Buckets, LONG_WAIT, is_periodic, sum};
+use super::{Incident, Measured, Peak, Recovery, Row, origin};
 use crate::diagnosis::history::noun;
-use crate::diagnosis::server_timing;
+use crate::diagnosis::{Cause, FindingKind, server_timing};
 use crate::evaluation::grouped;
 use crate::latencies::CompactBins;
 use crate::micros::{Micros, Window};
 use crate::outcome::Outcome;
 use crate::plural::pluralize;
-use crate::sent::Origin;
+use crate::sent::{Origin, Symptom};
 
-const SYMPTOMS_NAMED_MAX: usize = 3;
+const CAUSES_NAMED_MAX: usize = 3;
+/// Up to this many agents are all named if the symptom kept affecting them. Otherwise only a few are.
+const AGENTS_NAMED_MAX: u64 = 10;
+const EXAMPLES_MAX: usize = 3;
+/// A verdict has little room.
+const CITED_NAMES_BYTES_MAX: usize = 36;
+/// If a bucket's edge is this far from the nearest affected request, the times of the requests are shown instead.
+const IMPRECISE: Micros = Micros::from_seconds(10);
 
 struct Description<'a> {
-    requests: &'a Requests<'a>,
-    episode: Episode,
-    /// Whether it went on until the run ended.
-    is_ongoing: bool,
+    episode: &'a Episode<'a>,
+    agents: AffectedAgents,
+    aftermath: Aftermath,
+    /// The buckets that are counted. They reach to the end of the run if the incident did.
+    periods: Vec<Buckets>,
+    causes: Vec<&'a Cause>,
 }
 
-pub(super) fn describe(requests: &Requests<'_>, episode: &Episode, all: &[Episode]) -> Incident {
-    let description = Description::new(requests, episode.clone());
-    let episode = &description.episode;
-    let sent = requests
-        .durations(&episode.periods, &|it| episode.covers(it))
-        .count();
-    let (recovery, recovered_s, aftermath) = description.recovery();
-    let (brief, symptoms) = description.symptoms(sent);
-    let sentences = [
-        Some(symptoms),
-        description.blackout(sent),
-        context::describe(requests, episode, all),
-        aftermath,
-    ];
-    let seconds = |it: &Buckets| Seconds {
-        from_s: requests.seconds(it.start),
-        until_s: requests.seconds(it.end),
-    };
+pub(super) fn describe(episode: &Episode<'_>, all: &[Episode<'_>]) -> Incident {
+    let description = Description::new(episode, all);
+    let requests = episode.course.requests;
+    let endpoint = episode.course.track.endpoint;
+    let affected = episode.count();
+    let row = description.row();
+    let brief = format!("{} {}", description.subject(), description.predicate());
+    let mut sentences = vec![sentence(&brief), format!("Agents: {}.", row.agents)];
+    sentences.extend(row.notes.iter().cloned());
+    sentences.push(format!("Afterwards: {}.", row.afterwards));
+    let periods = description.periods.iter();
     let mut incident = Incident {
-        kind: episode.symptoms[0].kind(),
+        kind: kind(episode.symptom()),
         origin: episode.origin,
-        periods: episode.periods.iter().map(seconds).collect(),
-        every_s: description.every_s(),
-        endpoints: episode.endpoints.clone(),
-        sent,
+        periods: periods.map(|it| requests.seconds(it)).collect(),
+        every_s: description.every().map(|it| it.0 / 1_000_000),
+        endpoints: vec![endpoint],
+        sent: description.sent(),
         no_response: 0,
         errors: BTreeMap::new(),
         slow: 0,
-        slow_ms: episode
-            .endpoints
-            .iter()
-            .map(|it| requests.slow_from[*it].0 / 1_000)
-            .min()
-            .unwrap_or(0),
+        slow_ms: requests.slow_from(endpoint).0 / 1_000,
         reconnects: 0,
-        recovery,
-        recovered_s,
+        recovery: description.aftermath.recovery,
+        recovered_s: description.recovered_at().map(|it| it.0 / 1_000_000),
         when: description.when(),
         brief,
-        text: Vec::from_iter(sentences.into_iter().flatten().map(sentence)).join(" "),
+        text: sentences.join(" "),
+        explains: episode.explains.clone(),
+        measured: Some(Measured {
+            symptom: episode.symptom().clone(),
+            affected,
+            first_us: episode.first(),
+            last_us: episode.last(),
+            peak: description.peak(),
+            normal: description.aftermath.normal.map(|it| requests.seconds(&it)),
+            agents: description.agents,
+        }),
+        row: Some(row),
     };
-    let batches = episode
-        .periods
-        .iter()
-        .flat_map(|it| requests.batches(it.clone()));
-    for batch in batches.filter(|it| episode.covers(it)) {
-        let counter = match batch.symptom {
-            None => continue,
-            Some(Symptom::Slow) if batch.origin != episode.origin => continue,
-            Some(Symptom::NoResponse) => &mut incident.no_response,
-            Some(Symptom::Slow) => &mut incident.slow,
-            Some(Symptom::Reconnect) => &mut incident.reconnects,
-            Some(Symptom::Error(outcome, status)) => {
-                let name = status.map_or_else(|| outcome.to_string(), |it| it.to_string());
-                incident.errors.entry(name).or_default()
-            }
-        };
-        *counter += batch.durations.count();
+    match *episode.symptom() {
+        Symptom::NoResponse => incident.no_response = affected,
+        Symptom::Error { outcome, status } => {
+            let status = status.filter(|_| outcome != Outcome::BrokenAnswer);
+            let name = status.map_or_else(|| outcome.to_string(), |it| it.to_string());
+            incident.errors.insert(name, affected);
+        }
+        Symptom::Slow { at_least } => {
+            incident.slow = affected;
+            incident.slow_ms = at_least.0 / 1_000;
+        }
+        Symptom::Reconnect => incident.reconnects = affected,
+        Symptom::Document { .. } | Symptom::FailedCheck { .. } => {}
     }
     incident
 }
 
+/// The symptom and its time, for a verdict: `HTTP 502 from 74 s to 83 s`.
+pub(super) fn citation(episode: &Episode<'_>, all: &[Episode<'_>], names_endpoint: bool) -> String {
+    let description = Description::new(episode, all);
+    let endpoint = episode.course.track.endpoint;
+    let mut text = match episode.symptom() {
+        Symptom::Slow { .. } => "slow responses".to_owned(),
+        Symptom::FailedCheck { .. } => "failures".to_owned(),
+        _ => description.what(),
+    };
+    if names_endpoint {
+        text += &format!(" for {}s", noun(endpoint));
+    }
+    let agents = &description.agents;
+    let is_few = agents.count < agents.of && agents.count <= EXAMPLES_MAX as u64;
+    let names = agents.names.join(", ");
+    if is_few && names.len() <= CITED_NAMES_BYTES_MAX {
+        text += &format!(" on {names}");
+    } else if is_few {
+        text += &format!(" on {}", pluralize(agents.count, "agent"));
+    } else if agents.are_same {
+        text += &format!(" on the same {}", pluralize(agents.count, "agent"));
+    }
+    let preposition = match episode.every {
+        Some(_) => "",
+        None if description.is_whole_run() => "in the ",
+        None => "from ",
+    };
+    let origin = match episode.origin {
+        Origin::Target => "",
+        Origin::Injected => " (injected)",
+        Origin::Generator => " (caused by the generator)",
+    };
+    format!("{text} {preposition}{}{origin}", description.when())
+}
+
+fn kind(symptom: &Symptom) -> FindingKind {
+    match symptom {
+        Symptom::NoResponse => FindingKind::NoResponse,
+        Symptom::Error { .. } => FindingKind::Errors,
+        Symptom::Slow { .. } => FindingKind::Slow,
+        Symptom::Reconnect => FindingKind::Reconnects,
+        Symptom::Document { .. } if symptom.is_stale_document() => FindingKind::StaleDocument,
+        Symptom::Document { .. } => FindingKind::WrongContent,
+        Symptom::FailedCheck { .. } => FindingKind::FailedCheck,
+    }
+}
+
 impl<'a> Description<'a> {
-    fn new(requests: &'a Requests<'a>, mut episode: Episode) -> Self {
-        let last = episode.periods[episode.periods.len() - 1].clone();
-        let rest = last.end..requests.end();
-        let later = requests.count(rest.clone(), &|it| episode.covers(it));
-        let is_recent = rest.len() <= last.len() / 10 + 1;
-        // Agents that wait for a response send nothing, and neither do those that back off afterwards.
-        let is_silent = later == 0 && episode.endpoints.iter().any(|it| is_periodic(*it));
-        let is_waiting = is_silent
-            && requests.time(rest.len())
-                <= episode.durations(requests).at(1.0) + requests.time(requests.cycle);
-        let is_ongoing = (is_recent || is_waiting) && !episode.is_absent(requests, &last, rest);
-        if is_ongoing && let Some(period) = episode.periods.last_mut() {
-            period.end = requests.end();
+    fn new(episode: &'a Episode<'a>, all: &[Episode<'_>]) -> Self {
+        let course = episode.course;
+        let agents = AffectedAgents::of(episode);
+        let mut aftermath = Aftermath::of(episode, &agents, all);
+        let mut periods = episode.buckets();
+        if let Some(last) = periods.last_mut().filter(|_| aftermath.is_ongoing) {
+            last.end = course.requests.end;
+        }
+        let causes = origin::causes(course, &episode.periods);
+        // Nothing can recover from a fault that is still active.
+        if episode.origin == Origin::Injected
+            && aftermath.recovery == Recovery::NotRecovered
+            && causes.iter().any(|it| it.is_active_at_end)
+        {
+            aftermath.recovery = Recovery::Unknown;
         }
         Self {
-            requests,
             episode,
-            is_ongoing,
+            agents,
+            aftermath,
+            periods,
+            causes,
         }
     }
 
-    fn every_s(&self) -> Option<u64> {
-        Some((self.episode.every? * self.requests.seconds(1) as f64).round() as u64)
+    fn row(&self) -> Row {
+        let affected = grouped(self.episode.count());
+        let notes = [
+            self.origin(),
+            self.repetitions(),
+            self.share_of_wide_buckets(),
+            self.peak().map(describe_peak),
+            self.server_timing(),
+            self.who(),
+            self.slowest_agents(),
+            self.return_of_agents(),
+            self.utc(),
+        ];
+        Row {
+            what: self.what(),
+            requests: if self.has_wide_buckets() {
+                affected
+            } else {
+                format!("{affected} of {}", grouped(self.sent()))
+            },
+            agents: self.agent_count(),
+            afterwards: self.afterwards(),
+            notes: notes.iter().flatten().map(|it| sentence(it)).collect(),
+        }
     }
 
-    fn at(&self, bucket: usize) -> String {
-        self.requests.time(bucket).format_elapsed()
+    fn sent(&self) -> u64 {
+        let periods = self.periods.iter();
+        periods.map(|it| sum(&self.episode.course.sent, it)).sum()
+    }
+
+    fn noun(&self) -> &'static str {
+        noun(self.episode.course.track.endpoint)
+    }
+
+    /// From the start of the first counted bucket to the end of the last.
+    fn counted(&self) -> Window {
+        let buckets = self.periods[0].start..self.periods[self.periods.len() - 1].end;
+        self.episode.course.requests.window(&buckets)
+    }
+
+    /// The whole seconds from the first affected request to the last, or to the end of the run.
+    fn exact(&self) -> Window {
+        let until = if self.aftermath.is_ongoing {
+            self.counted().until
+        } else {
+            next_second(self.episode.last())
+        };
+        Window {
+            from: Micros::from_seconds(self.episode.first().0 / 1_000_000),
+            until,
+        }
+    }
+
+    /// Whether the counted time is too long to stand for that of the incident.
+    fn has_wide_buckets(&self) -> bool {
+        let counted = self.counted();
+        let exact = self.exact();
+        let before = exact.from.since(counted.from);
+        !self.is_whole_run() && before.max(counted.until.since(exact.until)) >= IMPRECISE
+    }
+
+    fn shown(&self) -> Window {
+        if self.has_wide_buckets() {
+            self.exact()
+        } else {
+            self.counted()
+        }
+    }
+
+    /// Whether it lasted from the endpoint's first requests to the end.
+    fn is_whole_run(&self) -> bool {
+        let course = self.episode.course;
+        self.aftermath.is_ongoing
+            && is_periodic(course.track.endpoint)
+            && sum(&course.sent, &(0..self.periods[0].start)) == 0
+            && self.episode.first().since(self.counted().from) < IMPRECISE
+            && self.episode.first().0 <= course.requests.observed.window.until.0 / 10
+    }
+
+    fn every(&self) -> Option<Micros> {
+        let every = self.episode.every?;
+        Some(Micros::from_seconds((every.0 + 500_000) / 1_000_000))
     }
 
     fn when(&self) -> String {
-        let span = self.episode.span();
-        match self.every_s() {
-            Some(seconds) => format!("every {}", Micros::from_seconds(seconds)),
-            None if self.is_ongoing => format!("{} to the end", self.at(span.start)),
-            None => format!("{} to {}", self.at(span.start), self.at(span.end)),
+        match self.every() {
+            Some(every) => format!("every {}", every.format_elapsed()),
+            None if self.is_whole_run() => "whole run".to_owned(),
+            None => self.times(self.shown()),
         }
     }
 
-    fn durations(&self, symptom: Symptom) -> CompactBins {
-        let episode = &self.episode;
-        self.requests.durations(&episode.periods, &|it| {
-            episode.affects(it) && it.symptom == Some(symptom)
+    fn times(&self, window: Window) -> String {
+        let from = window.from.format_elapsed();
+        if self.aftermath.is_ongoing {
+            format!("{from} to the end")
+        } else {
+            format!("{from} to {}", window.until.format_elapsed())
+        }
+    }
+
+    fn utc(&self) -> Option<String> {
+        let observed = self.episode.course.requests.observed;
+        let started_at = observed.started_at?.unix_ms();
+        let shown = self.shown();
+        let [from, until] = [shown.from, shown.until].map(|at| {
+            let unix_ms = started_at.saturating_add_unsigned(at.0 / 1_000);
+            Timestamp::from_unix_ms(unix_ms).civil()
+        });
+        let date_and_time = "%Y-%m-%d %H:%M:%S";
+        let format = if from.date() == until.date() {
+            "%H:%M:%S"
+        } else {
+            date_and_time
+        };
+        Some(format!(
+            "{} to {} UTC",
+            from.strftime(date_and_time),
+            until.strftime(format)
+        ))
+    }
+
+    fn subject(&self) -> String {
+        let affected = self.episode.count();
+        let sent = self.sent();
+        if self.has_wide_buckets() || sent == 1 {
+            pluralize(affected, self.noun())
+        } else if affected == sent {
+            format!("all {}", pluralize(sent, self.noun()))
+        } else {
+            format!("{} of {}", grouped(affected), pluralize(sent, self.noun()))
+        }
+    }
+
+    /// The symptom as a noun.
+    fn what(&self) -> String {
+        let symptom = self.episode.symptom();
+        match symptom {
+            Symptom::NoResponse => "no response".to_owned(),
+            Symptom::Error { outcome, status } => self.error(*outcome, *status),
+            Symptom::Slow { .. } => format!("slow: {}", self.slowness()),
+            Symptom::Reconnect => "new connections".to_owned(),
+            Symptom::Document { .. } if symptom.is_stale_document() => {
+                format!("stale document: {}", self.detail())
+            }
+            Symptom::Document { .. } => format!("wrong document: {}", self.detail()),
+            Symptom::FailedCheck { name } => format!("failed check `{name}`"),
+        }
+    }
+
+    /// The symptom as a verb.
+    fn predicate(&self) -> String {
+        match self.episode.symptom() {
+            Symptom::NoResponse
+            | Symptom::Error {
+                status: Some(_), ..
+            } => format!("got {}", self.what()),
+            Symptom::Error { status: None, .. } => format!("failed with {}", self.what()),
+            Symptom::Slow { .. } => format!("took {}", self.slowness()),
+            Symptom::Reconnect => "needed a new connection".to_owned(),
+            Symptom::Document { .. } => format!("got a {}", self.what()),
+            Symptom::FailedCheck { .. } => self.what(),
+        }
+    }
+
+    fn error(&self, outcome: Outcome, status: Option<u16>) -> String {
+        let names = agents::names(self.episode.course, &self.episode.periods);
+        let error = match (status, outcome, names.details.first()) {
+            (None, ..) => format!("`{outcome}`"),
+            (Some(status), Outcome::BrokenAnswer, _) => {
+                format!("HTTP {status} with an invalid body")
+            }
+            (Some(status), _, [code]) if !code.is_empty() => format!("HTTP {status} `{code}`"),
+            (Some(status), ..) => format!("HTTP {status}"),
+        };
+        let durations = self.episode.durations();
+        if durations.at(0.1) < LONG_WAIT {
+            return error;
+        }
+        format!("{error} after {}", range(&durations))
+    }
+
+    fn slowness(&self) -> String {
+        let course = self.episode.course;
+        let endpoint = course.track.endpoint;
+        let usual = course.requests.usual[endpoint]
+            .filter(|it| it.0 < course.requests.slow_from(endpoint).0 / 2);
+        let instead = usual.map_or_else(String::new, |it| format!(" instead of {}", rounded(it)));
+        format!("{}{instead}", range(&self.episode.durations()))
+    }
+
+    /// What was wrong with the documents.
+    fn detail(&self) -> String {
+        let names = agents::names(self.episode.course, &self.episode.periods);
+        match names.details.first() {
+            [] => String::new(),
+            [only] => only.clone(),
+            [first, ..] => format!("for example, {first}"),
+        }
+    }
+
+    fn origin(&self) -> Option<String> {
+        let episode = self.episode;
+        let requests = episode.course.requests;
+        let causes = list_causes(&self.causes);
+        match episode.origin {
+            Origin::Injected => Some(format!(
+                "caused by {}",
+                causes.as_deref().unwrap_or("the scenario")
+            )),
+            Origin::Generator if matches!(episode.symptom(), Symptom::Error { .. }) => {
+                Some("the generator could not send them".to_owned())
+            }
+            Origin::Generator => {
+                let wait = episode.durations().at(1.0);
+                let periods = self.periods.iter();
+                let lateness = periods.map(|it| requests.lateness(it, wait)).max()?;
+                Some(format!(
+                    "the generator itself was up to {} late then",
+                    rounded(lateness)
+                ))
+            }
+            Origin::Target if requests.observed.has_unknown_faults => {
+                Some("a fault that was added during the run may have caused it".to_owned())
+            }
+            Origin::Target => causes.map(|it| format!("{it} can explain only a part of this time")),
+        }
+    }
+
+    fn repetitions(&self) -> Option<String> {
+        self.episode.every?;
+        let course = self.episode.course;
+        let lengths = self.episode.periods.iter().map(|period| {
+            let spells = course.spells(period);
+            spells[spells.len() - 1].last.since(spells[0].first)
+        });
+        Some(format!(
+            "{} periods of up to {}, from {}",
+            self.periods.len(),
+            next_second(lengths.max()?).format_elapsed(),
+            self.times(self.shown())
+        ))
+    }
+
+    /// The other requests are known only by bucket.
+    fn share_of_wide_buckets(&self) -> Option<String> {
+        (self.has_wide_buckets() && self.episode.every.is_none()).then(|| {
+            format!(
+                "they are among {} from {}",
+                pluralize(self.sent(), self.noun()),
+                self.times(self.counted())
+            )
         })
     }
 
-    /// The endpoint with the most affected requests.
-    fn main_endpoint(&self) -> Endpoint {
-        let episode = &self.episode;
-        let affected = |endpoint: &Endpoint| {
-            self.requests.count(episode.span(), &|it| {
-                episode.affects(it) && it.endpoint == *endpoint
-            })
+    fn peak(&self) -> Option<Peak> {
+        let [period] = &self.periods[..] else {
+            return None;
         };
-        episode
-            .endpoints
-            .iter()
-            .copied()
-            .max_by_key(affected)
-            .unwrap_or(Endpoint::Sync)
+        let course = self.episode.course;
+        let counts = |bucket: usize| Counts {
+            affected: sum(&course.affected, &(bucket..bucket + 1)),
+            normal: sum(&course.normal, &(bucket..bucket + 1)),
+        };
+        let parts: Vec<_> = period.clone().map(counts).collect();
+        // An incident fills only a part of its first and its last bucket.
+        let burst = periods::burst(&parts).filter(|it| it.start > 1 || it.end + 1 < parts.len())?;
+        let buckets = period.start + burst.start..period.start + burst.end;
+        Some(Peak {
+            period: course.requests.seconds(&buckets),
+            affected: sum(&course.affected, &buckets),
+            sent: sum(&course.sent, &buckets),
+        })
     }
 
-    /// The main symptom alone, and all of them with their details.
-    fn symptoms(&self, sent: u64) -> (String, String) {
-        let Episode {
-            symptoms,
-            endpoints,
-            periods,
-            ..
-        } = &self.episode;
-        let total = match endpoints[..] {
-            [only] => pluralize(sent, noun(only)),
-            [one, other] => format!("{} and {}s", pluralize(sent, noun(one)), noun(other)),
-            _ => pluralize(sent, "request"),
-        };
-        let subject = match self.durations(symptoms[0]).count() {
-            _ if sent == 1 => total,
-            count if count == sent => format!("all {total}"),
-            count => format!("{} of {total}", grouped(count)),
-        };
-        let mut text = format!("{subject} {}", self.predicate(symptoms[0]));
-        let mut brief = text.clone();
-        let (named, rest) = symptoms.split_at(symptoms.len().min(SYMPTOMS_NAMED_MAX));
-        for symptom in &named[1..] {
-            text += &format!(
-                "; {} {}",
-                grouped(self.durations(*symptom).count()),
-                self.predicate(*symptom)
-            );
+    fn server_timing(&self) -> Option<String> {
+        let episode = self.episode;
+        if !matches!(episode.symptom(), Symptom::Slow { .. }) || episode.origin != Origin::Target {
+            return None;
         }
-        if let more @ 1.. = rest
-            .iter()
-            .filter(|it| it.is_failure())
-            .map(|it| self.durations(*it).count())
-            .sum()
-        {
-            text += &format!("; {} failed otherwise", grouped(more));
-        }
-        if periods.len() > 1 {
-            let longest = periods
-                .iter()
-                .map(ExactSizeIterator::len)
-                .max()
-                .unwrap_or(0);
-            let start = self.episode.every.map_or_else(String::new, |_| {
-                format!(" from {} on", self.at(periods[0].start))
-            });
-            text = format!(
-                "in {} periods of up to {}{start}, {text}",
-                periods.len(),
-                self.at(longest)
-            );
-            brief += &format!(" in {} periods", periods.len());
-        }
-        if symptoms[0] == Symptom::Slow && self.episode.origin == Origin::Target {
-            text += &self.server_timing();
-        }
-        (brief, text)
-    }
-
-    fn predicate(&self, symptom: Symptom) -> String {
-        let durations = self.durations(symptom);
-        match symptom {
-            Symptom::NoResponse => "got no response".to_owned(),
-            Symptom::Reconnect => "needed a new connection".to_owned(),
-            Symptom::Error(outcome, status) => {
-                let error = match (status, outcome) {
-                    // Every 429 has that outcome, whatever its body says.
-                    (Some(status), Outcome::Problem(_)) if status != 429 => {
-                        format!("got HTTP {status} `{outcome}`")
-                    }
-                    (Some(status), _) => format!("got HTTP {status}"),
-                    (None, _) => format!("failed with `{outcome}`"),
-                };
-                if durations.at(0.1) < LONG_WAIT {
-                    return error;
-                }
-                format!("{error} after {}", range(&durations))
-            }
-            Symptom::Slow => {
-                let endpoint = self.main_endpoint();
-                let usual = self.requests.usual[endpoint]
-                    .filter(|it| it.0 < self.requests.slow_from[endpoint].0 / 2);
-                let instead =
-                    usual.map_or_else(String::new, |it| format!(" instead of {}", rounded(it)));
-                format!("took {}{instead}", range(&durations))
-            }
-        }
-    }
-
-    fn server_timing(&self) -> String {
-        let observed = self.requests.observed;
+        let requests = episode.course.requests;
         // The metrics are stored by the end of a request.
-        let wait = self.durations(Symptom::Slow).median();
-        let ends = self.episode.periods.iter().map(|period| {
-            let sent = self.requests.window(period);
+        let wait = episode.durations().median();
+        let ends = self.periods.iter().map(|period| {
+            let sent = requests.window(period);
             Window {
                 from: sent.from + wait,
                 until: sent.until + wait,
             }
         });
-        let before = self.requests.window(&(0..self.episode.span().start));
-        server_timing::growth(
-            observed.breakdown,
-            self.main_endpoint(),
-            &[before],
-            &Vec::from_iter(ends),
-        )
+        let clause = server_timing::growth(
+            requests.observed.breakdown,
+            episode.course.track.endpoint,
+            &[requests.window(&(0..self.periods[0].start))],
+            &ends.collect::<Vec<_>>(),
+        );
+        (!clause.is_empty()).then(|| format!("{}s took longer than before{clause}", self.noun()))
     }
 
-    /// The longest time in which every request failed, if that says more than the counts.
-    fn blackout(&self, sent: u64) -> Option<String> {
-        let episode = &self.episode;
-        let failures = |buckets| {
-            self.requests.count(buckets, &|it| {
-                episode.affects(it) && !it.outcome.is_success()
-            })
-        };
-        let has_success = |bucket: &usize| {
-            self.requests
-                .batches(*bucket..bucket + 1)
-                .any(|it| episode.endpoints.contains(&it.endpoint) && it.outcome.is_success())
-        };
-        let buckets = Vec::from_iter(episode.span());
-        let runs = buckets
-            .split(has_success)
-            .filter_map(|it| Some(*it.first()?..it.last()? + 1));
-        let run = runs.max_by_key(|it| failures(it.clone()))?;
-        let count = failures(run.clone());
-        if episode.every.is_some()
-            || run.len() < 3
-            || count < 10.max(failures(episode.span()) / 4)
-            || count == sent
-        {
+    fn agent_count(&self) -> String {
+        let agents = &self.agents;
+        let share = format!("{} of {}", grouped(agents.count), grouped(agents.of));
+        if agents.count == agents.of && agents.of > 1 {
+            format!("all {}", grouped(agents.of))
+        } else if agents.is_lower_bound {
+            format!("at least {share}")
+        } else if agents.are_same && agents.count > 1 {
+            format!("the same {share}")
+        } else {
+            share
+        }
+    }
+
+    /// Names the agents if they are few, and otherwise what they have in common.
+    fn who(&self) -> Option<String> {
+        let agents = &self.agents;
+        if agents.count >= agents.of {
             return None;
         }
-        Some(if run.end == self.requests.end() {
-            format!("none succeeded from {} on", self.at(run.start))
-        } else {
-            format!(
-                "none succeeded from {} to {}",
-                self.at(run.start),
-                self.at(run.end)
-            )
-        })
+        let is_repeated = self.episode.count() / REPEATS_MIN >= agents.count;
+        let is_few = !agents.is_lower_bound
+            && (agents.count <= EXAMPLES_MAX as u64
+                || is_repeated && agents.count <= AGENTS_NAMED_MAX);
+        let mut parts = Vec::new();
+        if is_few || agents.are_same {
+            parts.push(list_agents(agents));
+        }
+        if !is_few && !agents.clusters.is_empty() {
+            parts.push(in_groups("cluster", &agents.clusters));
+        }
+        let all_populations = agents::populations(self.episode.course).count();
+        if !is_few && (1..all_populations).contains(&agents.populations.len()) {
+            parts.push(in_groups("population", &agents.populations));
+        }
+        (!parts.is_empty()).then(|| format!("affected: {}", parts.join(", ")))
     }
 
-    /// What followed, when the fleet had recovered, and the sentence for both.
-    fn recovery(&self) -> (Recovery, Option<u64>, Option<String>) {
-        let Self {
-            requests, episode, ..
-        } = self;
-        let span = episode.span();
-        let last = &episode.periods[episode.periods.len() - 1];
-        if self.is_ongoing && last.len() >= 2 * requests.cycle {
-            return (
-                Recovery::NotRecovered,
-                None,
-                Some("did not recover".to_owned()),
-            );
-        }
-        if self.is_ongoing {
-            return (
-                Recovery::Unknown,
-                None,
-                Some("the run ended during it".to_owned()),
-            );
-        }
-        let sent = requests.observed.sent;
-        let stops_syncs = episode.symptoms.iter().any(|it| it.is_failure())
-            && episode
-                .endpoints
-                .iter()
-                .any(|it| is_periodic(*it) || *it == Endpoint::Enroll);
-        let synced = match self.main_endpoint() {
-            Endpoint::CheckIn => "checked in again",
-            Endpoint::Enroll => "synced",
-            _ => "synced again",
+    fn slowest_agents(&self) -> Option<String> {
+        let slowest = self.episode.slowest.as_deref()?;
+        let Symptom::Slow { at_least } = slowest.symptom() else {
+            return None;
         };
-        if stops_syncs && let agents @ 1.. = sent.never_synced_again(span.clone()) {
-            let is_everyone = agents >= requests.observed.agents;
-            let recovery = if is_everyone {
-                Recovery::NotRecovered
-            } else {
-                Recovery::Partial
-            };
-            return (
-                recovery,
-                None,
-                Some(format!(
-                    "{} had not {synced} by the end",
-                    pluralize(agents, "agent")
-                )),
-            );
-        }
-        if stops_syncs && let Some(at) = sent.synced_again_by(span.clone()) {
-            let second = at.0.div_ceil(1_000_000);
-            let time = Micros::from_seconds(second).format_elapsed();
-            return (
-                Recovery::Recovered,
-                Some(second),
-                Some(format!("every affected agent had {synced} by {time}")),
-            );
-        }
-        let count = |end, is_normal| {
-            requests.count(span.end..end, &|it| {
-                episode.endpoints.contains(&it.endpoint)
-                    && it
-                        .symptom
-                        .is_none_or(|symptom| symptom == Symptom::Reconnect)
-                        == is_normal
-            })
-        };
-        let next = (span.end..requests.len())
-            .find(|end| count(*end, true) >= 20)
-            .unwrap_or(requests.len());
-        if count(next, true) + count(next, false) == 0 {
-            return (
-                Recovery::Unknown,
-                None,
-                Some("none was sent later".to_owned()),
-            );
-        }
-        if count(next, true) < 19 * count(next, false)
-            || !episode.is_absent(requests, last, span.end..requests.len())
-        {
-            return (Recovery::Unknown, None, None);
-        }
-        let text = episode
-            .every
-            .is_none()
-            .then(|| "the next ones were normal".to_owned());
-        // Nothing records when each agent has repeated a failed upload or download.
-        let has_failures = episode.symptoms.iter().any(|it| it.is_failure());
-        (
-            Recovery::Recovered,
-            (!has_failures).then(|| requests.seconds(span.end)),
-            text,
-        )
+        let agents = AffectedAgents::of(slowest);
+        Some(format!(
+            "the {} that took at least {at_least} came from only {}: {}",
+            grouped(slowest.count()),
+            pluralize(agents.count, "agent"),
+            list_agents(&agents)
+        ))
     }
+
+    fn recovered_at(&self) -> Option<Micros> {
+        let at = if self.episode.symptom().is_failure() {
+            next_second(self.agents.recovered_by_us.since(Micros(1)))
+        } else {
+            self.counted().until
+        };
+        (self.aftermath.recovery == Recovery::Recovered).then_some(at)
+    }
+
+    fn return_of_agents(&self) -> Option<String> {
+        if !self.episode.symptom().is_failure() || self.aftermath.is_ongoing {
+            return None;
+        }
+        let noun = self.noun();
+        if self.agents.unrecovered == 0 {
+            let by = next_second(self.agents.recovered_by_us.since(Micros(1)));
+            return Some(format!(
+                "each affected agent had a successful {noun} by {}",
+                by.format_elapsed()
+            ));
+        }
+        let course = self.episode.course;
+        let has_recurred = self.episode.last_period().end < course.track.spells.len();
+        Some(format!(
+            "{} had no successful {noun} before {}the run ended",
+            pluralize(self.agents.unrecovered, "affected agent"),
+            if has_recurred { "it recurred or " } else { "" }
+        ))
+    }
+
+    fn afterwards(&self) -> String {
+        let requests = self.episode.course.requests;
+        let is_active = self.episode.origin == Origin::Injected
+            && self.causes.iter().any(|it| it.is_active_at_end);
+        let from = self.counted().until.format_elapsed();
+        match (self.aftermath.recovery, &self.aftermath.normal) {
+            (Recovery::Recovered, None) => "recovered, but other incidents went on".to_owned(),
+            (Recovery::Recovered, Some(normal)) if normal.end == requests.end => {
+                format!("normal from {from}")
+            }
+            (Recovery::Recovered, Some(normal)) => {
+                let until = requests.time(normal.end).format_elapsed();
+                format!("normal from {from} to {until}")
+            }
+            (Recovery::NotRecovered, _) => "did not recover".to_owned(),
+            (Recovery::Unknown | Recovery::Partial, _) if is_active => {
+                "the fault was still active".to_owned()
+            }
+            (Recovery::Unknown | Recovery::Partial, _) => "the run cannot tell".to_owned(),
+        }
+    }
+}
+
+fn describe_peak(peak: Peak) -> String {
+    format!(
+        "worst from {} to {}: {} of {}",
+        Micros::from_seconds(peak.period.from_s).format_elapsed(),
+        Micros::from_seconds(peak.period.until_s).format_elapsed(),
+        grouped(peak.affected),
+        grouped(peak.sent)
+    )
+}
+
+fn list_agents(agents: &AffectedAgents) -> String {
+    if agents.count <= AGENTS_NAMED_MAX {
+        return agents.names.join(", ");
+    }
+    let examples = &agents.names[..EXAMPLES_MAX.min(agents.names.len())];
+    let more = grouped(agents.count - examples.len() as u64);
+    format!("{} and {more} more", examples.join(", "))
+}
+
+/// Such as ``only in populations `a`, `b` ``.
+fn in_groups(noun: &str, names: &[String]) -> String {
+    let plural = if names.len() == 1 { "" } else { "s" };
+    format!("only in {noun}{plural} `{}`", names.join("`, `"))
+}
+
+fn list_causes(causes: &[&Cause]) -> Option<String> {
+    let name = |cause: &&Cause| {
+        if cause.is_rule {
+            format!("fault {}", cause.name)
+        } else {
+            format!("the scenario's {}", cause.name)
+        }
+    };
+    let distinct: BTreeSet<_> = causes.iter().map(name).collect();
+    let mut names: Vec<_> = distinct.into_iter().collect();
+    if names.len() > CAUSES_NAMED_MAX {
+        let more = names.split_off(CAUSES_NAMED_MAX - 1).len();
+        names.push(format!("{more} others"));
+    }
+    let last = names.pop()?;
+    Some(if names.is_empty() {
+        last
+    } else {
+        format!("{} or {last}", names.join(", "))
+    })
+}
+
+/// The first whole second after `at`.
+fn next_second(at: Micros) -> Micros {
+    Micros::from_seconds(at.0 / 1_000_000 + 1)
 }
 
 /// From the shortest to the longest duration.
@@ -399,14 +634,15 @@ fn range(durations: &CompactBins) -> String {
 }
 
 /// Two significant digits, because durations are stored to 6 %.
-pub(super) fn rounded(time: Micros) -> Micros {
+fn rounded(time: Micros) -> Micros {
     let unit = 10_u64.pow(time.0.max(10).ilog10() - 1);
     Micros((time.0 + unit / 2) / unit * unit)
 }
 
-fn sentence(mut text: String) -> String {
-    if let Some(first) = text.get_mut(..1) {
+fn sentence(text: &str) -> String {
+    let mut sentence = format!("{text}.");
+    if let Some(first) = sentence.get_mut(..1) {
         first.make_ascii_uppercase();
     }
-    text + "."
+    sentence
 }

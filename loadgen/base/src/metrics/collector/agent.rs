@@ -73,6 +73,10 @@ pub(super) struct AgentState {
     pub(super) last_call: Option<(Endpoint, Outcome)>,
     /// When it sent its first and its latest failed request since its last sync.
     pub(super) failing: Option<[Micros; 2]>,
+    /// Whether the response to its latest request announced that the target would close the connection.
+    pub(super) is_close_announced: bool,
+    /// The same for the request before that.
+    pub(super) was_close_announced: bool,
     /// Whether the agent requested the manifest of an unpublished release.
     pub(super) missed_manifest: bool,
     pub(super) violations: AgentViolations,

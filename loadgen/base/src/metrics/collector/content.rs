@@ -56,6 +56,11 @@ impl MetricsCollector {
         if new.is_none() {
             self.content.search(index);
         }
+        // A document is checked only once, but is as wrong each time that it is sent.
+        let has_document = matches!(body, ResponseBody::Sync(sync) if sync.desired.is_some());
+        if has_document && !new.is_some_and(NewContent::has_document) {
+            self.record_document_defect(index);
+        }
         new
     }
 
@@ -78,7 +83,11 @@ impl MetricsCollector {
             self.record_unopenable_secret(index, field);
         }
         self.content.now = self.agents[index].request_ended;
+        let has_document = decrypted.has_document();
         self.check_latest(index, |it| it.check(index, decrypted));
+        if has_document {
+            self.record_document_defect(index);
+        }
     }
 
     /// Records that the portal has confirmed the revocation of these agents, which may belong to other collectors.

@@ -239,8 +239,11 @@ impl MetricsCollector {
                 };
                 let previous = self.operations.insert(operation.clone(), ended);
                 let running = previous.filter(|it| it.end == OperationEnd::Unfinished);
-                self.sent
-                    .record_operation(kind.into(), running.map_or(at, |it| it.since), at);
+                self.sent.requests_mut().record_operation(
+                    kind.into(),
+                    running.map_or(at, |it| it.since),
+                    at,
+                );
                 self.set_operating(index, *state == OperationState::Running);
             }
             _ => {}

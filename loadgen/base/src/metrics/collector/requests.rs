@@ -19,7 +19,9 @@ impl MetricsCollector {
     /// Records the start of a request.
     pub fn started(&mut self, index: usize, endpoint: Endpoint, at: Micros) {
         self.list_error(index, None, None, None);
-        self.agents[index].interference = Interference::default();
+        let agent = &mut self.agents[index];
+        agent.interference = Interference::default();
+        agent.was_close_announced = std::mem::take(&mut agent.is_close_announced);
         self.set_in_flight(index, false);
         self.agents[index].request_started = at;
         self.recorder.started(endpoint, at);
@@ -217,9 +219,10 @@ impl MetricsCollector {
         else {
             return;
         };
-        super::sent::record_failure(&mut self.sent, agent, status);
         let injected = agent.interference.caused(outcome);
         let code = code.map(|text| self.redact_start(index, text, CODE_BYTES_MAX));
+        let agent = &self.agents[index];
+        super::sent::record_failure(&mut self.sent, index, agent, status, code.as_deref());
         let example = example.map(|text| self.redact_secrets(index, text));
         self.remember_error(index, status, code.as_deref(), example.as_deref(), release);
         self.fleet.responses.error(

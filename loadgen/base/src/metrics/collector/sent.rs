@@ -2,7 +2,10 @@
 
 use protocol::endpoint::Endpoint;
 use record::fleet::OperationEnd;
-use record::internal::{Ending, Origin, SentRequests, Waiting};
+use record::internal::{
+    Ending, Occurrence, Origin, Sender, SentRecorder, SentRequests, Symptom, Waiting,
+    WrongResponses,
+};
 use record::{Micros, Outcome, Sample};
 
 use super::MetricsCollector;
@@ -28,6 +31,7 @@ impl MetricsCollector {
             && let Some([first, last]) = agent.failing.take()
         {
             self.sent
+                .requests_mut()
                 .record_failing_agent(first, last, Some(call.ended));
         }
         let mut duration = call.ended.since(call.started);
@@ -51,9 +55,64 @@ impl MetricsCollector {
             reconnected: call.connect.is_some()
                 && call.outcome.is_success()
                 && agent.connected
+                && !agent.was_close_announced
                 && agent.last_call.is_some_and(|(_, it)| it.is_success()),
         };
-        self.sent.record(ending, call.started, duration);
+        let name = || agent.name();
+        let sender = Sender { index, name: &name };
+        self.sent
+            .record(sender, ending, None, call.started, duration);
+    }
+
+    /// Records that the response to the request in flight has `Connection: close`.
+    pub(crate) fn record_announced_close(&mut self, index: usize) {
+        self.agents[index].is_close_announced = true;
+    }
+
+    /// Records that the response to the request in flight failed one of the scenario's own checks.
+    pub(crate) fn record_failed_check(&mut self, index: usize, endpoint: Endpoint, name: &str) {
+        let name = name.to_owned();
+        self.record_content_symptom(index, endpoint, Symptom::FailedCheck { name }, "");
+    }
+
+    /// Records the agent's latest sync as wrong, if the document that it has just received is.
+    pub(super) fn record_document_defect(&mut self, index: usize) {
+        if let Some(defect) = self.content.document_defect(index) {
+            let symptom = Symptom::Document { kind: defect.kind };
+            let detail = defect.detail.clone();
+            self.record_content_symptom(index, Endpoint::Sync, symptom, &detail);
+        }
+    }
+
+    fn record_content_symptom(
+        &mut self,
+        index: usize,
+        endpoint: Endpoint,
+        symptom: Symptom,
+        detail: &str,
+    ) {
+        let agent = &self.agents[index];
+        let occurrence = Occurrence {
+            endpoint,
+            origin: Origin::Target,
+            symptom,
+            detail,
+            sent_at: agent.request_started,
+        };
+        let name = || agent.name();
+        self.sent
+            .record_symptom(Sender { index, name: &name }, occurrence);
+    }
+
+    /// Sets the population of the agent that was registered last.
+    #[doc(hidden)]
+    pub fn set_population(&mut self, index: usize, name: &str) {
+        self.sent.set_population(index, name);
+    }
+
+    #[doc(hidden)]
+    pub fn wrong_responses(&self) -> WrongResponses {
+        self.sent.wrong_responses()
     }
 
     #[doc(hidden)]
@@ -65,13 +124,13 @@ impl MetricsCollector {
     #[doc(hidden)]
     pub fn sent_requests(&self, end: Micros) -> SentRequests {
         let mut sent = self.sent.clone();
-        for agent in &self.agents {
-            sent.register(agent.interval);
+        for (index, agent) in self.agents.iter().enumerate() {
+            sent.requests_mut().register(agent.interval);
             if agent.unlisted_error {
-                record_failure(&mut sent, agent, None);
+                record_failure(&mut sent, index, agent, None, None);
             }
             if let Some([first, last]) = agent.failing {
-                sent.record_failing_agent(first, last, None);
+                sent.requests_mut().record_failing_agent(first, last, None);
             }
         }
         for operation in self
@@ -79,14 +138,21 @@ impl MetricsCollector {
             .values()
             .filter(|it| it.end == OperationEnd::Unfinished)
         {
-            sent.record_operation((&operation.kind).into(), operation.since, end);
+            sent.requests_mut()
+                .record_operation((&operation.kind).into(), operation.since, end);
         }
-        sent
+        sent.finish()
     }
 }
 
 /// Records the agent's latest request, which failed.
-pub(super) fn record_failure(sent: &mut SentRequests, agent: &AgentState, status: Option<u16>) {
+pub(super) fn record_failure(
+    sent: &mut SentRecorder,
+    index: usize,
+    agent: &AgentState,
+    status: Option<u16>,
+    code: Option<&str>,
+) {
     let Some((endpoint, outcome)) = agent.last_call else {
         return;
     };
@@ -102,5 +168,13 @@ pub(super) fn record_failure(sent: &mut SentRequests, agent: &AgentState, status
         origin,
         reconnected: false,
     };
-    sent.record(ending, agent.request_started, agent.request_duration());
+    let name = || agent.name();
+    let sender = Sender { index, name: &name };
+    sent.record(
+        sender,
+        ending,
+        code,
+        agent.request_started,
+        agent.request_duration(),
+    );
 }

@@ -1,0 +1,122 @@
+//! The incidents as a table for the terminal.
+
+use agent_drive::secrets::scrub;
+use record::internal::{Details, INCIDENTS_SHOWN, Incident, pluralize};
+use record::summary::compact::WIDTH;
+
+use super::{INDENT, wrap};
+use crate::output::one_line;
+
+const COLUMNS: usize = 6;
+const HEADINGS: [&str; COLUMNS] = [
+    "when",
+    "endpoint",
+    "what happened",
+    "requests",
+    "agents",
+    "afterwards",
+];
+/// How readily each column is wrapped. Words suffer less from that than times and counts.
+const WRAP_WEIGHTS: [usize; COLUMNS] = [2, 1, 3, 1, 3, 4];
+const GAP: &str = "  ";
+const NOTE_INDENT: &str = "    ";
+/// The widest column of times beside the paragraphs of 0.5.0.
+const TIMES_WIDTH_MAX: usize = 40;
+
+type Cells = [String; COLUMNS];
+
+pub(super) fn lines(details: &Details) -> Vec<String> {
+    // Those that explain a failed expectation come first.
+    let all = &details.incidents;
+    let explaining = all.iter().filter(|it| !it.explains.is_empty()).count();
+    let shown = &all[..all.len().min(INCIDENTS_SHOWN.max(explaining))];
+    let mut lines = table(shown).unwrap_or_else(|| paragraphs(shown));
+    let stored = (all.len() - shown.len()) as u64;
+    if stored > 0 {
+        let more = pluralize(stored, "more incident");
+        lines.push(format!("{INDENT}and {more} in the report"));
+    }
+    if details.omitted_incidents > 0 {
+        let more = pluralize(details.omitted_incidents, "smaller incident");
+        lines.push(format!("{INDENT}and {more}, only counted"));
+    }
+    lines
+}
+
+/// A credential with a space could not be found after wrapping.
+fn printable(text: &str) -> String {
+    one_line(&scrub(text))
+}
+
+/// `None` for the incidents of 0.5.0, which have no columns.
+fn table(incidents: &[Incident]) -> Option<Vec<String>> {
+    let mut rows = vec![(HEADINGS.map(str::to_owned), String::new())];
+    for incident in incidents {
+        let row = incident.row.as_ref()?;
+        let cells = [
+            incident.when.as_str(),
+            incident.endpoints.first()?.label(),
+            &row.what,
+            &row.requests,
+            &row.agents,
+            &row.afterwards,
+        ];
+        rows.push((cells.map(printable), printable(&row.notes.join(" "))));
+    }
+    let widths = widths(&rows.iter().map(|(cells, _)| cells).collect::<Vec<_>>());
+    let mut lines = Vec::new();
+    for (cells, notes) in &rows {
+        lines.extend(row_lines(cells, widths));
+        let notes = wrap(notes, WIDTH - NOTE_INDENT.len(), "");
+        lines.extend(notes.iter().map(|it| format!("{NOTE_INDENT}{it}")));
+    }
+    Some(lines)
+}
+
+/// Narrows the widest columns until the table fits, but breaks no word.
+fn widths(rows: &[&Cells]) -> [usize; COLUMNS] {
+    let width_within = |column: usize, limit: usize| {
+        let lines = rows.iter().flat_map(|it| wrap(&it[column], limit, ""));
+        lines.map(|it| it.chars().count()).max().unwrap_or(0)
+    };
+    let mut widths: [usize; COLUMNS] = std::array::from_fn(|it| width_within(it, WIDTH));
+    let narrowest: [usize; COLUMNS] = std::array::from_fn(|it| width_within(it, 0));
+    let room = WIDTH - INDENT.len() - (COLUMNS - 1) * GAP.len();
+    while widths.iter().sum::<usize>() > room {
+        let wrappable = (0..COLUMNS).filter(|it| widths[*it] > narrowest[*it]);
+        let Some(widest) = wrappable.max_by_key(|it| widths[*it] * WRAP_WEIGHTS[*it]) else {
+            break;
+        };
+        widths[widest] = width_within(widest, widths[widest] - 1);
+    }
+    widths
+}
+
+fn row_lines(cells: &Cells, widths: [usize; COLUMNS]) -> Vec<String> {
+    let wrapped: [_; COLUMNS] = std::array::from_fn(|it| wrap(&cells[it], widths[it], ""));
+    let height = wrapped.iter().map(Vec::len).max().unwrap_or(0);
+    let line = |number: usize| {
+        let parts = wrapped
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{:width$}", cell.get(number).map_or("", String::as_str)));
+        let line = parts.collect::<Vec<_>>().join(GAP);
+        format!("{INDENT}{}", line.trim_end())
+    };
+    (0..height).map(line).collect()
+}
+
+fn paragraphs(incidents: &[Incident]) -> Vec<String> {
+    let times = incidents.iter().map(|it| it.when.chars().count());
+    let column = times.max().unwrap_or(0).min(TIMES_WIDTH_MAX);
+    let mut lines = Vec::new();
+    for incident in incidents {
+        let mut when = printable(&incident.when);
+        let width = WIDTH - INDENT.len() - column - GAP.len();
+        for line in wrap(&printable(&incident.text), width, "") {
+            let when = std::mem::take(&mut when);
+            lines.push(format!("{INDENT}{when:column$}{GAP}{line}"));
+        }
+    }
+    lines
+}

@@ -1,0 +1,117 @@
+//! Decides whether the fleet recovered from an incident. Either claim needs requests that show it.
+
+use super::Recovery;
+use super::agents::AffectedAgents;
+use super::episodes::Episode;
+use super::periods::{CHANCE_MAX, Counts};
+use super::requests::{Buckets, sum};
+use crate::micros::Micros;
+
+/// The fewest requests that show a recovery, or its absence.
+const REQUESTS_MIN: u64 = 5;
+/// The fewest agents whose last request shows that the symptom went on, unless it affected fewer.
+const AGENTS_MIN: u64 = 3;
+/// An incident goes on if the last request of the run is within this many of the mean distances between its affected ones.
+const DISTANCES_MAX: u64 = 4;
+/// From this share of affected requests on, a single normal one may be the end of an incident.
+const TOTAL_SHARE: f64 = 0.9;
+
+pub(super) struct Aftermath {
+    pub(super) recovery: Recovery,
+    /// Whether the symptom still occurred when the run ended.
+    pub(super) is_ongoing: bool,
+    /// After a recovery, the time until the endpoint's next incident, unless one was already under way.
+    pub(super) normal: Option<Buckets>,
+}
+
+impl Aftermath {
+    pub(super) fn of(episode: &Episode<'_>, agents: &AffectedAgents, all: &[Episode<'_>]) -> Self {
+        let course = episode.course;
+        let last = course.buckets(episode.last_period());
+        let neighbours = || {
+            let same = all.iter();
+            same.filter(|it| it.course.track.endpoint == course.track.endpoint)
+        };
+        let recurrence = neighbours()
+            .filter(|it| it.symptom().is_like(episode.symptom()))
+            .flat_map(Episode::buckets)
+            .filter(|it| it.end > last.end)
+            .map(|it| it.start.max(last.end))
+            .min();
+        let after = last.end..recurrence.unwrap_or(course.requests.end);
+        let during = Counts {
+            affected: sum(&course.affected, &last),
+            normal: sum(&course.normal, &last),
+        };
+        let later = sum(&course.normal, &after);
+        let is_absent = later >= REQUESTS_MIN
+            && during.chance_of_gap(later) < CHANCE_MAX
+            && has_missed_repetition(episode, &after);
+        // An agent that was slow once need not be heard again, but one that failed may have given up.
+        let awaits_agents =
+            agents.unrecovered > 0 && (episode.symptom().is_failure() || agents.are_same);
+        if is_absent && !awaits_agents {
+            let others = neighbours().flat_map(Episode::buckets);
+            let next = others.filter(|it| it.end > last.end).map(|it| it.start);
+            let normal = last.end..next.min().unwrap_or(course.requests.end);
+            return Self {
+                recovery: Recovery::Recovered,
+                is_ongoing: false,
+                normal: (sum(&course.normal, &normal) >= REQUESTS_MIN).then_some(normal),
+            };
+        }
+        let is_ongoing = recurrence.is_none()
+            && episode.every.is_none()
+            && reaches_end(episode, agents, during, later);
+        // A request that hangs shows the symptom for as long as it waits.
+        let seen_until = episode.last() + episode.durations().median();
+        let run_end = course.requests.observed.window.until;
+        let length = seen_until.min(run_end).since(episode.first());
+        let is_shown = is_ongoing
+            && during.affected >= REQUESTS_MIN
+            && agents.unrecovered >= AGENTS_MIN.min(agents.count)
+            && length.0 / 2 >= course.requests.interval.0;
+        Self {
+            recovery: if is_shown {
+                Recovery::NotRecovered
+            } else {
+                Recovery::Unknown
+            },
+            is_ongoing,
+            normal: None,
+        }
+    }
+}
+
+/// Whether a regular incident would have come again in this time. True for any other.
+fn has_missed_repetition(episode: &Episode<'_>, after: &Buckets) -> bool {
+    episode.every.is_none_or(|every| {
+        let requests = episode.course.requests;
+        let until = requests.time(after.end).min(requests.observed.window.until);
+        until.since(episode.last()).0 > every.0 + every.0 / 4
+    })
+}
+
+/// Whether nothing suggests that the symptom had ended before the run did. `later` counts the normal requests in later buckets.
+fn reaches_end(episode: &Episode<'_>, agents: &AffectedAgents, during: Counts, later: u64) -> bool {
+    let course = episode.course;
+    let requests = course.requests;
+    let last = episode.last();
+    let length = last.since(episode.first());
+    let rest = requests.observed.window.until.since(last);
+    // Agents that wait for a response send nothing, and neither do those that back off.
+    let pause = Micros(length.0 / 4).max(episode.durations().at(1.0) + requests.interval);
+    if rest > pause {
+        return false;
+    }
+    if agents.unrecovered >= agents.count && (agents.are_same || later == 0) {
+        return true;
+    }
+    if during.share() >= TOTAL_SHARE && agents.recovered_by_us > last {
+        return false;
+    }
+    let distance = length.0 / during.affected.max(1);
+    let last_sent = requests.observed.sent.last_sent(course.track.endpoint);
+    last_sent.since(last).0 / DISTANCES_MAX <= distance
+        && during.chance_of_gap(later) >= 10.0 * CHANCE_MAX
+}

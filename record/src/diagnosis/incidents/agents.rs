@@ -1,0 +1,125 @@
+//! Says which agents an incident affected.
+
+use protocol::endpoint::Endpoint;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::course::{Course, Period};
+use super::episodes::Episode;
+use super::requests::is_periodic;
+use crate::micros::Micros;
+use crate::result::{PopulationPart, Protocol};
+use crate::sent::{Spell, SpellNames};
+
+/// The same agents are affected each time if they have this many affected requests on average, and if chance would have spread those
+/// over this many times as many agents.
+pub(super) const REPEATS_MIN: u64 = 3;
+const CONCENTRATION_MIN: f64 = 1.4;
+
+/// The agents that sent the affected requests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AffectedAgents {
+    pub count: u64,
+    /// Whether there may have been more. That is possible only if other incidents with the same symptom lie between its periods.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub is_lower_bound: bool,
+    /// The agents of the run that use this endpoint's protocol.
+    pub of: u64,
+    /// Whether the symptom kept affecting the same agents, and spared the others.
+    pub are_same: bool,
+    /// Up to 11 of them.
+    pub names: Vec<String>,
+    /// Their clusters, if there are at most three.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clusters: Vec<String>,
+    /// Their populations, if there are at most eight.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub populations: Vec<String>,
+    /// Those that had no normal request to the endpoint after the incident, until the run ended or the symptom affected them again.
+    pub unrecovered: u64,
+    /// When the last of the others had finished one, in microseconds.
+    pub recovered_by_us: Micros,
+}
+
+impl AffectedAgents {
+    pub(super) fn of(episode: &Episode<'_>) -> Self {
+        let course = episode.course;
+        let names = names(course, &episode.periods);
+        let fleet = populations(course).map(PopulationPart::agent_count).sum();
+        let (least, most) = match names.agents.all() {
+            Some(all) => (all.len() as u64, all.len() as u64),
+            None => bounds(episode, names.agents.first().len() as u64),
+        };
+        let is_lower_bound = least < most.min(fleet);
+        let last = episode.last_period();
+        let later = last.end..course.track.spells.len();
+        let never = spells(course, &episode.periods).map(|it| it.unrecovered);
+        let carried_over = episode.periods.iter();
+        let carried_over = carried_over.map(|it| course.carried_over(it, &later));
+        let recoveries = spells(course, &episode.periods).map(|it| it.recovered_by);
+        Self {
+            count: least,
+            is_lower_bound,
+            of: fleet,
+            are_same: !is_lower_bound && are_same(episode, least, fleet),
+            names: names.agents.first().to_vec(),
+            clusters: names.clusters.all().unwrap_or_default().to_vec(),
+            populations: names.populations.all().unwrap_or_default().to_vec(),
+            unrecovered: never.chain(carried_over).fold(0, u64::saturating_add),
+            recovered_by_us: recoveries.max().unwrap_or_default(),
+        }
+    }
+}
+
+/// The populations that use the endpoint of this course.
+pub(super) fn populations<'a>(course: &Course<'a>) -> impl Iterator<Item = &'a PopulationPart> {
+    let protocol = if course.track.endpoint == Endpoint::CheckIn {
+        Protocol::CheckIn
+    } else {
+        Protocol::Pbx
+    };
+    let all = course.requests.observed.populations.iter();
+    all.filter(move |it| it.protocol == protocol)
+}
+
+pub(super) fn names(course: &Course<'_>, periods: &[Period]) -> SpellNames {
+    let mut names = SpellNames::default();
+    for spell in spells(course, periods) {
+        names.add(&spell.names);
+    }
+    names
+}
+
+fn spells<'a>(course: &Course<'a>, periods: &[Period]) -> impl Iterator<Item = &'a Spell> {
+    periods.iter().flat_map(|it| course.spells(it))
+}
+
+/// The least and the greatest possible number of different agents. They are equal unless other spells lie between the periods.
+fn bounds(episode: &Episode<'_>, named: u64) -> (u64, u64) {
+    let course = episode.course;
+    let most = course.agents(&(episode.periods[0].start..episode.last_period().end));
+    let between = episode.periods.windows(2).map(|it| it[0].end..it[1].start);
+    let others: u64 = between
+        .filter(|it| !it.is_empty())
+        .map(|it| course.agents(&it))
+        .sum();
+    let each = episode.periods.iter().map(|it| course.agents(it));
+    (
+        each.fold(most.saturating_sub(others).max(named), u64::max),
+        most,
+    )
+}
+
+fn are_same(episode: &Episode<'_>, agents: u64, fleet: u64) -> bool {
+    let affected = episode.count();
+    let sent = episode.sent();
+    let course = episode.course;
+    // Otherwise the other agents may merely have sent nothing.
+    let have_all_sent = is_periodic(course.track.endpoint)
+        && episode.last().since(episode.first()).0 / 2 >= course.requests.interval.0;
+    if !have_all_sent || affected / REPEATS_MIN < agents || affected >= sent {
+        return false;
+    }
+    let spared = (1.0 - affected as f64 / sent as f64).powf(sent as f64 / fleet as f64);
+    agents as f64 * CONCENTRATION_MIN <= fleet as f64 * (1.0 - spared)
+}

@@ -1,0 +1,117 @@
+//! The requests with and without one symptom, over the whole run.
+
+use std::ops::Range;
+
+use super::requests::{Buckets, Requests, sum};
+use crate::latencies::CompactBins;
+use crate::outcome::Outcome;
+use crate::sent::{ABORTED_WAIT_MIN, Ending, Origin, Spell, Symptom, Track};
+
+/// Consecutive spells of a track, by their indexes. It is never empty.
+pub(super) type Period = Range<usize>;
+
+/// Each column has a count for every bucket.
+pub(super) struct Course<'a> {
+    pub(super) requests: &'a Requests<'a>,
+    pub(super) track: &'a Track,
+    pub(super) affected: Vec<u64>,
+    /// The successes without the symptom. A request that failed in another way does not show that the symptom had ended.
+    pub(super) normal: Vec<u64>,
+    pub(super) sent: Vec<u64>,
+}
+
+impl<'a> Course<'a> {
+    pub(super) fn new(requests: &'a Requests<'a>, track: &'a Track) -> Self {
+        let affected = track.by_bucket(requests.len);
+        let is_success = |it: Ending| it.endpoint == track.endpoint && it.outcome.is_success();
+        let successes = || requests.by_bucket(&is_success, &CompactBins::count);
+        let normal = match track.symptom {
+            Symptom::NoResponse | Symptom::Error { .. } => successes(),
+            Symptom::Slow { at_least } => {
+                requests.by_bucket(&is_success, &|it| it.count() - it.count_from(at_least))
+            }
+            Symptom::Reconnect | Symptom::Document { .. } | Symptom::FailedCheck { .. } => {
+                let pairs = successes().into_iter().zip(&affected);
+                pairs.map(|(all, it)| all.saturating_sub(*it)).collect()
+            }
+        };
+        // The target cannot have had a symptom in a request that a fault kept from it.
+        let is_counted = |it: Ending| {
+            it.endpoint == track.endpoint
+                && (track.origin == Origin::Injected
+                    || it.origin != Origin::Injected
+                    || it.outcome.is_success()
+                    || matches!(track.symptom, Symptom::FailedCheck { .. }))
+        };
+        Self {
+            requests,
+            track,
+            affected,
+            normal,
+            sent: requests.by_bucket(&is_counted, &CompactBins::count),
+        }
+    }
+
+    pub(super) fn spells(&self, period: &Period) -> &'a [Spell] {
+        &self.track.spells[period.clone()]
+    }
+
+    pub(super) fn buckets(&self, period: &Period) -> Buckets {
+        let spells = &self.track.spells;
+        spells[period.start].start..spells[period.end - 1].buckets().end
+    }
+
+    pub(super) fn count(&self, period: &Period) -> u64 {
+        sum(&self.affected, &self.buckets(period))
+    }
+
+    /// The durations of the affected requests. Empty for a symptom of the content.
+    pub(super) fn durations(&self, buckets: &Buckets) -> CompactBins {
+        let track = self.track;
+        let of = |selects: &dyn Fn(Ending) -> bool| {
+            self.requests.durations(buckets, &|it| {
+                it.endpoint == track.endpoint && it.origin == track.origin && selects(it)
+            })
+        };
+        match track.symptom {
+            Symptom::NoResponse => {
+                let aborted = of(&|it| it.outcome == Outcome::Aborted);
+                let [_, mut all] = aborted.split_at(ABORTED_WAIT_MIN);
+                all.add_all(&of(&|it| {
+                    it.has_no_response() && it.outcome != Outcome::Aborted
+                }));
+                all
+            }
+            Symptom::Error { outcome, status } => {
+                of(&|it| it.outcome == outcome && it.status == status)
+            }
+            Symptom::Slow { at_least } => {
+                let [_, slow] = of(&|it| it.outcome.is_success()).split_at(at_least);
+                slow
+            }
+            Symptom::Reconnect => of(&|it| it.reconnected),
+            Symptom::Document { .. } | Symptom::FailedCheck { .. } => CompactBins::default(),
+        }
+    }
+
+    /// The agents of `earlier` whose next request with the symptom is in `later`, without a normal one in between.
+    pub(super) fn carried_over(&self, earlier: &Period, later: &Period) -> u64 {
+        let buckets = self.buckets(earlier);
+        let repeats = self.spells(later).iter().flat_map(|it| &it.repeats);
+        repeats
+            .filter(|it| buckets.contains(&it.from))
+            .map(|it| it.unrecovered)
+            .fold(0, u64::saturating_add)
+    }
+
+    /// The number of different agents in a period.
+    pub(super) fn agents(&self, period: &Period) -> u64 {
+        let start = self.buckets(period).start;
+        let new_agents = |spell: &Spell| {
+            let known = spell.repeats.iter().filter(|it| it.from >= start);
+            known.fold(spell.agents, |agents, it| agents.saturating_sub(it.agents))
+        };
+        let spells = self.spells(period).iter();
+        spells.map(new_agents).fold(0, u64::saturating_add)
+    }
+}

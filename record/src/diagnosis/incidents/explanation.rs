@@ -1,0 +1,199 @@
+//! Finds the incidents that explain a failed expectation. It is not enough that both happened in one run: the incident must affect
+//! what the expectation measures, in its time and among its agents, and be large enough to account for the failure.
+
+use std::cmp::Reverse;
+
+use protocol::endpoint::Endpoint;
+
+use super::agents::AffectedAgents;
+use super::description;
+use super::episodes::Episode;
+use super::requests::{Buckets, Requests, is_periodic, sum};
+use crate::micros::{Micros, Window};
+use crate::outcome::Outcome;
+use crate::sent::{Ending, Symptom};
+
+/// The most incidents that are marked for one expectation. Each has at least a quarter of the first one's weight.
+const MARKED_MAX: usize = 3;
+const MARKED_FRACTION: u64 = 4;
+
+/// An expectation or a check that failed.
+#[derive(Debug, Clone, PartialEq)]
+pub struct FailedExpectation {
+    /// Its index among the result's expectations.
+    pub index: usize,
+    pub measure: Measure,
+    /// `None` for all.
+    pub endpoint: Option<Endpoint>,
+    pub window: Window,
+    /// `None` for the whole fleet.
+    pub population: Option<String>,
+    /// The agents that violated it, if all of them are known.
+    pub violators: Vec<String>,
+}
+
+/// What there was too much of.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Measure {
+    /// Requests that failed.
+    Failures,
+    /// Requests with this outcome.
+    Outcome(Outcome),
+    /// Requests with any other outcome.
+    OtherOutcomes(Outcome),
+    /// Requests that took longer than `limit`. `None` selects all outcomes.
+    Slower {
+        limit: Micros,
+        outcome: Option<Outcome>,
+    },
+    /// Responses that failed the check with this name.
+    FailedCheck(String),
+    /// Time without a successful sync: at least `length` for one agent, and at least `share` of the whole fleet's time.
+    Absence { length: Micros, share: f64 },
+}
+
+impl Measure {
+    fn counts(&self, outcome: Outcome) -> bool {
+        match *self {
+            Self::Failures => !outcome.is_success() && outcome != Outcome::Aborted,
+            Self::Outcome(only) => outcome == only,
+            Self::OtherOutcomes(expected) => outcome != expected && outcome != Outcome::Aborted,
+            Self::Slower { outcome: only, .. } => only.is_none_or(|it| it == outcome),
+            Self::FailedCheck(_) | Self::Absence { .. } => false,
+        }
+    }
+
+    /// The shortest duration of a request that it counts.
+    fn duration_min(&self) -> Micros {
+        match *self {
+            Self::Slower { limit, .. } => limit,
+            _ => Micros::ZERO,
+        }
+    }
+}
+
+/// Marks the episodes that explain `failed`, and returns the largest in a few words.
+pub(super) fn explain(
+    requests: &Requests<'_>,
+    failed: &FailedExpectation,
+    episodes: &mut [Episode<'_>],
+) -> Option<String> {
+    let mut weights = Vec::new();
+    let mut of_other_agents = 0;
+    for (index, episode) in episodes.iter().enumerate() {
+        let endpoint = episode.course.track.endpoint;
+        if failed.endpoint.is_some_and(|it| it != endpoint) {
+            continue;
+        }
+        let agents = AffectedAgents::of(episode);
+        match weight(failed, episode, &agents) {
+            0 => {}
+            weight if concerns(failed, &agents) => weights.push((weight, index)),
+            weight => of_other_agents += weight,
+        }
+    }
+    let needed = match failed.measure {
+        Measure::Absence { share, .. } => {
+            let scope = requests.observed.populations.iter();
+            let scope = scope.filter(|it| failed.population.as_ref().is_none_or(|n| *n == it.name));
+            let agents: u64 = scope.map(|it| it.agent_count()).sum();
+            (share * agents as f64 * failed.window.length().0 as f64) as u64
+        }
+        _ => counted_requests(requests, failed).saturating_sub(of_other_agents),
+    };
+    let total = weights.iter().map(|it| it.0).fold(0, u64::saturating_add);
+    weights.sort_by_key(|(weight, _)| Reverse(*weight));
+    let &(greatest, main) = weights.first().filter(|_| total >= needed.div_ceil(2))?;
+    for &(weight, index) in weights.iter().take(MARKED_MAX) {
+        if weight >= greatest / MARKED_FRACTION {
+            episodes[index].explains.push(failed.index);
+        }
+    }
+    let others = if total - greatest > total / 10 {
+        ", among other incidents"
+    } else {
+        ""
+    };
+    let names_endpoint = failed.endpoint.is_none();
+    let citation = description::citation(&episodes[main], episodes, names_endpoint);
+    Some(citation + others)
+}
+
+/// Whether some of these agents may be among those that the expectation is about.
+fn concerns(failed: &FailedExpectation, agents: &AffectedAgents) -> bool {
+    let is_in_population = failed
+        .population
+        .as_ref()
+        .is_none_or(|name| agents.populations.is_empty() || agents.populations.contains(name));
+    let may_be_violator = failed.violators.is_empty()
+        || agents.count > agents.names.len() as u64
+        || agents.names.iter().any(|it| failed.violators.contains(it));
+    is_in_population && may_be_violator
+}
+
+/// The requests of the whole fleet that count against the expectation.
+fn counted_requests(requests: &Requests<'_>, failed: &FailedExpectation) -> u64 {
+    let selects = |it: Ending| {
+        failed.endpoint.is_none_or(|only| only == it.endpoint) && failed.measure.counts(it.outcome)
+    };
+    let durations = requests.durations(&requests.buckets(failed.window), &selects);
+    durations.count_from(failed.measure.duration_min())
+}
+
+/// How much an episode contributes: in requests, or for an absence in microseconds of all its agents.
+fn weight(failed: &FailedExpectation, episode: &Episode<'_>, agents: &AffectedAgents) -> u64 {
+    let course = episode.course;
+    if let Measure::Absence { length, .. } = failed.measure {
+        return absence(failed.window, length, episode, agents);
+    }
+    let is_counted = match episode.symptom() {
+        Symptom::NoResponse => [Outcome::TimedOutAnswer, Outcome::TimedOutConnect]
+            .into_iter()
+            .any(|it| failed.measure.counts(it)),
+        Symptom::Error { outcome, .. } => failed.measure.counts(*outcome),
+        Symptom::Slow { .. } => matches!(
+            failed.measure,
+            Measure::Slower { outcome, .. } if outcome.is_none_or(Outcome::is_success)
+        ),
+        Symptom::FailedCheck { name } => failed.measure == Measure::FailedCheck(name.clone()),
+        Symptom::Reconnect | Symptom::Document { .. } => false,
+    };
+    if !is_counted || episode.last() < failed.window.from || episode.first() >= failed.window.until
+    {
+        return 0;
+    }
+    let measured = course.requests.buckets(failed.window);
+    let count = |buckets: &Buckets| {
+        let shared = buckets.start.max(measured.start)..buckets.end.min(measured.end);
+        match failed.measure {
+            Measure::Slower { limit, .. } => course.durations(&shared).count_from(limit),
+            _ => sum(&course.affected, &shared),
+        }
+    };
+    episode.buckets().iter().map(count).sum()
+}
+
+/// The longest time in `window` for which the episode can have kept its agents from syncing, summed over them.
+fn absence(window: Window, length: Micros, episode: &Episode<'_>, agents: &AffectedAgents) -> u64 {
+    let requests = episode.course.requests;
+    let endpoint = episode.course.track.endpoint;
+    let delays_syncs = episode.symptom().is_failure()
+        || matches!(episode.symptom(), Symptom::Slow { .. })
+            && episode.durations().median() >= requests.interval;
+    if !delays_syncs || !is_periodic(endpoint) && endpoint != Endpoint::Enroll {
+        return 0;
+    }
+    let until = if agents.unrecovered > 0 {
+        requests.observed.window.until
+    } else {
+        agents.recovered_by_us
+    };
+    // An agent's last sync was up to an interval before its first failure.
+    if until.since(episode.first()) + requests.interval < length {
+        return 0;
+    }
+    let shared = until
+        .min(window.until)
+        .since(episode.first().max(window.from));
+    shared.0.saturating_mul(agents.count)
+}

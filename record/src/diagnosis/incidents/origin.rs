@@ -1,0 +1,142 @@
+//! Decides whether the scenario or the generator caused a period's symptom. Nothing else is ever named as a cause.
+
+use std::collections::BTreeSet;
+
+use protocol::problem::ProblemCode;
+
+use super::agents;
+use super::course::{Course, Period};
+use super::requests::sum;
+use crate::diagnosis::Cause;
+use crate::micros::{Micros, Window};
+use crate::outcome::Outcome;
+use crate::sent::{Origin, Symptom};
+
+/// A step's time is that of its end, and a fault also hits the requests in flight.
+const SLACK: Micros = Micros::from_ms(500);
+
+pub(super) fn of(course: &Course<'_>, period: &Period) -> Origin {
+    if course.track.origin != Origin::Target {
+        course.track.origin
+    } else if is_injected(course, period) {
+        Origin::Injected
+    } else if was_generator_late(course, period) {
+        Origin::Generator
+    } else {
+        Origin::Target
+    }
+}
+
+/// The faults and steps that can have given some requests of these periods their symptom.
+pub(super) fn causes<'a>(course: &Course<'a>, periods: &[Period]) -> Vec<&'a Cause> {
+    let mut names = BTreeSet::new();
+    let mut causes = Vec::new();
+    for period in periods {
+        let windows = sending_times(course, period);
+        for (cause, reach) in possible_causes(course, period) {
+            let is_new = (cause.is_active_at_end, &cause.name);
+            if windows.iter().any(|it| overlap(*it, reach)) && names.insert(is_new) {
+                causes.push(cause);
+            }
+        }
+    }
+    causes
+}
+
+/// Whether all affected requests were sent while the scenario could cause their symptom.
+fn is_injected(course: &Course<'_>, period: &Period) -> bool {
+    let causes = possible_causes(course, period);
+    let spells = course.spells(period);
+    // These times are exact, however wide the buckets are.
+    let edges = spells.iter().flat_map(|it| [it.first, it.last]);
+    let instants = edges.map(|at| Window {
+        from: at,
+        until: at,
+    });
+    let mut windows = sending_times(course, period).into_iter().chain(instants);
+    windows.all(|sent| causes.iter().any(|(_, reach)| overlap(sent, *reach)))
+}
+
+/// For each bucket with affected requests, the time in which they were sent.
+fn sending_times(course: &Course<'_>, period: &Period) -> Vec<Window> {
+    let mut windows = Vec::new();
+    for spell in course.spells(period) {
+        windows.extend(spell.buckets().map(|bucket| Window {
+            from: course.requests.time(bucket).max(spell.first),
+            until: course.requests.time(bucket + 1).min(spell.last),
+        }));
+    }
+    windows
+}
+
+fn overlap(one: Window, other: Window) -> bool {
+    one.from <= other.until && other.from <= one.until
+}
+
+/// The causes that can have this effect, each with the time in which the requests that it affects are sent.
+fn possible_causes<'a>(course: &Course<'a>, period: &Period) -> Vec<(&'a Cause, Window)> {
+    let track = course.track;
+    let observed = course.requests.observed;
+    let median = course.durations(&course.buckets(period)).median();
+    let names = agents::names(course, std::slice::from_ref(period));
+    let has_effect = |cause: &Cause| match &track.symptom {
+        Symptom::NoResponse => cause.outcomes.contains(&Outcome::TimedOutAnswer),
+        Symptom::Error { outcome, status } => {
+            cause.outcomes.contains(outcome)
+                && (cause.statuses.is_empty()
+                    || status.is_some_and(|it| cause.statuses.contains(&it)))
+        }
+        Symptom::Slow { .. } => cause.delay.0 >= median.0 / 4,
+        Symptom::Reconnect => cause.outcomes.contains(&Outcome::Reset),
+        Symptom::Document { .. } => cause.alters_documents,
+        Symptom::FailedCheck { .. } => false,
+    };
+    // A closed connection is not marked, because the agent notices it only with its next request.
+    let is_excluded = |cause: &Cause| {
+        cause.is_marked && track.origin != Origin::Injected && track.symptom != Symptom::Reconnect
+    };
+    let reaches_agents = |cause: &Cause| {
+        cause.populations.is_empty()
+            || names
+                .populations
+                .all()
+                .is_some_and(|all| all.iter().all(|it| cause.populations.contains(it)))
+    };
+    let lag = match track.symptom {
+        // An agent that has followed a wrong clock must correct itself again.
+        Symptom::Reconnect
+        | Symptom::Error {
+            outcome: Outcome::Problem(ProblemCode::ClockSkew),
+            ..
+        } => course.requests.interval + course.requests.interval,
+        _ => Micros::ZERO,
+    };
+    let reach = |cause: &Cause| Window {
+        from: cause.window.from.since(SLACK),
+        until: cause.window.until + lag + SLACK,
+    };
+    let causes = observed.causes.iter().chain(observed.side_effects);
+    causes
+        .filter(|it| it.endpoint.is_none_or(|only| only == track.endpoint))
+        .filter(|it| has_effect(it) && !is_excluded(it) && reaches_agents(it))
+        .map(|it| (it, reach(it)))
+        .collect()
+}
+
+/// Whether the generator was late for a third of the wait of most affected requests. One that does not run cannot read a response
+/// either, and a request needs it several times.
+fn was_generator_late(course: &Course<'_>, period: &Period) -> bool {
+    if !matches!(
+        course.track.symptom,
+        Symptom::Slow { .. } | Symptom::NoResponse
+    ) {
+        return false;
+    }
+    let buckets = course.spells(period).iter().flat_map(|it| it.buckets());
+    let late = buckets.map(|it| it..it + 1).filter(|bucket| {
+        let wait = course.durations(bucket).median();
+        3 * course.requests.lateness(bucket, wait).0 >= wait.0
+    });
+    let delayed: u64 = late.map(|bucket| sum(&course.affected, &bucket)).sum();
+    delayed > course.count(period) / 2
+}

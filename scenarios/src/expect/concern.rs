@@ -1,0 +1,155 @@
+//! Says what each failed expectation measures, so that the diagnosis can find the incident that explains it.
+
+use record::evaluation::{Bound, Quantity};
+use record::internal::{FailedExpectation, Measure};
+use record::micros::Window;
+use record::series::Gauge;
+use record::{Endpoint, Evaluation, Micros, Outcome, Verdict};
+
+use super::Time;
+use super::expectation::{Expectation, Expected, Outcomes};
+use crate::scenario::validated::Scenario;
+
+impl Scenario {
+    /// The failures that an incident could explain. The evaluations of the scenario's own checks follow those of its expectations.
+    pub(crate) fn failed_expectations(
+        &self,
+        evaluations: &[Evaluation],
+        run: Window,
+    ) -> Vec<FailedExpectation> {
+        let has_failed = |index: &usize| evaluations[*index].verdict == Verdict::Fail;
+        let describe = |index: usize| match self.expect.get(index) {
+            Some(expectation) => expectation.concern(index, &evaluations[index], run),
+            None => Some(FailedExpectation {
+                index,
+                measure: Measure::FailedCheck(self.checks[index - self.expect.len()].name.clone()),
+                endpoint: None,
+                window: Window {
+                    from: Micros::ZERO,
+                    until: Micros(u64::MAX),
+                },
+                population: None,
+                violators: Vec::new(),
+            }),
+        };
+        let failed = (0..evaluations.len()).filter(has_failed);
+        failed.filter_map(describe).collect()
+    }
+}
+
+impl Expectation {
+    fn concern(
+        &self,
+        index: usize,
+        evaluation: &Evaluation,
+        run: Window,
+    ) -> Option<FailedExpectation> {
+        // Incidents do not record the versions of their agents, and only the worst of several repetitions is evaluated.
+        if self.agent_version.is_some() || !self.each.is_empty() {
+            return None;
+        }
+        let last_instant = |until: Micros| Window {
+            from: until.since(Micros(1)),
+            until,
+        };
+        let window = match self.expected {
+            Expected::Enrolled { .. } => last_instant(run.until),
+            Expected::Recovery { after, within, .. } => last_instant((after + within).into()),
+            _ => self.expected.window(run),
+        };
+        let few = evaluation.naming_few();
+        let violators = few.violation().map_or(&[][..], |it| it.agents());
+        Some(FailedExpectation {
+            index,
+            measure: self.expected.excess(evaluation)?,
+            endpoint: match self.expected {
+                Expected::Enrolled { .. } => Some(Endpoint::Enroll),
+                _ => self.expected.endpoint(),
+            },
+            window,
+            population: self.population.clone(),
+            violators: violators.iter().map(ToString::to_string).collect(),
+        })
+    }
+}
+
+impl Expected {
+    /// What there was too much of. `None` if no incident can show that.
+    fn excess(&self, evaluation: &Evaluation) -> Option<Measure> {
+        let is_too_low = is_too_low(evaluation);
+        let value = number(evaluation.figure?);
+        let limit = number(evaluation.bound.limit());
+        let absence = |share| Measure::Absence {
+            length: Micros::ZERO,
+            share,
+        };
+        match *self {
+            Self::Latency {
+                of: Time::Service | Time::Response,
+                outcome,
+                at_most,
+                ..
+            } => Some(Measure::Slower {
+                limit: at_most.into(),
+                outcome,
+            }),
+            Self::Share { outcome, .. } if is_too_low => outcome
+                .is_success()
+                .then_some(Measure::OtherOutcomes(outcome)),
+            Self::Count { outcome, .. } if is_too_low => {
+                outcome.is_success().then_some(absence(1.0 - value / limit))
+            }
+            Self::Share { outcome, .. }
+            | Self::Count { outcome, .. }
+            | Self::CountPerAgent { outcome, .. } => Some(Measure::Outcome(outcome)),
+            Self::Throughput {
+                outcomes: Outcomes::Successes | Outcomes::Only(Outcome::Ok),
+                ..
+            } => is_too_low.then_some(absence(1.0 - value / limit)),
+            Self::Throughput {
+                outcomes: Outcomes::Only(outcome),
+                ..
+            } => (!is_too_low).then_some(Measure::Outcome(outcome)),
+            Self::Retries { .. } => Some(Measure::Failures),
+            Self::Agents { state, .. } => {
+                (state == Gauge::BackingOff && !is_too_low).then_some(Measure::Failures)
+            }
+            Self::Staleness { at_most, .. } => Some(Measure::Absence {
+                length: at_most.into(),
+                share: 0.0,
+            }),
+            Self::SyncDeficit { .. } => Some(absence(value)),
+            Self::Recovery { .. } => Some(absence(1.0 - value)),
+            Self::Enrolled { .. } => {
+                let agents = evaluation.of? as f64;
+                is_too_low.then_some(absence((limit - value) / agents))
+            }
+            Self::Latency { .. }
+            | Self::Throughput { .. }
+            | Self::Convergence { .. }
+            | Self::Operations { .. }
+            | Self::Updated { .. }
+            | Self::Results { .. }
+            | Self::Peak { .. }
+            | Self::DuplicateIdentities { .. } => None,
+        }
+    }
+}
+
+/// Whether the measured value is below a limit that it had to reach.
+pub(super) fn is_too_low(evaluation: &Evaluation) -> bool {
+    match evaluation.bound {
+        Bound::AtLeast(limit) | Bound::Exactly(limit) => evaluation
+            .figure
+            .is_some_and(|it| number(it) < number(limit)),
+        Bound::AtMost(_) => false,
+    }
+}
+
+pub(super) fn number(quantity: Quantity) -> f64 {
+    match quantity {
+        Quantity::Micros(time) => time.as_seconds(),
+        Quantity::Count(count) => count as f64,
+        Quantity::Share(value) | Quantity::PerSecond(value) | Quantity::Ratio(value) => value,
+    }
+}

@@ -1,0 +1,207 @@
+//! Words a failure for the verdict: first what was measured, and then what was expected.
+
+use record::evaluation::{Bound, Quantity};
+use record::internal::request_noun;
+use record::micros::Window;
+use record::{Endpoint, Evaluation, Label as _, Micros, Outcome};
+
+use super::concern::{is_too_low, number};
+use super::expectation::{Expectation, Expected, Outcomes};
+use super::{PeakLimit, Time};
+use crate::response_checks::ResponseCheck;
+
+impl Expectation {
+    /// Such as `only 83.9 % of syncs succeeded (expected 99.9 %)`. `None` without a value.
+    pub(crate) fn failure_text(&self, evaluation: &Evaluation, run: Window) -> Option<String> {
+        let mut text = self.expected.measurement(&Value::of(evaluation)?);
+        match (&self.expected, self.each.len()) {
+            (Expected::Recovery { after, .. }, 0) => {
+                text += &format!(" after {}", Micros::from(*after).format_elapsed());
+            }
+            (_, 0) => {}
+            (_, count) => text += &format!(" in the worst of {count} repetitions"),
+        }
+        if let Some(name) = &self.population {
+            text += &format!(" in population `{name}`");
+        }
+        if let Some(versions) = &self.agent_version {
+            text += &format!(", counting {versions}");
+        }
+        if !self.expected.during().is_unbounded() {
+            let window = self.expected.window(run);
+            let [from, until] = [window.from, window.until].map(Micros::format_elapsed);
+            text += &format!(" between {from} and {until}");
+        }
+        Some(format!("{text} (expected {})", expected(evaluation)))
+    }
+}
+
+impl ResponseCheck {
+    /// Like [`Expectation::failure_text`].
+    pub(crate) fn failure_text(&self, evaluation: &Evaluation) -> Option<String> {
+        Some(format!(
+            "{} passed check `{}` (expected {})",
+            Value::of(evaluation)?.with_noun("response"),
+            self.name,
+            expected(evaluation)
+        ))
+    }
+}
+
+/// Such as `only 68 % (expected 100 %)`, for a failure whose subject is already named.
+pub(crate) fn value_and_limit(evaluation: &Evaluation) -> Option<String> {
+    let value = Value::of(evaluation)?.text;
+    Some(format!("{value} (expected {})", expected(evaluation)))
+}
+
+/// A measured value in words.
+struct Value {
+    /// Such as `only 9 of 10`.
+    text: String,
+    is_singular: bool,
+}
+
+impl Value {
+    fn of(evaluation: &Evaluation) -> Option<Self> {
+        let figure = evaluation.figure?;
+        let text = evaluation.formatted_value()?;
+        let is_some = number(figure) > 0.0;
+        Some(Self {
+            text: if is_some && is_too_low(evaluation) {
+                format!("only {text}")
+            } else {
+                text
+            },
+            is_singular: evaluation.of.map_or(figure, Quantity::Count) == Quantity::Count(1),
+        })
+    }
+
+    fn with_noun(&self, noun: &str) -> String {
+        let plural = if self.is_singular { "" } else { "s" };
+        format!("{} {noun}{plural}", self.text)
+    }
+
+    fn was(&self) -> &'static str {
+        if self.is_singular { "was" } else { "were" }
+    }
+}
+
+fn expected(evaluation: &Evaluation) -> String {
+    let all = evaluation.of.map(Quantity::Count);
+    match evaluation.bound {
+        Bound::AtMost(limit) | Bound::Exactly(limit) if number(limit) == 0.0 => limit.to_string(),
+        Bound::AtLeast(limit) | Bound::Exactly(limit) if Some(limit) == all => "all".to_owned(),
+        Bound::AtLeast(limit @ Quantity::Share(_)) => limit.to_string(),
+        bound => bound.to_string(),
+    }
+}
+
+impl Expected {
+    fn measurement(&self, value: &Value) -> String {
+        let amount = &value.text;
+        let request = self.endpoint().map_or("request", request_noun);
+        match self {
+            Self::Latency {
+                of,
+                outcome,
+                percentile,
+                ..
+            } => {
+                let subject = match of {
+                    Time::Lateness => "lateness of requests".to_owned(),
+                    Time::Connect => "time to connect".to_owned(),
+                    Time::Service => format!("service time of {request}s"),
+                    Time::Response => format!("response time of {request}s"),
+                };
+                let selection = outcome.map_or_else(String::new, |it| format!(" with `{it}`"));
+                format!(
+                    "the {} {subject}{selection} was {amount}",
+                    rank(*percentile)
+                )
+            }
+            Self::Count {
+                endpoint, outcome, ..
+            } => format!(
+                "{} {}",
+                value.with_noun(request),
+                ended(*endpoint, *outcome)
+            ),
+            Self::CountPerAgent {
+                endpoint, outcome, ..
+            } => format!(
+                "{} of one agent {}",
+                value.with_noun(request),
+                ended(*endpoint, *outcome)
+            ),
+            Self::Share {
+                endpoint, outcome, ..
+            } => format!(
+                "{amount} of {request}s {}",
+                ended(Some(*endpoint), *outcome)
+            ),
+            Self::Throughput { outcomes, .. } => match outcomes {
+                Outcomes::Successes => format!("the rate of successful {request}s was {amount}"),
+                Outcomes::Only(outcome) => {
+                    format!("the rate of {request}s that ended as `{outcome}` was {amount}")
+                }
+                Outcomes::All => format!("the rate of all {request}s was {amount}"),
+            },
+            Self::Enrolled { .. } => {
+                format!("{} {} enrolled", value.with_noun("agent"), value.was())
+            }
+            Self::Convergence { within, .. } => format!(
+                "{amount} of the agents applied a new document within {}",
+                Micros::from(*within)
+            ),
+            Self::Staleness { percentile, .. } => format!(
+                "the {} gap between successful syncs was {amount}",
+                rank(*percentile)
+            ),
+            Self::SyncDeficit { .. } => format!("{amount} of the expected syncs were missing"),
+            Self::Operations { kind, state, .. } => format!(
+                "{} ended as `{state}`",
+                value.with_noun(&format!("`{kind}` operation"))
+            ),
+            Self::Updated { to, .. } => format!("{} updated to {to}", value.with_noun("agent")),
+            Self::Results { .. } => format!(
+                "{} reached the portal exactly once",
+                value.with_noun("operation result")
+            ),
+            Self::Recovery { within, .. } => format!(
+                "{amount} of the agents recovered within {}",
+                Micros::from(*within)
+            ),
+            Self::Agents { state, .. } => {
+                format!(
+                    "{amount} of the agents were `{}` at one time",
+                    state.label()
+                )
+            }
+            Self::Retries { .. } => format!("there were {amount} as many {request}s as successes"),
+            Self::Peak { at_most, .. } => match at_most {
+                PeakLimit::Times(..) => format!("the peak rate was {amount} the mean rate"),
+                PeakLimit::OfFleet(_) => format!("{amount} of the agents sent in one second"),
+            },
+            Self::DuplicateIdentities { .. } => {
+                format!("the fleet had {}", value.with_noun("duplicate ID"))
+            }
+        }
+    }
+}
+
+/// A check-in also succeeds with `not_modified`, so there `ok` is only one kind of success.
+fn ended(endpoint: Option<Endpoint>, outcome: Outcome) -> String {
+    if outcome == Outcome::Ok && endpoint.is_some_and(|it| it != Endpoint::CheckIn) {
+        "succeeded".to_owned()
+    } else {
+        format!("ended as `{outcome}`")
+    }
+}
+
+fn rank(percentile: f64) -> String {
+    if percentile >= 100.0 {
+        "longest".to_owned()
+    } else {
+        format!("p{percentile}")
+    }
+}
