@@ -225,6 +225,7 @@ impl Shard {
                     .or_insert((first_collector + number % workers, number));
                 ClusterServers::add_agent(&mut clusters, &spec);
                 let slot = shard.register(&limits, &spec, collector, cluster);
+                lock(&shard.collectors[collector]).set_population(slot.index, &population.name);
                 if expects_rejection(population, index) {
                     lock(&shard.collectors[collector]).expect_rejection(slot.index);
                 }

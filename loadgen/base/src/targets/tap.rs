@@ -96,15 +96,30 @@ impl Tap {
             portal_request_id: capture.portal_request_id().map(str::to_owned),
             status: response.as_ref().ok().map(|it| it.status),
         });
+        let announces_close = response.as_ref().is_ok_and(announces_close);
         self.recorder.record(|collector, index, at| {
+            if announces_close {
+                collector.record_announced_close(index);
+            }
             collector.traces.extend(trace.map(|it| (index, it)));
             collector.keep_exchange(index, &self.spec, endpoint, capture);
             for (name, outcome) in outcomes {
+                if outcome.is_err() {
+                    collector.record_failed_check(index, endpoint, name);
+                }
                 collector.evidence.count_check(index, at, name, outcome);
             }
         });
         response
     }
+}
+
+/// Whether the response has `Connection: close`.
+fn announces_close(response: &RawResponse) -> bool {
+    let values = response.headers.get_all(http::header::CONNECTION).iter();
+    values
+        .flat_map(|it| it.as_bytes().split(|byte| *byte == b','))
+        .any(|it| it.trim_ascii().eq_ignore_ascii_case(b"close"))
 }
 
 /// For the embedded portal, which has the default dialect.

@@ -242,6 +242,7 @@ impl<'a> Partition<'a> {
         let (cluster_id, node) = (spec.cluster.clone(), spec.node.clone());
         let index =
             observer.collectors[collector].register(cluster_id, node, cluster, &config.limits);
+        observer.collectors[collector].set_population(index, &config.population.name);
         if expects_rejection(&config.population, spec.index) {
             observer.collectors[collector].expect_rejection(index);
         }

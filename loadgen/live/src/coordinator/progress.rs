@@ -108,6 +108,7 @@ impl Coordinator {
         self.dashboard.send_modify(|dashboard| {
             dashboard.generator = self.generator.clone();
             dashboard.waiting = sample.recent.waiting;
+            dashboard.wrong_responses = sample.recent.wrong_responses;
         });
         snapshot.send_replace(Snapshot {
             at,

@@ -35,6 +35,10 @@ impl Command<Shard> for Look {
             let mut collector = lock(collector);
             sample.recent.add(&collector.recorder.recent());
             sample.recent.waiting.add(collector.waiting(self.at));
+            sample
+                .recent
+                .wrong_responses
+                .add(collector.wrong_responses());
             sample.account.add(&collector.recorder.metrics().account);
             collector.read_gauges(self.at);
             for (gauge, count) in collector.gauges.iter() {

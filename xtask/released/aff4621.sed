@@ -1,0 +1,2 @@
+# These tests use only hidden items, whose diagnosis was replaced.
+/^\/\/! Tests the findings on series from a queueing model/,$d
