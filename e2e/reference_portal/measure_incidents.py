@@ -1,7 +1,7 @@
 """Runs shipped scenarios against portals that misbehave, and checks the incidents against the access log of nginx.
 
 A run takes two to three minutes and about 7 % of a core. On a busy machine, healthy portals really are slow.
-The exit code is 1 if a statement is untrue or a run has no result; a missed problem does not change it.
+The exit code is 1 if a statement is untrue or a run is overloaded or has no result; a missed problem does not change it.
 """
 
 import argparse
@@ -42,12 +42,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--loadgen", type=Path, help="path of the binary; without it, the runs in --output are checked again")
     parser.add_argument("--output", required=True, type=Path, help="gets a directory for each run")
-    parser.add_argument("--set", action="append", choices=SETS, default=[], help="repeatable; default: all but held-out")
+    parser.add_argument("--set", action="append", choices=SETS, default=[], help="repeatable; default: all but pairs")
+    parser.add_argument("--pairs", type=int, metavar="N", help="the first N pairs of problems, in a fixed random order")
     parser.add_argument("--jobs", type=int, choices=range(1, 33), default=4, metavar="N", help="runs at a time; default: 4")
-    parser.add_argument("names", nargs="*", metavar="NAME", help="single variants")
+    parser.add_argument("names", nargs="*", metavar="NAME", help="single variants, or two as A+B in alphabetical order")
     options = parser.parse_args()
-    usual = [name for name in VARIANTS if name not in SETS["held-out"]]
-    names = list(dict.fromkeys([*options.names, *(name for chosen in options.set for name in SETS[chosen])])) or usual
+    usual = [name for name in VARIANTS if name not in SETS["pairs"]]
+    pairs = list(SETS["pairs"])[: options.pairs or 0]
+    names = list(dict.fromkeys([*options.names, *(name for chosen in options.set for name in SETS[chosen]), *pairs])) or usual
     if options.loadgen and not options.loadgen.is_file():
         parser.error(f"{options.loadgen} is not a file; build loadgen first")
     for name in names:
@@ -60,7 +62,9 @@ def main() -> None:
         try:
             if options.loadgen:
                 trials.run(name, options.loadgen, options.output / name)
-            return Trial(name, options.output / name)
+            trial = Trial(name, options.output / name)
+            # The generator's own delays are part of its response times, but not of those in the log.
+            return RunError("the generator was overloaded") if trial.result["verdict"] == "overloaded" else trial
         except RunError as error:
             return error
 
@@ -75,7 +79,7 @@ def main() -> None:
     expected = {name for name, trial in finished.items() if not any(trial.deviations())}
     untrue = {name for name, trial in finished.items() if any(trial.untrue_statements())}
     for title, variants in SETS.items():
-        if chosen := variants.keys() & names:
+        if chosen := variants.keys() & finished.keys():
             print(
                 f"{title}: {len(chosen & expected)} of {len(chosen)} as expected, {len(chosen & untrue)} with untrue statements"
             )

@@ -8,19 +8,20 @@ from dataclasses import dataclass
 from portal import Problem
 
 THREADS = 9
-UNRECOVERED = ("not_recovered", "partial")
+UNRECOVERED = ("not_recovered",)
 
 
 @dataclass(frozen=True)
 class Expected:
-    """What a correct first incident says. Times are ranges of seconds on the application's clock."""
+    """What the incidents of a problem say. Times are ranges of seconds on the application's clock."""
 
     kinds: tuple[str, ...]
     endpoint: str
     begins: tuple[float, float]
     # None if the problem lasts until the end of the run.
     ends: tuple[float, float] | None
-    recovery: tuple[str, ...] = ("recovered",)
+    # A run cannot always tell, for example while some agents still back off.
+    recovery: tuple[str, ...] = ("recovered", "unknown")
     status: int | None = None
     every: float | None = None
 

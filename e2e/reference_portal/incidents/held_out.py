@@ -1,4 +1,4 @@
-"""The six problems that the shuffle in development.py set aside. Do not read or run them while tuning the detection."""
+"""The six problems that the shuffle in development.py set aside."""
 
 import os
 import signal

@@ -9,7 +9,9 @@ from datetime import datetime
 from pathlib import Path
 
 from incidents import access_log
+from incidents.application import Expected
 from incidents.catalog import VARIANTS
+from incidents.pairs import Pair
 from incidents.witness import Witness
 from portal import Json
 
@@ -18,7 +20,7 @@ OUTAGES = {"portal-outage": (60, 90)}
 
 
 class RunError(Exception):
-    """A run has left no result."""
+    """A run has left no result that can be checked."""
 
 
 def run(name: str, loadgen: Path, directory: Path, scenario: str | None = None, speed: float = 1) -> None:
@@ -69,30 +71,69 @@ class Trial:
         yield from (f"the output says `{claim}`" for claim in self.variant.untrue_claims if claim in words)
 
     def deviations(self) -> Iterator[str]:
-        """How the first incident differs from the expected one."""
-        expected = self.variant.expected
-        if expected is None:
+        """How the incidents differ from the expected ones."""
+        if issubclass(self.variant, Pair):
+            yield from self.invisible_problems(self.variant)
+        elif self.variant.expected:
+            yield from self.check_problem(self.variant.expected)
+        else:
             yield from (f"a healthy portal has an incident: {it['when']}" for it in self.incidents if it["origin"] == "target")
-            return
-        if not self.incidents:
-            yield "there is no incident"
-            return
-        first = self.incidents[0]
-        for field, allowed in [("origin", ("target",)), ("kind", expected.kinds), ("recovery", expected.recovery)]:
-            if first[field] not in allowed:
-                yield f"{field} is {first[field]}, not {' or '.join(allowed)}"
-        if expected.endpoint not in first["endpoints"]:
-            yield f"it does not name {expected.endpoint}"
-        if expected.status and not (str(expected.status) in first.get("errors", {}) and str(expected.status) in first["text"]):
-            yield f"it does not name HTTP {expected.status}"
-        if expected.every and abs((first.get("every_s") or 0) - expected.every / self.speed) > 2:
-            yield f"it does not repeat every {expected.every / self.speed:g} s"
-        yield from self.check_time("begins", first["periods"][0]["from_s"], expected.begins)
-        if expected.ends:
-            yield from self.check_time("ends", first["periods"][-1]["until_s"], expected.ends)
 
-    def check_time(self, verb: str, stated: int, allowed: tuple[float, float]) -> Iterator[str]:
-        earliest, latest = (self.log[0].sent + seconds / self.speed for seconds in allowed)
+    def incidents_of(self, expected: Expected) -> list[Json]:
+        """Those with the problem's symptom, in the order of their times."""
+        found = [
+            it
+            for it in self.incidents
+            if it["origin"] == "target"
+            and it["kind"] in expected.kinds
+            and it["endpoints"] == [expected.endpoint]
+            and (not expected.status or f"HTTP {expected.status}" in it["text"])
+        ]
+        return sorted(found, key=lambda it: it["periods"][0]["from_s"])
+
+    def check_problem(self, expected: Expected) -> Iterator[str]:
+        # A busy machine can add slow responses at any time.
+        found = [it for it in self.incidents_of(expected) if self.is_during(it, expected)]
+        if not found:
+            yield f"no incident has {' or '.join(expected.kinds)} at {expected.endpoint}"
+            return
+        last = max(found, key=lambda it: it["periods"][-1]["until_s"])
+        if last["recovery"] not in expected.recovery:
+            yield f"recovery is {last['recovery']}, not {' or '.join(expected.recovery)}"
+        if expected.every and all(abs(it.get("every_s", 0) - expected.every / self.speed) > 2 for it in found):
+            yield f"it does not repeat every {expected.every / self.speed:g} s"
+        if not self.is_within(begins := found[0]["periods"][0]["from_s"], expected.begins):
+            yield f"it begins at {begins} s"
+        if expected.ends and not self.is_within(ends := last["periods"][-1]["until_s"], expected.ends):
+            yield f"it ends at {ends} s"
+
+    def invisible_problems(self, pair: type[Pair]) -> Iterator[str]:
+        """A problem is visible if it has its own incident, or is the worst part of the other's."""
+        shown = [self.parts_showing(problem.expected) for problem in pair.problems if problem.expected]
+        for problem, parts in zip(pair.problems, shown, strict=True):
+            if not parts:
+                yield f"{problem.__name__} is not visible"
+        if all(shown) and len(shown[0] | shown[1]) == 1:
+            yield "both problems are one incident"
+
+    def parts_showing(self, expected: Expected) -> set[str]:
+        parts = set()
+        for incident in self.incidents_of(expected):
+            name = f"{incident['when']}: {incident['brief']}"
+            if self.is_during(incident, expected):
+                parts.add(name)
+            if (peak := incident["measured"].get("peak")) and self.is_during({"periods": [peak["period"]]}, expected):
+                parts.add(f"the peak of {name}")
+        return parts
+
+    def is_during(self, incident: Json, expected: Expected) -> bool:
+        start = self.run_time(expected.begins[0])
+        end = self.run_time(expected.ends[1]) if expected.ends else self.duration
+        return any(it["from_s"] <= end and start <= it["until_s"] for it in incident["periods"])
+
+    def is_within(self, stated: int, allowed: tuple[float, float]) -> bool:
         # Incidents are in whole seconds.
-        if not earliest - 1 < stated < latest + 1:
-            yield f"it {verb} at {stated} s, not between {earliest:.0f} s and {latest:.0f} s"
+        return self.run_time(allowed[0]) - 1 < stated < self.run_time(allowed[1]) + 1
+
+    def run_time(self, application_time: float) -> float:
+        return self.log[0].sent + application_time / self.speed

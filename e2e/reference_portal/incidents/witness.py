@@ -4,7 +4,7 @@ nginx sees a request a little later than the generator sends it, and for a littl
 range: from the requests that certainly belong to it, to those that may.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
@@ -14,14 +14,10 @@ from portal import Json
 # How far the two sides may differ on when a request was sent, and on how long it took.
 SEND_TOLERANCE = 0.15
 DURATION_TOLERANCE = 0.05
-# The resolution of the generator's response times over time.
-HISTOGRAM_ERROR = 0.0625
 # A period must have an affected request this near to each of its ends.
 EDGE_SECONDS = 3
 # A request that was open for this long at the end certainly counts as having no response.
 LONG_WAIT_SECONDS = 9
-
-Filter = Callable[[Request], bool]
 
 
 @dataclass(frozen=True)
@@ -38,8 +34,8 @@ class Witness:
                 return [*self.check_counts(), *self.check_injection(), *self.check_recovery()]
             case "generator":
                 # nginx cannot see how long a request waited inside the generator.
-                return list(self.check_errors())
-        return [*self.check_counts(), *self.check_times(), *self.check_recovery()]
+                return []
+        return [*self.check_counts(), *self.check_agents(), *self.check_times(), *self.check_recovery()]
 
     @property
     def periods(self) -> list[tuple[int, int]]:
@@ -57,66 +53,71 @@ class Witness:
         periods = self.periods
         return [it for it in self.requests if any(start - margin <= it.sent < end + margin for start, end in periods)]
 
-    def may_be_slow(self, request: Request) -> bool:
-        return request.is_success and request.seconds >= self.slow_seconds * (1 - HISTOGRAM_ERROR) - DURATION_TOLERANCE
+    @property
+    def status(self) -> int | None:
+        status: int | None = self.incident["measured"]["symptom"].get("status")
+        return status
+
+    @property
+    def is_visible(self) -> bool:
+        """Whether the log can show the symptom. It has neither bodies nor the connections that failed."""
+        return self.status is not None or self.incident["kind"] in ("no_response", "slow", "reconnects")
+
+    def may_be_affected(self, request: Request) -> bool:
+        match self.incident["kind"]:
+            case "no_response":
+                return request.status == CLIENT_CLOSED
+            case "slow":
+                return request.is_success and request.seconds >= self.slow_seconds - DURATION_TOLERANCE
+            case "reconnects":
+                return request.is_success and request.is_reconnect
+        return request.status == self.status
 
     def is_affected(self, request: Request) -> bool:
-        if self.incident["kind"] == "reconnects":
-            return request.is_reconnect
-        return not request.is_success or self.may_be_slow(request)
+        match self.incident["kind"]:
+            case "no_response":
+                return request.status == CLIENT_CLOSED and request.seconds >= LONG_WAIT_SECONDS
+            case "slow":
+                return request.is_success and request.seconds >= self.slow_seconds + DURATION_TOLERANCE
+            case "reconnects":
+                # A new connection after a failure is no symptom of its own.
+                earlier = [it for it in self.log if it.agent == request.agent and it.sent < request.sent]
+                return self.may_be_affected(request) and all(it.is_success for it in earlier[-1:])
+        return request.status == self.status
 
-    def check_count(
-        self, name: str, stated: int, certain: Filter, possible: Filter | None = None, unseen: int = 0
-    ) -> Iterator[str]:
-        least = sum(map(certain, self.within(-SEND_TOLERANCE)))
-        most = sum(map(possible or certain, self.within(SEND_TOLERANCE))) + unseen
+    def check_count(self, name: str, stated: int, least: int, most: int) -> Iterator[str]:
         if not least <= stated <= most:
             yield f"{name} is {stated}, but the log allows {least} to {most}"
 
-    def check_status(self, status: int) -> Iterator[str]:
-        stated = self.incident.get("errors", {}).get(str(status), 0)
-        return self.check_count(f"HTTP {status}", stated, lambda it: it.status == status)
-
-    def check_errors(self) -> Iterator[str]:
-        stated = {int(name) for name in self.incident.get("errors", {}) if name.isdigit()}
-        for status in sorted(stated | {it.status for it in self.requests} - {200, CLIENT_CLOSED}):
-            yield from self.check_status(status)
-
     def check_counts(self) -> Iterator[str]:
         incident = self.incident
-        transport_errors = sum(count for name, count in incident.get("errors", {}).items() if not name.isdigit())
-        yield from self.check_count("sent", incident["sent"], lambda _: True, unseen=transport_errors)
-        yield from self.check_errors()
-        yield from self.check_count(
-            "no_response",
-            incident.get("no_response", 0),
-            lambda it: it.status == CLIENT_CLOSED and it.seconds >= LONG_WAIT_SECONDS,
-            lambda it: it.status == CLIENT_CLOSED,
-        )
-        # `slow_ms` is the lowest of the endpoints' thresholds, so only that of a single endpoint is known.
-        certainly_slow = self.slow_seconds * (1 + HISTOGRAM_ERROR) if len(incident["endpoints"]) == 1 else LONG_WAIT_SECONDS
-        yield from self.check_count(
-            "slow",
-            incident.get("slow", 0),
-            lambda it: it.is_success and it.seconds >= certainly_slow,
-            self.may_be_slow,
-        )
-        if incident["kind"] == "reconnects":
-            yield from self.check_count(
-                "reconnects",
-                incident["reconnects"],
-                lambda it: it.is_reconnect and it.is_success and not self.may_be_slow(it),
-                lambda it: it.is_reconnect,
-            )
+        certain = self.within(-SEND_TOLERANCE)
+        possible = self.within(SEND_TOLERANCE)
+        affected = incident["measured"]["affected"]
+        unseen = 0 if self.is_visible else affected
+        yield from self.check_count("sent", incident["sent"], len(certain), len(possible) + unseen)
+        if self.is_visible:
+            least = sum(map(self.is_affected, certain))
+            yield from self.check_count("affected", affected, least, sum(map(self.may_be_affected, possible)))
+
+    def check_agents(self) -> Iterator[str]:
+        # An agent has no ID while it enrolls.
+        if not self.is_visible or self.incident["endpoints"] == ["enroll"]:
+            return
+        agents = self.incident["measured"]["agents"]
+        certain = {it.agent for it in self.within(-SEND_TOLERANCE) if self.is_affected(it)}
+        possible = {it.agent for it in self.within(SEND_TOLERANCE) if self.may_be_affected(it)}
+        least = 0 if agents.get("is_lower_bound") else len(certain)
+        yield from self.check_count("agents", agents["count"], least, len(possible))
 
     def check_times(self) -> Iterator[str]:
-        affected = [it.sent for it in self.requests if self.is_affected(it)]
+        affected = [it.sent for it in self.requests if self.may_be_affected(it)]
         for edge in (edge for period in self.periods for edge in period):
-            if edge < self.duration and not any(abs(sent - edge) <= EDGE_SECONDS for sent in affected):
+            if self.is_visible and edge < self.duration and not any(abs(sent - edge) <= EDGE_SECONDS for sent in affected):
                 yield f"the log has no affected request near {edge} s"
         if every := self.incident.get("every_s"):
             gaps = [later[0] - earlier[0] for earlier, later in pairwise(self.periods)]
-            if not gaps or any(abs(gap - every) > EDGE_SECONDS for gap in gaps):
+            if not gaps or any(abs(gap - every) > max(EDGE_SECONDS, every / 10 + 1) for gap in gaps):
                 yield f"every_s is {every}, but the periods are {gaps} s apart"
 
     def check_injection(self) -> Iterator[str]:
@@ -125,19 +126,35 @@ class Witness:
                 yield f"no fault was injected for all of {start} s to {end} s"
 
     def check_recovery(self) -> Iterator[str]:
-        end = self.periods[-1][1]
-        later = [it for it in self.requests if it.sent >= end]
-        failed_at = {it.agent: it.sent for it in self.within(-SEND_TOLERANCE) if not it.is_success and it.agent != "-"}
-        if self.incident["origin"] == "injected" and self.outage:
-            failed_at = {it.agent: self.outage[1] - 1 for it in self.log if it.agent != "-"}
-        by = self.incident.get("recovered_s") or float("inf")
-        back = {it.agent for it in self.log if it.is_success and it.sent > failed_at.get(it.agent, 0) and it.ended <= by + 1}
-        missing = failed_at.keys() - back
         match self.incident["recovery"]:
-            case "recovered" if missing:
-                yield f"it recovered, but {len(missing)} agents had no success by {min(by, self.duration):g} s"
-            case "recovered" if not any(it.is_success and it.sent >= end for it in self.log):
-                yield f"it recovered, but no request succeeded after {end} s"
-            case "not_recovered" | "partial" if later and not missing and not any(map(self.is_affected, later)):
-                if later[-1].sent - end > 2 * EDGE_SECONDS:
-                    yield f"it did not recover, but all {len(later)} requests after {end} s were normal"
+            case "recovered":
+                yield from self.check_return_of_agents()
+                yield from self.check_normal_time()
+            case "not_recovered" if self.is_visible:
+                last = max((it.sent for it in self.requests if self.may_be_affected(it)), default=0)
+                agents = {it.agent for it in self.within(SEND_TOLERANCE) if self.may_be_affected(it)}
+                later = [it for it in self.requests if it.sent > last and it.is_success and it.agent in agents]
+                if agents == {it.agent for it in later}:
+                    yield f"it did not recover, but every affected agent had a normal request after {last:.0f} s"
+
+    def check_return_of_agents(self) -> Iterator[str]:
+        end = self.periods[-1][1]
+        failures = [it for it in self.within(-SEND_TOLERANCE) if self.is_affected(it) and not it.is_success]
+        failed_at = {it.agent: it.sent for it in failures if it.agent != "-"}
+        if self.incident["origin"] == "injected" and self.outage and self.incident["endpoints"] == ["sync"]:
+            failed_at = {it.agent: self.outage[1] - 1 for it in self.log if it.agent != "-"}
+        by = self.incident["recovered_s"]
+        successes = [it for it in self.requests if it.is_success]
+        back = {it.agent for it in successes if it.sent > failed_at.get(it.agent, 0) and it.ended <= by + 1}
+        if missing := failed_at.keys() - back:
+            yield f"it recovered, but {len(missing)} agents had no success by {by} s"
+        if not any(it.sent >= end for it in successes):
+            yield f"it recovered, but no request succeeded after {end} s"
+
+    def check_normal_time(self) -> Iterator[str]:
+        if normal := self.incident["measured"].get("normal"):
+            start, end = normal["from_s"] + SEND_TOLERANCE, normal["until_s"] - SEND_TOLERANCE
+            # A crash or the end of the run can abort a request that was fine so far.
+            requests = [it for it in self.requests if it.status != CLIENT_CLOSED or it.seconds >= LONG_WAIT_SECONDS]
+            if failures := [it for it in requests if start <= it.sent < end and not it.is_success]:
+                yield f"it was normal from {normal['from_s']} s, but {len(failures)} requests failed then"

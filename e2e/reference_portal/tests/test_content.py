@@ -148,3 +148,12 @@ def test_without_control_the_run_says_what_it_cannot_check(lab):
 )
 def test_wrong_secrets_fail_without_control_or_release_key(lab, defect, cause):
     assert cause in run(lab, with_documents(lab, "--defect", defect)[1]).verdict
+
+
+def test_each_sync_with_a_wrong_document_counts_in_an_incident(lab):
+    done = run(lab, lab.reference("--defect=DropsAddons").controlled)
+    [incident] = [it for it in done.result["details"]["incidents"] if it["kind"] == "wrong_content"]
+    assert incident["row"]["what"] == "wrong document: addons.cert-manager is missing"
+    assert incident["measured"]["affected"] == incident["sent"] > incident["measured"]["agents"]["count"] > 1
+    assert " WRONG documents" in done.stderr
+    assert "addons.cert-manager is missing" in done.stdout.splitlines()[-1]

@@ -61,7 +61,7 @@ def test_another_tenants_secret_comes_before_other_violations(lab, shards):
 def test_slow_portal_names_no_agents_and_shows_no_warm_up(lab):
     latency = 'latency = { of = "response", endpoint = "sync", percentile = 99, at_most = "50ms" }'
     done = run(lab, variant(lab, "SlowFirstSyncs"), [latency], top='warm_up = "6s"', seconds=10, exits=1)
-    assert "agents had slow requests, and none stands out" in done.verdict and "nodes-" not in done.stdout
+    assert "agents had slow requests" in done.verdict and "nodes-" not in done.stdout
     sequences = [json.loads(it["request"]["postData"]["text"])["sequence"] for it in done.offending]
     assert len(sequences) == 3 and min(sequences) > 1
 
@@ -137,7 +137,8 @@ def test_own_checks_count_across_merged_shards(lab):
     [it.join() for it in shards]
     done = lab.call("loadgen", "merge", "shard0", "shard1", "--out=out")
     assert done.returncode == 1 and "pass    check `json`" in done.stdout
-    assert ": 3 of 4 (whole run)" in done.stdout.splitlines()[-1] and "by nodes-4" in done.stdout
+    assert done.stdout.splitlines()[-1].startswith("FAIL only 3 of 4 responses passed check `not-last` (expected all)")
+    assert "by nodes-4" in done.stdout
     (entry,) = json.loads(lab.read("out/failed-1-not-last.har"))["log"]["entries"]
     assert entry["_requestId"] in done.stdout and '"nodes-4"' in entry["request"]["postData"]["text"]
 

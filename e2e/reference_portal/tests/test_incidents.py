@@ -1,4 +1,4 @@
-"""The first incident of a run describes the portal's problem, and every incident agrees with the access log of nginx.
+"""The incidents of a run describe the portal's problems, and every incident agrees with the access log of nginx.
 
 Run this file alone and without xdist: other tests would slow the portals down, which is an incident too.
 """
@@ -20,7 +20,13 @@ expect = [{ share = { endpoint = "sync", outcome = "ok", at_least = 0.999 } }]
 
 @pytest.mark.parametrize(
     ("name", "verdict"),
-    [("hanging-workers", "FAIL"), ("stopped-application", "FAIL"), ("periodic-lock", "PASS"), ("healthy", "PASS")],
+    [
+        ("hanging-workers", "FAIL"),
+        ("stopped-application", "FAIL"),
+        ("periodic-lock", "PASS"),
+        ("healthy", "PASS"),
+        ("oversized-reports+signing-stampede", "FAIL"),
+    ],
 )
 def test_incidents_agree_with_the_access_log(lab, panic_watch, name, verdict):
     lab.write("syncs.toml", SCENARIO)

@@ -7,6 +7,7 @@ from incidents.witness import Witness
 
 # Five agents sync in turn, one each second.
 LOG = [Request(at + 0.5, 0.02, 502 if 20 <= at < 30 else 200, "sync", f"agt_{at % 5}", False) for at in range(60)]
+MEASURED = {"symptom": {"status": 502}, "affected": 10, "agents": {"count": 5}, "normal": {"from_s": 30, "until_s": 60}}
 TRUE = {
     "kind": "errors",
     "origin": "target",
@@ -17,6 +18,7 @@ TRUE = {
     "slow_ms": 250,
     "recovery": "recovered",
     "recovered_s": 35,
+    "measured": MEASURED,
 }
 
 
@@ -28,13 +30,13 @@ def test_true_incident_is_accepted():
     ("change", "contradiction"),
     [
         ({"sent": 11}, "sent is 11"),
-        ({"errors": {}}, "HTTP 502 is 0"),
-        ({"no_response": 1}, "no_response is 1"),
-        ({"slow": 1}, "slow is 1"),
+        ({"measured": MEASURED | {"affected": 9}}, "affected is 9"),
+        ({"measured": MEASURED | {"agents": {"count": 4}}}, "agents is 4"),
+        ({"measured": MEASURED | {"normal": {"from_s": 28, "until_s": 60}}}, "2 requests failed then"),
         ({"periods": [{"from_s": 10, "until_s": 30}], "sent": 20}, "no affected request near 10 s"),
         ({"every_s": 30}, "every_s is 30"),
         ({"recovered_s": 31}, "3 agents had no success by 31 s"),
-        ({"recovery": "not_recovered"}, "all 30 requests after 30 s were normal"),
+        ({"recovery": "not_recovered"}, "every affected agent had a normal request"),
         ({"origin": "injected"}, "no fault was injected"),
     ],
 )

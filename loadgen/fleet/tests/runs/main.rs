@@ -2,5 +2,6 @@
 
 mod faults;
 mod herds;
+mod incidents;
 mod node_faults;
 mod worse_faults;
