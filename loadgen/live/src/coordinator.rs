@@ -254,9 +254,8 @@ impl Coordinator {
         self.started_clock.send_replace(Some(self.clock));
         self.broadcast(async |shard| shard.agents.send(Begin { at }).await)
             .await;
-        let started_at = wall_time(self.clock);
         self.start_cpu_samples().await;
-        started_at
+        start_time(self.clock)
     }
 
     /// Sends a request to all shards concurrently, and removes the shards that are lost.
@@ -366,6 +365,13 @@ fn elapsed(clock: SystemClock) -> Micros {
 
 fn wall_time(clock: SystemClock) -> Timestamp {
     Timestamp::from_unix_ms(clock.now().wall.unix_ms())
+}
+
+/// The wall time at which the run's clock was zero, however late it is read. Times in UTC are counted from it.
+fn start_time(clock: SystemClock) -> Timestamp {
+    let now = clock.now();
+    let elapsed_ms = now.monotonic.as_ms();
+    Timestamp::from_unix_ms(now.wall.unix_ms().saturating_sub_unsigned(elapsed_ms))
 }
 
 /// Waits for an exchange with shard `number`. The shard is lost if it panics, or delays an immediate stop.
