@@ -12,7 +12,7 @@ use super::own_settings::{MAIN, OwnSettings};
 use crate::checkin::host_task::HostState;
 use crate::checkin::local_settings::LocalSettings;
 
-/// nginx appends a line with the port and [`UdpLimit::per_worker`] for each datagram that it drops at the limit.
+/// nginx appends a line with the port and the limit per worker for each datagram that it drops at the limit.
 pub const UDP_LIMIT_LOG: &str = "/var/log/nginx/udp-limit.log";
 /// A drop is reported for this long.
 pub const UDP_DROP_MINUTES: u32 = 15;
