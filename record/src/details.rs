@@ -14,6 +14,7 @@ use crate::content_violations::ContentViolations;
 use crate::cpu_pressure::CpuPressure;
 use crate::declarations::Declarations;
 use crate::diagnosis::{Finding, Incident};
+use crate::effects::NodeEffects;
 use crate::failed_checks::{CheckCounts, ExchangePool, FailedCheck, StalledOperations};
 use crate::fleet::PopulationMetrics;
 use crate::histogram::Histogram;
@@ -41,6 +42,8 @@ pub struct Details {
     pub checks: BTreeMap<String, CheckCounts>,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub stalled_operations: Vec<StalledOperations>,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub node_effects: NodeEffects,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub declarations: Declarations,
     /// The declared shared secrets that agents received.
@@ -160,6 +163,7 @@ impl Details {
         for stalled in other.stalled_operations {
             stalled.add_to(&mut self.stalled_operations);
         }
+        self.node_effects.add(other.node_effects);
         self.shared_secrets.extend(other.shared_secrets);
         self.content_violations.add(other.content_violations);
         self.cpu_pressure.extend(other.cpu_pressure);

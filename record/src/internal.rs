@@ -13,6 +13,7 @@ pub use crate::diagnosis::{
     Cause, Diagnosis, FailedExpectation, Finding, FindingKind, INCIDENTS_SHOWN, Incident, Measure,
     Observed, Recovery, Row, diagnose, request_noun,
 };
+pub use crate::effects::{NodeEffects, StepTasks};
 pub use crate::failed_checks::{
     CheckCounts, ExchangeGroup, ExchangePool, FailedCheck, GROUPS_PER_KIND, GROUPS_PER_TOPIC,
     StalledOperations, Topic,
@@ -24,6 +25,7 @@ pub use crate::har::{
 };
 pub use crate::history_store::{Event, Histories, Wait};
 pub use crate::invariant::table::{Definition, Invariant, Precondition, Scope};
+pub use crate::invisible::{SourceLine, describe_invisible};
 pub use crate::micros::describe_offset;
 pub use crate::observed::{
     OBSERVED_STEPS_MAX, OBSERVED_URLS_MAX, ObservedMetrics, ObservedSeries, ObservedTarget,

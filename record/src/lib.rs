@@ -31,6 +31,7 @@ mod declarations;
 mod deprecated;
 mod details;
 mod diagnosis;
+mod effects;
 pub mod evaluation;
 pub mod exposition;
 mod failed_checks;
@@ -43,6 +44,7 @@ mod history_store;
 #[doc(hidden)]
 pub mod internal;
 pub mod invariant;
+mod invisible;
 pub mod label;
 pub mod latencies;
 pub mod micros;

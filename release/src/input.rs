@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use record::internal::SourceLine;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
@@ -40,9 +41,8 @@ pub(crate) fn text<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T>) -> Res
 pub(crate) fn toml<T: DeserializeOwned>(path: &Path) -> Result<T> {
     text(path, |text| {
         toml::from_str(text).map_err(|error| {
-            let before = text.bytes().take(error.span().map_or(0, |it| it.start));
-            let line = before.filter(|it| *it == b'\n').count() + 1;
-            anyhow!("line {line}: {}", error.message())
+            let line = SourceLine::at(text, error.span().map_or(0, |it| it.start));
+            anyhow!(line.describe(error.message()))
         })
     })
 }

@@ -1,14 +1,10 @@
 //! Validation errors of a scenario. Each is printed on one line, with its location and a suggested
 //! fix.
 
-mod invisible;
-
 use std::fmt;
 use std::ops::Range;
 
 use serde_json::{Value, json};
-
-pub use self::invisible::describe_invisible;
 
 /// The maximum number of errors to print. A file with more is probably not a scenario at all.
 const PRINTED_MAX: usize = 100;
@@ -252,6 +248,12 @@ fn boundary(text: &str, offset: usize) -> usize {
         offset -= 1;
     }
     offset
+}
+
+/// Describes the first invisible character of `text`, such as `U+00A0 (no-break space)`. Spaces, tabs and line breaks do not
+/// count.
+pub fn describe_invisible(text: &str) -> Option<String> {
+    record::internal::describe_invisible(text)
 }
 
 /// Describes an invisible character in the key or value at `span`, or with `whole_line`, in the line around it.

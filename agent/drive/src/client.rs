@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use protocol::dialect::{Dialect, DialectFile};
+use record::internal::SourceLine;
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 
@@ -374,8 +375,8 @@ pub(crate) fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap,
 pub fn read_dialect(path: &Path) -> Result<Dialect, String> {
     let text = read_text("--dialect", path)?;
     let at_line = |offset: Option<usize>, message: &str| {
-        let line = text[..offset.unwrap_or(0)].matches('\n').count() + 1;
-        format!("--dialect {}: line {line}: {message}", path.display())
+        let line = SourceLine::at(&text, offset.unwrap_or(0));
+        format!("--dialect {}: {}", path.display(), line.describe(message))
     };
     let file: DialectFile = toml::from_str(&text)
         .map_err(|error| at_line(error.span().map(|span| span.start), error.message()))?;
@@ -445,6 +446,12 @@ mod tests {
                 "must be base64",
             ),
             ("\nkey_encoding = 'b64'", 2, "base64, base64url"),
+            (
+                "\nfield_naming =\u{a0}'camelCase'",
+                2,
+                "U+00A0 (no-break space)",
+            ),
+            ("field_naming = 'camelCase\u{200b}'", 1, "zero-width space"),
             (
                 "[success_statuses]\nsync = [200]\nenroll = [401]",
                 3,

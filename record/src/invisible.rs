@@ -9,6 +9,36 @@ pub fn describe_invisible(text: &str) -> Option<String> {
     })
 }
 
+/// The line of `text` that has the byte at `offset`, for an error in a file that a user wrote.
+#[derive(Debug, Clone, Copy)]
+pub struct SourceLine<'a> {
+    /// Counted from 1.
+    number: usize,
+    text: &'a str,
+}
+
+impl<'a> SourceLine<'a> {
+    pub fn at(source: &'a str, offset: usize) -> Self {
+        let before = source.bytes().take(offset);
+        let index = before.filter(|byte| *byte == b'\n').count();
+        Self {
+            number: index + 1,
+            text: source.lines().nth(index).unwrap_or_default(),
+        }
+    }
+
+    /// Puts the line number before `message`, and names an invisible character of the line after it.
+    pub fn describe(self, message: &str) -> String {
+        let number = self.number;
+        match describe_invisible(self.text) {
+            Some(character) => format!(
+                "line {number}: {message}; the line contains the invisible character {character}"
+            ),
+            None => format!("line {number}: {message}"),
+        }
+    }
+}
+
 fn name_of(char: char) -> Option<&'static str> {
     Some(match char {
         ' '..='~' | '\t' | '\n' | '\r' => return None,
