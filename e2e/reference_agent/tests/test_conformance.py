@@ -75,6 +75,18 @@ RECOVERY_DEFECTS = [
     ("leaks-after-5xx", "fault-page-502", "open connections to the portal after the recovery"),
     ("leaks-after-reset", "repeated-reset-sync", "open sockets after the recovery"),
 ]
+# The key of the stored state that an agent loses, the duty that needs it, and the cause in the finding.
+STORED_DEFECTS = [
+    ("seed", "keys", "signature"),
+    ("id", "keys", "enroll"),
+    ("keys_created_at", "key-time", "`keys_created_at` to stay"),
+    ("applied", "document", "no return to an older document"),
+    ("accepted", "generation", "the result `stale_document`"),
+    ("floor", "floor", "the result `manifest_rejected`"),
+    ("known", "finished", "a second key rotation"),
+    ("running", "running", "the operation's final event"),
+    ("outbox", "result", "the operation's final event"),
+]
 CHECK_IN_RECOVERY_DEFECTS = [
     ("checks-in-twice", "outage", "the usual pace after the recovery"),
     ("forgets-result", "report-outage", "no service with a result"),
@@ -225,6 +237,22 @@ def test_recovery_defect(lab, defect: str, case: str, cause: str) -> None:
     """The delays of a busy machine would hide a small change of pace at a small tempo."""
     tempo = {"stays-slower": 0.15, "leaks-failed-downloads": 0.05, "downloads-without-backoff": 0.2}.get(defect, 0.03)
     assert cause in lab.finding(case, *lab.python("recovery_defects.py", defect), tempo=tempo)
+
+
+def test_agent_that_stores_its_state_passes(lab) -> None:
+    assert len(lab.check("--case=stored-*", *lab.python("stored_defects.py"), exits=0)) == 17
+
+
+@pytest.mark.parametrize("interruption", ["restart", "update"])
+@pytest.mark.parametrize(("key", "duty", "cause"), STORED_DEFECTS)
+def test_lost_state(lab, key: str, duty: str, cause: str, interruption: str) -> None:
+    agent = lab.python("stored_defects.py", f"{key}-{interruption}")
+    assert cause in lab.finding(f"stored-{duty}-{interruption}", *agent, tempo=0.03)
+
+
+def test_lost_attempts(lab) -> None:
+    agent = lab.python("stored_defects.py", "attempts-restart")
+    assert "at most three attempts" in lab.finding("stored-attempts-restart", *agent, tempo=0.03)
 
 
 @pytest.mark.parametrize(("defect", "case", "cause"), CHECK_IN_RECOVERY_DEFECTS)

@@ -25,6 +25,7 @@ mod secrets;
 mod services;
 mod signing_times;
 mod statistics;
+mod stored;
 mod timing;
 
 use std::net::SocketAddr;
@@ -121,6 +122,7 @@ pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
             reports::CASES,
             responses::CASES,
             endurance::CASES,
+            stored::CASES,
             services::CASES,
             &PBX[0],
             &PBX[1],

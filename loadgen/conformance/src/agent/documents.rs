@@ -176,6 +176,17 @@ impl Bench {
         })
     }
 
+    pub(super) async fn update_to(&mut self, target: &AgentVersion) -> Check {
+        let generation = self.roll_out(&self.new_release(target)?)?;
+        let is_done = |it: &SyncReport| {
+            it.agent_version == *target
+                && it.document.applied_generation == generation
+                && it.document.result == Applied
+        };
+        let expected = format!("a sync of version {target} with its document applied");
+        self.reported(&expected, is_done).await.map(drop)
+    }
+
     pub(super) async fn downloaded(&mut self, manifest: &Manifest) -> Check {
         let expected = format!("a download of the agent of release {}", manifest.version);
         self.expect(&expected, |bench, _| {
@@ -306,17 +317,5 @@ async fn wrong_hash(bench: &mut Bench) -> Check {
 
 pub(super) async fn updates(bench: &mut Bench) -> Check {
     let target = bench.update_target().await?;
-    let generation = bench.roll_out(&bench.new_release(&target)?)?;
-    let is_done = |it: &SyncReport| {
-        it.agent_version == target
-            && it.document.applied_generation == generation
-            && it.document.result == Applied
-    };
-    bench
-        .reported(
-            &format!("a sync of version {target} with its document applied"),
-            is_done,
-        )
-        .await
-        .map(drop)
+    bench.update_to(&target).await
 }

@@ -80,7 +80,7 @@ impl Bench {
         self.ends_as(id, OperationStatus::Unsupported).await
     }
 
-    async fn finish_rotation(&mut self, id: &OperationId) -> Check {
+    pub(super) async fn finish_rotation(&mut self, id: &OperationId) -> Check {
         self.ends_as(id, OperationStatus::Succeeded).await?;
         self.synced().await?;
         let query = AgentsQuery {
@@ -119,6 +119,11 @@ async fn offered_twice(bench: &mut Bench) -> Check {
     if bench.agent.node.has_command() {
         bench.restart().await?;
     }
+    ignores_repeated_offer(bench).await
+}
+
+/// Offers the latest operation again, which must be a finished rotation.
+pub(super) async fn ignores_repeated_offer(bench: &mut Bench) -> Check {
     bench.inject(Sync, json!({"operation": "again"}))?;
     for _ in 0..4 {
         let next = bench
