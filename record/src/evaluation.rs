@@ -383,7 +383,7 @@ impl Evaluation {
         match self.violation() {
             Some(details) => format!("{line}, violated {details}"),
             None if self.verdict == Verdict::NoData && self.figure.is_some() => {
-                line + ", which may be random variation in a fleet this small"
+                line + ", which may be random variation in a fleet this small; try more `--agents`"
             }
             None => line,
         }

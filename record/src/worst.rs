@@ -44,6 +44,9 @@ pub struct WorstAgents {
 #[schemars(rename = "Off")]
 struct RankedAgent {
     span: Micros,
+    /// The number of its requests that violated a limit on outcomes.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    count: u64,
     agent: AgentName,
     /// The start of its violation, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -54,9 +57,9 @@ struct RankedAgent {
 }
 
 impl RankedAgent {
-    fn rank(&self) -> (Reverse<Micros>, &AgentName, bool, Option<Micros>) {
+    fn rank(&self) -> (Reverse<(Micros, u64)>, &AgentName, bool, Option<Micros>) {
         (
-            Reverse(self.span),
+            Reverse((self.span, self.count)),
             &self.agent,
             self.history.is_none(),
             self.since,
@@ -67,16 +70,25 @@ impl RankedAgent {
 impl WorstAgents {
     /// Records an agent with the duration of its violation, or zero if no duration applies.
     pub fn record(&mut self, span: Micros, agent: impl FnOnce() -> AgentName) {
-        self.insert(None, span, agent);
+        self.insert(None, span, 0, agent);
     }
 
-    fn insert(&mut self, since: Option<Micros>, span: Micros, agent: impl FnOnce() -> AgentName) {
+    fn insert(
+        &mut self,
+        since: Option<Micros>,
+        span: Micros,
+        count: u64,
+        agent: impl FnOnce() -> AgentName,
+    ) {
         self.agents += 1;
-        let qualifies = |last: &RankedAgent| self.named.len() < NAMED || span >= last.span;
+        let qualifies = |last: &RankedAgent| {
+            self.named.len() < NAMED || (span, count) >= (last.span, last.count)
+        };
         if self.named.last().is_none_or(qualifies) {
             let agent = agent();
             self.named.push(RankedAgent {
                 span,
+                count,
                 agent,
                 since,
                 history: None,
@@ -87,8 +99,20 @@ impl WorstAgents {
 
     /// Like [`Self::record`], for a violation that is known to have started at `at`.
     pub fn record_at(&mut self, at: Micros, span: Micros, agent: impl FnOnce() -> AgentName) {
+        self.record_repeated(at, span, 0, agent);
+    }
+
+    /// Like [`Self::record_at`]. Among agents with the same `span`, the one with the higher `count` is worse.
+    #[doc(hidden)]
+    pub fn record_repeated(
+        &mut self,
+        at: Micros,
+        span: Micros,
+        count: u64,
+        agent: impl FnOnce() -> AgentName,
+    ) {
         self.since = earlier(self.since, Some(at));
-        self.insert(Some(at), span, agent);
+        self.insert(Some(at), span, count, agent);
     }
 
     /// Merges another shard's ranking.

@@ -28,6 +28,7 @@ use crate::overload::SHORTAGES;
 use crate::response_checks::ResponseCheck;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
+use crate::unused_settings::describe_empty_step;
 use crate::{diagnosis, failures, worst_failure};
 
 impl Scenario {
@@ -83,6 +84,13 @@ impl Scenario {
                     evaluation.verdict = Verdict::NoData;
                     evaluation.figure = None;
                     evaluation.place = reason;
+                } else {
+                    self.explain_missing_data(
+                        expectation,
+                        &evidence,
+                        is_cut_short,
+                        &mut evaluation,
+                    );
                 }
                 omissions.extend(
                     expectation
@@ -109,6 +117,11 @@ impl Scenario {
         step_problems.extend(self.untested_clock_changes());
         step_problems.extend(self.premature_jumps(result));
         step_problems.extend(self.ineffective_steps(result, details, &audit));
+        step_problems.extend(self.unused_settings(
+            portal_kind_of(result),
+            result,
+            &details.node_effects,
+        ));
         audit
             .warnings
             .extend(self.split_repetitions(result, &details.counts_at_repeats));
@@ -166,6 +179,8 @@ impl Scenario {
             );
             clauses.extend(caveats(result, skipped, unchecked_content));
             clauses.extend(failures::describe(result));
+            clauses.extend(failures::describe_failed_parts(&details.node_effects));
+            clauses.extend(self.waived_settings());
             clauses.extend(coarse_peaks);
             clauses.extend(unchecked.caveats);
             clauses.extend(audit.warnings.first().cloned());
@@ -369,11 +384,11 @@ impl Scenario {
     /// The most likely reason why a rule never triggered.
     fn no_trigger_reason(&self, rule: &FaultRule, audit: &Audit, result: &RunResult) -> String {
         if let Some(reason) = audit.never_active.get(&rule.name) {
-            reason.clone()
+            format!("{reason}; start it earlier, or end it later")
         } else if let Some(other) = audit.hidden_by.get(&rule.name) {
-            format!("fault `{other}` hides it")
+            format!("fault `{other}` hides it; separate them by time, node or endpoint")
         } else if let Some(endpoint) = self.unused_endpoint(rule, result) {
-            format!("no agent sent a request to `{endpoint}` while it was active")
+            format!("no agent sent a request to `{endpoint}` while it was active; change its time")
         } else if rule.may_never_trigger(self.agents()) {
             "it is random and may have missed; try more `--agents` or another `--seed`".to_owned()
         } else {
@@ -421,15 +436,17 @@ impl Scenario {
         });
         let messages = ineffective.map(|(entry, step, is_cancelled)| match &step.became {
             _ if is_cancelled => format!(
-                "the run ended before a timeline step had finished: {}",
+                "the run ended before a timeline step had finished: {}; move it earlier, or run longer",
                 step.what
             ),
             StepStatus::Done(execution) if execution.refused > 0 => {
-                format!("timeline: {}: {execution}", step.what)
+                let remedy = match entry.action {
+                    Action::Crash { .. } | Action::Revoke { .. } if result.run.portal.is_none() => "; move it later",
+                    _ => "",
+                };
+                format!("timeline: {}: {execution}{remedy}", step.what)
             }
-            StepStatus::Done(execution) if execution.meant == 0 => {
-                format!("a timeline step selected no agents: {}", step.what)
-            }
+            StepStatus::Done(execution) if execution.meant == 0 => describe_empty_step(&step.what),
             StepStatus::Done(_) => {
                 let reason = match &entry.action {
                     Action::Inject(it) => {
@@ -439,7 +456,7 @@ impl Scenario {
                 };
                 format!("a fault never triggered: {}{reason}", step.what)
             }
-            _ => format!("a timeline step was never reached: {}", step.what),
+            _ => format!("a timeline step was never reached: {}; relax its `once`, or run longer", step.what),
         });
         messages.collect()
     }

@@ -10,6 +10,7 @@
 //! - `dependency`: which timeline steps an expectation relies on.
 //! - `measure`: the measured value, and the time and agents of a violation.
 //! - `latency`: the requests that a latency limit applies to.
+//! - `missing_data`: why there was nothing to measure, and what to change.
 //! - `omission`: what a pass left out.
 //! - `cohort`: the expectations that need metrics of their own.
 //! - `significance`: whether a failure is significant in a small fleet.
@@ -32,6 +33,7 @@ pub(crate) mod failure;
 mod latency;
 mod limit;
 mod measure;
+mod missing_data;
 mod omission;
 mod parse;
 mod parse_limit;

@@ -192,7 +192,7 @@ impl<'a> Outcomes<'a> {
             .any(|it| result.account.endpoint(it).ended[Outcome::Ok] > 0);
         let is_excused = self.failed.iter().any(|it| it.expected.is_some());
         (is_excused && result.fleet.enrolled == 0 && !has_synced).then(|| {
-            "no agent enrolled or checked in, so declared failures cannot make the run pass"
+            "no agent enrolled or checked in, so declared failures cannot make the run pass; fix that failure first"
                 .to_owned()
         })
     }

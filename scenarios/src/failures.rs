@@ -1,6 +1,7 @@
 //! Describes widespread failures, which qualify a PASS even if no expectation covers them.
 
 use record::evaluation::grouped;
+use record::internal::{NodeEffects, pluralize};
 use record::micros::Window;
 use record::series::Gauge;
 use record::{Label as _, Micros, Outcome, RunResult, requests};
@@ -51,6 +52,26 @@ pub(crate) fn describe(result: &RunResult) -> Vec<String> {
         clauses.push(format!(
             "{} requests at the end never got a response",
             grouped(unfinished)
+        ));
+    }
+    clauses
+}
+
+/// Returns one clause for each part of a document or site that agents could not apply. `convergence` does not cover those.
+pub(crate) fn describe_failed_parts(effects: &NodeEffects) -> Vec<String> {
+    let addons = effects.failed_addons.iter();
+    let mut clauses: Vec<String> = addons
+        .map(|(name, agents)| {
+            format!(
+                "{} reported add-on `{name}` as failed",
+                pluralize(*agents, "agent")
+            )
+        })
+        .collect();
+    if let hosts @ 1.. = effects.hosts_with_failed_service {
+        clauses.push(format!(
+            "{} reported a service as failed",
+            pluralize(hosts, "host")
         ));
     }
     clauses

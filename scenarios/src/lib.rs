@@ -40,6 +40,7 @@ pub mod shipped;
 pub mod shrink;
 pub mod skip;
 pub mod timeline;
+mod unused_settings;
 pub mod validation;
 mod version;
 mod worst_failure;

@@ -95,6 +95,15 @@ impl NodeModel {
             let message = "would stop or reverse the clock; it must be above -1000000";
             reader.report_at(drift, message, None);
         }
+        if reader.rejects_impossible {
+            if let Some(costs) = raw.step_cost.valid() {
+                report_unsimulated_steps(&costs.location(), costs.value.0.keys(), reader);
+            }
+            if let Some(shares) = raw.failure_share.valid() {
+                let failing = shares.value.0.iter().filter(|(_, share)| share.get() > 0.0);
+                report_unsimulated_steps(&shares.location(), failing.map(|(step, _)| step), reader);
+            }
+        }
         Some(NodeModel {
             boot_time: raw.boot_time.or(defaults.boot_time)?,
             task_cost: raw.task_cost.optional()?,
@@ -116,6 +125,29 @@ impl NodeModel {
                 .or(defaults.clock_drift_ppm)?,
             crash_share: raw.crash_share.or(defaults.crash_share)?,
         })
+    }
+}
+
+/// Why a simulated node cannot delay or fail this step, with the remedy.
+pub(crate) fn why_not_simulated(step: Step) -> Option<&'static str> {
+    match step {
+        Step::Register => Some(
+            "that step is a request to the portal; inject a fault at the endpoint `rotate-key` instead",
+        ),
+        Step::Report => Some("that step does no work on the node; choose an earlier step"),
+        _ => None,
+    }
+}
+
+fn report_unsimulated_steps<'a>(
+    location: &Located<()>,
+    steps: impl Iterator<Item = &'a Step>,
+    reader: &mut Reader,
+) {
+    for step in steps {
+        if let Some(reason) = why_not_simulated(*step) {
+            reader.report_at(location, format!("`{step}` has no effect: {reason}"), None);
+        }
     }
 }
 

@@ -45,6 +45,7 @@ impl Scenario {
         let skips = self.skips(unavailable);
         let mut reasons = skips.required();
         reasons.extend(self.too_few_agents());
+        reasons.extend(self.ineffective_settings(portal, skips));
         // An external target may publish releases and queue operations by itself.
         if portal == PortalKind::Embedded {
             reasons.extend(self.no_data_warnings(portal));
@@ -154,7 +155,7 @@ impl Scenario {
         });
         if !has_versions {
             return Some(format!(
-                "there are never any {range}, because check-in agents report no version"
+                "there are never any {range}, because check-in agents report no version; remove `agent_version`"
             ));
         }
         let first = self
@@ -167,7 +168,7 @@ impl Scenario {
                 .releases()
                 .any(|release| range.contains(&release.agent_version));
         (!can_match).then(|| format!(
-            "there are never any {range}, because they start with {first} and no `release` step has such a version"
+            "there are never any {range}, because they start with {first} and no `release` step has such a version; change `agent_version`"
         ))
     }
 
@@ -200,7 +201,11 @@ impl Scenario {
     }
 
     /// Why no agent tries to update to `version`, or, if it `must_succeed`, why none stays with it.
-    fn missing_update(&self, version: &AgentVersion, must_succeed: bool) -> Option<String> {
+    pub(crate) fn missing_update(
+        &self,
+        version: &AgentVersion,
+        must_succeed: bool,
+    ) -> Option<String> {
         if *version == self.first_agent_version() {
             return self.releases().next().is_none().then(|| {
                 format!("agents start with version {version}, and no `release` step has another; expect a later version")
@@ -237,10 +242,15 @@ impl Scenario {
         let is_meant = |queued: &OperationKind| kind.is_none_or(|kind| kind == queued);
         self.actions().any(
             |action| matches!(action, Action::Operation(operation) if is_meant(&operation.kind)),
-        ) || self.has_fault(|fault| match fault {
+        ) || self.may_cause_operation(kind.is_none_or(|it| *it == OperationKind::AgentRotateKey))
+    }
+
+    /// Whether a fault can make the portal offer an operation that no step queues.
+    pub(crate) fn may_cause_operation(&self, counts_rotations: bool) -> bool {
+        self.has_fault(|fault| match fault {
             Fault::Operation(_) => true,
             // The portal rotates keys that appear to be old.
-            Fault::Clock(_) | Fault::NodeClock(_) => is_meant(&OperationKind::AgentRotateKey),
+            Fault::Clock(_) | Fault::NodeClock(_) => counts_rotations,
             _ => false,
         })
     }

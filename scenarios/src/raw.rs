@@ -143,13 +143,13 @@ form! {
         task_cost: Cost, optional;
         /// Durations of operation steps, by name. Default: typical for a small server.
         step_cost: ByKeyword<Step, Cost>, optional;
-        /// The failure rate of operation steps, by name.
+        /// The failure rate of operation steps, by name. `register` and `report` do no work on the node, and cannot have one.
         failure_share: ByKeyword<Step, Share>, optional;
         /// The clock offset: milliseconds, a duration, or a range such as {uniform = ["-5m", "5m"]}.
         clock_offset_ms: OffsetSpread, optional;
         /// The clock drift in parts per million.
         clock_drift_ppm: DriftSpread, optional;
-        /// The share of agents that crash once during the run.
+        /// The share of agents that crash once during the run, rounded down.
         crash_share: Share, optional;
     }
 }
@@ -573,7 +573,8 @@ form! {
 form! {
     /// How fast documents reach the fleet.
     pub(crate) struct Convergence {
-        /// The share of agents that must apply each document. Agents that the scenario stopped are excluded.
+        /// The share of agents that must apply each document. A document that an agent rejected does not count as applied, even after
+        /// a later one. Agents that the scenario revokes or has rejected are excluded; nodes without power are not.
         share: Share, required;
         /// The time limit from setting the document until an agent reports it as applied.
         within: Positive, required;
@@ -589,7 +590,7 @@ form! {
     pub(crate) struct Staleness {
         /// The percentile of the gaps. Default 100: every one of them.
         percentile: Percentile, optional;
-        /// The longest allowed gap. Agents that the scenario stopped are excluded.
+        /// The longest allowed gap. Agents that the scenario revokes or has rejected are excluded; nodes without power are not.
         at_most: Positive, required;
         /// The start of the evaluated window, in whole seconds. A gap that overlaps it counts in full. Default: the start of
         /// the run.
@@ -607,7 +608,7 @@ form! {
     /// The share of expected syncs that is missing.
     pub(crate) struct SyncDeficit {
         /// The maximum missing share, fleet-wide. Syncs are expected from enrollment on, even while a node is down, except
-        /// during stops and waits that the scenario intended.
+        /// after a revocation or rejection that the scenario intended, and during its `Retry-After` waits.
         at_most: Share, required;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: StartTime, optional;
@@ -661,7 +662,7 @@ form! {
 form! {
     /// The number of operation results that reach the portal exactly once.
     pub(crate) struct Results {
-        /// The number of finished operations, or "all".
+        /// The number of operations, or "all" that were queued, including those that never ran.
         once: Headcount, required;
         /// Whether it passes without data. Default false.
         allow_empty: bool, optional;
@@ -673,7 +674,8 @@ form! {
 form! {
     /// How fast agents sync again after a point in time, such as the end of an outage.
     pub(crate) struct Recovery {
-        /// The point in time, such as "90s" or "outage.end". Agents that start later, or that the scenario stopped, are excluded.
+        /// The point in time, such as "90s" or "outage.end". Agents that start later, or that the scenario revokes or has
+        /// rejected, are excluded; nodes without power are not.
         after: StartTime, required;
         /// Whether to evaluate after every repetition of the step that `after` names. Default false.
         each: bool, optional;

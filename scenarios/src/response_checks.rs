@@ -150,7 +150,7 @@ impl ResponseCheck {
             of: figure.map(|_| total),
             bound,
             place: match total {
-                0 => "it selected no response; only the simulated agents of a live run are checked",
+                0 => "it selected no response; only the simulated agents of a live run are checked, so use `loadgen run`, or widen its `endpoint` and `when`",
                 _ => "whole run",
             }
             .to_owned(),

@@ -103,13 +103,16 @@ fn reasons(evaluation: &Evaluation, incident: Option<&str>, is_check: bool) -> V
     reasons.chain([String::new()]).collect()
 }
 
-/// A shorter wording for an expectation that is undecided although it has a value. Cutting its message would lose the reason.
+/// A shorter wording for an undecided expectation. Cutting its message would lose the reason or the remedy.
 pub(crate) fn undecided_wording(evaluation: &Evaluation) -> Option<String> {
-    let value = evaluation
-        .formatted_value()
-        .filter(|_| evaluation.verdict == Verdict::NoData)?;
+    if evaluation.verdict != Verdict::NoData {
+        return None;
+    }
+    let Some(value) = evaluation.formatted_value() else {
+        return Some(format!("for an expectation ({})", evaluation.place));
+    };
     Some(format!(
-        "an expectation of {} measured {value}, which may be random variation in a fleet this small",
+        "an expectation of {} measured {value}, which may be random variation in a fleet this small; try more `--agents`",
         evaluation.bound
     ))
 }

@@ -44,6 +44,17 @@ impl Expected {
                 grouped(count)
             ));
         }
+        if let Expected::CountPerAgent { .. } = self {
+            return Some(format!("; the most by {}", evidence.worst_agent(self)?));
+        }
+        if let Expected::Updated { to, .. } = self
+            && let count @ 1.. = evidence.on_trial(to)
+        {
+            return Some(format!(
+                "; {} had installed it, and had neither synced with it nor rolled back",
+                grouped(count)
+            ));
+        }
         let latencies = self.latencies(evidence)?;
         let counts = [
             (

@@ -2,7 +2,7 @@
 
 use protocol::limits::REQUEST_SECONDS_MAX;
 use record::evaluation::{Bound, Evaluation, Quantity, grouped};
-use record::fleet::{Kind, OperationEnd, PopulationMetrics};
+use record::fleet::{Fleet, Kind, OperationEnd, PopulationMetrics};
 use record::micros::Micros;
 use record::verdict::Verdict;
 
@@ -57,7 +57,9 @@ impl Expectation {
         if let Some(worst) = self.worst_repetition(|it| it.evaluate(evidence)) {
             return worst;
         }
-        self.within_population(evidence, |evidence| self.evaluate_in_scope(evidence))
+        self.within_population(evidence, |scoped| {
+            self.evaluate_in_scope(scoped, evidence.fleet)
+        })
     }
 
     /// Calls `read` with the evidence of the expectation's population, or of the whole fleet if it names none.
@@ -74,8 +76,11 @@ impl Expectation {
         read(&evidence.of_part(evidence.fleet.populations.get(name).unwrap_or(&empty)))
     }
 
-    fn evaluate_in_scope(&self, evidence: &Evidence<'_>) -> Evaluation {
+    fn evaluate_in_scope(&self, evidence: &Evidence<'_>, whole_fleet: &Fleet) -> Evaluation {
         let mut measured = self.expected.measure(evidence);
+        if measured.is_none() && self.expected.is_control_group(evidence, whole_fleet) {
+            measured = Some(Quantity::Count(0));
+        }
         let mut period = self.expected.period_text(evidence);
         let bound = self.expected.bound(evidence);
         if let Some(unfinished) = self.expected.undecided_operations(&bound, evidence) {
@@ -120,16 +125,16 @@ impl Expectation {
     fn untested(&self, evidence: &Evidence<'_>) -> Option<&'static str> {
         if let Expected::Operations {
             kind,
-            state: OperationEnd::Failed,
+            state: OperationEnd::Failed | OperationEnd::Refused | OperationEnd::Unsupported,
             ..
         } = &self.expected
         {
             let states = &evidence.fleet.operations[Kind::from(kind)];
             return (states[OperationEnd::Unfinished] == states.total())
-                .then_some("none of them finished");
+                .then_some("none of them finished; run longer, or expect `succeeded`");
         }
         (self.selected_nobody(evidence) && !self.expects_absence())
-            .then_some("no agent reported such a version")
+            .then_some("no agent reported such a version; make agents update to it earlier, or change `agent_version`")
     }
 
     /// Evaluates a run that ended early. A failure is `no_data` if the rest of the run could have
@@ -200,16 +205,29 @@ impl Expectation {
 impl Expected {
     /// The number of cut-off operations, if they alone keep the expectation from passing.
     fn undecided_operations(&self, bound: &Bound, evidence: &Evidence<'_>) -> Option<u64> {
-        let (Expected::Operations { kind, state, .. }, Quantity::Count(required)) =
-            (self, bound.limit())
-        else {
+        let Quantity::Count(required) = bound.limit() else {
             return None;
         };
-        let ended = evidence.fleet.operations[Kind::from(kind)][*state];
-        let cut_off = evidence.fleet.cut_off[Kind::from(kind)];
+        let fleet = evidence.fleet;
+        let (ended, cut_off) = match self {
+            Expected::Operations { kind, state, .. } if *state != OperationEnd::Unfinished => {
+                let kind = Kind::from(kind);
+                (fleet.operations[kind][*state], fleet.cut_off[kind])
+            }
+            Expected::Results { .. } => (fleet.results.once, fleet.cut_off.total()),
+            _ => return None,
+        };
         let is_short = !bound.holds(Quantity::Count(ended)) && ended < required;
-        (*state != OperationEnd::Unfinished && is_short && ended + cut_off >= required)
-            .then_some(cut_off)
+        (is_short && ended + cut_off >= required).then_some(cut_off)
+    }
+
+    /// Whether these agents kept working without an update that others completed. That shows that they could have updated too.
+    fn is_control_group(&self, evidence: &Evidence<'_>, whole_fleet: &Fleet) -> bool {
+        let Expected::Updated { to, .. } = self else {
+            return false;
+        };
+        let updated = whole_fleet.updated.get(to.as_str());
+        evidence.fleet.enrolled > 0 && updated.is_some_and(|count| *count > 0)
     }
 
     /// Whether a failure at `now` is certain to remain one for the rest of the run.

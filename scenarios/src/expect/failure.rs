@@ -59,6 +59,8 @@ struct Value {
     /// Such as `only 9 of 10`.
     text: String,
     is_singular: bool,
+    /// The first agent that the failure names.
+    agent: Option<String>,
 }
 
 impl Value {
@@ -73,6 +75,11 @@ impl Value {
                 text
             },
             is_singular: evaluation.of.map_or(figure, Quantity::Count) == Quantity::Count(1),
+            agent: evaluation
+                .broke
+                .as_ref()
+                .and_then(|it| it.agents().first())
+                .map(ToString::to_string),
         })
     }
 
@@ -129,8 +136,9 @@ impl Expected {
             Self::CountPerAgent {
                 endpoint, outcome, ..
             } => format!(
-                "{} of one agent {}",
+                "{} of {} {}",
                 value.with_noun(request),
+                value.agent.as_deref().unwrap_or("one agent"),
                 ended(*endpoint, *outcome)
             ),
             Self::Share {

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
+use protocol::id::AgentVersion;
 use record::agents::AgentName;
 use record::counters::EndpointCounters;
 use record::evaluation::{Bound, Quantity, ViolationDetails, grouped};
@@ -78,16 +79,29 @@ impl Expected {
                 // If no agent tried to update, a minimum fails, but a maximum has no data.
                 let zero = Quantity::Count(0);
                 let is_violated = fleet.agents > 0 && !self.bound(evidence).holds(zero);
-                updated
-                    .map(|updated| Quantity::Count(*updated))
-                    .or(is_violated.then_some(zero))
+                let Some(updated) = updated else {
+                    return is_violated.then_some(zero);
+                };
+                // Agents on trial count against the limit, whichever it is.
+                let installed = Quantity::Count(updated + evidence.on_trial(to));
+                let bound = self.bound(evidence);
+                let committed = Quantity::Count(*updated);
+                Some(if bound.holds(committed) && !bound.holds(installed) {
+                    installed
+                } else {
+                    committed
+                })
             }
             Expected::Operations { kind, state, .. } => {
                 let states = &fleet.operations[Kind::from(kind)];
                 (states.total() > 0).then(|| Quantity::Count(states[*state]))
             }
             Expected::Results { .. } => {
-                (fleet.results.total() > 0).then_some(Quantity::Count(fleet.results.once))
+                // A target may finish operations without showing their results.
+                let queued: u64 = fleet.operations.values().map(ByLabel::total).sum();
+                let none_finished = queued > 0 && evidence.unfinished_operations() == queued;
+                (fleet.results.total() > 0 || none_finished)
+                    .then_some(Quantity::Count(fleet.results.once))
             }
             Expected::Recovery { after, within, .. } => {
                 let recovery = evidence.recovery(*after)?;
@@ -181,10 +195,16 @@ impl Expected {
                     _ => ViolationDetails::from_agents(fleet.not_enrolled.complement()?),
                 };
             }
-            Expected::Staleness { .. }
-            | Expected::Convergence { .. }
-            | Expected::CountPerAgent { .. } => {
+            Expected::Staleness { .. } | Expected::Convergence { .. } => {
                 return ViolationDetails::from_agents(self.offenders(evidence)?);
+            }
+            // The measured value is that of the first agent.
+            Expected::CountPerAgent { .. } => {
+                let offenders = self.offenders(evidence)?;
+                return ViolationDetails::new(
+                    offenders.since(),
+                    (offenders.names(), offenders.agents()),
+                );
             }
             Expected::Recovery { after, within, .. } => {
                 let late = evidence.recovery(*after)?.slower_than((*within).into());
@@ -626,17 +646,38 @@ fn names_and_count(agents: &WorstAgents) -> (Vec<AgentName>, u64) {
 }
 
 impl Evidence<'_> {
-    /// The results of finished operations, plus those that lost agents will never deliver.
+    /// One result for each queued operation, whether or not it ran, except those whose result the target does not show.
     fn expected_results(&self) -> u64 {
-        let fleet = self.fleet;
-        let queued: u64 = fleet.operations.values().map(ByLabel::total).sum();
-        match fleet.lost {
-            0 => fleet.results.total(),
-            _ => fleet
-                .results
-                .total()
-                .max(queued.saturating_sub(fleet.cut_off.total())),
-        }
+        let results = self.fleet.results;
+        let cut_off = self.fleet.cut_off.total();
+        let stalled = self.unfinished_operations().saturating_sub(cut_off);
+        // An operation that only its agent has finished is both missing and stalled.
+        results.once + results.repeated + results.missing.max(stalled) + cut_off
+    }
+
+    fn unfinished_operations(&self) -> u64 {
+        let kinds = self.fleet.operations.values();
+        kinds.map(|states| states[OperationEnd::Unfinished]).sum()
+    }
+
+    /// The agents that had installed `version` by the end, and had neither synced with it nor reported its rollback.
+    pub(super) fn on_trial(&self, version: &AgentVersion) -> u64 {
+        let others = self.fleet.not_updated.get(version.as_str());
+        let installed = others
+            .and_then(WorstAgents::complement)
+            .map_or(0, WorstAgents::agents);
+        let committed = self
+            .fleet
+            .updated
+            .get(version.as_str())
+            .copied()
+            .unwrap_or(0);
+        installed.saturating_sub(committed)
+    }
+
+    /// The agent with the most requests of those that an expectation limits for each agent.
+    pub(super) fn worst_agent(&self, expected: &Expected) -> Option<AgentName> {
+        expected.offenders(self)?.names().into_iter().next()
     }
 
     /// The fleet without its lost agents, which would dilute a peak.

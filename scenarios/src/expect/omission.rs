@@ -80,12 +80,13 @@ impl Expected {
             }
             Expected::Operations {
                 ref kind,
-                state: OperationEnd::Failed,
+                state:
+                    state @ (OperationEnd::Failed | OperationEnd::Refused | OperationEnd::Unsupported),
                 ..
             } => {
                 let states = &evidence.fleet.operations[Kind::from(kind)];
                 let unfinished = states[OperationEnd::Unfinished];
-                is_exceeded(Quantity::Count(states[OperationEnd::Failed] + unfinished))
+                is_exceeded(Quantity::Count(states[state] + unfinished))
                     .then_some(Omission::UnfinishedOperations(unfinished))
             }
             _ => None,

@@ -309,7 +309,7 @@ fn missing_data_gives_no_data_verdict() {
     check(
         &mut result,
         5,
-        "NO_DATA all agents are enrolled: no data (at the end)",
+        "NO_DATA all agents are enrolled: no data (at the end; no agent was observed; widen the time range, or run longer)",
     );
 
     // A required invariant that was never checked, or has no report.
@@ -773,7 +773,7 @@ fn random_variation_does_not_fail_reduced_fleet() {
         (
             90,
             5,
-            "NO_DATA at least 99 % of sync requests end as `ok`: 98.89 % (10 s to 100 s), which may be random variation in a fleet this small",
+            "NO_DATA at least 99 % of sync requests end as `ok`: 98.89 % (10 s to 100 s), which may be random variation in a fleet this small; try more `--agents`",
         ),
         (
             9,
@@ -818,7 +818,8 @@ fn early_end_does_not_fail_pending_expectations() {
         .collect();
     use Verdict::{Fail, NoData, Pass};
     assert_eq!(verdicts, [NoData, NoData, Fail, NoData, Fail, Pass]);
-    let enrolled = "no_data all agents are enrolled: no data (at the end)";
+    let enrolled =
+        "no_data all agents are enrolled: no data (at the end; the run ended early; let it finish)";
     assert_eq!(result.expectations[0].to_string(), enrolled);
 }
 

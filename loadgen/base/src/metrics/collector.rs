@@ -13,6 +13,7 @@ mod cohorts;
 mod composition;
 mod content;
 mod documents;
+mod effects;
 mod exported;
 mod history;
 mod operations;
@@ -25,6 +26,7 @@ mod states;
 mod syncs;
 #[cfg(test)]
 mod tests;
+mod updates;
 mod view;
 mod windows;
 
@@ -53,6 +55,8 @@ pub(crate) use self::agent::{Interference, Origin};
 pub use self::agent_recorder::AgentRecorder;
 use self::breakdown::BreakdownRecorder;
 use self::cohorts::Cohort;
+use self::effects::EffectsRecorder;
+use self::updates::Updates;
 use crate::content::Checker;
 use crate::evidence::Store;
 use crate::metrics::agent_problems::AgentProblems;
@@ -91,6 +95,7 @@ pub struct MetricsCollector {
     in_flight: InFlight,
     cohorts: Vec<Cohort>,
     composition: Composition,
+    effects: EffectsRecorder,
     /// The IDs of the requests in flight, by agent.
     pub(crate) traces: BTreeMap<usize, RequestTrace>,
     #[doc(hidden)]
@@ -166,6 +171,7 @@ impl MetricsCollector {
             in_flight: InFlight::default(),
             cohorts: Vec::new(),
             composition: Composition::default(),
+            effects: EffectsRecorder::default(),
             traces: BTreeMap::new(),
             request_log: RequestLog::default(),
             histories: Arc::default(),
@@ -182,6 +188,7 @@ impl MetricsCollector {
             content: Checker::new(scenario, &context.canaries),
             convergence_from: scenario.convergence_from(scope),
             cohorts: Cohort::all(scenario, scope),
+            effects: EffectsRecorder::new(scenario),
             ..Self::new(
                 scenario.window(),
                 scenario.excerpts(),
@@ -254,6 +261,7 @@ impl MetricsCollector {
             in_flight: InFlight::default(),
             cohorts: Vec::new(),
             composition: Composition::default(),
+            effects: EffectsRecorder::default(),
             traces: BTreeMap::new(),
             request_log: RequestLog::default(),
             histories: Arc::default(),
@@ -315,7 +323,7 @@ impl MetricsCollector {
             enrolled: false,
             interval,
             updating: false,
-            updated: None,
+            updates: Updates::default(),
             clock_correction: None,
             exits: false,
             last_call: None,

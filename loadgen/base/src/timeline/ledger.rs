@@ -242,6 +242,10 @@ impl Ledger {
                     match (finals, conflicts, result) {
                         (0, ..) => {
                             fleet.results.missing += u64::from(finished.is_some() && !is_cut_off);
+                            // The collector names an agent that finished it.
+                            if finished.is_none() && !is_cut_off {
+                                fleet.not_once.record(Micros::ZERO, server);
+                            }
                         }
                         (1, 0, StoredResult::Intact) => fleet.results.once += 1,
                         (1, 0, StoredResult::NotShown) => {}

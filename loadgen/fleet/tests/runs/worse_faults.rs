@@ -1,4 +1,5 @@
 //! Some fault makes each kind of expectation fail, and a worse fault of the same kind does not make it pass again.
+//! No fault shrinks the total that an expectation counts against. `unused_settings` has the same property for settings.
 //!
 //! docs/run-reference.md lists the exceptions under "A worse portal".
 
@@ -9,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleet::internal::SimulationOutcome;
 use fleet::virtual_time::{Options, Processors, Progress, Wire, simulate_scenario};
 use record::{Evaluation, Verdict};
 use scenario::expect::Limit;
@@ -126,6 +128,15 @@ const SERIES: &[&[&str]] = &[
         "fault.task = 'fails'",
         DEAD,
     ],
+    &[
+        "fault.page = 502, when = { endpoint = 'events', share = 0.5 }",
+        "fault.page = 502, when.share = 0.5",
+        "fault = 'partition', when.share = 0.5",
+    ],
+    &[
+        "fault.document = 'other_key', when.share = 0.5",
+        "fault.document = 'other_key'",
+    ],
     &["fault = 'pause', when.after = '3m', lasts = '208s'", SILENT],
 ];
 
@@ -179,7 +190,7 @@ fn scenario(seed: u64, fault: Option<&str>) -> Scenario {
     Scenario::parse("worse", &text).unwrap_or_else(|error| panic!("{error}"))
 }
 
-fn evaluate(scenario: &Scenario) -> Vec<Evaluation> {
+pub(super) fn simulate(scenario: &Scenario) -> SimulationOutcome {
     let options = Options {
         wire: Wire::Typed,
         processors: Processors::default(),
@@ -187,8 +198,22 @@ fn evaluate(scenario: &Scenario) -> Vec<Evaluation> {
         versions: BTreeMap::new(),
         commit: None,
     };
-    let outcome = simulate_scenario(scenario, &options, &Progress::default()).unwrap();
-    outcome.result.released.expectations
+    simulate_scenario(scenario, &options, &Progress::default()).unwrap()
+}
+
+fn evaluate(scenario: &Scenario) -> Vec<Evaluation> {
+    simulate(scenario).result.released.expectations
+}
+
+/// Whether the scenario itself sets the total of the expectation, so that no fault may change it.
+fn has_fixed_total(expected: &Expected) -> bool {
+    matches!(
+        expected,
+        Expected::Enrolled { .. }
+            | Expected::Operations { .. }
+            | Expected::Updated { .. }
+            | Expected::Results { .. }
+    )
 }
 
 #[test]
@@ -200,8 +225,9 @@ fn a_worse_fault_never_passes_where_a_milder_one_fails() {
         for (expectation, text) in healthy.expect.iter().zip(EXAMPLES) {
             assert!(examples_of(&expectation.expected).contains(text), "{text}");
         }
-        let not_passed = evaluate(&healthy)
-            .into_iter()
+        let without_fault = evaluate(&healthy);
+        let not_passed = without_fault
+            .iter()
             .filter(|it| it.verdict != Verdict::Pass);
         problems.extend(not_passed.map(|it| format!("seed {seed}, without a fault: {it}")));
         let mut by_fault = BTreeMap::new();
@@ -212,6 +238,14 @@ fn a_worse_fault_never_passes_where_a_milder_one_fails() {
                     .entry(fault)
                     .or_insert_with(|| evaluate(&scenario(seed, Some(fault))));
                 for (index, evaluation) in evaluations.iter().enumerate() {
+                    if has_fixed_total(&healthy.expect[index].expected)
+                        && evaluation.figure.is_some()
+                        && evaluation.of != without_fault[index].of
+                    {
+                        problems.push(format!(
+                            "seed {seed}: {fault} changes the total: {evaluation}"
+                        ));
+                    }
                     if evaluation.verdict == Verdict::Fail {
                         failed_with.insert(index, fault);
                         can_fail.insert(EXAMPLES[index]);

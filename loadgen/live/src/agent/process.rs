@@ -147,6 +147,10 @@ impl ProcessAgent {
             Event::Started => self.recorder.record(MetricsCollector::process_started),
             Event::Exited(_) if agent.node.spec.protocol == Protocol::Pbx => {
                 self.recorder.record(MetricsCollector::process_exited);
+                if let Some(version) = agent.monitor.pending_update() {
+                    self.recorder
+                        .with_collector(|it, index| it.process_installed(index, version));
+                }
             }
             Event::Exited(status) if status.success() && agent.monitor.has_checked_in() => {
                 self.recorder.record(MetricsCollector::process_run_ended);

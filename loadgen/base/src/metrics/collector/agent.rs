@@ -4,12 +4,15 @@ use agent_core::time::Monotonic;
 use protocol::checkin::EntityTag;
 use protocol::endpoint::Endpoint;
 use protocol::id::EnrollmentToken;
-use protocol::id::{AgentId, AgentVersion, ClusterId, Generation, NodeName};
+use protocol::id::{AgentId, ClusterId, Generation, NodeName};
 use protocol::pbx::sync::DocumentReport;
 use record::agents::{AgentName, IdleWhy};
 use record::offenders::{Offenders, ViolationRule};
 use record::series::Gauge;
+use record::worst::WorstAgents;
 use record::{Micros, Outcome};
+
+use super::updates::Updates;
 
 /// How faults in front of an external target affected a request.
 #[derive(Debug, Clone, Copy, Default)]
@@ -64,8 +67,7 @@ pub(super) struct AgentState {
     pub(super) interval: Micros,
     /// Whether a self-update is in progress.
     pub(super) updating: bool,
-    /// The version of the agent's latest self-update.
-    pub(super) updated: Option<AgentVersion>,
+    pub(super) updates: Updates,
     /// The `clock_offset_ms` of its latest report, in seconds.
     pub(super) clock_correction: Option<i32>,
     /// Whether the process is about to exit voluntarily, which is not a crash.
@@ -139,6 +141,15 @@ impl AgentState {
         self.request_ended.since(self.request_started)
     }
 
+    /// Records that the portal has no manifest for a release. The document of its latest sync cannot be applied without it.
+    pub(super) fn miss_manifest(&mut self) {
+        self.missed_manifest = true;
+        let mut documents = self.documents.iter_mut();
+        if let Some(document) = documents.rfind(|it| Some(it.since) <= self.last_sync) {
+            document.has_failed = true;
+        }
+    }
+
     /// Whether it has given up, or its attempts to enroll have failed so far.
     pub(super) fn is_rejected(&self) -> bool {
         self.state == Gauge::Idle
@@ -178,6 +189,20 @@ pub(super) struct PendingDocument {
     pub(super) number: usize,
     /// The time from which convergence is measured.
     pub(super) since: Micros,
+    /// Whether the agent could not apply it. Applying a later document then does not count for this one.
+    pub(super) has_failed: bool,
+}
+
+impl PendingDocument {
+    /// Checks a failed document that will not be applied any more, and so exceeds every limit.
+    pub(super) fn check_abandoned(
+        &self,
+        rule: &ViolationRule,
+        at: Micros,
+    ) -> Option<(Micros, Micros)> {
+        let (deadline, _) = rule.check_document_wait(self.since, Micros(u64::MAX))?;
+        Some((deadline.min(at), at.since(self.since)))
+    }
 }
 
 /// An agent's expected and completed syncs in one window. Each sync counts as one interval of time.
@@ -210,6 +235,20 @@ pub(super) struct AgentViolation {
     pub(super) since: Micros,
     /// The longest single violation, or for a state condition the total number of seconds.
     pub(super) duration: Micros,
+    /// How often the agent met the condition.
+    count: u64,
+}
+
+impl AgentViolation {
+    /// Adds the agent to the condition's ranking. Violations without a duration are ranked by their number.
+    pub(super) fn rank_in(&self, ranking: &mut WorstAgents, name: impl FnOnce() -> AgentName) {
+        let count = if self.duration == Micros::ZERO {
+            self.count
+        } else {
+            0
+        };
+        ranking.record_repeated(self.since, self.duration, count, name);
+    }
 }
 
 impl AgentViolations {
@@ -226,11 +265,13 @@ impl AgentViolations {
                 number,
                 since: at,
                 duration: Micros::ZERO,
+                count: 0,
             });
             self.0.len() - 1
         });
         let violation = &mut self.0[position];
         violation.since = violation.since.min(at);
+        violation.count += 1;
         &mut violation.duration
     }
 

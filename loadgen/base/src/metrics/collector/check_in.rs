@@ -5,7 +5,7 @@ use agent_core::checkin::log_event::RunOutcome;
 use agent_core::internal;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input};
-use protocol::checkin::{CheckInErrorResponse, EntityTag, Reply};
+use protocol::checkin::{CheckInErrorResponse, EntityTag, LastApply, Reply};
 use record::responses::{ErrorKind, Occurrences};
 use record::series::Gauge;
 use record::{Micros, Outcome};
@@ -107,6 +107,13 @@ impl MetricsCollector {
         at: Micros,
     ) {
         self.remember_check_in(index, event, at);
+        if let checkin::log_event::LogEvent::NotApplied {
+            last: LastApply::Failure,
+            ..
+        } = event
+        {
+            self.effects.on_failed_service(index);
+        }
         if let checkin::log_event::LogEvent::Leaves(ending) = event {
             self.check_in_ended(index, ending, at);
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use protocol::endpoint::Endpoint;
+use protocol::id::AgentVersion;
 use protocol::problem::ProblemCode;
 use record::counters::EndpointCounters;
 use record::fleet::{Kind, OperationEnd};
@@ -23,6 +24,11 @@ impl MetricsCollector {
             self.end_gap(index, at, None);
             let agent = &mut self.agents[index];
             for document in &agent.documents {
+                if document.has_failed {
+                    let abandoned = |rule: &ViolationRule| document.check_abandoned(rule, at);
+                    agent.violations.check(&self.fleet.unwanted, abandoned);
+                    continue;
+                }
                 let missing = unfinished_duration(at, document.since);
                 let convergence = &mut self.fleet.convergence;
                 // A lost agent would not have applied it with more time either.
@@ -50,12 +56,18 @@ impl MetricsCollector {
                 .iter_mut()
                 .filter(|_| can_self_update)
             {
-                if (agent.updated.as_ref()).is_some_and(|to| to.as_str() == version) {
+                let is_version = |it: &AgentVersion| it.as_str() == version;
+                let has_updated = agent.updates.committed().is_some_and(is_version);
+                let on_trial = agent.updates.on_trial();
+                // An agent on trial is in both rankings, because it counts against a minimum and a maximum.
+                if has_updated || on_trial.is_some_and(is_version) {
                     not_updated.complement_mut().record(Micros::ZERO, name);
+                }
+                if has_updated {
                     continue;
                 }
                 not_updated.record(Micros::ZERO, name);
-                if let Some(running) = self.histories.version(index) {
+                if let Some(running) = on_trial.or(self.histories.version(index)) {
                     not_updated.record_version(running.as_str());
                 }
             }
@@ -87,7 +99,7 @@ impl MetricsCollector {
             }
             for violation in &agent.violations.0 {
                 let violators = &mut self.fleet.unwanted[violation.number].agents;
-                violators.record_at(violation.since, violation.duration, name);
+                violation.rank_in(violators, name);
             }
             self.fleet.lost += u64::from(agent.is_lost());
             self.fleet.responses.agents_with_document += u64::from(agent.received_document);

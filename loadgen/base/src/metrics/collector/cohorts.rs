@@ -187,7 +187,7 @@ impl MetricsCollector {
             for (index, violations) in &cohort.violations {
                 for violation in &violations.0 {
                     let agents = &mut offenders[violation.number].agents;
-                    agents.record_at(violation.since, violation.duration, || self.name(*index));
+                    violation.rank_in(agents, || self.name(*index));
                 }
             }
             for Offenders { agents, .. } in &mut offenders {

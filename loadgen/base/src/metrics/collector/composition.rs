@@ -56,12 +56,13 @@ impl MetricsCollector {
         at.0 / 1_000_000 / width * width
     }
 
-    /// The collector's part of the metrics by version and clock offset.
+    /// The collector's part of the metrics by version and clock offset, and of what happened on the nodes.
     #[doc(hidden)]
     pub fn version_details(&self) -> Details {
         Details {
             cohorts: self.cohort_metrics(),
             composition: self.composition.clone(),
+            node_effects: self.effects.counts(),
             ..Details::default()
         }
     }

@@ -2,6 +2,7 @@
 
 use protocol::checkin::EntityTag;
 use protocol::id::Generation;
+use protocol::pbx::sync::{DocumentReport, DocumentResult};
 use record::Micros;
 use record::offenders::ViolationRule;
 
@@ -41,6 +42,7 @@ impl MetricsCollector {
             generation,
             number,
             since: at.max(self.convergence_from),
+            has_failed: false,
         });
         agent.has_document = true;
         self.update_converged(index);
@@ -50,6 +52,24 @@ impl MetricsCollector {
     #[doc(hidden)]
     pub fn document_skipped(&mut self, index: usize) {
         self.agents[index].documents_set += 1;
+    }
+
+    /// Marks the document that a report names as rejected or failed.
+    pub(super) fn note_document_result(&mut self, index: usize, report: &DocumentReport) {
+        let has_failed = match report.result {
+            // A stale document is not one that the agent is expected to apply.
+            DocumentResult::Applied | DocumentResult::Pending | DocumentResult::StaleDocument => {
+                false
+            }
+            DocumentResult::ManifestRejected
+            | DocumentResult::UnsealedSecret
+            | DocumentResult::UnopenableSecret
+            | DocumentResult::Failed => true,
+        };
+        let mut documents = self.agents[index].documents.iter_mut();
+        if let Some(document) = documents.rfind(|it| it.generation <= report.seen_generation) {
+            document.has_failed |= has_failed;
+        }
     }
 
     /// An exempt agent is not expected to apply its pending documents.

@@ -33,6 +33,7 @@ impl MetricsCollector {
         if let Input::Reply(_, reply) = input {
             self.list_portal_error(index, reply);
         }
+        self.effects.on_input(index, input);
         self.checker_handles[index].on_input(now, input, &mut self.referees);
     }
 
@@ -47,9 +48,13 @@ impl MetricsCollector {
         match action {
             Action::Call(_, call) => self.handle_request(index, &call.request, now.monotonic),
             Action::Note(event) => self.handle_log_event(index, event, run_time(now.monotonic)),
-            Action::Exit => self.agents[index].exits = true,
+            Action::Exit => {
+                self.agents[index].exits = true;
+                self.agents[index].updates.exit_for_target();
+            }
             _ => {}
         }
+        self.effects.on_action(index, action);
         self.checker_handles[index].on_action(now, action, &mut self.referees);
     }
 
@@ -85,10 +90,14 @@ impl MetricsCollector {
         match request {
             Request::Enroll(request) => {
                 self.note_version(index, &request.agent_version, run_time(now));
+                self.agents[index].updates.report(&request.agent_version);
             }
             Request::Sync(report) => {
                 self.note_version(index, &report.agent_version, run_time(now));
                 self.note_clock_correction(index, report.clock_offset_ms, run_time(now));
+                self.note_document_result(index, &report.document);
+                self.agents[index].updates.report(&report.agent_version);
+                self.effects.on_report(index, report);
             }
             _ => {}
         }
@@ -182,6 +191,7 @@ impl MetricsCollector {
                     .not_updated
                     .entry(target_version.to_string())
                     .or_default();
+                self.agents[index].updates.aim_at(target_version);
                 self.set_updating(index, true, at);
             }
             LogEvent::Updated { version } => self.count_update(index, version, at),
@@ -252,7 +262,7 @@ impl MetricsCollector {
 
     /// Counts the agent for this version instead of its previous one.
     pub(super) fn count_update(&mut self, index: usize, version: &AgentVersion, at: Micros) {
-        let previous = self.agents[index].updated.replace(version.clone());
+        let previous = self.agents[index].updates.commit(version);
         if let Some(agents) = previous.and_then(|it| self.fleet.updated.get_mut(it.as_str())) {
             *agents -= 1;
         }

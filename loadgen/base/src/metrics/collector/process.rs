@@ -50,6 +50,14 @@ impl MetricsCollector {
         self.set_state(index, Gauge::Down, at);
     }
 
+    /// Records that a pbx agent has exited in order to start `version`, which may never send a request.
+    #[doc(hidden)]
+    pub fn process_installed(&mut self, index: usize, version: &AgentVersion) {
+        self.process_offered(version);
+        self.agents[index].updates.aim_at(version);
+        self.agents[index].updates.exit_for_target();
+    }
+
     /// Records that an agent has the valid manifest of another version, so that an update that never completes counts as none.
     #[doc(hidden)]
     pub fn process_offered(&mut self, version: &AgentVersion) {
@@ -165,15 +173,18 @@ impl MetricsCollector {
             self.remember_log_event(index, &LogEvent::ClockCorrected { offset_ms }, at);
         }
         let version = &report.agent_version;
-        let Some(previous) = self.histories.version(index).filter(|it| *it != version) else {
+        let Some(proven) = self.agents[index]
+            .updates
+            .proven()
+            .filter(|it| *it != version)
+        else {
             return;
         };
-        // Neither a version on trial nor a rollback is a committed update.
-        if outcome.is_success() && report.update.rolled_back_from.as_ref() != Some(previous) {
+        if report.update.rolled_back_from.as_ref() == Some(proven) {
+            self.count_update(index, version, at);
+        } else if outcome.is_success() {
             let version = version.clone();
             self.handle_log_event(index, &LogEvent::Updated { version }, at);
-        } else {
-            self.count_update(index, version, at);
         }
     }
 
@@ -232,7 +243,9 @@ impl MetricsCollector {
             .map(|it| it.services)
             .unwrap_or_default();
         let has = |result| services.values().any(|it| it.last_apply == result);
-        if has(LastApply::Success) && !has(LastApply::Failure) {
+        if has(LastApply::Failure) {
+            self.effects.on_failed_service(index);
+        } else if has(LastApply::Success) {
             self.snapshot_applied(
                 index,
                 exchange.sent_tag().and_then(|it| it.parse().ok()).as_ref(),

@@ -71,7 +71,9 @@ impl MetricsCollector {
             (is_injected || !self.is_external) && self.intent.stops(outcome);
         agent.request_ended = call.ended;
         agent.last_call = Some((call.endpoint, call.outcome));
-        agent.missed_manifest |= agent.last_call == Some(NO_MANIFEST);
+        if agent.last_call == Some(NO_MANIFEST) {
+            agent.miss_manifest();
+        }
         let measure = |condition: &ViolationRule| {
             let duration = condition.check_request(call, self.window)?;
             Some((call.ended, duration))

@@ -108,6 +108,7 @@ impl MetricsCollector {
     #[doc(hidden)]
     pub fn set_population(&mut self, index: usize, name: &str) {
         self.sent.set_population(index, name);
+        self.effects.set_population(index, name);
     }
 
     #[doc(hidden)]

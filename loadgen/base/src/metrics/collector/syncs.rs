@@ -101,13 +101,21 @@ impl MetricsCollector {
             recovery.record(|| agent.name(), at.since(recovery.after));
         }
         let applied = agent.reported_generation;
-
+        let documents = agent.documents.iter();
+        let generations = documents.map(|it| it.generation);
+        let newest_applied = generations.filter(|it| *it <= applied).max();
         agent.documents.retain(|document| {
             let is_applied = document.generation <= applied;
             if is_applied && at < self.convergence_from {
                 self.fleet
                     .convergence
                     .record_exempt(document.number, Micros::ZERO);
+            } else if is_applied
+                && document.has_failed
+                && Some(document.generation) < newest_applied
+            {
+                let abandoned = |rule: &ViolationRule| document.check_abandoned(rule, at);
+                agent.violations.check(&self.fleet.unwanted, abandoned);
             } else if is_applied {
                 let duration = at.since(document.since);
                 self.fleet

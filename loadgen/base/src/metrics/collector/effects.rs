@@ -1,0 +1,115 @@
+//! Follows whether a population's step settings take effect, and which parts of a document or site fail.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use agent_core::internal::pbx::Agent;
+use agent_core::journal::Work;
+use agent_core::machine::{Action, Input, Ticket};
+use protocol::pbx::operation::Step;
+use protocol::pbx::sync::{AddonState, SyncReport};
+use record::internal::{NodeEffects, StepTasks};
+use scenario::internal::Scenario;
+
+/// An agent process chooses the names in its reports, so their number needs a limit.
+const ADDONS_MAX: usize = 16;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct EffectsRecorder {
+    /// By population, the steps that have a setting.
+    step_tasks: BTreeMap<String, BTreeMap<Step, StepTasks>>,
+    /// The agents of those populations, by index.
+    watched: BTreeMap<usize, WatchedAgent>,
+    /// By add-on, the indices of the agents that reported it as failed.
+    failed_addons: BTreeMap<String, BTreeSet<usize>>,
+    hosts_with_failed_service: BTreeSet<usize>,
+}
+
+#[derive(Debug, Clone)]
+struct WatchedAgent {
+    population: String,
+    /// Its latest task of a step that has a setting.
+    task: Option<(Ticket, Step)>,
+}
+
+impl EffectsRecorder {
+    pub(super) fn new(scenario: &Scenario) -> Self {
+        let mut recorder = Self::default();
+        for population in &scenario.populations {
+            let model = &population.node;
+            for step in model.step_cost.keys().chain(model.failure_share.keys()) {
+                let steps = recorder.step_tasks.entry(population.name.clone());
+                steps.or_default().insert(*step, StepTasks::default());
+            }
+        }
+        recorder
+    }
+
+    pub(super) fn set_population(&mut self, index: usize, population: &str) {
+        if self.step_tasks.contains_key(population) {
+            let agent = WatchedAgent {
+                population: population.to_owned(),
+                task: None,
+            };
+            self.watched.insert(index, agent);
+        }
+    }
+
+    pub(super) fn on_action(&mut self, index: usize, action: &Action<Agent>) {
+        if let Action::Perform(ticket, task, _) = action
+            && let Work::Operation { step, .. } = &task.record().work
+            && let Some(agent) = self.watched.get_mut(&index)
+            && let Some(steps) = self.step_tasks.get_mut(&agent.population)
+            && let Some(tasks) = steps.get_mut(step)
+        {
+            tasks.started += 1;
+            agent.task = Some((*ticket, *step));
+        }
+    }
+
+    pub(super) fn on_input(&mut self, index: usize, input: &Input<Agent>) {
+        if let Input::Performed(ticket, Err(_)) = input
+            && let Some(agent) = self.watched.get_mut(&index)
+            && let Some((_, step)) = agent.task.take_if(|(started, _)| started == ticket)
+            && let Some(steps) = self.step_tasks.get_mut(&agent.population)
+            && let Some(tasks) = steps.get_mut(&step)
+        {
+            tasks.failed += 1;
+        }
+    }
+
+    pub(super) fn on_report(&mut self, index: usize, report: &SyncReport) {
+        let addons = report.addons.iter();
+        for addon in addons.filter(|it| it.state == AddonState::Failed) {
+            let name = addon.name.as_str();
+            if let Some(agents) = self.failed_addons.get_mut(name) {
+                agents.insert(index);
+            } else if self.failed_addons.len() < ADDONS_MAX {
+                self.failed_addons.insert(name.to_owned(), [index].into());
+            }
+        }
+    }
+
+    pub(super) fn on_failed_service(&mut self, index: usize) {
+        self.hosts_with_failed_service.insert(index);
+    }
+
+    pub(super) fn counts(&self) -> NodeEffects {
+        let by_name = |steps: &BTreeMap<Step, StepTasks>| {
+            let steps = steps.iter();
+            steps
+                .map(|(step, tasks)| (step.to_string(), *tasks))
+                .collect()
+        };
+        let step_tasks = self.step_tasks.iter();
+        let failed_addons = self.failed_addons.iter();
+        NodeEffects {
+            step_tasks: step_tasks
+                .map(|(population, steps)| (population.clone(), by_name(steps)))
+                .collect(),
+            failed_addons: failed_addons
+                .map(|(name, agents)| (name.clone(), agents.len() as u64))
+                .collect(),
+            hosts_with_failed_service: self.hosts_with_failed_service.len() as u64,
+        }
+    }
+}
