@@ -1,6 +1,7 @@
-"""An agent that stores everything its duties need, and defects that each lose one part: `python FILE [KEY-restart | KEY-update]`.
+"""An agent that stores everything that its duties need: `python FILE [KEY-restart | KEY-update]`.
 
-KEY is a key of the stored state. Unlike `pbx.py`, this agent goes on syncing and updating while an operation or its result is stuck.
+Each defect loses one KEY of the stored state. Unlike `pbx.py`, this agent goes on syncing and updating while an operation or its
+result is stuck.
 """
 
 import json

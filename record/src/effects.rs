@@ -12,6 +12,9 @@ pub struct NodeEffects {
     /// By population and step, the tasks of each operation step that has a `step_cost` or a `failure_share`.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub step_tasks: BTreeMap<String, BTreeMap<String, StepTasks>>,
+    /// For each defective version whose defect shows only after its installation, whether an agent installed it.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub installed: BTreeMap<String, bool>,
     /// By add-on, the number of agents that ever reported it as failed.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub failed_addons: BTreeMap<String, u64>,
@@ -37,6 +40,9 @@ impl NodeEffects {
                 ours.started = ours.started.saturating_add(theirs.started);
                 ours.failed = ours.failed.saturating_add(theirs.failed);
             }
+        }
+        for (version, theirs) in other.installed {
+            *self.installed.entry(version).or_default() |= theirs;
         }
         for (addon, theirs) in other.failed_addons {
             let ours = self.failed_addons.entry(addon).or_default();

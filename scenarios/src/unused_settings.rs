@@ -134,7 +134,7 @@ impl Scenario {
                 let reason = self.why_step_was_spared(setting, portal, result, effects);
                 unused.extend(reason.map(|it| setting.unused(it)));
             }
-            unused.extend(self.untried_defects(result));
+            unused.extend(self.untried_defects(result, effects));
         }
         unused.iter().map(ToString::to_string).collect()
     }
@@ -278,22 +278,28 @@ impl Scenario {
         })
     }
 
-    fn untried_defects(&self, result: &RunResult) -> Vec<UnusedSetting> {
+    fn untried_defects(&self, result: &RunResult, effects: &NodeEffects) -> Vec<UnusedSetting> {
         let mut unused = Vec::new();
         for (entry, step) in self.timeline.iter().zip(&result.timeline) {
-            if let (Action::Release(release), StepStatus::Done(_)) = (&entry.action, &step.became)
-                && release.defect.is_some()
-                && !result
-                    .fleet
-                    .updated
-                    .contains_key(release.agent_version.as_str())
-            {
-                let version = &release.agent_version;
+            let (Action::Release(release), StepStatus::Done(_)) = (&entry.action, &step.became)
+            else {
+                continue;
+            };
+            if release.defect.is_none() {
+                continue;
+            }
+            let version = &release.agent_version;
+            if !result.fleet.updated.contains_key(version.as_str()) {
                 let reason = self.missing_update(version, false).unwrap_or_else(|| {
                     format!(
                         "no agent tried to update to {version}; demand it earlier, or for longer"
                     )
                 });
+                unused.push(UnusedSetting::defect_of(release, reason));
+            } else if effects.installed.get(version.as_str()) == Some(&false) {
+                let reason = format!(
+                    "no agent installed {version}; run longer, or remove what keeps the update from finishing"
+                );
                 unused.push(UnusedSetting::defect_of(release, reason));
             }
         }

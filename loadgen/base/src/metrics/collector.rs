@@ -124,6 +124,8 @@ pub struct AcceptedOperation {
     pub end: OperationEnd,
     /// When the operation entered that state.
     since: Micros,
+    /// When a process first reported it as finished, which can precede its final event.
+    reported_end_at: Option<Micros>,
     /// The index of the agent that accepted it.
     agent_index: usize,
 }

@@ -74,7 +74,10 @@ impl Downloads {
             Some(Defect::OtherHash) => return None,
             Some(Defect::DoesNotRun) => "exit 126".to_owned(),
             Some(Defect::DiesAtStart) => format!("{identify}\nexit 1"),
-            Some(Defect::NeverSyncs) => format!("{identify}\nwhile sleep 3600; do :; done"),
+            // `pbx-agent` does not install a binary whose `check` hangs (UPD-9).
+            Some(Defect::NeverSyncs) => format!(
+                "{identify}\ncase \" $* \" in *' check '*) exit 0 ;; esac\nwhile sleep 3600; do :; done"
+            ),
         };
         Some(format!("#!/bin/sh\n{script}\n").as_bytes().into())
     }

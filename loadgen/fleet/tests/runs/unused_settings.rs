@@ -156,6 +156,8 @@ fn an_unused_setting_is_named_with_its_remedy() {
     let too_late = format!(
         "{defect} {{ at = '299s', do.set_document = {{ release = '2026.12.1', agent_version = '1.5.0' }} }},"
     );
+    let never_installed = too_late.replace("299s", "2m")
+        + "{ at = '1m', do.inject = { name = 'f', fault.fetch = 'other_hash' } },";
     for (setting, steps, is_known_before, expected) in [
         (
             "node.crash_share = 0.1",
@@ -189,6 +191,7 @@ fn an_unused_setting_is_named_with_its_remedy() {
         ),
         ("tempo = 1", defect, true, "nothing makes agents update"),
         ("tempo = 1", &too_late, false, "no agent tried to update"),
+        ("tempo = 1", &never_installed, false, "no agent installed"),
         (
             "tempo = 1",
             "{ at = '2m', do.crash.share = 0.1 },",

@@ -137,6 +137,7 @@ impl MetricsCollector {
             end,
             since,
             agent_index,
+            ..
         } in operations
         {
             if listed.insert((kind, *end, *agent_index)) {

@@ -1,4 +1,4 @@
-//! Follows whether a population's step settings take effect, and which parts of a document or site fail.
+//! Follows whether a population's step settings and a release's defect take effect, and which parts of a document or site fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +9,9 @@ use protocol::pbx::operation::Step;
 use protocol::pbx::sync::{AddonState, SyncReport};
 use record::internal::{NodeEffects, StepTasks};
 use scenario::internal::Scenario;
+use scenario::timeline::Defect;
+
+use super::updates::Updates;
 
 /// An agent process chooses the names in its reports, so their number needs a limit.
 const ADDONS_MAX: usize = 16;
@@ -19,6 +22,8 @@ pub(super) struct EffectsRecorder {
     step_tasks: BTreeMap<String, BTreeMap<Step, StepTasks>>,
     /// The agents of those populations, by index.
     watched: BTreeMap<usize, WatchedAgent>,
+    /// See [`NodeEffects::installed`].
+    installed: BTreeMap<String, bool>,
     /// By add-on, the indices of the agents that reported it as failed.
     failed_addons: BTreeMap<String, BTreeSet<usize>>,
     hosts_with_failed_service: BTreeSet<usize>,
@@ -39,6 +44,16 @@ impl EffectsRecorder {
             for step in model.step_cost.keys().chain(model.failure_share.keys()) {
                 let steps = recorder.step_tasks.entry(population.name.clone());
                 steps.or_default().insert(*step, StepTasks::default());
+            }
+        }
+        for release in scenario.releases() {
+            if matches!(
+                release.defect,
+                Some(Defect::NeverSyncs | Defect::DiesAtStart)
+            ) {
+                recorder
+                    .installed
+                    .insert(release.agent_version.to_string(), false);
             }
         }
         recorder
@@ -89,6 +104,14 @@ impl EffectsRecorder {
         }
     }
 
+    pub(super) fn on_update(&mut self, updates: &Updates) {
+        if let Some(version) = updates.on_trial()
+            && let Some(is_installed) = self.installed.get_mut(version.as_str())
+        {
+            *is_installed = true;
+        }
+    }
+
     pub(super) fn on_failed_service(&mut self, index: usize) {
         self.hosts_with_failed_service.insert(index);
     }
@@ -106,6 +129,7 @@ impl EffectsRecorder {
             step_tasks: step_tasks
                 .map(|(population, steps)| (population.clone(), by_name(steps)))
                 .collect(),
+            installed: self.installed.clone(),
             failed_addons: failed_addons
                 .map(|(name, agents)| (name.clone(), agents.len() as u64))
                 .collect(),

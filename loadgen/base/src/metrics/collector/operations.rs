@@ -36,9 +36,13 @@ impl MetricsCollector {
     pub fn active_operations(&self, at: Micros) -> impl Iterator<Item = &OperationId> {
         self.operations.iter().filter_map(move |(id, accepted)| {
             let agent = &self.agents[accepted.agent_index];
-            let is_recent = at.since(accepted.since) <= agent.interval + agent.interval;
-            (agent.state != Gauge::Idle && (accepted.end == OperationEnd::Unfinished || is_recent))
-                .then_some(id)
+            let ended_at = match accepted.end {
+                OperationEnd::Unfinished => accepted.reported_end_at,
+                _ => Some(accepted.since),
+            };
+            let is_active =
+                ended_at.is_none_or(|it| at.since(it) <= agent.interval + agent.interval);
+            (agent.state != Gauge::Idle && is_active).then_some(id)
         })
     }
 

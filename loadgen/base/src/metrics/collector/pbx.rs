@@ -51,6 +51,7 @@ impl MetricsCollector {
             Action::Exit => {
                 self.agents[index].exits = true;
                 self.agents[index].updates.exit_for_target();
+                self.effects.on_update(&self.agents[index].updates);
             }
             _ => {}
         }
@@ -97,6 +98,7 @@ impl MetricsCollector {
                 self.note_clock_correction(index, report.clock_offset_ms, run_time(now));
                 self.note_document_result(index, &report.document);
                 self.agents[index].updates.report(&report.agent_version);
+                self.effects.on_update(&self.agents[index].updates);
                 self.effects.on_report(index, report);
             }
             _ => {}
@@ -228,6 +230,7 @@ impl MetricsCollector {
                     kind: kind.clone(),
                     end: OperationEnd::Unfinished,
                     since: at,
+                    reported_end_at: None,
                     agent_index: index,
                 };
                 self.operations.insert(operation.clone(), accepted);
@@ -245,6 +248,7 @@ impl MetricsCollector {
                     kind: kind.clone(),
                     end: OperationEnd::from(*state),
                     since: at,
+                    reported_end_at: None,
                     agent_index: index,
                 };
                 let previous = self.operations.insert(operation.clone(), ended);

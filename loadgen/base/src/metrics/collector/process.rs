@@ -56,6 +56,7 @@ impl MetricsCollector {
         self.process_offered(version);
         self.agents[index].updates.aim_at(version);
         self.agents[index].updates.exit_for_target();
+        self.effects.on_update(&self.agents[index].updates);
     }
 
     /// Records that an agent has the valid manifest of another version, so that an update that never completes counts as none.
@@ -171,6 +172,16 @@ impl MetricsCollector {
         if corrected_ms.abs_diff(report.clock_offset_ms) >= CORRECTION_MS_MIN {
             let offset_ms = report.clock_offset_ms;
             self.remember_log_event(index, &LogEvent::ClockCorrected { offset_ms }, at);
+        }
+        // An agent whose events fail may never get to send the final one.
+        if let Some(operation) = report
+            .operation
+            .as_ref()
+            .filter(|it| it.state != OperationState::Running)
+            && let Some(accepted) = self.operations.get_mut(&operation.id)
+            && accepted.end == OperationEnd::Unfinished
+        {
+            accepted.reported_end_at.get_or_insert(at);
         }
         let version = &report.agent_version;
         let Some(proven) = self.agents[index]
