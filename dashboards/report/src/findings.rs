@@ -1,6 +1,6 @@
 //! Findings as each report lists them.
 
-use record::internal::{Details, Finding, pluralize};
+use record::internal::{Details, Finding, Incident, pluralize};
 use record::summary::finding_title;
 use serde_json::{Value, json};
 
@@ -15,14 +15,24 @@ fn heading(finding: &Finding) -> String {
     title
 }
 
-pub(crate) fn for_html(details: &Details) -> Vec<Value> {
-    let value = |it: &Finding| json!({"title": heading(it), "text": it.text});
-    let incidents = details
-        .incidents
-        .iter()
-        .map(|it| json!({"title": it.when, "text": it.text}));
+/// The table of incidents, and a list of the other findings. The incidents of 0.5.0 have no columns, and are in the list.
+pub(crate) fn for_html(details: &Details) -> Value {
+    let mut rows = Vec::new();
+    let mut items = Vec::new();
+    for incident in &details.incidents {
+        match incident.cells_and_notes() {
+            Some((cells, notes)) => rows.push(json!({"cells": cells, "notes": notes})),
+            None => items.push(json!({"title": incident.when, "text": incident.text})),
+        }
+    }
     let others = details.findings.iter().filter(|it| !it.kind.is_incident());
-    incidents.chain(others.map(value)).collect()
+    items.extend(others.map(|it| json!({"title": heading(it), "text": it.text})));
+    json!({
+        "columns": Incident::HEADINGS,
+        "incidents": rows,
+        "omitted": details.omitted_incidents,
+        "others": items,
+    })
 }
 
 /// A section with a numbered list, or nothing.

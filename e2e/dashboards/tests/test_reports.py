@@ -53,9 +53,14 @@ def test_report_of_a_storm(loadgen, browser):
     browser.check_layouts()
 
 
+def incident_cells(number, incident):
+    row = [incident["row"][it].replace("`", "") for it in ("what", "requests", "agents", "afterwards")]
+    return [f"{number}.", incident["when"], incident["endpoints"][0], *row]
+
+
 @pytest.mark.parametrize("name", ["steady", "storm-426", "hostile-portal"])
 def test_first_screen_has_the_incidents_and_both_charts(loadgen, browser, name):
-    loadgen("sim", name, "--agents=100", "--out=out")
+    terminal = loadgen("sim", name, "--agents=100", "--out=out").stdout
     metrics = {"width": 1280, "height": 800, "deviceScaleFactor": 1, "mobile": False}
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
     try:
@@ -64,7 +69,12 @@ def test_first_screen_has_the_incidents_and_both_charts(loadgen, browser, name):
         assert (outcomes["x"], outcomes["width"]) == (times["x"], times["width"])
         assert outcomes["y"] < times["y"] <= 800 - times["height"]
         incidents = json.loads(Path("out/result.json").read_text())["details"].get("incidents", [])
-        assert [it.text for it in browser.all("#findings b")] == [f"{it['when']}." for it in incidents]
+        cells = [it.get_property("textContent") for it in browser.all("#incidents tbody tr:first-child > *")]
+        assert cells == [cell for number, it in enumerate(incidents, 1) for cell in incident_cells(number, it)]
+        notes = [it.get_property("textContent") for it in browser.all("#incidents .notes")]
+        assert notes == [" ".join(it["row"]["notes"]).replace("`", "") for it in incidents if it["row"]["notes"]]
+        headings = " ".join(it.text.lower() for it in browser.all("#incidents thead th")).strip()
+        assert bool(headings) == bool(incidents) and headings in " ".join(terminal.split())
         assert len(browser.all("#overview .plot .finding" if incidents else "#overview .plot .step")) == 2
     finally:
         browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
@@ -105,6 +115,7 @@ def test_failures_come_first_and_text_stays_text(loadgen, browser):
     result["notes"] = ["`<img src=x>` is code", "one ` stays"]
     result.setdefault("details", {})["findings"] = [{"kind": "slow_part", "text": HOSTILE + "</script>"}]
     result["details"]["incidents"][0]["text"] = result["details"]["conclusion"]["sentence"] = HOSTILE
+    result["details"]["incidents"][0]["row"] |= {"what": HOSTILE, "notes": [HOSTILE]}
     Path("result.json").write_text(json.dumps(result))
     reports = {it: loadgen("report", ".", "--format", it).stdout for it in ("html", "junit", "markdown", "csv")}
     warning = loadgen("compare", "out", ".").stderr
@@ -117,7 +128,8 @@ def test_failures_come_first_and_text_stays_text(loadgen, browser):
     assert rows_of(browser, "#notes") == [["<img src=x> is code"], ["one ` stays"]]
     assert browser.one("#notes code").text == "<img src=x>"
     assert browser.all("img") == [] and len(browser.all("script")) == 1 and HOSTILE[:50] in browser.one("main").text
-    assert HOSTILE[:50] in browser.one("#findings").text
+    for selector in ("#findings li", "#incidents tbody tr", "#incidents .notes"):
+        assert HOSTILE[:50] in browser.one(selector).get_property("textContent")
     browser.check_layouts()
     suite = ElementTree.fromstring(reports["junit"])[0]
     assert int(suite.get("failures")) == len(suite.findall("*/failure")) == 2

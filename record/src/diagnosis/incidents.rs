@@ -139,6 +139,30 @@ pub struct Incident {
 }
 
 impl Incident {
+    /// The columns of the table of incidents, in the terminal and in the report.
+    pub const HEADINGS: [&str; 6] = [
+        "when",
+        "endpoint",
+        "what happened",
+        "requests",
+        "agents",
+        "afterwards",
+    ];
+
+    /// Its cells in that table, and the sentences below them. `None` for the incidents of 0.5.0, which have no columns.
+    pub fn cells_and_notes(&self) -> Option<([&str; 6], String)> {
+        let row = self.row.as_ref()?;
+        let cells = [
+            self.when.as_str(),
+            self.endpoints.first()?.label(),
+            &row.what,
+            &row.requests,
+            &row.agents,
+            &row.afterwards,
+        ];
+        Some((cells, row.notes.join(" ")))
+    }
+
     pub fn windows(&self) -> Vec<Window> {
         let window = |it: &Seconds| Window {
             from: Micros::from_seconds(it.from_s),

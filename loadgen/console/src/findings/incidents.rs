@@ -7,15 +7,7 @@ use record::summary::compact::WIDTH;
 use super::{INDENT, wrap};
 use crate::output::one_line;
 
-const COLUMNS: usize = 6;
-const HEADINGS: [&str; COLUMNS] = [
-    "when",
-    "endpoint",
-    "what happened",
-    "requests",
-    "agents",
-    "afterwards",
-];
+const COLUMNS: usize = Incident::HEADINGS.len();
 /// How readily each column is wrapped. Words suffer less from that than times and counts.
 const WRAP_WEIGHTS: [usize; COLUMNS] = [2, 1, 3, 1, 3, 4];
 const GAP: &str = "  ";
@@ -50,18 +42,10 @@ fn printable(text: &str) -> String {
 
 /// `None` for the incidents of 0.5.0, which have no columns.
 fn table(incidents: &[Incident]) -> Option<Vec<String>> {
-    let mut rows = vec![(HEADINGS.map(str::to_owned), String::new())];
+    let mut rows = vec![(Incident::HEADINGS.map(str::to_owned), String::new())];
     for incident in incidents {
-        let row = incident.row.as_ref()?;
-        let cells = [
-            incident.when.as_str(),
-            incident.endpoints.first()?.label(),
-            &row.what,
-            &row.requests,
-            &row.agents,
-            &row.afterwards,
-        ];
-        rows.push((cells.map(printable), printable(&row.notes.join(" "))));
+        let (cells, notes) = incident.cells_and_notes()?;
+        rows.push((cells.map(printable), printable(&notes)));
     }
     let widths = widths(&rows.iter().map(|(cells, _)| cells).collect::<Vec<_>>());
     let mut lines = Vec::new();
