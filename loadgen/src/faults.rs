@@ -1,4 +1,4 @@
-//! Describes a scenario's faults for the dashboard, whose snapshots do not contain them.
+//! Describes a scenario's faults, steps and titles for the dashboard, whose snapshots do not contain them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,13 +9,33 @@ use record::{Micros, RunResult};
 use scenario::FaultPeriod;
 use scenario::internal::{Action, Injection, Scenario};
 
-/// The faults of a finished run. There are none if its scenario cannot be parsed.
-pub(crate) fn of_result(result: &RunResult) -> Vec<top::Fault> {
-    let Ok(scenario) = Scenario::of_run(&result.run) else {
-        return Vec::new();
-    };
+/// The faults of a finished run of `scenario`.
+pub(crate) fn of_result(scenario: Scenario, result: &RunResult) -> Vec<top::Fault> {
     let periods = scenario.fault_periods(result);
     FaultTracker::new(Arc::new(scenario)).describe(periods, &result.timeline)
+}
+
+/// The parts of a scenario that the dashboard shows, other than its faults.
+pub(crate) fn outline(scenario: &Scenario) -> top::Outline {
+    let is_ordinary = |action: &Action| match action {
+        Action::SetDocument { .. }
+        | Action::SetSite { .. }
+        | Action::Operation(_)
+        | Action::Revoke { .. }
+        | Action::Release(_) => true,
+        Action::Inject(_)
+        | Action::Clear(_)
+        | Action::Crash { .. }
+        | Action::ResetPortal
+        | Action::RestartPortal { .. } => false,
+    };
+    let entries = scenario.timeline.iter().enumerate();
+    top::Outline {
+        titles: console::summary::titles(scenario),
+        ordinary_steps: entries
+            .filter_map(|(index, entry)| is_ordinary(&entry.action).then_some(index))
+            .collect(),
+    }
 }
 
 /// Follows the faults of a run.
@@ -93,6 +113,7 @@ impl FaultTracker {
             };
             if let Some(injection) = injection {
                 fault.effect = injection.rule.description().replace('`', "");
+                fault.summary = injection.rule.summary().replace('`', "");
                 fault.agents = self.selected_agents(injection);
                 fault.is_estimate = injection.rule.when.share.is_some();
             }
@@ -156,7 +177,8 @@ mod tests {
         assert_eq!(tracker.update(&timeline(0)), None);
         assert_eq!(tracker.update(&timeline(1)).unwrap().len(), 1);
         let faults = tracker.update(&timeline(2)).unwrap();
-        assert!(faults[0].effect.starts_with("HTTP 426 protocol_too_old"));
+        assert!(faults[0].effect.starts_with("HTTP 426 protocol_too_old on"));
+        assert_eq!(faults[0].summary, "HTTP 426 protocol_too_old");
         let details = faults.iter().map(|it| {
             let until = it.window.until.as_seconds();
             (it.name.as_str(), until, it.agents, it.is_estimate, it.step)

@@ -20,6 +20,7 @@ use console::run::raise_interrupt;
 use fleet::run::{DashboardRequest, Interrupt, Run};
 use record::internal::{Dashboard, RunResult};
 use record::{Snapshot, replay};
+use scenario::internal::Scenario;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use top::{Replay, Screen, Terminal, Theme, UserCommand};
@@ -90,7 +91,8 @@ pub(crate) fn spawn_live(
     panic_at: Option<Duration>,
 ) -> Option<JoinHandle<()>> {
     let terminal = config.terminal()?;
-    let screen = Screen::new(config.style);
+    let mut screen = Screen::new(config.style);
+    screen.set_outline(faults::outline(&run.running_scenario()));
     let live = LiveSource {
         snapshots: run.snapshots(),
         details: run.dashboard(),
@@ -148,9 +150,13 @@ pub(crate) fn replay_result(
 /// A screen with a finished run's faults, and the replay that supplies its snapshots.
 fn load_replay(style: Theme, result: &RunResult) -> (Screen, Replay) {
     let mut screen = Screen::for_replay(style);
-    screen.set_faults(faults::of_result(result));
+    // A result whose scenario this version cannot parse is shown without faults and titles.
+    if let Ok(scenario) = Scenario::of_run(&result.run) {
+        screen.set_outline(faults::outline(&scenario));
+        screen.set_faults(faults::of_result(scenario, result));
+    }
     screen.set_findings(&result.details.findings);
-    screen.set_details(Dashboard::new(&result.samples, &result.details));
+    screen.set_details(Dashboard::of_result(result));
     (screen, Replay::new(replay::snapshots(result)))
 }
 

@@ -15,6 +15,9 @@ pub struct Composition {
     versions: BTreeMap<String, GroupSizes>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     clock_offsets: BTreeMap<ClockOffset, GroupSizes>,
+    /// The number of times that an agent reported a clock correction that differs from its previous one by at least 30 s.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    clock_corrections: GroupSizes,
 }
 
 /// The error of a node's clock against the portal's, according to the correction that its agent reports.
@@ -40,6 +43,8 @@ pub struct GroupSizes(Vec<(u64, i64)>);
 /// Further versions are counted together.
 const VERSIONS_MAX: usize = 32;
 const OTHER_VERSIONS: &str = "other versions";
+/// An agent that takes the time from every response changes its correction by a second or two all the time.
+const CORRECTION_SECONDS_MIN: u32 = 30;
 
 impl ClockOffset {
     /// `correction` is the number of seconds that an agent adds to its node's clock.
@@ -70,6 +75,12 @@ impl GroupSizes {
             Ok(index) if self.0[index].1 == by.saturating_neg() => drop(self.0.remove(index)),
             Ok(index) => self.0[index].1 = self.0[index].1.saturating_add(by),
             Err(index) => self.0.insert(index, (second, by)),
+        }
+    }
+
+    fn add(&mut self, other: &Self) {
+        for (second, by) in &other.0 {
+            self.change(*second, *by);
         }
     }
 
@@ -110,7 +121,20 @@ impl Composition {
         }
     }
 
+    /// Counts a large change in the number of seconds that an agent adds to its node's clock.
+    pub fn correct_clock(&mut self, second: u64, from: i32, to: i32) {
+        if from.abs_diff(to) >= CORRECTION_SECONDS_MIN {
+            self.clock_corrections.change(second, 1);
+        }
+    }
+
+    /// The number of corrections since the start of the run.
+    pub fn clock_corrections(&self) -> &GroupSizes {
+        &self.clock_corrections
+    }
+
     pub fn add(&mut self, other: &Self) {
+        self.clock_corrections.add(&other.clock_corrections);
         add_groups(&mut self.versions, &other.versions);
         add_groups(&mut self.clock_offsets, &other.clock_offsets);
     }
@@ -130,27 +154,36 @@ impl Composition {
         (self.versions.len() == 1).then_some(first)
     }
 
-    /// The title and the groups of each property that varies.
-    pub fn charts(&self) -> Vec<(&'static str, Vec<(&str, &GroupSizes)>)> {
-        let mut versions = Vec::from_iter(
-            self.versions
-                .iter()
-                .map(|(name, sizes)| (name.as_str(), sizes)),
-        );
+    /// The agents by version, in the order of first appearance. Empty unless the version varies.
+    pub fn versions(&self) -> Vec<(&str, &GroupSizes)> {
+        let versions = self.versions.iter();
+        let mut versions: Vec<_> = versions
+            .filter(|_| self.versions.len() > 1)
+            .map(|(name, sizes)| (name.as_str(), sizes))
+            .collect();
         // A version keeps its colour when a later one appears.
         versions.sort_by_key(|(_, sizes)| sizes.0.first().map_or(u64::MAX, |(second, _)| *second));
-        let offsets = Vec::from_iter(
-            self.clock_offsets
-                .iter()
-                .map(|(offset, sizes)| (offset.label(), sizes)),
-        );
+        versions
+    }
+
+    /// The agents by clock offset, from behind to ahead. Empty unless the offset varies.
+    pub fn clock_offsets(&self) -> Vec<(&str, &GroupSizes)> {
+        let offsets = self.clock_offsets.iter();
+        offsets
+            .filter(|_| self.clock_offsets.len() > 1)
+            .map(|(offset, sizes)| (offset.label(), sizes))
+            .collect()
+    }
+
+    /// The title and the groups of each property that varies.
+    pub fn charts(&self) -> Vec<(&'static str, Vec<(&str, &GroupSizes)>)> {
         let charts = [
-            ("Agents by version", versions),
-            ("Agents by reported clock offset", offsets),
+            ("Agents by version", self.versions()),
+            ("Agents by reported clock offset", self.clock_offsets()),
         ];
         charts
             .into_iter()
-            .filter(|(_, groups)| groups.len() > 1)
+            .filter(|(_, groups)| !groups.is_empty())
             .collect()
     }
 }
@@ -160,17 +193,26 @@ fn add_groups<K: Ord + Clone>(
     theirs: &BTreeMap<K, GroupSizes>,
 ) {
     for (key, sizes) in theirs {
-        let ours = ours.entry(key.clone()).or_default();
-        sizes
-            .0
-            .iter()
-            .for_each(|(second, by)| ours.change(*second, *by));
+        ours.entry(key.clone()).or_default().add(sizes);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_large_changes_count_as_clock_corrections() {
+        let mut shard = Composition::default();
+        for (second, from, to) in [(1, 0, 2), (2, 2, -88), (3, -88, -60), (4, -60, 0)] {
+            shard.correct_clock(second, from, to);
+        }
+        let mut fleet = shard.clone();
+        fleet.add(&shard);
+        let times = [2, 3, 4, 5].map(Micros::from_seconds);
+        let totals: Vec<u64> = fleet.clock_corrections().before(times).collect();
+        assert_eq!(totals, [0, 2, 2, 4]);
+    }
 
     #[test]
     fn shards_add_up_and_only_varying_properties_have_a_chart() {

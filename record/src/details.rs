@@ -15,15 +15,18 @@ use crate::cpu_pressure::CpuPressure;
 use crate::declarations::Declarations;
 use crate::diagnosis::{Finding, Incident};
 use crate::effects::NodeEffects;
+use crate::error_statuses::ErrorStatuses;
 use crate::failed_checks::{CheckCounts, ExchangePool, FailedCheck, StalledOperations};
 use crate::fleet::PopulationMetrics;
 use crate::histogram::Histogram;
 use crate::label::ByLabel;
+use crate::micros::Micros;
 use crate::observed::ObservedMetrics;
 use crate::panic::Panic;
 use crate::request_log::RequestLog;
+use crate::result::complete::RunResult;
 use crate::samples::Samples;
-use crate::sent::SentRequests;
+use crate::sent::{SentRequests, WrongResponses};
 use crate::step_span::{self, StepSpan};
 
 /// Further measurements. Each is omitted if it is empty.
@@ -213,7 +216,13 @@ pub struct Dashboard {
     pub composition: Composition,
     pub generator: crate::generator_status::GeneratorStatus,
     pub waiting: crate::waiting::Waiting,
-    pub wrong_responses: crate::sent::WrongResponses,
+    /// In a live run, the total so far.
+    pub wrong_responses: WrongResponses,
+    /// In a finished run, the total at each time when it changed.
+    pub wrong_responses_over_time: Vec<(Micros, WrongResponses)>,
+    pub error_statuses: ErrorStatuses,
+    /// The evaluations that read as one sentence, by their index in the snapshot.
+    pub sentences: BTreeMap<usize, String>,
 }
 
 impl Dashboard {
@@ -230,5 +239,22 @@ impl Dashboard {
             dashboard.responses[endpoint].add(&cell.response);
         }
         dashboard
+    }
+
+    /// For the replay of a finished run.
+    pub fn of_result(result: &RunResult) -> Self {
+        let sent = &result.details.sent;
+        Self {
+            wrong_responses_over_time: sent.wrong_responses_over_time(result.run.window.until),
+            error_statuses: ErrorStatuses::of_finished_run(&result.fleet.responses, sent),
+            ..Self::new(&result.samples, &result.details)
+        }
+    }
+
+    /// The responses with wrong content from the start of the run up to the displayed time.
+    pub fn wrong_responses_at(&self, at: Micros) -> WrongResponses {
+        let mut totals = self.wrong_responses_over_time.iter();
+        let latest = totals.rfind(|(time, _)| *time <= at);
+        latest.map_or(self.wrong_responses, |(_, total)| *total)
     }
 }

@@ -348,6 +348,19 @@ impl Evaluation {
         evaluation
     }
 
+    /// The same evaluation with `title` in place of its formula and its duty. The limit is then stated before the period.
+    pub(crate) fn under_title(&self, title: &str) -> Self {
+        let mut evaluation = self.clone();
+        title.clone_into(&mut evaluation.text);
+        if self.figure.is_some() {
+            evaluation.place = format!("expected {}; {}", self.bound, self.place);
+        }
+        if let Some(details) = &mut evaluation.broke {
+            details.duty = None;
+        }
+        evaluation
+    }
+
     /// Why it was violated, if the scenario and the result show that.
     #[doc(hidden)]
     pub fn cause(&self) -> Option<&str> {

@@ -14,6 +14,7 @@ pub use crate::diagnosis::{
     Observed, Recovery, Row, diagnose, request_noun,
 };
 pub use crate::effects::{NodeEffects, StepTasks};
+pub use crate::error_statuses::{ErrorStatuses, RequestError};
 pub use crate::failed_checks::{
     CheckCounts, ExchangeGroup, ExchangePool, FailedCheck, GROUPS_PER_KIND, GROUPS_PER_TOPIC,
     StalledOperations, Topic,
@@ -41,5 +42,6 @@ pub use crate::sent::{
     Ending, Occurrence, Origin, Sender, SentRecorder, SentRequests, Symptom, WrongResponses,
 };
 pub use crate::step_span::StepSpan;
+pub use crate::titles::Titles;
 pub use crate::unanswered::Unanswered;
 pub use crate::waiting::{InFlight, Waiting};

@@ -152,6 +152,12 @@ impl Micros {
         }
     }
 
+    /// Like [`Self::format_elapsed`], rounded down as on a clock: `30 s`, `2 min 5 s`.
+    #[doc(hidden)]
+    pub fn format_whole_seconds(self) -> String {
+        Self::from_seconds(self.0 / 1_000_000).format_elapsed()
+    }
+
     /// Like `Display`, with days and years for a long time.
     #[doc(hidden)]
     pub fn format_span(self) -> String {

@@ -181,7 +181,7 @@ impl Repeated {
     }
 
     fn when(self) -> String {
-        let second = Micros::from_seconds(self.first_at.0 / 1_000_000).format_elapsed();
+        let second = self.first_at.format_whole_seconds();
         if self.count == 1 {
             format!("at {second}")
         } else {

@@ -20,6 +20,7 @@ impl ProgressPeriod {
         self.requests.add(requests);
         self.requests.waiting = requests.waiting;
         self.requests.wrong_responses = requests.wrong_responses;
+        self.requests.error_statuses = requests.error_statuses.clone();
     }
 
     /// Adds the generator's status in the latest sample.
@@ -114,10 +115,14 @@ mod tests {
         }
         let line = period.take().line(&Snapshot::default());
         assert!(
-            line.starts_with("LATE by 2.3 s: the generator uses 1.94 of 2 cores | 0s/0s "),
+            line.starts_with("LATE by 2.3 s: the generator uses 1.94 of 2 cores | 0 s of 0 s: "),
             "{line}"
         );
-        assert!(period.line(&Snapshot::default()).starts_with("0s/0s "));
+        assert!(
+            period
+                .line(&Snapshot::default())
+                .starts_with("0 s of 0 s: ")
+        );
     }
 
     #[test]

@@ -256,6 +256,27 @@ impl SentRequests {
         }
     }
 
+    /// The responses with wrong content up to the end of each bucket that has any, in a run that ended at `end`.
+    pub(crate) fn wrong_responses_over_time(&self, end: Micros) -> Vec<(Micros, WrongResponses)> {
+        let by_track = self.symptoms.iter();
+        let by_track: Vec<_> = by_track
+            .map(|track| (&track.symptom, track.by_bucket(BUCKETS_MAX)))
+            .collect();
+        let mut total = WrongResponses::default();
+        let mut totals = Vec::new();
+        for bucket in 0..BUCKETS_MAX {
+            let before = total;
+            for (symptom, counts) in &by_track {
+                total.count(symptom, counts[bucket]);
+            }
+            if total != before {
+                let seconds = self.width_seconds().saturating_mul(bucket as u64 + 1);
+                totals.push((Micros::from_seconds(seconds).min(end), total));
+            }
+        }
+        totals
+    }
+
     /// How long the requests that were sent in `window` waited, at `quantile`, whatever their outcome.
     pub fn quantile(&self, window: Window, quantile: f64) -> Option<Micros> {
         let mut all = CompactBins::default();

@@ -13,6 +13,7 @@ use protocol::endpoint::Endpoint;
 use crate::agents::AgentPage;
 use crate::bucket::Bucket;
 use crate::counters::RequestCounters;
+use crate::error_statuses::ErrorStatuses;
 use crate::evaluation::{Evaluation, grouped};
 use crate::label::{ByLabel, Label};
 use crate::latencies::CompactBins;
@@ -150,6 +151,10 @@ pub struct RecentMetrics {
     #[doc(hidden)]
     #[serde(default)]
     pub wrong_responses: WrongResponses,
+    /// Since the start of the run.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub error_statuses: ErrorStatuses,
 }
 
 /// One endpoint's requests since the previous snapshot.
@@ -185,6 +190,7 @@ impl RecentMetrics {
     pub fn add(&mut self, other: &RecentMetrics) {
         self.waiting.add(other.waiting);
         self.wrong_responses.add(other.wrong_responses);
+        self.error_statuses.add(&other.error_statuses);
         self.lateness.add_all(&other.lateness);
         for (endpoint, theirs) in other.calls.iter() {
             let requests = &mut self.calls[endpoint];
@@ -267,7 +273,7 @@ impl LastSyncs {
 /// The maximum width of a progress line.
 const COLUMNS_MAX: usize = 120;
 
-/// Formats a snapshot as one line of at most 120 columns, without control characters: `30s/120s
+/// Formats a snapshot as one line of at most 120 columns, without control characters: `30 s of 2 min:
 /// 1,000/1,000 enrolled | ok 1,930 | expectations: 3 passed, 6 pending | 33/s done | sync p50 1.2 ms p99 4.1 ms`.
 pub fn progress_line(snapshot: &Snapshot) -> String {
     let rates = &snapshot.last_second;
@@ -295,9 +301,9 @@ pub(crate) fn format_line(
     warning: Option<String>,
 ) -> String {
     let mut line = format!(
-        "{:.0}s/{:.0}s {}/{} enrolled",
-        snapshot.at.as_seconds().floor(),
-        snapshot.duration.as_seconds(),
+        "{} of {}: {}/{} enrolled",
+        snapshot.at.format_whole_seconds(),
+        snapshot.duration.format_elapsed(),
         grouped(snapshot.gauges[Gauge::Enrolled]),
         grouped(snapshot.agents),
     );
@@ -515,11 +521,11 @@ mod tests {
     fn formats_progress_line() {
         assert_eq!(
             progress_line(&snapshot()),
-            "30s/120s 998/1,000 enrolled, 2 backing off | ok 1,930, replayed 3, reset 2, other 1 | sync p50 3.97 ms p99 3.97 ms"
+            "30 s of 2 min: 998/1,000 enrolled, 2 backing off | ok 1,930, replayed 3, reset 2, other 1 | sync p50 3.97 ms p99 3.97 ms"
         );
         assert_eq!(
             progress_line(&Snapshot::default()),
-            "0s/0s 0/0 enrolled | ok 0 | -/s done"
+            "0 s of 0 s: 0/0 enrolled | ok 0 | -/s done"
         );
         let short = Snapshot {
             account: RequestCounters::default(),

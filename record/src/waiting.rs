@@ -32,11 +32,8 @@ impl Waiting {
 impl fmt::Display for Waiting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let requests = pluralize(self.requests, "request");
-        write!(
-            f,
-            "{requests} WAITING for up to {:.0} s",
-            self.longest.as_seconds()
-        )
+        let longest = Micros::from_seconds(self.longest.as_seconds().round() as u64);
+        write!(f, "{requests} WAITING for up to {longest}")
     }
 }
 

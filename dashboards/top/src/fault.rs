@@ -16,6 +16,9 @@ pub struct Fault {
     pub window: Window,
     /// A short description, such as `HTTP 426 protocol_too_old on sync requests`.
     pub effect: String,
+    /// The effect without its selection, such as `HTTP 426 protocol_too_old`. Faults with the same one share a band.
+    #[doc(hidden)]
+    pub summary: String,
     /// The number of agents that the fault selects, if known.
     pub agents: Option<u64>,
     /// Whether `agents` is the expected size of a random selection.
@@ -31,10 +34,17 @@ impl Fault {
             name,
             window,
             effect: String::new(),
+            summary: String::new(),
             agents: None,
             is_estimate: false,
             step: None,
         }
+    }
+
+    /// The shortest text that says what the fault does.
+    pub(crate) fn label(&self) -> &str {
+        let mut texts = [&self.summary, &self.effect].into_iter();
+        texts.find(|it| !it.is_empty()).unwrap_or(&self.name)
     }
 
     pub(crate) fn is_active(&self, at: Micros) -> bool {

@@ -1,9 +1,11 @@
-//! Display names of agent states and request outcomes, and the status classes of the charts.
+//! Display names of agent states and request outcomes.
 
+use record::Outcome;
+use record::internal::RequestError;
 use record::label::Label as _;
 use record::series::Gauge;
-use record::{Class, Outcome};
 
+use crate::screen::strip_controls;
 use crate::text::with_spaces;
 
 pub(crate) fn state(state: Gauge) -> String {
@@ -25,29 +27,13 @@ pub(crate) fn outcome(outcome: Outcome) -> String {
     }
 }
 
-/// A group of outcomes that shares a line in the chart of requests.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Status {
-    Ok,
-    ClientError,
-    ServerError,
-    /// A connection error or a timeout.
-    Network,
-    Other,
-}
-
-impl Status {
-    pub(crate) fn of(outcome: Outcome) -> Self {
-        match outcome {
-            _ if outcome.is_success() => Status::Ok,
-            Outcome::Problem(code) if code.status() >= 500 => Status::ServerError,
-            Outcome::Problem(_) | Outcome::Status4xx => Status::ClientError,
-            Outcome::Status5xx => Status::ServerError,
-            _ => match outcome.class() {
-                Class::Transport | Class::TimedOut => Status::Network,
-                Class::Answered | Class::Aborted => Status::Other,
-            },
-        }
+/// Such as `426 protocol_too_old`, `HTTP 502` or `reset`. `code` is the one in the responses, which the protocol may not define.
+pub(crate) fn error(error: RequestError, code: Option<&str>) -> String {
+    match (error.status, error.outcome, code) {
+        (Some(status), Outcome::Problem(_), _) => format!("{status} {}", error.outcome.label()),
+        (Some(status), _, Some(code)) => format!("{status} {}", strip_controls(code)),
+        (Some(status), _, None) => format!("HTTP {status}"),
+        (None, _, _) => outcome(error.outcome),
     }
 }
 
@@ -56,18 +42,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn classifies_outcomes() {
-        for (label, status) in [
-            ("not_modified", Status::Ok),
-            ("protocol_too_old", Status::ClientError),
-            ("other_4xx", Status::ClientError),
-            ("internal", Status::ServerError),
-            ("other_5xx", Status::ServerError),
-            ("reset", Status::Network),
-            ("timed_out_answer", Status::Network),
-            ("broken_answer", Status::Other),
+    fn errors_are_named_by_status_and_code() {
+        for (label, status, code, name) in [
+            ("protocol_too_old", None, None, "426 protocol_too_old"),
+            ("internal", Some(500), Some("internal"), "500 internal"),
+            ("other_5xx", Some(502), None, "HTTP 502"),
+            ("other_4xx", Some(403), Some("\u{1b}[2Jno"), "403 no"),
+            ("other_5xx", None, None, "other 5xx"),
+            ("broken_answer", Some(200), None, "invalid response"),
+            ("timed_out_answer", None, None, "response timeout"),
         ] {
-            assert_eq!(Status::of(Outcome::from_label(label).unwrap()), status);
+            let outcome = Outcome::from_label(label).unwrap();
+            assert_eq!(error(RequestError::new(outcome, status), code), name);
         }
     }
 }

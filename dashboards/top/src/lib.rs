@@ -7,6 +7,7 @@ mod fault;
 pub mod history;
 pub mod key;
 mod labels;
+mod outline;
 pub mod replay;
 pub mod screen;
 pub mod screenshot;
@@ -18,6 +19,8 @@ mod views;
 
 pub use fault::Fault;
 pub use key::Key;
+#[doc(hidden)]
+pub use outline::Outline;
 pub use replay::Replay;
 pub use screen::{Screen, UserCommand};
 pub use terminal::Terminal;

@@ -13,6 +13,7 @@ use record::summary::finding_title;
 use crate::fault::Fault;
 use crate::history::History;
 use crate::key::Key;
+use crate::outline::Outline;
 use crate::text::Scroll;
 use crate::theme::Theme;
 use crate::trend::Trend;
@@ -62,6 +63,7 @@ pub struct Screen {
     hide_log_until_end: bool,
     /// Each finding with its title. They are shown at the end of the run.
     findings: Vec<String>,
+    outline: Outline,
     data: RunData,
     /// The data to show while the display is frozen. The log stays live, because it reports the
     /// effects of keys.
@@ -105,6 +107,7 @@ impl Screen {
             log: VecDeque::new(),
             hide_log_until_end: false,
             findings: Vec::new(),
+            outline: Outline::default(),
             data: RunData::default(),
             frozen: None,
         }
@@ -113,7 +116,8 @@ impl Screen {
     /// Adds the next second's snapshot.
     pub fn update(&mut self, snapshot: Snapshot) {
         self.data.history.push(&snapshot);
-        self.data.trend.push(&snapshot);
+        let statuses = &self.data.details.error_statuses;
+        self.data.trend.push(&snapshot, statuses);
         if let Some(page) = &snapshot.agents_shown {
             self.browser.update(page);
         }
@@ -129,11 +133,18 @@ impl Screen {
         for fault in &mut faults {
             fault.name = strip_controls(&fault.name);
             fault.effect = strip_controls(&fault.effect);
+            fault.summary = strip_controls(&fault.summary);
         }
         faults.sort_by_key(|fault| fault.window.from);
         self.data.faults = faults;
     }
 
+    #[doc(hidden)]
+    pub fn set_outline(&mut self, outline: Outline) {
+        self.outline = outline;
+    }
+
+    /// Call it before [`Self::update`], which divides the snapshot's errors by these statuses.
     #[doc(hidden)]
     pub fn set_details(&mut self, details: Dashboard) {
         self.data.details = details;
@@ -288,6 +299,7 @@ impl Screen {
             trend: &displayed.trend,
             details: &displayed.details,
             faults: &displayed.faults,
+            outline: &self.outline,
             findings: if displayed.now.end.is_some() {
                 &self.findings
             } else {
@@ -326,7 +338,7 @@ const fn reverse_scroll_key(key: Key) -> Key {
 }
 
 /// Removes control characters and escape sequences.
-fn strip_controls(line: &str) -> String {
+pub(crate) fn strip_controls(line: &str) -> String {
     let mut text = String::with_capacity(line.len());
     let mut chars = line.chars();
     while let Some(char) = chars.next() {

@@ -166,6 +166,7 @@ fn strokes(cell: &Cell) -> Option<&'static [(usize, usize, usize, usize)]> {
         "┊" => &[(4, 2, 1, 4), (4, 10, 1, 4)],
         "┤" => &[(4, 0, 1, CELL_HEIGHT), (1, 8, 3, 1)],
         "┬" => &[(0, 8, CELL_WIDTH, 1), (4, 8, 1, 6)],
+        "┼" => &[(0, 8, CELL_WIDTH, 1), (4, 3, 1, 11)],
         "└" => &[(4, 0, 1, 8), (4, 8, 4, 1)],
         _ => return None,
     })

@@ -35,7 +35,7 @@ impl Scroll {
 }
 
 /// Bar characters by height, from empty to full in eighths.
-const LEVELS: [&str; 9] = [" ", "▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"];
+pub(crate) const LEVELS: [&str; 9] = [" ", "▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"];
 
 /// Draws lines into `area`. A line that is too wide gets an ellipsis, but never inside a number,
 /// which would misread as another one.
@@ -208,7 +208,7 @@ pub(crate) fn rule_with_note(theme: Theme, width: u16, heading: &str, note: &str
     let width = width.saturating_sub(display_width(note) as u16 + u16::from(!note.is_empty()));
     let heading = fit_width(theme, heading, usize::from(width).saturating_sub(4));
     let mut line = rule(theme, width, heading.trim_end());
-    line.push_span(span(theme, Tone::Pending, note));
+    line.push_span(span(theme, Tone::Plain, note));
     line
 }
 

@@ -2,11 +2,12 @@
 //!
 //! Snapshots have cumulative counts, so a rate is the difference between two of them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
+use record::internal::{ErrorStatuses, RequestError};
 use record::label::ByLabel;
 use record::series::Gauge;
-use record::{Micros, Outcome, Snapshot};
+use record::{Micros, Snapshot};
 
 use crate::history::POINTS_MAX;
 
@@ -15,21 +16,46 @@ const INTERVAL_MIN: Micros = Micros::from_ms(500);
 /// A first snapshot up to this time is compared with the start of the run.
 const FIRST_SNAPSHOT_MAX: Micros = Micros::from_seconds(2);
 
+/// Completed requests.
+#[derive(Debug, Clone, Default)]
+struct Counts {
+    successes: u64,
+    errors: BTreeMap<RequestError, u64>,
+}
+
+impl Counts {
+    fn since(&self, before: &Self) -> Self {
+        let errors = self.errors.iter().map(|(error, total)| {
+            let before = before.errors.get(error).copied().unwrap_or(0);
+            (*error, total.saturating_sub(before))
+        });
+        Self {
+            successes: self.successes.saturating_sub(before.successes),
+            errors: errors.filter(|(_, count)| *count > 0).collect(),
+        }
+    }
+}
+
 /// One interval between two snapshots.
 #[derive(Debug, Clone)]
 pub(crate) struct Interval {
+    pub(crate) start: Micros,
     pub(crate) end: Micros,
-    length: Micros,
-    completed: ByLabel<Outcome, u64>,
+    completed: Counts,
     pub(crate) gauges: ByLabel<Gauge, u64>,
 }
 
 impl Interval {
-    /// Completed requests per second with the selected outcomes.
-    pub(crate) fn rate(&self, is_selected: impl Fn(Outcome) -> bool) -> f64 {
-        let selected = self.completed.iter().filter(|it| is_selected(it.0));
+    /// Successful requests per second.
+    pub(crate) fn success_rate(&self) -> f64 {
+        self.completed.successes as f64 / self.end.since(self.start).as_seconds()
+    }
+
+    /// Requests per second with the selected errors.
+    pub(crate) fn error_rate(&self, is_selected: impl Fn(RequestError) -> bool) -> f64 {
+        let selected = self.completed.errors.iter().filter(|it| is_selected(*it.0));
         let count = selected.fold(0.0, |sum, (_, count)| sum + *count as f64);
-        count / self.length.as_seconds()
+        count / self.end.since(self.start).as_seconds()
     }
 }
 
@@ -38,29 +64,37 @@ impl Interval {
 pub(crate) struct Trend {
     intervals: VecDeque<Interval>,
     /// The time and the cumulative counts at the end of the latest interval.
-    previous: Option<(Micros, ByLabel<Outcome, u64>)>,
+    previous: Option<(Micros, Counts)>,
+    /// In the order of first appearance.
+    errors: Vec<RequestError>,
 }
 
 impl Trend {
-    pub(crate) fn push(&mut self, snapshot: &Snapshot) {
-        let totals = snapshot.account.total().ended;
-        let (start, before) =
-            self.previous
-                .get_or_insert_with(|| match snapshot.at <= FIRST_SNAPSHOT_MAX {
-                    true => (Micros::ZERO, ByLabel::default()),
-                    false => (snapshot.at, totals.clone()),
-                });
-        let length = snapshot.at.since(*start);
-        if length < INTERVAL_MIN {
+    pub(crate) fn push(&mut self, snapshot: &Snapshot, statuses: &ErrorStatuses) {
+        let counters = snapshot.account.total();
+        let totals = Counts {
+            successes: counters.successes(),
+            errors: statuses.divide(&counters.ended),
+        };
+        for error in totals.errors.keys() {
+            if !self.errors.contains(error) {
+                self.errors.push(*error);
+            }
+        }
+        let (start, before) = self.previous.get_or_insert_with(|| {
+            if snapshot.at <= FIRST_SNAPSHOT_MAX {
+                (Micros::ZERO, Counts::default())
+            } else {
+                (snapshot.at, totals.clone())
+            }
+        });
+        if snapshot.at.since(*start) < INTERVAL_MIN {
             return;
         }
-        let completed = totals
-            .iter()
-            .map(|(outcome, total)| (outcome, total.saturating_sub(before[outcome])));
         let interval = Interval {
+            start: *start,
             end: snapshot.at,
-            length,
-            completed: completed.collect(),
+            completed: totals.since(before),
             gauges: snapshot.gauges.clone(),
         };
         if self.intervals.len() == POINTS_MAX {
@@ -74,15 +108,19 @@ impl Trend {
         self.intervals.iter()
     }
 
-    /// The rate in the latest interval, if there is one.
-    pub(crate) fn rate(&self, is_selected: impl Fn(Outcome) -> bool) -> Option<f64> {
-        Some(self.intervals.back()?.rate(is_selected))
+    pub(crate) fn latest(&self) -> Option<&Interval> {
+        self.intervals.back()
+    }
+
+    /// The number of errors that appeared before this one.
+    pub(crate) fn order_of(&self, error: RequestError) -> usize {
+        self.errors.iter().take_while(|it| **it != error).count()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use record::Endpoint;
+    use record::{Endpoint, Outcome};
 
     use super::*;
 
@@ -95,9 +133,9 @@ mod tests {
                 ..Snapshot::default()
             };
             (0..*total).for_each(|_| snapshot.account.ended(Endpoint::Sync, Outcome::Ok));
-            trend.push(&snapshot);
+            trend.push(&snapshot, &ErrorStatuses::default());
         }
-        trend.intervals().map(|it| it.rate(|_| true)).collect()
+        trend.intervals().map(Interval::success_rate).collect()
     }
 
     #[test]

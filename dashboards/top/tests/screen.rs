@@ -281,6 +281,11 @@ fn render(screen: &Screen, width: u16, height: u16) -> String {
     text.map(|row| format!("{}\n", row.trim_end())).collect()
 }
 
+/// The text with single spaces.
+fn words(output: &str) -> String {
+    output.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
 fn press_keys(mut screen: Screen, keys: &str) -> Screen {
     for key in keys.chars() {
         assert_eq!(screen.press(Key::Char(key)), None);
@@ -314,18 +319,14 @@ fn fault_is_active_only_within_its_period() {
     let mut screen = Screen::new(COLORS);
     screen.set_faults(faults);
     for (second, overview, timeline) in [
-        (29, "Faults: none active ─", "starts in 1 s"),
+        (29, "Timeline: no fault active ─", "starts in 1 s"),
         (
             33,
-            " slow  7 s left  1,000 agents  delay at sync",
+            " delay at sync: 7 s left, 1,000 agents ",
             "ACTIVE, 7 s left, 1,000 agents",
         ),
-        (40, "Faults: none active, 1 ended", "ended at 40 s"),
-        (
-            60,
-            " dark  25 s left  ~300 agents  api_down",
-            "ended at 40 s",
-        ),
+        (40, " delay at sync: 30 s to 40 s ", "ended at 40 s"),
+        (60, " api_down: 25 s left, ~300 agents ", "ended at 40 s"),
     ] {
         screen.update(snapshot_at(second));
         let output = render(&screen, 80, 24);
@@ -337,11 +338,13 @@ fn fault_is_active_only_within_its_period() {
 
 #[test]
 fn fault_periods_are_marked_at_their_times() {
-    let buffer = render_buffer(&after_one_minute(COLORS), 138, 24);
-    // The first plot has 61 columns from column 7 on, so each is one second.
-    let shaded = (0..=60).filter(|second| buffer[(7 + second, 4)].bg != Color::Reset);
+    let buffer = render_buffer(&after_one_minute(COLORS), 106, 24);
+    // The plots have 61 columns from column 44 on, so each is one second.
+    let shaded = (0..=60).filter(|second| buffer[(44 + second, 4)].bg != Color::Reset);
     let expected: Vec<u16> = (30..=40).chain(52..=60).collect();
     assert_eq!(shaded.collect::<Vec<u16>>(), expected);
+    let has_band = |second: &u16| (0..24).any(|row| buffer[(44 + second, row)].symbol() == "━");
+    assert_eq!((0..=60).filter(has_band).collect::<Vec<u16>>(), expected);
 }
 
 #[test]
@@ -363,7 +366,7 @@ fn ten_error_codes_fit_at_80x24() {
     }
     screen.update(next);
     let output = render(&screen, 80, 24);
-    let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
+    let words = words(&output);
     let new = errors.map(|(_, name)| format!("{name} 120 120/s"));
     let earlier = ["response timeout 10 0/s", "replayed 3 0/s", "reset 1 0/s"];
     for error in new.iter().map(String::as_str).chain(earlier) {
@@ -371,11 +374,145 @@ fn ten_error_codes_fit_at_80x24() {
     }
 }
 
+/// The number of rows of the plot below the heading that starts with `title`, if it has a line.
+fn plot_height(output: &str, title: &str) -> usize {
+    let rows = output
+        .lines()
+        .skip_while(|row| !row.starts_with(&format!("─ {title}")));
+    let rows: Vec<_> = rows.skip(1).take_while(|it| !it.starts_with('─')).collect();
+    let is_dot = |char| ('\u{2801}'..='\u{28ff}').contains(&char);
+    assert!(rows.concat().contains(is_dot), "{title}: {output}");
+    rows.len()
+}
+
+#[test]
+fn latency_errors_and_every_clock_offset_are_charted_at_80x24() {
+    use record::internal::{ClockOffset, Dashboard};
+
+    let mut details = Dashboard::default();
+    for (agents, correction) in (1..).zip([400, 100, 0, -100, -400]) {
+        for _ in 0..agents {
+            let clocks = &mut details.composition;
+            clocks.change_clock(10, None, ClockOffset::of(correction));
+            clocks.correct_clock(10, 0, correction);
+        }
+    }
+    let mut screen = after_one_minute(COLORS);
+    screen.set_details(details);
+    let output = render(&screen, 80, 24);
+    assert!(plot_height(&output, "Latency") >= 3, "{output}");
+    assert!(plot_height(&output, "Errors/s") >= 3, "{output}");
+    for row in [
+        "clock corrections 12│ ▇",
+        "clock >5 min behind 1│ ▁",
+        "clock 1-5 min behind 2│ ▃",
+        "clock within 1 min 3│ ▄",
+        "clock 1-5 min ahead 4│ ▆",
+        "clock >5 min ahead 5│ ▇",
+    ] {
+        assert!(words(&output).contains(row), "{row}: {output}");
+    }
+}
+
+#[test]
+fn errors_that_do_not_fit_share_a_line() {
+    let mut screen = after_one_minute(COLORS);
+    let mut next = snapshot_at(61);
+    for outcome in Outcome::ALL.into_iter().filter(|it| !it.is_success()) {
+        next.account.ended(Endpoint::Sync, outcome);
+    }
+    screen.update(next);
+    let output = render(&screen, 80, 24);
+    let shown = plot_height(&output, "Errors/s") - 1;
+    let others = format!("•{} others (key 2) ", Outcome::COUNT - 2 - shown);
+    assert!(output.contains(&others), "{output}");
+    assert!(words(&output).contains("response timeout 11 "), "{output}");
+}
+
+#[test]
+fn rules_with_one_effect_share_a_band_that_names_it() {
+    let rule = |name: &str| {
+        let mut fault = faults().remove(1);
+        name.clone_into(&mut fault.name);
+        "HTTP 426 protocol_too_old".clone_into(&mut fault.summary);
+        fault
+    };
+    let mut screen = after_one_minute(COLORS);
+    screen.set_faults(vec![rule("good"), rule("bad")]);
+    screen.set_outline(top::Outline {
+        ordinary_steps: [0, 2].into(),
+        ..top::Outline::default()
+    });
+    let output = words(&render(&screen, 80, 24));
+    // The rules may select the same agents, so the band has no count.
+    let bands = "operation snapshot.save for 100 % of the clusters ◆ HTTP 426 protocol_too_old: 25 s left ━";
+    assert!(output.contains(bands), "{output}");
+    assert_eq!(output.matches("HTTP 426").count(), 1, "{output}");
+    assert_eq!(output.matches('◆').count(), 1, "{output}");
+}
+
+#[test]
+fn titled_expectations_show_their_state_and_value() {
+    let mut next = snapshot_at(61);
+    let titled = |title: &str, verdict, value: Option<u64>| {
+        let text = format!("{title} [formula]");
+        evaluation(&text, verdict, value.map(Quantity::Count))
+    };
+    next.judgements = vec![
+        titled("waits", Verdict::SoFar, None),
+        titled("holds", Verdict::SoFar, Some(0)),
+        titled("lags", Verdict::SoFar, Some(2)),
+        titled("breaks", Verdict::Fail, Some(3)),
+    ];
+    let mut screen = Screen::new(COLORS);
+    screen.update(next);
+    let titles = ["waits", "holds", "lags", "breaks"].map(|it| Some(it.to_owned()));
+    screen.set_outline(top::Outline {
+        titles: titles.into_iter().collect(),
+        ..top::Outline::default()
+    });
+    let output = render(&screen, 80, 30);
+    let buffer = render_buffer(&screen, 80, 30);
+    for (row, color) in [
+        (" FAIL    breaks: 3 (expected at most 0)", Color::Red),
+        (" not yet lags: 2 (expected at most 0)", Color::Reset),
+        (" passing holds: 0", Color::Green),
+        (" pending waits", Color::DarkGray),
+    ] {
+        let y = output.lines().position(|it| it == row).expect(&output);
+        assert_eq!(buffer[(1, y as u16)].fg, color, "{row}");
+    }
+    let details = render(&press_keys(screen, "3"), 80, 30);
+    assert!(
+        details.contains(" passing holds [formula]: 0 (whole run)"),
+        "{details}"
+    );
+}
+
+#[test]
+fn view_names_do_not_move_while_the_time_grows() {
+    for width in 40..120 {
+        let mut screen = Screen::new(COLORS);
+        let names = [9, 119, 120, 131].map(|second| {
+            screen.update(Snapshot {
+                at: Micros::from_seconds(second),
+                duration: Micros::from_seconds(240),
+                ..Snapshot::default()
+            });
+            render(&screen, width, 5).contains("2 Endpoints")
+        });
+        assert_eq!(names, [names[0]; 4], "{width}");
+    }
+}
+
 #[test]
 fn expectations_scroll_in_overview() {
     let mut screen = after_one_minute(COLORS);
     let output = render(&screen, 80, 24);
-    assert!(output.contains("99.82 % ≥ 99.9 %"), "{output}");
+    assert!(
+        output.contains("at least 99.9 % of sync requests end in ok: 99.82 %"),
+        "{output}"
+    );
     assert!(!output.contains("no identity twice"), "{output}");
     screen.press(Key::End);
     let output = render(&screen, 80, 24);
@@ -390,7 +527,7 @@ fn replay_shows_final_expectations_throughout() {
     replay.show(&mut screen);
     let output = render(&screen, 120, 24);
     assert!(
-        output.contains("at the end of the run: 1 FAILED, 3 passed"),
+        output.contains("at the end of the run: 1 FAILED, 1 no data, 1 passing, 3 passed"),
         "{output}"
     );
 }
@@ -597,7 +734,11 @@ fn arrivals_can_be_paused_until_all_started() {
     let mut held = snapshot_at(10);
     held.arrivals = Arrivals::Held;
     screen.update(held);
-    for (width, banner) in [(80, "RAMP-UP PAUSED 0:10/2:00"), (40, "PAUSED 0:10/2:00")] {
+    for (width, banner) in [
+        (100, "RAMP-UP PAUSED 10 s of 2 min"),
+        (80, "PAUSED 10 s of 2 min"),
+        (40, "PAUSED 10 s of 2 min"),
+    ] {
         let output = render(&screen, width, 12);
         assert!(output.contains(banner), "{output}");
     }
@@ -711,6 +852,51 @@ fn waiting_requests_are_named_above_every_view() {
 }
 
 #[test]
+fn wrong_responses_are_named_above_every_view_from_their_time_on() {
+    use record::internal::{Dashboard, Occurrence, Origin, Sender, SentRecorder, Symptom};
+
+    let mut recorder = SentRecorder::default();
+    let name = || AgentName {
+        cluster: "c".to_owned(),
+        node: "n".to_owned(),
+    };
+    let occurrence = Occurrence {
+        endpoint: Endpoint::Sync,
+        origin: Origin::Target,
+        symptom: Symptom::FailedCheck {
+            name: "etag".to_owned(),
+        },
+        detail: "",
+        sent_at: Micros::ZERO,
+    };
+    let sender = Sender {
+        index: 0,
+        name: &name,
+    };
+    recorder.record_symptom(sender, occurrence);
+    let wrong_responses = recorder.wrong_responses();
+    let since = |second| Dashboard {
+        wrong_responses_over_time: vec![(Micros::from_seconds(second), wrong_responses)],
+        ..Dashboard::default()
+    };
+    let live = Dashboard {
+        wrong_responses,
+        ..Dashboard::default()
+    };
+    for (details, is_shown) in [(live, true), (since(60), true), (since(61), false)] {
+        for view in ["1", "2", "3", "4", "5", "6"] {
+            let mut screen = press_keys(after_one_minute(COLORS), view);
+            screen.set_details(details.clone());
+            for (width, height) in [(40, 5), (60, 20), (80, 24), (160, 50)] {
+                let output = render(&screen, width, height);
+                let second_line = output.lines().nth(1).unwrap().trim();
+                assert_eq!(second_line == "1 FAILED check so far", is_shown, "{output}");
+            }
+        }
+    }
+}
+
+#[test]
 fn endpoints_show_whole_run_times_and_bytes() {
     let mut details = record::internal::Dashboard::default();
     for us in [400, 800, 800, 1_500] {
@@ -744,9 +930,9 @@ fn overview_charts_versions_and_clock_offsets_that_vary() {
     for (width, height) in [(50, 60), (80, 24), (160, 50)] {
         let output = render(&screen, width, height);
         assert!(
-            output.contains("1.4.0: 10")
-                && output.contains("1.5.0: 30")
-                && !output.contains("clock offset"),
+            words(&output).contains("version 1.4.0 10")
+                && words(&output).contains("version 1.5.0 30")
+                && !output.contains("clock "),
             "{output}"
         );
     }
@@ -759,7 +945,7 @@ fn overview_charts_versions_and_clock_offsets_that_vary() {
 
 /// Splits a rendered screen into words and numbers.
 fn words_of(output: &str) -> Vec<&str> {
-    output.split([' ', '\n', ',', '•']).collect()
+    output.split([' ', '\n', ',', '•', '│', '┤']).collect()
 }
 
 // A column is either shown in full or omitted.
@@ -829,7 +1015,7 @@ fn overflowing_content_scrolls() {
     for (view, last) in [
         ("1", "no identity twice"),
         ("2", " manifest"),
-        ("3", "keeps its"),
+        ("3", "no identity twice"),
     ] {
         let mut screen = press_keys(after_one_minute(COLORS), view);
         let first = render(&screen, 40, 12);
@@ -980,14 +1166,14 @@ fn follow_waits_for_filtered_list() {
 fn frozen_screen_ignores_updates_until_unfrozen() {
     let mut screen = press_keys(after_one_minute(COLORS), "f");
     let frozen = render(&screen, 80, 24);
-    assert!(frozen.contains("FROZEN 1:00/2:00"), "{frozen}");
+    assert!(frozen.contains("FROZEN 60 s of 2 min"), "{frozen}");
     screen.update(snapshot_at(61));
     assert_eq!(render(&screen, 80, 24), frozen);
     // Other views show the same frozen snapshot.
     let endpoints = render(&press_keys(screen.clone(), "2"), 80, 24);
-    assert!(endpoints.contains("[2 Endpoints]") && endpoints.contains(" 1:00/2:00"));
+    assert!(endpoints.contains("[2 Endpoints]") && endpoints.contains(" 60 s of 2 min"));
     let thawed = render(&press_keys(screen, "f"), 80, 24);
-    assert!(thawed.contains(" 1:01/2:00") && !thawed.contains("FROZEN"));
+    assert!(thawed.contains(" 61 s of 2 min") && !thawed.contains("FROZEN"));
 }
 
 #[test]
@@ -1006,7 +1192,7 @@ fn next_key_closes_help() {
 fn ending_run_shows_status() {
     let mut screen = after_one_minute(COLORS);
     screen.set_ending();
-    assert!(render(&screen, 80, 24).contains("ENDING 1:00/2:00"));
+    assert!(render(&screen, 80, 24).contains("ENDING 60 s of 2 min"));
 }
 
 #[test]

@@ -119,8 +119,8 @@ impl Mode {
             .warning()
             .map_or_else(String::new, |warning| format!("{warning} | "));
         format!(
-            "  {warning}{:.0}s: {} healthy, {} enrolling, {} failing",
-            snapshot.at.as_seconds().floor(),
+            "  {warning}{}: {} healthy, {} enrolling, {} failing",
+            snapshot.at.format_whole_seconds(),
             count(&[Gauge::Healthy]),
             count(&[Gauge::Enrolling]),
             count(&[Gauge::BackingOff, Gauge::ToldToWait, Gauge::Idle]),

@@ -3,9 +3,10 @@
 use std::sync::OnceLock;
 
 use clap::{Args, ValueEnum};
-use record::internal::{Conclusion, RunResult};
+use record::internal::{Conclusion, RunResult, Titles};
 use record::summary::compact;
 use record::{Decision, Exit};
+use scenario::internal::Scenario;
 
 use crate::findings;
 use crate::output::{one_line, print_diagnostic, print_line};
@@ -57,7 +58,9 @@ pub fn print_summary(
             print_diagnostic(&one_line(&format!("note: {note}")));
         }
         saved.iter().for_each(SavedResult::print_evidence);
-        print(compact::lines(result));
+        // If this version cannot parse a stored scenario, the expectations keep their full texts.
+        let titles = Scenario::of_run(&result.run).map(|scenario| titles(&scenario));
+        print(compact::lines(result, &titles.unwrap_or_default()));
         print(findings::with_incidents(&result.details));
         if let Some(saved) = saved {
             decision = saved.print_paths(decision);
@@ -69,6 +72,11 @@ pub fn print_summary(
     }
     print_conclusion(&conclusion(result, &decision), &decision);
     decision.exit
+}
+
+/// The titles of a scenario's expectations.
+pub fn titles(scenario: &Scenario) -> Titles {
+    scenario.expect.iter().map(|it| it.title.clone()).collect()
 }
 
 /// The stored conclusion, unless the decision has changed since, for example because a file could not be written.

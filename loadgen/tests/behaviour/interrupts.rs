@@ -232,8 +232,8 @@ fn interrupt_stops_token_command_130() {
 fn embedded_portal_run_prints_progress_and_handles_interrupt_130() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"10m\""));
     let mut process = dir.start(&[]);
-    let line = process.wait_for_line("5s/600s");
-    assert!(line.contains("5s/600s 5/5 enrolled | "), "{line}");
+    let line = process.wait_for_line("5 s of 10 min:");
+    assert!(line.contains("5 s of 10 min: 5/5 enrolled | "), "{line}");
     assert!(line.contains("expectations: 1 pending"), "{line}");
     assert!(line.chars().count() <= 120, "{line}");
     process.signal("-INT");

@@ -276,7 +276,7 @@ fn interrupt_restores_terminal_and_prints_report_130() {
     let check = |trigger: &str| {
         let (dir, mut pty, running) = start_long_run();
         pty.wait_for_screen("[1 Overview]");
-        pty.wait_for_screen("1/10:00");
+        pty.wait_for_screen("1 s of 10 min");
         match trigger.strip_prefix('-') {
             Some(_) => running.signal(trigger),
             None => pty.press(trigger),
@@ -305,7 +305,7 @@ fn interrupt_restores_terminal_and_prints_report_130() {
 fn suspend_restores_terminal_and_resume_redraws() {
     let check = |signal: &str, is_catchable: bool| {
         let (_dir, mut pty, running) = start_long_run();
-        pty.wait_for_screen("1/10:00");
+        pty.wait_for_screen("1 s of 10 min");
         pty.press("2");
         pty.wait_for_screen("[2 ");
         for _ in 0..2 {
@@ -321,7 +321,7 @@ fn suspend_restores_terminal_and_resume_redraws() {
             pty.clear_output();
             running.signal("-CONT");
             pty.wait_for_output(ENTER_SCREEN);
-            pty.wait_for_screen("/10:00");
+            pty.wait_for_screen(" of 10 min");
             pty.wait_for_screen("[2 ");
             pty.clear_output();
         }
@@ -342,7 +342,7 @@ fn suspend_restores_terminal_and_resume_redraws() {
 fn fatal_signals_restore_terminal() {
     for (name, signal) in [("-QUIT", Signal::QUIT), ("-ABRT", Signal::ABORT)] {
         let (_dir, mut pty, running) = start_long_run();
-        pty.wait_for_screen("1/10:00");
+        pty.wait_for_screen("1 s of 10 min");
         running.signal(name);
         assert_eq!(running.wait_for_signal(), Some(signal.as_raw()), "{name}");
         pty.assert_restored();
@@ -356,13 +356,13 @@ fn fatal_signals_restore_terminal() {
 fn pasted_text_is_discarded() {
     let (_dir, mut pty, running) = start_long_run();
     pty.wait_for_output("\u{1b}[?2004h");
-    pty.wait_for_screen("1/10:00");
+    pty.wait_for_screen("1 s of 10 min");
     // This exceeds the terminal's input buffer.
     let pasted = "q2\rQ\n".repeat(3_000);
     pty.press(&format!("\u{1b}[200~{pasted}\u{1b}[201~"));
     pty.press("3");
     pty.wait_for_screen("[3 ");
-    pty.wait_for_screen("/10:00");
+    pty.wait_for_screen(" of 10 min");
     pty.press("Qrm everything\r");
     let (code, last) = running.wait();
     assert_eq!((code, last.as_str()), (Some(130), INTERRUPTED));
@@ -406,7 +406,7 @@ fn closed_terminal_does_not_end_run_0() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"4s\""));
     let mut pty = Pty::new(80, 24);
     let running = pty.start(&mut dir.loadgen(&RUN));
-    pty.wait_for_screen("0:01/0:04");
+    pty.wait_for_screen(" 1 s of 4 s");
     drop(pty);
     let (code, last) = running.wait();
     assert_eq!((code, &last[..5]), (Some(0), "PASS "), "{last}");
@@ -431,7 +431,7 @@ fn stalled_terminal_does_not_block_result_file() {
 #[test]
 fn snapshot_key_saves_file_next_to_result() {
     let (dir, mut pty, running) = start_long_run();
-    pty.wait_for_screen("1/10:00");
+    pty.wait_for_screen("1 s of 10 min");
     // The confirmation appears both in the current view and in the log.
     pty.press("s");
     pty.wait_for_screen("s.json is in out");
@@ -457,7 +457,7 @@ fn follows_agent_and_pauses_arrivals() {
     ));
     let mut pty = Pty::new(80, 24);
     let running = pty.start(&mut dir.loadgen(&[&RUN[..], &["--shards", "2"]].concat()));
-    pty.wait_for_screen("1/10:00");
+    pty.wait_for_screen("1 s of 10 min");
     pty.press("4");
     pty.wait_for_screen("Agents: 5");
     // This agent is in the second shard.
@@ -492,7 +492,7 @@ fn fault_is_shown_live_and_in_replay() {
     );
     let mut pty = Pty::new(160, 24);
     let running = pty.start(&mut dir.loadgen(&RUN));
-    pty.wait_for_screen("Faults: 1 active");
+    pty.wait_for_screen("Timeline: 1 fault active");
     pty.wait_for_screen(" left  2 agents  portal unreachable");
     pty.press("3");
     pty.wait_for_screen("ACTIVE, 4 min");
@@ -503,10 +503,56 @@ fn fault_is_shown_live_and_in_replay() {
     pty.finish();
     let mut pty = Pty::new(80, 24);
     let running = pty.start(&mut dir.loadgen(&["view", "out", "--screen", "on"]));
-    pty.wait_for_screen("Faults: none active, 1 ended");
+    pty.wait_for_screen("Timeline: no fault active");
+    pty.wait_for_screen(" portal unreachable");
     pty.press("q");
     running.wait();
     pty.finish();
+}
+
+/// Runs until the live dashboard has shown each of `parts`, and then looks for them in the replay.
+fn assert_shown_live_and_in_replay(scenario: &str, parts: &[&str]) {
+    let dir = TestDir::with_scenario(&format!(
+        "name = 's'\nduration = '10m'\n\
+         population = [{{ name = 'nodes', count = 4, tempo = 0.02, node = {{ boot_time = '0s', task_cost = '1ms' }} }}]\n\
+         portal.document = {{ release = '2026.11.1', agent_version = '1.4.0' }}\n{scenario}"
+    ));
+    let live = [&RUN[..], &["--shards", "2"]].concat();
+    for arguments in [&live[..], &["view", "out", "--screen", "on"]] {
+        let mut pty = Pty::new(80, 30);
+        let running = pty.start(&mut dir.loadgen(arguments));
+        for part in parts {
+            pty.wait_for_screen(part);
+        }
+        pty.press("q");
+        running.wait();
+        pty.finish();
+    }
+}
+
+#[test]
+fn proxy_errors_and_titles_are_shown_live_and_in_replay() {
+    let scenario = "\
+        [[timeline]]\nat = '1s'\ndo.inject = { name = 'a', fault.page = 502, when.node = 'nodes-1', lasts = '5m' }\n\
+        [[timeline]]\nat = '1s'\ndo.inject = { name = 'b', fault.page = 504, when.node = 'nodes-4', lasts = '5m' }\n\
+        [[expect]]\ntitle = 'no twins'\nduplicate_identities.at_most = 0\n";
+    // Only the legend has a marker before the status.
+    let parts = [
+        "•HTTP 502 ",
+        "•HTTP 504 ",
+        " HTTP 502 from a proxy",
+        " no twins: 0",
+    ];
+    assert_shown_live_and_in_replay(scenario, &parts);
+}
+
+#[test]
+fn wrong_responses_have_a_banner_live_and_in_replay() {
+    let scenario = "\
+        timeline = [{ at = '2s', do.inject = { name = 'x', fault.document = 'stale', lasts = '5m' } }]\n\
+        check = [{ name = 'etag', that = 'headers.etag is defined' }]\n\
+        expect = [{ enrolled.exactly = 'all' }]";
+    assert_shown_live_and_in_replay(scenario, &[" STALE document", " FAILED checks so far"]);
 }
 
 // A replay shows the timeline as it was at the displayed second.
@@ -730,7 +776,7 @@ fn screen_is_default_on_capable_terminals() {
 fn hangup_ends_run_with_report_130() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"10m\""));
     let mut process = dir.start(&[]);
-    process.wait_for_line("5s/600s");
+    process.wait_for_line("5 s of 10 min:");
     // Both the kernel and the shell send SIGHUP, so the second one must not force an immediate
     // exit.
     process.signal("-HUP");
@@ -750,7 +796,7 @@ fn ignored_sighup_does_not_end_run_0() {
     let program = env!("CARGO_BIN_EXE_loadgen");
     let line = format!("trap '' HUP; exec {program} run s.toml --out out");
     let mut process = RunningProcess::start(&mut dir.shell(&line));
-    process.wait_for_line("5s/6s");
+    process.wait_for_line("5 s of 6 s:");
     process.signal("-HUP");
     process.wait().assert_verdict(0, "PASS");
 }
@@ -767,15 +813,15 @@ fn start_replay(columns: u16, rows: u16) -> (TestDir, Pty, Running) {
 #[test]
 fn replay_starts_paused_at_end() {
     let (_dir, mut pty, running) = start_replay(80, 24);
-    pty.wait_for_screen("PAUSED 0:02/0:02");
+    pty.wait_for_screen("PAUSED 2 s of 2 s");
     pty.wait_for_screen("Expectations: PASS 1 expectation passed");
     pty.wait_for_screen("all agents are enrolled");
     pty.press(" ");
-    pty.wait_for_screen("PLAYING 0:01/0:02");
+    pty.wait_for_screen("PLAYING 1 s of 2 s");
     // Playback pauses at the end.
-    pty.wait_for_screen("PAUSED 0:02/0:02");
+    pty.wait_for_screen("PAUSED 2 s of 2 s");
     pty.press("\u{1b}[H");
-    pty.wait_for_screen("PAUSED 0:01/0:02");
+    pty.wait_for_screen("PAUSED 1 s of 2 s");
     pty.press("\u{1b}[C?");
     pty.wait_for_screen("play and pause");
     // The first key only closes the help, and the second takes effect.

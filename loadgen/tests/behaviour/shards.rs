@@ -175,7 +175,7 @@ fn signal(signal: &str, pid: u32) {
 fn start_long_run() -> (TestDir, RunningProcess) {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED).replace("\"2s\"", "\"10m\""));
     let mut run_process = dir.start(&["--shards", "2"]);
-    run_process.wait_for_line("5s/600s 5/5 enrolled");
+    run_process.wait_for_line("5 s of 10 min: 5/5 enrolled");
     (dir, run_process)
 }
 

@@ -92,6 +92,28 @@ fn end_of_a_failure_says_what_failed_when_and_with_which_error() {
 }
 
 #[test]
+fn titled_expectation_has_its_formula_only_in_the_details() {
+    let dir = with_fault(
+        "pbx",
+        "fault.page = 502",
+        "title = 'no twins'\nduplicate_identities.at_most = 0\n\
+         [[expect]]\ntitle = 'few errors'\ncount = { outcome = 'other_5xx', at_most = 3 }",
+    );
+    let lines = screen(&dir, "sim s.toml");
+    let errors = dir.result().account.total().ended[record::Outcome::Status5xx];
+    let failure = format!("fail    few errors: {errors} (expected at most 3; whole run)");
+    assert!(
+        lines.iter().any(|it| it == "pass    no twins: 0")
+            && lines.iter().any(|it| it.starts_with(&failure)),
+        "{lines:#?}"
+    );
+    let text = "no twins [no agent has a duplicate identity]";
+    assert!(words(&screen(&dir, "sim s.toml --summary full")).contains(text));
+    let junit = std::fs::read_to_string(dir.path("out/junit.xml")).unwrap();
+    assert!(junit.contains(&format!("name=\"{text}\"")), "{junit}");
+}
+
+#[test]
 fn qualified_pass_says_that_it_is_one() {
     let lines = screen(
         &with_fault("pbx", "fault.page = 502", ENROLLED),

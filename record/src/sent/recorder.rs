@@ -138,7 +138,7 @@ impl SentRecorder {
             sent_at,
             ..
         } = occurrence;
-        self.wrong_responses.count(&occurrence.symptom);
+        self.wrong_responses.count(&occurrence.symptom, 1);
         let bucket = self.requests.bucket(sent_at);
         let track_index = self.track_index(occurrence);
         let previous = self.replace_mark(

@@ -84,16 +84,17 @@ pub struct WrongResponses {
 }
 
 impl WrongResponses {
-    pub(super) fn count(&mut self, symptom: &Symptom) {
-        match symptom {
-            Symptom::Document { .. } if symptom.is_stale_document() => self.stale_documents += 1,
-            Symptom::Document { .. } => self.wrong_documents += 1,
-            Symptom::FailedCheck { .. } => self.failed_checks += 1,
+    pub(super) fn count(&mut self, symptom: &Symptom, responses: u64) {
+        let total = match symptom {
+            Symptom::Document { .. } if symptom.is_stale_document() => &mut self.stale_documents,
+            Symptom::Document { .. } => &mut self.wrong_documents,
+            Symptom::FailedCheck { .. } => &mut self.failed_checks,
             Symptom::NoResponse
             | Symptom::Error { .. }
             | Symptom::Slow { .. }
-            | Symptom::Reconnect => {}
-        }
+            | Symptom::Reconnect => return,
+        };
+        *total = total.saturating_add(responses);
     }
 
     pub fn add(&mut self, other: Self) {

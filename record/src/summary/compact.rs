@@ -6,14 +6,15 @@ use crate::micros::Micros;
 use crate::requests::whole_run;
 use crate::result::complete::RunResult;
 use crate::sent::Origin;
+use crate::titles::Titles;
 use crate::verdict::Verdict;
 
 pub const WIDTH: usize = 100;
 const ERRORS_SHOWN: usize = 3;
 
 /// Everything above the incidents.
-pub fn lines(result: &RunResult) -> Vec<String> {
-    let mut lines = history(result).unwrap_or_default();
+pub fn lines(result: &RunResult, titles: &Titles) -> Vec<String> {
+    let mut lines = history(result, titles).unwrap_or_default();
     match &result.capacity {
         Some(capacity) => lines.extend(capacity.table()),
         None => {
@@ -21,7 +22,7 @@ pub fn lines(result: &RunResult) -> Vec<String> {
             lines.push(String::new());
         }
     }
-    lines.extend(expectations(result));
+    lines.extend(expectations(result, titles));
     let (problems, passed) = invariant_problems(result);
     lines.extend(problems);
     lines.extend(result.details.content_violations.lines(&result.referees));
@@ -44,33 +45,38 @@ pub fn lines(result: &RunResult) -> Vec<String> {
 }
 
 /// One agent's history, unless the whole fleet suffered from an incident of the target.
-fn history(result: &RunResult) -> Option<Vec<String>> {
+fn history(result: &RunResult, titles: &Titles) -> Option<Vec<String>> {
     let has_incident = result
         .details
         .incidents
         .iter()
         .any(|it| it.origin == Origin::Target);
     let is_about_agents =
-        |it: &&Evaluation| !has_incident || it.violated_duty().is_some() || it.naming_few() == **it;
-    let mut failed = result.expectations.iter().filter(is_about_agents);
-    failed.find_map(|it| {
+        |it: &Evaluation| !has_incident || it.violated_duty().is_some() || it.naming_few() == *it;
+    let evaluations = result.expectations.iter().enumerate();
+    let mut failed = evaluations.filter(|(_, it)| is_about_agents(it));
+    failed.find_map(|(index, it)| {
         Some(history_lines(
-            &it.text,
+            titles.of(index, it).unwrap_or(&it.text),
             &it.histories().first()?.brief(BRIEF_EVENTS),
         ))
     })
 }
 
-fn expectations(result: &RunResult) -> Vec<String> {
+fn expectations(result: &RunResult, titles: &Titles) -> Vec<String> {
     let window = result.run.window;
     let default_place = format!("{} to {}", window.from, window.until);
     let mut has_heading = false;
     let mut lines = Vec::new();
-    for evaluation in &result.expectations {
+    for (index, evaluation) in result.expectations.iter().enumerate() {
         let verdict = match (evaluation.verdict, result.verdict) {
             (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
             (verdict, _) => verdict,
         };
+        if let Some(title) = titles.of(index, evaluation) {
+            lines.push(format!("{verdict:<7} {}", titled(evaluation, title)));
+            continue;
+        }
         let mut line = format!(
             "{verdict:<7} {}",
             evaluation.naming_few().message_with_cause()
@@ -89,4 +95,15 @@ fn expectations(result: &RunResult) -> Vec<String> {
         lines.insert(0, format!("expectations ({default_place}, unless stated):"));
     }
     lines
+}
+
+/// The title and the value. Unless it passed, the limit and the details follow.
+fn titled(evaluation: &Evaluation, title: &str) -> String {
+    match evaluation.formatted_value() {
+        Some(value) if evaluation.verdict == Verdict::Pass => format!("{title}: {value}"),
+        _ => evaluation
+            .naming_few()
+            .under_title(title)
+            .message_with_cause(),
+    }
 }

@@ -20,6 +20,14 @@ use crate::validation::sanitize;
 const NAMES_MAX: usize = 3;
 
 impl FaultRule {
+    /// Only the effect, which several rules may share: `HTTP 426 protocol_too_old`. Names are in backticks.
+    pub fn summary(&self) -> String {
+        match &self.fault {
+            Fault::Problem(problem) => status_and_code(problem),
+            fault => effect(fault),
+        }
+    }
+
     /// The rule's effect and selection, without its name and duration: `HTTP 426 protocol_too_old on sync requests`. Names are
     /// in backticks.
     pub fn description(&self) -> String {
@@ -160,6 +168,10 @@ fn effect(fault: &Fault) -> String {
     fixed.to_owned()
 }
 
+fn status_and_code(problem: &Problem) -> String {
+    format!("HTTP {} {}", problem.code.status(), problem.code.as_str())
+}
+
 fn problem(problem: &Problem) -> String {
     let details = [
         problem.release.as_ref().map(|it| format!("release {it}")),
@@ -177,7 +189,7 @@ fn problem(problem: &Problem) -> String {
         problem.empty.then(|| "no body".to_owned()),
     ];
     let details: Vec<_> = details.into_iter().flatten().collect();
-    let response = format!("HTTP {} {}", problem.code.status(), problem.code.as_str());
+    let response = status_and_code(problem);
     match details.is_empty() {
         true => response,
         false => format!("{response} ({})", details.join(", ")),

@@ -7,20 +7,16 @@
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::symbols::Marker;
-use ratatui::text::{Line, Span};
+use ratatui::text::Span;
 use ratatui::widgets::{Axis, Chart, Dataset, GraphType, Widget as _};
-use record::Micros;
 
 use super::Scene;
-use crate::text::{Aggregation, display_width, flow, span};
+use super::time_axis::TimeAxis;
+use crate::text::{Aggregation, draw_lines, flow, rule, span};
 use crate::theme::{Theme, Tone};
 
 /// The width of the value labels and the vertical axis.
 const GUTTER: u16 = 7;
-/// The time axis covers at least this many seconds, unless the run is shorter.
-const SECONDS_MIN: f64 = 30.0;
-/// The minimum number of columns between two time labels.
-const TICK_COLUMNS: f64 = 8.0;
 
 /// One line of a chart.
 pub(super) struct Series {
@@ -53,32 +49,62 @@ const fn uses_symbols(theme: Theme) -> bool {
 }
 
 impl TimeChart {
-    pub(super) fn legend(&self, theme: Theme, width: u16) -> Vec<Line<'static>> {
+    /// The title, which says if the scale is logarithmic.
+    pub(super) fn heading(&self) -> String {
+        match self.unit {
+            Unit::Latency => format!("{} (log scale)", self.title),
+            Unit::Count => self.title.clone(),
+        }
+    }
+
+    /// The marker, the name and the current value of each series.
+    pub(super) fn legend(&self, theme: Theme) -> Vec<Span<'static>> {
         let item = |series: &Series| {
-            let text = match uses_symbols(theme) {
-                true => format!("{} {}", series.symbol, series.legend),
-                false => format!("•{}", series.legend),
+            let text = if uses_symbols(theme) {
+                format!("{} {}", series.symbol, series.legend)
+            } else {
+                format!("•{}", series.legend)
             };
             span(theme, series.tone, text)
         };
-        flow(self.series.iter().map(item).collect(), width)
+        self.series.iter().map(item).collect()
     }
 
-    /// Draws the plot, with the time axis in the last two rows.
+    /// Draws the heading, the legend, the plot and a time axis of its own, one below the other.
     pub(super) fn draw(&self, scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
-        let area = area.intersection(buffer.area);
-        if area.height < 4 || area.width < GUTTER + 8 {
+        let theme = scene.theme;
+        let mut lines = vec![rule(theme, area.width, &self.heading())];
+        lines.extend(flow(self.legend(theme), area.width));
+        draw_lines(theme, buffer, area, &lines);
+        let above = lines.len().max(2) as u16;
+        if area.height < above + 3 || area.width < GUTTER + 8 {
             return;
         }
-        let plot = Rect {
-            x: area.x + GUTTER,
-            width: area.width - GUTTER,
-            height: area.height - 2,
+        let time = TimeAxis::new(scene, area.x + GUTTER, area.width - GUTTER - 1);
+        let rows = Rect {
+            y: area.y + above,
+            height: area.height - above - 1,
             ..area
         };
-        let time = TimeAxis::new(scene, plot);
+        self.draw_plot(scene, buffer, rows, &time);
+        buffer.set_string(time.x - 1, rows.bottom(), "└", theme.style(Tone::Muted));
+        time.draw(theme, buffer, rows.bottom(), "┬");
+    }
+
+    /// Draws the lines in the columns of `time`, and the scale to the left of those.
+    pub(super) fn draw_plot(
+        &self,
+        scene: &Scene<'_>,
+        buffer: &mut Buffer,
+        rows: Rect,
+        time: &TimeAxis,
+    ) {
+        let plot = time.plot(rows);
+        if plot.is_empty() {
+            return;
+        }
         let columns: Vec<_> = (self.series.iter())
-            .map(|series| self.by_column(series, &time))
+            .map(|series| self.by_column(series, time))
             .collect();
         let values = columns.iter().flatten().flatten().map(|point| point.1);
         let scale = Scale::new(self.unit, values);
@@ -102,8 +128,7 @@ impl TimeChart {
             .y_axis(Axis::default().bounds(scale.bounds))
             .render(plot, buffer);
         scale.draw(scene.theme, buffer, plot);
-        time.draw(scene.theme, buffer);
-        time.mark_faults(scene, buffer);
+        time.shade_faults(scene, buffer, rows);
     }
 
     /// Reduces a series to one point per column, in the coordinates of the plot.
@@ -181,14 +206,14 @@ impl Scale {
             let last = f64::from(plot.height) * f64::from(dots) - 1.0;
             ((high - value) / (high - low) * last).round() as u16 / dots
         };
-        let width = usize::from(GUTTER - 1);
         for y in 0..plot.height {
             let text = match self.ticks.iter().find(|(value, _)| row(*value) == y) {
-                Some((_, label)) => format!("{label:>width$}┤"),
-                None => format!("{:width$}│", ""),
+                Some((_, label)) => format!("{label}┤"),
+                None => "│".to_owned(),
             };
             let text = span(theme, Tone::Muted, text);
-            buffer.set_span(plot.x - GUTTER, plot.y + y, &text, GUTTER);
+            let width = (text.width() as u16).min(plot.x);
+            buffer.set_span(plot.x - width, plot.y + y, &text, width);
         }
     }
 }
@@ -200,112 +225,6 @@ fn abbreviated(value: f64) -> String {
         1e3.. => format!("{}k", value / 1e3),
         _ => value.to_string(),
     }
-}
-
-/// The horizontal axis, in seconds of the run.
-struct TimeAxis {
-    from: f64,
-    until: f64,
-    plot: Rect,
-}
-
-impl TimeAxis {
-    fn new(scene: &Scene<'_>, plot: Rect) -> Self {
-        let now = scene.now.at.as_seconds();
-        let first = now - scene.history.length().as_seconds();
-        // Include the start of the run while the history reaches back to it.
-        let from = if first <= 2.0 { 0.0 } else { first };
-        let shortest = scene.now.duration.as_seconds().clamp(1.0, SECONDS_MIN);
-        Self {
-            from,
-            until: now.max(from + shortest),
-            plot,
-        }
-    }
-
-    fn column(&self, seconds: f64) -> u16 {
-        let share = ((seconds - self.from) / (self.until - self.from)).clamp(0.0, 1.0);
-        self.plot.x + (share * f64::from(self.plot.width - 1)).round() as u16
-    }
-
-    fn draw(&self, theme: Theme, buffer: &mut Buffer) {
-        let (plot, style) = (self.plot, theme.style(Tone::Muted));
-        let rule = format!("└{}", "─".repeat(usize::from(plot.width)));
-        buffer.set_string(plot.x - 1, plot.bottom(), rule, style);
-        let step = tick_step((self.until - self.from) * TICK_COLUMNS / f64::from(plot.width));
-        let mut free_from = 0;
-        for tick in (self.from / step as f64).ceil() as u64..=(self.until / step as f64) as u64 {
-            let seconds = tick * step;
-            let label = match step {
-                0..120 => format!("{seconds} s"),
-                120..3_600 => format!("{} min", seconds / 60),
-                _ => format!("{} h", seconds / 3_600),
-            };
-            let (x, width) = (self.column(seconds as f64), label.len() as u16);
-            let left = x.saturating_sub(width / 2);
-            let left = left.min(plot.right().saturating_sub(width));
-            if left >= free_from {
-                buffer.set_string(x, plot.bottom(), "┬", style);
-                buffer.set_string(left, plot.bottom() + 1, label, style);
-                free_from = left + width + 1;
-            }
-        }
-    }
-
-    /// Shades the fault periods and names them on the axis. Overlapping periods share a label.
-    fn mark_faults(&self, scene: &Scene<'_>, buffer: &mut Buffer) {
-        let (theme, plot, now) = (scene.theme, self.plot, scene.now.at);
-        let column = |at: Micros| self.column(at.min(now).as_seconds());
-        let mut bands: Vec<(u16, u16, &str, usize)> = Vec::new();
-        for fault in scene.faults {
-            let window = fault.window;
-            if window.from > now || window.until.as_seconds() < self.from {
-                continue;
-            }
-            let (left, right) = (column(window.from), column(window.until));
-            match bands.last_mut() {
-                Some((_, end, _, others)) if left <= *end => {
-                    *end = right.max(*end);
-                    *others += 1;
-                }
-                _ => bands.push((left, right, &fault.name, 0)),
-            }
-        }
-        let style = theme.style(Tone::Fault);
-        for (left, right, name, others) in bands {
-            let width = right.saturating_sub(left) + 1;
-            let band = Rect {
-                x: left,
-                width,
-                ..plot
-            };
-            buffer.set_style(band, theme.shading());
-            for position in (Rect { width: 1, ..band }).positions() {
-                if buffer[position].symbol() == " " {
-                    buffer[position].set_symbol("┊").set_style(style);
-                }
-            }
-            buffer.set_string(left, plot.bottom(), "━".repeat(width.into()), style);
-            let labels = match others {
-                0 => [name.to_owned(), "fault".to_owned()],
-                _ => [
-                    format!("{name} +{others}"),
-                    format!("{} faults", others + 1),
-                ],
-            };
-            let fits = |label: &String| display_width(label) + 2 <= usize::from(width);
-            if let Some(label) = labels.into_iter().find(fits) {
-                buffer.set_span(left + 1, plot.bottom(), &Span::styled(label, style), width);
-            }
-        }
-    }
-}
-
-/// The shortest round number of seconds that is at least `seconds`.
-fn tick_step(seconds: f64) -> u64 {
-    let steps = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1_800];
-    let step = steps.into_iter().find(|step| *step as f64 >= seconds);
-    step.unwrap_or_else(|| (seconds / 3_600.0).ceil() as u64 * 3_600)
 }
 
 #[cfg(test)]

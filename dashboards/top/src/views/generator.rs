@@ -8,7 +8,6 @@ use record::series::Gauge;
 
 use super::Scene;
 use super::chart::{Series, TimeChart, Unit};
-use super::overview::draw_chart;
 use crate::history::{Point, Quantile};
 use crate::text::{draw_lines, format_bytes, format_limit, line, or_none, rule, wrapped};
 use crate::theme::Tone;
@@ -23,18 +22,12 @@ pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
     .areas(body);
     draw_lines(scene.theme, buffer, notes_area, &notes);
     if scene.now.generator.is_none() {
-        return draw_chart(
-            scene,
-            buffer,
-            usage.union(lateness_area),
-            &lateness(scene),
-            1,
-        );
+        return lateness(scene).draw(scene, buffer, usage.union(lateness_area));
     }
     let halves = Layout::horizontal([Constraint::Fill(1); 2]).spacing(1);
     let areas = [usage, lateness_area].map(|row| halves.areas::<2>(row));
     for (chart, area) in charts(scene).iter().zip(areas.as_flattened()) {
-        draw_chart(scene, buffer, *area, chart, 1);
+        chart.draw(scene, buffer, *area);
     }
 }
 

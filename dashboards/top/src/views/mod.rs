@@ -11,6 +11,7 @@ mod histories;
 mod latency;
 mod log;
 mod overview;
+mod time_axis;
 mod timeline;
 mod totals;
 
@@ -28,6 +29,7 @@ use record::{Micros, Snapshot, progress_line};
 
 use crate::fault::Fault;
 use crate::history::History;
+use crate::outline::Outline;
 use crate::text::{Scroll, draw_lines, first_fitting, line, page, span, wrapped};
 use crate::theme::{Theme, Tone};
 use crate::trend::Trend;
@@ -95,6 +97,7 @@ pub(crate) struct Scene<'a> {
     pub(crate) details: &'a Dashboard,
     /// Sorted by start.
     pub(crate) faults: &'a [Fault],
+    pub(crate) outline: &'a Outline,
     /// Empty before the end of the run.
     pub(crate) findings: &'a [String],
     pub(crate) log: &'a VecDeque<String>,
@@ -139,7 +142,7 @@ pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
         ..area
     };
     let waiting = Some(scene.details.waiting).filter(|it| !it.is_empty());
-    let wrong = Some(scene.details.wrong_responses).filter(|it| !it.is_empty());
+    let wrong = Some(scene.details.wrong_responses_at(scene.now.at)).filter(|it| !it.is_empty());
     for warning in [
         scene.details.generator.warning(),
         waiting.map(|it| it.to_string()),
@@ -189,18 +192,13 @@ pub(crate) fn text_summary(scene: &Scene<'_>) -> Vec<String> {
     lines.map(|line| line.trim_end().to_owned()).collect()
 }
 
-/// Formats a time in whole seconds, such as `30 s`.
-fn format_seconds(at: Micros) -> String {
-    Micros::from_seconds(at.0 / 1_000_000).format_elapsed()
-}
-
-/// Formats a time as `2:05` or `1:02:05`.
-fn format_clock(at: Micros) -> String {
-    let seconds = at.0 / 1_000_000;
-    match seconds / 3_600 {
-        0 => format!("{}:{:02}", seconds / 60, seconds % 60),
-        hours => format!("{hours}:{:02}:{:02}", seconds / 60 % 60, seconds % 60),
-    }
+/// The number of columns by which the elapsed time can still become longer.
+fn time_growth(scene: &Scene<'_>) -> usize {
+    const MINUTE: u64 = 60;
+    let minutes = scene.now.duration.0 / Micros::from_seconds(MINUTE).0;
+    let longest = Micros::from_seconds(minutes * MINUTE + MINUTE - 1).format_elapsed();
+    let elapsed = scene.now.at.format_whole_seconds();
+    longest.len().saturating_sub(elapsed.len())
 }
 
 /// The right side of the title bar: the progress, preceded by as many status labels as fit beside the view's name. The labels are
@@ -211,8 +209,8 @@ fn right_title(scene: &Scene<'_>, width: usize, tabs_width: usize) -> String {
         Arrivals::Held => ["RAMP-UP PAUSED", "PAUSED"],
         Arrivals::GoOn | Arrivals::Over => ["", ""],
     };
-    let elapsed = format_clock(scene.now.at);
-    let progress = format!("{elapsed}/{}", format_clock(scene.now.duration));
+    let elapsed = scene.now.at.format_whole_seconds();
+    let progress = format!("{elapsed} of {}", scene.now.duration.format_elapsed());
     let join = |labels: [&str; 4]| {
         let labels = Vec::from_iter(labels.into_iter().filter(|label| !label.is_empty()));
         format!(" {} ", labels.join(" "))
@@ -227,8 +225,10 @@ fn right_title(scene: &Scene<'_>, width: usize, tabs_width: usize) -> String {
     let variants = [
         long,
         short,
+        shortest,
         join([frozen, "", "", &progress]),
         join(["", "", "", &progress]),
+        join(["", "", "", &elapsed]),
     ];
     first_fitting(variants, width.saturating_sub(scene.view.name().len() + 3))
 }
@@ -249,15 +249,17 @@ fn draw_title_bar(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
     let right = right_title(scene, area.width.into(), names.len());
     let left_width = usize::from(area.width).saturating_sub(right.chars().count());
     // Use the longest variant that fits, to avoid truncated names.
-    let variants = [
+    let numbered = [
         format!(" loadgen {}", padded.trim_end()),
         padded,
         tabs(|number, name| format!("{number} {name}")).join(" "),
-        names,
-        tabs(|number, _| format!(" {number} ")).concat(),
     ];
-    let fits = |left: &String| left.chars().count() <= left_width;
-    let left = variants.into_iter().find(fits).unwrap_or_else(|| {
+    let short = [names, tabs(|number, _| format!(" {number} ")).concat()];
+    // The numbers would otherwise come and go with the length of the time.
+    let steady_width = left_width.saturating_sub(time_growth(scene));
+    let numbered = numbered.into_iter().find(|it| it.len() <= steady_width);
+    let short = short.into_iter().find(|it| it.len() <= left_width);
+    let left = numbered.or(short).unwrap_or_else(|| {
         let current = format!(" {} {}", scene.view as usize + 1, scene.view.name());
         current.chars().take(left_width).collect()
     });

@@ -1,4 +1,4 @@
-//! The Timeline view: the scenario's steps with their times and outcomes.
+//! The Timeline view: the scenario's steps with their times and outcomes, and its expectations in full.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use record::Snapshot;
 use record::evaluation::grouped;
 use record::timeline::{Step, StepOutcome, StepStatus};
 
-use super::Scene;
+use super::{Scene, overview};
 use crate::fault::{Fault, countdown};
 use crate::text::{first_fitting, line, rule, wrapped};
 use crate::theme::Tone;
@@ -19,6 +19,12 @@ const DUE_WIDTH: usize = 11;
 const DONE_WIDTH: usize = 14;
 
 pub(super) fn lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
+    let mut lines = steps(scene, width);
+    lines.extend(overview::expectations_in_full(scene, width));
+    lines
+}
+
+fn steps(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     let theme = scene.theme;
     let steps = &scene.now.timeline;
     if steps.is_empty() {
@@ -47,7 +53,7 @@ pub(super) fn lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         .collect();
     for (index, step) in steps.iter().enumerate() {
         let (tone, time, description) = describe_step(scene, step, faults.get(&index).copied());
-        let due = step.due.to_string();
+        let due = step.due.format_elapsed();
         let rows = match width >= WIDE {
             true => {
                 let text = format!(" {due:<DUE_WIDTH$}{time:<DONE_WIDTH$}{description}");
@@ -108,7 +114,10 @@ fn describe_fault(now: &Snapshot, fault: &Fault, execution: &StepOutcome) -> (To
             format!("ACTIVE, {}{agents}", fault.time_left(now)),
         );
     }
-    let ended = format!("ended at {}{agents}", fault.window.until);
+    let ended = format!(
+        "ended at {}{agents}",
+        fault.window.until.format_whole_seconds()
+    );
     match execution.struck {
         None => (Tone::Plain, ended),
         Some(0) => (Tone::Bad, format!("{ended}, never triggered")),
@@ -133,7 +142,7 @@ fn describe_step(scene: &Scene<'_>, step: &Step, fault: Option<&Fault>) -> (Tone
             };
             (
                 tone,
-                format!("at {}", execution.at),
+                format!("at {}", execution.at.format_elapsed()),
                 format!("{description}: {state}"),
             )
         }

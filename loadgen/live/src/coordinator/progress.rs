@@ -109,6 +109,7 @@ impl Coordinator {
             dashboard.generator = self.generator.clone();
             dashboard.waiting = sample.recent.waiting;
             dashboard.wrong_responses = sample.recent.wrong_responses;
+            dashboard.error_statuses = sample.recent.error_statuses.clone();
         });
         snapshot.send_replace(Snapshot {
             at,
@@ -323,8 +324,13 @@ impl Coordinator {
         let has_dashboard = self.dashboard.receiver_count() > 0;
         let details = self.details(has_dashboard).await;
         if has_dashboard {
-            self.dashboard
-                .send_replace(Dashboard::new(&totals.recorded.samples, &details));
+            let latest = Dashboard::new(&totals.recorded.samples, &details);
+            // The other fields are set every second.
+            self.dashboard.send_modify(|dashboard| {
+                dashboard.responses = latest.responses;
+                dashboard.traffic = latest.traffic;
+                dashboard.composition = latest.composition;
+            });
         }
         let evidence = self.evidence(&totals, at, self.scenario.agents());
         let scenario = Arc::clone(&self.scenario);

@@ -8,6 +8,7 @@ use fleet_base::usage::{self};
 use fleet_base::worker::Command;
 use record::agents::{AgentName, AgentPage, AgentQuery};
 use record::exposition::Exposition;
+use record::internal::ErrorStatuses;
 use record::label::ByLabel;
 use record::samples::Connections;
 use record::series::Gauge;
@@ -39,6 +40,8 @@ impl Command<Shard> for Look {
                 .recent
                 .wrong_responses
                 .add(collector.wrong_responses());
+            let statuses = ErrorStatuses::of_responses(&collector.fleet.responses);
+            sample.recent.error_statuses.add(&statuses);
             sample.account.add(&collector.recorder.metrics().account);
             collector.read_gauges(self.at);
             for (gauge, count) in collector.gauges.iter() {

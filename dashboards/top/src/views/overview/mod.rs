@@ -1,225 +1,102 @@
-//! The Overview: charts of latency and requests, active faults, errors, the fleet and expectations.
+//! The Overview: latency, errors, what the scenario did and what the agents did, followed by the expectations.
 //!
-//! Each section has a minimum height, and the remaining rows are assigned in order of usefulness.
-//! A heading says how many of its rows do not fit, and where to find them.
+//! All charts share one time axis, so that a cause and its effects are in the same columns. Their names and current values are on
+//! the left. A heading says how many of its rows do not fit, and where to find them.
 
+mod bands;
 mod charts;
+mod errors;
+mod expectations;
+mod fleet;
+mod layout;
 mod panels;
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
+use record::internal::pluralize;
 
+pub(super) use self::expectations::in_full as expectations_in_full;
+use self::fleet::Priority;
+use self::layout::{Content, Layout, Section};
 use self::panels::Panel;
-use super::chart::{TimeChart, Unit};
+use super::chart::TimeChart;
+use super::time_axis::TimeAxis;
 use super::{Scene, log};
 use crate::text::{
     display_width, draw_lines, flow, line, list, rule, rule_with_note, span, wrapped,
 };
 use crate::theme::Tone;
 
-/// From this size of the body on, the fleet has a chart too.
-const LARGE: (u16, u16) = (120, 32);
-/// The minimum width of the panels beside that chart.
-const PANEL_WIDTH_MIN: u16 = 68;
-/// The height of the smallest chart: a heading, a legend, three rows and the time axis.
-const CHART_HEIGHT_MIN: usize = 7;
-
-/// Below this height of the body, a chart of versions or clock offsets takes the place of the latency chart.
-const TWO_CHART_ROWS_HEIGHT: u16 = 30;
-
-/// The sections from top to bottom. In the large layout, the errors and faults are beside the fleet.
-#[derive(Debug, Clone, Copy)]
-enum Section {
-    Charts,
-    /// The latest latencies, if they have no chart.
-    Latency,
-    Fleet,
-    /// Versions and clock offsets.
-    Composition,
-    Errors,
-    Faults,
-    Expectations,
-}
-
-/// Grants each request for a section's total height in turn, as far as rows remain.
-fn allocate(height: u16, requests: &[(Section, usize)]) -> [u16; 7] {
-    let (mut heights, mut remaining) = ([0; 7], height);
-    for (section, wanted) in requests {
-        let height = &mut heights[*section as usize];
-        let wanted = u16::try_from(*wanted).unwrap_or(u16::MAX);
-        let extra = wanted.saturating_sub(*height).min(remaining);
-        *height += extra;
-        remaining -= extra;
-    }
-    heights
-}
-
-/// Splits off the rightmost columns.
-fn split(area: Rect, right_width: u16) -> [Rect; 2] {
-    let width = area.width - right_width;
-    let right = Rect {
-        x: area.x + width,
-        width: right_width,
-        ..area
-    };
-    [Rect { width, ..area }, right]
-}
+/// The width of the names on a wide screen, unless an error needs more.
+const NAMES_WIDTH: u16 = 44;
+/// The columns that an error's legend cannot use: the margin, the marker and the scale.
+const LEGEND_MARGINS: u16 = 8;
 
 pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
-    use Section::{Charts, Composition, Errors, Expectations, Faults, Fleet, Latency};
     let theme = scene.theme;
-    let is_large = body.width >= LARGE.0 && body.height >= LARGE.1;
-    let panel_width = match is_large {
-        true => (body.width / 2).max(PANEL_WIDTH_MIN),
-        false => body.width,
-    };
-    let mut states = panels::states(scene, panel_width);
-    let activity = panels::activity(scene, panel_width);
-    let errors = panels::errors(scene, panel_width);
-    let (faults, next_step) = (panels::faults(scene), panels::next_step(scene));
-    let expectations = panels::expectations(scene, body.width);
+    let legend_width_max = (body.width / 5 * 3).saturating_sub(LEGEND_MARGINS);
+    let all_errors = errors::chart(scene, usize::MAX, legend_width_max.into());
+    let names_width = names_width(body.width, &all_errors);
+    let time = TimeAxis::new(scene, body.x + names_width, body.width - names_width - 1);
 
-    let up_to = |panel: &Panel, rows: usize| 1 + panel.rows.len().min(rows);
-    let all = |panel: &Panel| 1 + panel.rows.len();
-    let step_rows = usize::from(next_step.is_some());
-    let fleet_chart = |height| (Fleet, if is_large { height } else { 0 });
-    let fault_rows = |rows: usize| up_to(&faults, rows) + step_rows;
-    // In the large layout, the panels share the rows of the fleet's chart.
-    let faults_request = |rows: usize| match is_large {
-        true => (Fleet, 1 + activity.len() + all(&errors) + fault_rows(rows)),
-        false => (Faults, fault_rows(rows)),
+    let bands = bands::bands(scene, &time);
+    let rules = panels::rules(scene);
+    let next_step = panels::next_step(scene);
+    let strips = fleet::strips(scene);
+    let activity = panels::activity(scene, body.width);
+    let expectations = expectations::panel(scene, body.width);
+    let strips_up_to = |priority| strips.iter().filter(|it| it.priority <= priority).count();
+    let content = Content {
+        errors: all_errors.series.len(),
+        bands: bands.len(),
+        rules: rules.len(),
+        next_step: next_step.as_slice().len(),
+        reactions: strips_up_to(Priority::Reaction),
+        current_strips: strips_up_to(Priority::Routine),
+        strips: strips.len(),
+        activity: activity.len(),
+        expectations: expectations.rows.len(),
     };
-    let mut composition = charts::composition(scene);
-    let mut pair = [charts::latency(scene), charts::requests(scene)];
-    let latency = (body.height < TWO_CHART_ROWS_HEIGHT && !composition.is_empty())
-        .then(|| std::mem::replace(&mut pair[0], composition.remove(0)));
-    // The legend of clock offsets needs more than half of 80 columns for two items in a row.
-    let right_width = body.width / 2 - if latency.is_some() { 3 } else { 0 };
-    // Equally high legends keep the two plots aligned.
-    let left_legend = pair[0].legend(theme, body.width - right_width).len();
-    let legend_rows = left_legend.max(pair[1].legend(theme, right_width).len());
-    let composition_width = body.width / composition.len().max(1) as u16;
-    let composition_legends = composition
-        .iter()
-        .map(|chart| chart.legend(theme, composition_width).len())
-        .max();
-    let composition_rows = |plot: usize| {
-        (
-            Composition,
-            composition_legends.map_or(0, |legend| 1 + legend + plot),
-        )
-    };
-    let requests = [
-        (Charts, CHART_HEIGHT_MIN),
-        (Latency, usize::from(latency.is_some())),
-        (Fleet, all(&states)),
-        (Expectations, up_to(&expectations, 1)),
-        fleet_chart(CHART_HEIGHT_MIN + 2),
-        faults_request(1),
-        (Errors, if is_large { 0 } else { all(&errors) }),
-        composition_rows(0),
-        (Charts, CHART_HEIGHT_MIN - 1 + legend_rows),
-        faults_request(4),
-        (Expectations, up_to(&expectations, 2)),
-        composition_rows(CHART_HEIGHT_MIN - 2),
-        (Charts, 9),
-        (Expectations, up_to(&expectations, 4)),
-        (Charts, 11),
-        faults_request(usize::MAX),
-        (Expectations, up_to(&expectations, 6)),
-        (Fleet, all(&states) + activity.len()),
-        (Charts, 13),
-        fleet_chart(12),
-        (Expectations, all(&expectations)),
-        composition_rows(8),
-        (Charts, 21),
-        fleet_chart(16),
-    ];
-    let mut y = body.y;
-    let next = |height: u16| {
-        let area = Rect { y, height, ..body };
-        y += height;
-        area
-    };
-    let [
-        charts_area,
-        latency_area,
-        fleet_area,
-        composition_area,
-        mut errors_area,
-        mut faults_area,
-        expectations_area,
-    ] = allocate(body.height, &requests).map(next);
+    let layout = Layout::new(body, content);
 
-    if let Some(latency) = latency {
-        let values = list(latency.series.iter().map(|it| &it.legend));
-        let heading = rule(theme, body.width, &format!("{} {values}", latency.title));
-        draw_lines(theme, buffer, latency_area, &[heading]);
-    }
-    for (chart, area) in pair.iter().zip(split(charts_area, right_width)) {
-        draw_chart(scene, buffer, area, chart, legend_rows);
-    }
-    for (index, chart) in (0..).zip(&composition) {
-        let area = Rect {
-            x: body.x + index * composition_width,
-            width: composition_width,
-            ..composition_area
-        };
-        draw_chart(scene, buffer, area, chart, composition_legends.unwrap_or(0));
-    }
-    if is_large {
-        let [left, right] = split(fleet_area, panel_width);
-        draw_chart(scene, buffer, left, &charts::fleet(scene, true), 1);
-        let mut lines = vec![rule(theme, right.width, "Agent activity")];
-        lines.extend(activity);
-        draw_lines(theme, buffer, right, &lines);
-        let rest = below(right, lines.len());
-        let height = usize::from(rest.height).saturating_sub(fault_rows(1));
-        let height = height.min(all(&errors)) as u16;
-        errors_area = Rect { height, ..rest };
-        faults_area = below(rest, height.into());
+    let rates = if layout.area(Section::Requests).is_empty() {
+        charts::request_rates(scene)
     } else {
-        states.rows.extend(activity);
-        states
-            .rows
-            .truncate(usize::from(fleet_area.height.saturating_sub(1)));
-        draw_panel(scene, buffer, fleet_area, &states, 0, "");
+        String::new()
+    };
+    let error_rows = below(layout.area(Section::Errors), 1).height;
+    let errors = errors::chart(scene, error_rows.into(), legend_width_max.into());
+    for (section, chart, note) in [
+        (Section::Latency, charts::latency(scene), rates),
+        (Section::Errors, errors, errors::total(scene)),
+        (Section::Requests, charts::requests(scene), String::new()),
+    ] {
+        draw_chart(scene, buffer, layout.area(section), &time, &chart, &note);
     }
-    draw_panel(scene, buffer, errors_area, &errors, 0, "view 2");
-    let height = usize::from(faults_area.height).saturating_sub(step_rows);
-    let height = height.min(all(&faults)) as u16;
-    let mut more: Vec<_> = next_step.into_iter().collect();
-    more.extend(panels::ended_faults(scene));
-    draw_panel(
-        scene,
-        buffer,
-        Rect {
-            height,
-            ..faults_area
-        },
-        &faults,
-        0,
-        "view 3",
-    );
-    draw_lines(theme, buffer, below(faults_area, height.into()), &more);
-    let visible = usize::from(expectations_area.height.saturating_sub(1));
-    let first = scene.scroll.clamp(expectations.rows.len(), visible);
-    draw_panel(
-        scene,
-        buffer,
-        expectations_area,
-        &expectations,
-        first,
-        "Down",
-    );
+    bands::draw(scene, buffer, layout.area(Section::Timeline), &time, &bands);
+    draw_lines(theme, buffer, layout.area(Section::Rules), &rules);
+    let area = layout.area(Section::NextStep);
+    draw_lines(theme, buffer, area, next_step.as_slice());
+    fleet::draw(scene, buffer, layout.area(Section::Fleet), &time, &strips);
+    draw_lines(theme, buffer, layout.area(Section::Activity), &activity);
+    let area = layout.area(Section::Expectations);
+    draw_scrolling_panel(scene, buffer, area, &expectations);
 
-    let rest = below(body, usize::from(expectations_area.bottom() - body.y));
-    if rest.height > 1 && !scene.log.is_empty() {
-        let mut lines = vec![rule(theme, rest.width, "Log")];
-        lines.extend(log::newest(scene, rest.width, rest.height - 1));
-        draw_lines(theme, buffer, rest, &lines);
+    let area = layout.area(Section::Log);
+    if area.height > 1 && !scene.log.is_empty() {
+        let mut lines = vec![rule(theme, area.width, "Log")];
+        lines.extend(log::newest(scene, area.width, area.height - 1));
+        draw_lines(theme, buffer, area, &lines);
     }
+}
+
+/// The number of columns to the left of the plots.
+fn names_width(screen_width: u16, errors: &TimeChart) -> u16 {
+    let usual = (screen_width / 20 * 9).min(NAMES_WIDTH);
+    let legends = errors.series.iter().map(|it| display_width(&it.legend));
+    let needed = legends.max().unwrap_or(0) as u16 + LEGEND_MARGINS;
+    usual.max(needed).min(screen_width / 5 * 3)
 }
 
 /// `area` without its first rows.
@@ -232,42 +109,35 @@ fn below(area: Rect, rows: usize) -> Rect {
     }
 }
 
-pub(super) fn draw_chart(
+/// Draws a chart with its legend to the left of the plot.
+fn draw_chart(
     scene: &Scene<'_>,
     buffer: &mut Buffer,
     area: Rect,
+    time: &TimeAxis,
     chart: &TimeChart,
-    legend_rows: usize,
+    note: &str,
 ) {
-    let title = match chart.unit {
-        Unit::Latency => format!("{} (log scale)", chart.title),
-        Unit::Count => chart.title.clone(),
-    };
-    let mut lines = vec![rule(scene.theme, area.width, &title)];
-    lines.extend(chart.legend(scene.theme, area.width));
-    draw_lines(scene.theme, buffer, area, &lines);
-    let plot = below(area, lines.len().max(1 + legend_rows));
-    let width = plot.width.saturating_sub(1);
-    chart.draw(scene, buffer, Rect { width, ..plot });
+    let theme = scene.theme;
+    let heading = rule_with_note(theme, area.width - 1, &chart.heading(), note);
+    draw_lines(theme, buffer, area, &[heading]);
+    let rows = below(area, 1);
+    let legend = chart.legend(theme).into_iter();
+    let legend: Vec<_> = legend
+        .map(|item| Line::from(vec![Span::raw(" "), item]))
+        .collect();
+    let width = time.x - area.x - 1;
+    draw_lines(theme, buffer, Rect { width, ..rows }, &legend);
+    chart.draw_plot(scene, buffer, rows, time);
 }
 
-/// Draws a panel from row `first` on. `hint` says how to see the rows that do not fit.
-fn draw_panel(
-    scene: &Scene<'_>,
-    buffer: &mut Buffer,
-    area: Rect,
-    panel: &Panel,
-    first: usize,
-    hint: &str,
-) {
-    let rows = panel.rows.get(first..).unwrap_or_default();
-    let note = match rows
-        .len()
-        .saturating_sub(usize::from(area.height.saturating_sub(1)))
-    {
+/// Draws a panel from the view's scroll position on.
+fn draw_scrolling_panel(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect, panel: &Panel) {
+    let visible = usize::from(below(area, 1).height);
+    let rows = &panel.rows[scene.scroll.clamp(panel.rows.len(), visible)..];
+    let note = match rows.len().saturating_sub(visible) {
         0 => String::new(),
-        1 => format!("1 more row: {hint}"),
-        hidden => format!("{hidden} more rows: {hint}"),
+        hidden => format!("{}: Down", pluralize(hidden as u64, "more row")),
     };
     let heading = rule_with_note(scene.theme, area.width, &panel.heading, &note);
     draw_lines(scene.theme, buffer, area, &[heading]);
@@ -276,6 +146,8 @@ fn draw_panel(
 
 /// The overview without charts, with the most important lines first. Long lines are wrapped.
 pub(super) fn text_lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
+    /// Wide enough for the texts of expectations, which are wrapped here instead of cut.
+    const UNLIMITED: u16 = 1_000;
     let theme = scene.theme;
     let values = |chart: TimeChart| {
         let items = chart.series.into_iter();
@@ -287,18 +159,26 @@ pub(super) fn text_lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
             ),
         }
     };
-    let mut faults = panels::faults(scene);
-    faults.rows.extend(panels::next_step(scene));
+    let mut timeline = panels::rules(scene);
+    timeline.extend(panels::next_step(scene));
     let panels = [
-        panels::states(scene, width),
+        Panel {
+            heading: fleet::heading(scene),
+            rows: fleet::text_rows(scene, width),
+        },
         values(charts::requests(scene)),
         values(charts::latency(scene)),
-        faults,
-        panels::errors(scene, width),
-        panels::expectations(scene, width),
+        Panel {
+            heading: bands::heading(scene),
+            rows: timeline,
+        },
+        Panel {
+            heading: format!("Errors: {}", errors::total(scene)),
+            ..values(errors::chart(scene, usize::MAX, UNLIMITED.into()))
+        },
+        expectations::panel(scene, UNLIMITED),
     ];
-    let composition = charts::composition(scene).into_iter().map(values);
-    let rows = panels.into_iter().chain(composition).flat_map(|panel| {
+    let rows = panels.into_iter().flat_map(|panel| {
         std::iter::once(line(theme, Tone::Heading, panel.heading)).chain(panel.rows)
     });
     rows.flat_map(|row| wrap_row(row, width.into())).collect()
@@ -319,7 +199,6 @@ fn wrap_row(row: Line<'static>, width: usize) -> Vec<Line<'static>> {
 
 /// The enrollment count and the agent states, as text.
 pub(super) fn states(scene: &Scene<'_>) -> [String; 2] {
-    let series = charts::fleet(scene, false).series;
-    let states = list(series.iter().map(|it| &it.legend));
-    [charts::enrollment(scene), states].map(|text| format!(" {text}"))
+    let states = list(&fleet::state_counts(scene));
+    [fleet::enrollment(scene), states].map(|text| format!(" {text}"))
 }

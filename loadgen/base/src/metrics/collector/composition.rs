@@ -36,16 +36,17 @@ impl MetricsCollector {
     /// Notes the `clock_offset_ms` in a report.
     pub(super) fn note_clock_correction(&mut self, index: usize, offset_ms: i64, at: Micros) {
         let seconds = (offset_ms / 1_000).clamp(i32::MIN.into(), i32::MAX.into()) as i32;
-        let previous = self.agents[index]
-            .clock_correction
-            .replace(seconds)
-            .map(ClockOffset::of);
+        let previous = self.agents[index].clock_correction.replace(seconds);
+        if previous == Some(seconds) {
+            return;
+        }
+        let second = self.rounded_second(at);
+        self.composition
+            .correct_clock(second, previous.unwrap_or(0), seconds);
+        let previous = previous.map(ClockOffset::of);
         if previous != Some(ClockOffset::of(seconds)) {
-            self.composition.change_clock(
-                self.rounded_second(at),
-                previous,
-                ClockOffset::of(seconds),
-            );
+            self.composition
+                .change_clock(second, previous, ClockOffset::of(seconds));
         }
     }
 
