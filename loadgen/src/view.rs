@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use console::Usage;
 use console::output::{print_diagnostic, print_line};
-use console::run::{Interrupts, evaluation_lines};
+use console::run::{Interrupts, evaluation_lines_with};
 use fleet::usage::check_thread_capacity;
 use record::evaluation::grouped;
 use record::internal::RunResult;
@@ -48,7 +48,7 @@ fn show_dashboard(config: ScreenConfig, result: &Arc<RunResult>) -> io::Result<O
         let (result, stop) = (Arc::clone(result), Arc::clone(&stop));
         runtime.spawn_blocking(move || {
             let mut log = overview(&result);
-            log.extend(evaluation_lines(&result));
+            log.extend(evaluation_lines_with(&result, &result.details));
             log.extend(verdict(&result));
             replay_result(config, &result, &log, &stop)
         })
@@ -82,7 +82,7 @@ fn to_lines(result: &RunResult, style: Theme) -> Vec<String> {
     lines.extend(record::summary::sparklines(&result.series));
     lines.extend(record::summary::errors(result));
     lines.extend(record::summary::histories(result));
-    lines.extend(evaluation_lines(result));
+    lines.extend(evaluation_lines_with(result, &result.details));
     lines.extend(result.details.content_violations.lines(&result.referees));
     lines.extend(console::findings::with_incidents(&result.details));
     lines

@@ -23,6 +23,7 @@ use crate::label::ByLabel;
 use crate::micros::Micros;
 use crate::observed::ObservedMetrics;
 use crate::panic::Panic;
+use crate::reactions::Reactions;
 use crate::request_log::RequestLog;
 use crate::result::complete::RunResult;
 use crate::samples::Samples;
@@ -95,10 +96,14 @@ pub struct Details {
     /// The incidents as text, followed by patterns in the portal's response times.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub findings: Vec<Finding>,
-    /// The metrics of the expectations that select versions or limit each agent, by the index of the first that uses them.
+    /// The metrics of the expectations that select versions or statuses or limit each agent, by the index of the first that uses
+    /// them. One that selects a status has all requests with it under one outcome.
     #[serde(skip_serializing_if = "crate::is_default", with = "as_pairs")]
     #[schemars(schema_with = "as_pairs::schema")]
     pub cohorts: BTreeMap<usize, PopulationMetrics>,
+    /// The agents that met the trigger of each `each_agent` expectation.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub reactions: Vec<Reactions>,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub composition: Composition,
     #[serde(skip_serializing_if = "crate::is_default")]
@@ -146,6 +151,16 @@ pub struct Traffic {
 }
 
 impl Details {
+    /// The reactions for the expectation at `index`.
+    pub fn reactions_of(&self, index: usize) -> Option<&Reactions> {
+        self.reactions.iter().find(|it| it.expectation == index)
+    }
+
+    /// The result of the expectation at `index` as one sentence, if it has one.
+    pub fn sentence_of(&self, index: usize) -> Option<&str> {
+        self.reactions_of(index)?.sentence.as_deref()
+    }
+
     pub fn add(&mut self, other: Self) {
         self.traffic.add(&other.traffic);
         self.requests.add(other.requests);
@@ -155,6 +170,9 @@ impl Details {
             let ours = self.cohorts.entry(index).or_default();
             ours.requests.add(&theirs.requests);
             ours.fleet.add(&theirs.fleet);
+        }
+        for reactions in other.reactions {
+            reactions.add_to(&mut self.reactions);
         }
         self.sent.add(other.sent);
         self.routine_notes.extend(other.routine_notes);

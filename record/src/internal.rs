@@ -36,6 +36,7 @@ pub use crate::observed::{
 pub use crate::panic::Panic;
 pub use crate::plural::pluralize;
 pub use crate::progress_period::ProgressPeriod;
+pub use crate::reactions::Reactions;
 pub use crate::request_log::{LoggedRequest, RequestLog, RequestTrace};
 pub use crate::result::complete::{RunResult, VIRTUAL_START};
 pub use crate::sent::{

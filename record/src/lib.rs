@@ -55,6 +55,7 @@ pub mod outcome;
 mod panic;
 mod plural;
 mod progress_period;
+mod reactions;
 pub mod recorder;
 pub mod replay;
 mod request_log;

@@ -8,6 +8,7 @@ pub mod compact;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use crate::details::Details;
 use crate::diagnosis::Finding;
 use crate::evaluation::{Evaluation, Quantity, grouped};
 use crate::history::{AgentHistory, HistoryEvent};
@@ -179,15 +180,23 @@ pub fn violations(result: &RunResult) -> Vec<String> {
 /// One line for each expectation. None fails in an overloaded run, whose own lateness may be the cause.
 #[doc(hidden)]
 pub fn expectations(result: &RunResult) -> Vec<String> {
-    let line = |evaluation: &Evaluation| match (evaluation.verdict, result.verdict) {
-        (Verdict::Fail, Verdict::Overloaded) => Evaluation {
-            verdict: Verdict::Overloaded,
-            ..evaluation.clone()
+    expectations_with(result, &Details::default())
+}
+
+/// Like [`expectations`], with the sentences that `details` have for some of them.
+#[doc(hidden)]
+pub fn expectations_with(result: &RunResult, details: &Details) -> Vec<String> {
+    let line = |(index, evaluation): (usize, &Evaluation)| {
+        let verdict = match (evaluation.verdict, result.verdict) {
+            (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
+            (verdict, _) => verdict,
+        };
+        match details.sentence_of(index) {
+            Some(sentence) => format!("{verdict:<7} {sentence}"),
+            None => format!("{verdict:<7} {}", evaluation.message()),
         }
-        .to_string(),
-        _ => evaluation.to_string(),
     };
-    result.expectations.iter().map(line).collect()
+    result.expectations.iter().enumerate().map(line).collect()
 }
 
 /// One line for each invariant that was violated or lacked required data, and one for all that held.

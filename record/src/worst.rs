@@ -190,6 +190,12 @@ impl WorstAgents {
         self.since
     }
 
+    /// The time that was recorded for one of the worst agents.
+    #[doc(hidden)]
+    pub fn start_of(&self, agent: &AgentName) -> Option<Micros> {
+        self.named.iter().find(|it| it.agent == *agent)?.since
+    }
+
     /// The names of the worst agents whose duration exceeds `limit`.
     pub fn exceeding(&self, limit: Micros) -> Vec<AgentName> {
         let exceeding = self.named.iter().filter(|entry| entry.span > limit);

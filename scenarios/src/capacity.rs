@@ -79,8 +79,7 @@ impl Scenario {
                 Expected::Recovery { .. } => has_outage,
                 _ => false,
             };
-            let applies =
-                applies_to_any_size(&it.expected, has_outage) && it.agent_version.is_none();
+            let applies = applies_to_any_size(&it.expected, has_outage) && !it.needs_cohort();
             if !applies && !is_built_in {
                 ignored.push(format!("ignored in a capacity search: {}", it.text()));
             }

@@ -4,6 +4,7 @@
 //! Enums, traits and tuple structs are plain re-exports, which rustc cannot mark as deprecated. A
 //! type alias would break imports of their variants and calls of their constructors.
 
+pub(crate) mod condition;
 pub(crate) mod expect;
 pub(crate) mod fault;
 pub(crate) mod rules;

@@ -19,6 +19,7 @@ use record::timeline::{StepStatus, Unavailable};
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 
 use crate::expect::Evidence;
+use crate::expect::each_agent::Stage;
 use crate::expect::expectation::Expectation;
 use crate::failed_checks::Outcomes;
 use crate::fault::Audit;
@@ -71,7 +72,15 @@ impl Scenario {
                 true => Expectation::evaluate_cut_short,
                 false => Expectation::evaluate,
             };
+            let stage = if is_cut_short {
+                Stage::CutShort
+            } else {
+                Stage::Finished
+            };
             let evaluate = |(index, expectation): (usize, &Expectation)| {
+                if let Some(evaluation) = self.evaluate_each_agent(index, details, stage) {
+                    return evaluation;
+                }
                 let evidence = self.evidence_for(index, &evidence, &details.cohorts);
                 let mut evaluation = evaluate(expectation, &evidence);
                 if !is_cut_short {
@@ -101,6 +110,7 @@ impl Scenario {
             };
             self.expect.iter().enumerate().map(evaluate).collect()
         };
+        self.explain_reactions(result, details, &mut evaluations);
         self.explain_failures(result, &mut details.cohorts, &mut evaluations);
         if result.shard.is_none() {
             details.composition.retain_varying();
@@ -159,9 +169,12 @@ impl Scenario {
                 // Only an external target can supply a version that the scenario lacks.
                 let can_match =
                     result.run.portal.is_some() || self.unmatched_selector(expectation).is_none();
+                let is_undecided = details
+                    .reactions_of(index)
+                    .is_some_and(|it| it.triggered() > 0);
                 count(
                     evaluation,
-                    expectation.allow_empty && can_match,
+                    expectation.allow_empty && can_match && !is_undecided,
                     &mut findings,
                 );
             }
@@ -236,6 +249,7 @@ impl Scenario {
         if decision.exit == Exit::Overloaded {
             evaluations.iter_mut().for_each(Evaluation::withdraw_blame);
         }
+        self.word_reactions(details, &evaluations);
         result.expectations = evaluations;
         result.set_decision(&decision);
         (decision, clauses)

@@ -1,6 +1,8 @@
 //! Expectations: the pass criteria of a scenario, and their evaluation.
 //!
 //! - `expectation`: the kinds of expectation.
+//! - `each_agent`: the expectation about each agent's reaction to a trigger.
+//! - `outcomes`: the `outcome` key, with its classes and statuses.
 //! - `limit` and `time_range`: the limit of an expectation, and its optional `from` and `to`.
 //! - `written`, `parse` and `parse_limit`: reading and validating an expectation in a scenario file.
 //! - `describe`: its description in reports.
@@ -26,6 +28,7 @@ mod cohort;
 mod concern;
 mod dependency;
 mod describe;
+pub(crate) mod each_agent;
 mod evaluate;
 mod evidence;
 pub(crate) mod expectation;
@@ -35,6 +38,7 @@ mod limit;
 mod measure;
 mod missing_data;
 mod omission;
+pub(crate) mod outcomes;
 mod parse;
 mod parse_limit;
 mod repeated;

@@ -61,7 +61,9 @@ impl Scenario {
                 None => Some(&result.fleet),
                 Some(name) => result.fleet.populations.get(name).map(|it| &it.fleet),
             };
-            let (Verdict::Fail, Some(fleet)) = (evaluation.verdict, fleet) else {
+            let (Verdict::Fail, Some(fleet), None) =
+                (evaluation.verdict, fleet, expectation.each_agent())
+            else {
                 continue;
             };
             let mut histories_of = |agents: &[AgentName]| -> Vec<AgentHistory> {
@@ -206,7 +208,7 @@ impl Scenario {
     }
 
     /// Adds the timeline steps and the ends of faults to a history, without the faults that select other nodes.
-    fn with_steps(&self, history: AgentHistory, result: &RunResult) -> AgentHistory {
+    pub(crate) fn with_steps(&self, history: AgentHistory, result: &RunResult) -> AgentHistory {
         let end = result.run.window.until;
         // Rules refer to the scenario's names, and an external target's tokens give agents other ones.
         let applies =

@@ -3,7 +3,8 @@
 //! Not offered to other programs: anything here may change in any release.
 
 pub use crate::declarations::parse_declarations;
-pub use crate::expect::expectation::{Expectation, Expected, Outcomes};
+pub use crate::expect::expectation::{Expectation, Expected};
+pub use crate::expect::outcomes::Outcomes;
 pub use crate::fault::active::{ActiveRule, FaultRules, TriggeredFault};
 pub use crate::fault::catalog::{Fault, K3s as K3sFault};
 pub use crate::fault::drops::Drops;
@@ -15,8 +16,16 @@ pub use crate::scenario::tempo::{InvalidTempo, Tempo};
 pub use crate::scenario::validated::{Adjustments, NoScalableExpectation, Scenario};
 pub use crate::skip::processes::{NodeUse, Processes, TEST_BUILDS};
 pub use crate::skip::selection::Skips;
-pub use crate::timeline::entry::{Action, TimelineEntry};
+pub use crate::timeline::entry::{Action, Condition, RequestsCondition, TimelineEntry};
 pub use crate::version::VersionRange;
+
+/// The `each_agent` expectation, and the monitor that follows one agent for it.
+pub mod each_agent {
+    pub use crate::expect::each_agent::{
+        AgentMonitor, EachAgent, EndedRequest, Observation, RequestContent, RequestPattern, Stage,
+        Timing, Trigger,
+    };
+}
 
 /// The current version of each shipped scenario.
 pub mod shipped {

@@ -119,6 +119,9 @@ impl Scenario {
                 .missing_update(to, needs_update)
                 .filter(|_| needs_update || !expectation.allow_empty);
         }
+        if let Some(reason) = self.untestable_reaction(expectation) {
+            return Some(reason);
+        }
         if let Some(reason) = self.unmatched_selector(expectation) {
             return Some(reason);
         }

@@ -8,12 +8,12 @@ use protocol::id::{AddonName, AgentVersion, ReleaseVersion};
 use protocol::pbx::operation::{OperationKind, Step};
 use protocol::pbx::sync::{IngressMode, TimeOfDay, Weekday};
 use record::fleet::OperationEnd;
-use record::outcome::Outcome;
 use record::result::Protocol;
 use record::series::Gauge;
 use record::timeline::Capability;
 
-use crate::expect::expectation::Outcomes;
+use crate::expect::each_agent::parse::EachAgentForm;
+use crate::expect::outcomes::{Outcomes, OutcomesOrAll};
 use crate::expect::written::WrittenExpectation;
 use crate::expect::{Headcount, Time};
 use crate::fault::Profile;
@@ -25,9 +25,10 @@ use crate::form::{Located, choice, form};
 use crate::node::{Cost, DriftSpread, OffsetSpread};
 use crate::portal::ClearText;
 use crate::share::Share;
+use crate::timeline::entry::Condition;
 use crate::timeline::inject::Inject;
 use crate::timeline::scope::Scoped;
-use crate::timeline::{Condition, Defect, ServerSelector};
+use crate::timeline::{Defect, ServerSelector};
 use crate::version::VersionRange;
 
 /// A non-negative count.
@@ -417,6 +418,8 @@ choice! {
     pub(crate) enum Expect {
         words {}
         tables {
+            /// What each agent does, or does not do, after a trigger such as a 426.
+            EachAgent(Box<EachAgentForm>) = "each_agent";
             /// A percentile of a duration.
             Latency(Box<Latency>) = "latency";
             /// The number of requests with an outcome.
@@ -462,7 +465,7 @@ form! {
         endpoint: Endpoint, optional;
         /// For service and response, measures only requests with this outcome. Default: `ok`, and a request that
         /// times out or fails after the limit has exceeded it too.
-        outcome: Outcome, optional;
+        outcome: Outcomes, optional;
         /// The percentile, such as 99 or 99.9.
         percentile: Percentile, required;
         /// The upper limit.
@@ -485,8 +488,8 @@ form! {
     pub(crate) struct CountOf {
         /// The endpoint. Default all.
         endpoint: Endpoint, optional;
-        /// The request outcome.
-        outcome: Outcome, required;
+        /// The request outcome, a class such as "success", "error" or "5xx", or an HTTP status such as 426.
+        outcome: Outcomes, required;
         /// The minimum number of requests, fleet-wide.
         at_least: Number, optional;
         /// The maximum number of requests, fleet-wide.
@@ -513,8 +516,8 @@ form! {
     pub(crate) struct ShareOf {
         /// The endpoint.
         endpoint: Endpoint, required;
-        /// The request outcome.
-        outcome: Outcome, required;
+        /// The request outcome, a class such as "success", "error" or "5xx", or an HTTP status such as 426.
+        outcome: Outcomes, required;
         /// The minimum share of requests, fleet-wide.
         at_least: Share, optional;
         /// The maximum share of requests, fleet-wide.
@@ -538,7 +541,7 @@ form! {
         /// The endpoint.
         endpoint: Endpoint, required;
         /// An outcome as in `count`, or "all" to limit the load on the portal. Default: successes.
-        outcome: Outcomes, optional;
+        outcome: OutcomesOrAll, optional;
         /// The minimum requests per second, fleet-wide.
         at_least: Rate, optional;
         /// The maximum requests per second, fleet-wide.

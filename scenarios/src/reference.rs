@@ -4,9 +4,9 @@
 use std::fmt::Write as _;
 
 use protocol::problem::ProblemCode;
-use record::{Label as _, Outcome};
 use serde_json::Value;
 
+use crate::expect::outcomes::Outcomes;
 use crate::fault::catalog::Fault;
 use crate::fault::rule::{FaultRule, When};
 use crate::form::FromToml as _;
@@ -70,8 +70,7 @@ pub fn scenario() -> String {
     let mut shared = SharedSections::default();
     describe(&mut page, &mut shared, "", &raw::Scenario::schema());
     for (key, values) in shared.value_lists {
-        let meaning =
-            |keyword: &String| Outcome::from_label(keyword).and_then(Outcome::description);
+        let meaning = |keyword: &String| Outcomes::description_of(keyword);
         let (documented, plain): (Vec<_>, Vec<_>) =
             (values.into_iter()).partition(|keyword| meaning(keyword).is_some());
         if !documented.is_empty() {
@@ -85,7 +84,7 @@ pub fn scenario() -> String {
                 "Value",
                 rows.collect(),
             );
-            page.push_str("\nOr a portal error code, with any status: ");
+            page.push_str("\nOr an HTTP status from 200 to 599, such as `426`. Or a portal error code, with any status: ");
         } else {
             let _ = write!(page, "\n## Values of `{key}`\n\n");
         }
@@ -141,7 +140,10 @@ fn describe_nested(page: &mut String, shared: &mut SharedSections, path: &str, s
         Value::Null => schema,
         items => items,
     };
-    if schema["properties"].get("fault").is_some() {
+    if ["fault", "when"]
+        .iter()
+        .all(|key| schema["properties"].get(key).is_some())
+    {
         let _ = write!(
             page,
             "\n## {path}\n\nA fault rule: [faults.md](faults.md).\n"
@@ -205,6 +207,7 @@ fn allowed_values(shared: &mut SharedSections, key: &str, schema: &Value) -> Str
     }
     let values: Vec<String> = schema["enum"]
         .as_array()
+        .or(schema["anyOf"][0]["enum"].as_array())
         .into_iter()
         .flatten()
         .filter_map(|keyword| keyword.as_str().map(str::to_owned))

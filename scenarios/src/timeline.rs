@@ -6,9 +6,10 @@ pub(crate) mod schedule;
 pub(crate) mod scope;
 
 pub use self::entry::{
-    AgentsCondition, Condition, ConsentSpec, Defect, OperationSpec, ReleaseSpec, RequestsCondition,
-    ServerSelector,
+    AgentsCondition, ConsentSpec, Defect, OperationSpec, ReleaseSpec, ServerSelector,
 };
+#[expect(clippy::disallowed_types, reason = "released path")]
+pub use crate::deprecated::condition::{Condition, RequestsCondition};
 pub use crate::deprecated::in_timeline::*;
 #[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::timeline::{Action, TimelineEntry};

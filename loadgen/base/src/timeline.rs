@@ -4,4 +4,5 @@
 pub mod agenda;
 pub mod interpreter;
 mod ledger;
+pub mod reach;
 pub mod selection;

@@ -577,7 +577,7 @@ pub fn summary_lines(result: &record::internal::RunResult) -> Vec<String> {
     [
         requests,
         summary::brief_histories(result),
-        evaluation_lines(result),
+        evaluation_lines_with(result, &result.details),
         result.details.content_violations.lines(&result.referees),
     ]
     .concat()
@@ -603,9 +603,18 @@ pub fn print_notes(result: &RunResult, saved: Option<SavedResult>, decision: Dec
 
 /// The steps of a capacity search, a line for each expectation, and the invariants.
 pub fn evaluation_lines(result: &RunResult) -> Vec<String> {
+    evaluation_lines_with(result, &record::internal::Details::default())
+}
+
+/// Like [`evaluation_lines`], with the sentences that `details` have for some expectations.
+#[doc(hidden)]
+pub fn evaluation_lines_with(
+    result: &RunResult,
+    details: &record::internal::Details,
+) -> Vec<String> {
     let steps = result.capacity.iter().flat_map(Capacity::table);
     steps
-        .chain(summary::expectations(result))
+        .chain(summary::expectations_with(result, details))
         .chain(summary::invariants(result))
         .collect()
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleet::distributed::{Peers, Progress};
 use record::Label as _;
-use scenario::Condition;
+use scenario::internal::Condition;
 use scenario::internal::Scenario;
 use serde::{Deserialize, Serialize};
 

@@ -19,6 +19,7 @@ use fleet_base::targets::embedded::{
 use fleet_base::targets::external::calls::ControlClient;
 use fleet_base::targets::external::cancellation::Cancellation;
 use fleet_base::timeline::interpreter::FleetControl;
+use fleet_base::timeline::reach::StepNotice;
 use fleet_base::worker::WorkerLost;
 use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation, OperationId};
@@ -28,8 +29,9 @@ use record::Micros;
 use scenario::internal::Injection;
 
 use super::shard::{
-    ClearAtNodes, ConfirmRevocation, CountInjections, CutPower, DocumentsSet, ExpectContent,
-    ExpectRevocation, Identify, InjectAtNodes, Shard, SitesDescribed, SkipDocument, UpdateRelay,
+    AnnounceStep, ClearAtNodes, ConfirmRevocation, CountInjections, CutPower, DocumentsSet,
+    ExpectContent, ExpectRevocation, Identify, InjectAtNodes, Shard, SitesDescribed, SkipDocument,
+    UpdateRelay,
 };
 use super::shared_worker::SharedWorker;
 
@@ -206,6 +208,11 @@ impl<P> FleetControl for Backend<'_, P> {
                 lasts: duration,
             })
             .await
+    }
+
+    async fn announce_step(&mut self, notice: StepNotice) -> Result<(), WorkerLost> {
+        let (at, _) = self.now();
+        self.agents.send(AnnounceStep { notice, at }).await
     }
 
     async fn inject_at_nodes(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {

@@ -194,7 +194,7 @@ impl Trial {
     async fn measure(&self, scenario: &Scenario) -> Result<Costs, TrialError> {
         for action in initial_actions(scenario) {
             self.shard
-                .perform(scenario, &action, SystemClock::start())
+                .perform(scenario, &action, None, SystemClock::start())
                 .await?;
         }
         let before = self.read().await?;

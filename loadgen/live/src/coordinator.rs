@@ -327,7 +327,7 @@ impl Coordinator {
     async fn perform(&mut self, action: &Action) -> StepOutcome {
         let (scenario, clock) = (Arc::clone(&self.scenario), self.clock);
         let results = self
-            .broadcast(async |shard| shard.perform(&scenario, action, clock).await)
+            .broadcast(async |shard| shard.perform(&scenario, action, None, clock).await)
             .await;
         let outcome = StepResult::combine(self.now(), &results);
         self.note_rejection(&outcome);

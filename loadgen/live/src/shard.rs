@@ -48,9 +48,11 @@ pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
 pub(super) use self::progress::{InterimTotals, ShowWithVersions};
 pub use self::progress::{Look, Scrape, ShardSample, ShardTotals, Show, Violations, Weigh};
 pub use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
-pub(super) use self::results::{AttachHistories, CollectDetails, CollectSent, CountInjections};
+pub(super) use self::results::{
+    AttachHistories, CollectDetails, CollectReactions, CollectSent, CountInjections,
+};
 use self::setup::{Setup, SetupError};
-pub(super) use self::steps::SkipDocument;
+pub(super) use self::steps::{AnnounceStep, SkipDocument};
 pub use self::steps::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
 };
@@ -379,5 +381,7 @@ worker_commands! {
         Drain,
         CollectExchanges,
         FailedChecks,
+        AnnounceStep,
+        CollectReactions,
     }
 }

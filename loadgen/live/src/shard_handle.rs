@@ -23,7 +23,7 @@ use tokio::sync::Mutex;
 use super::backend::{Backend, External};
 use super::shard::{
     ActiveOperations, AttachHistories, CollectContent, CollectDetails, CollectExchanges,
-    CollectSent, CountOperations, Report, Shard, Taken,
+    CollectReactions, CollectSent, CountOperations, Report, Shard, Taken,
 };
 use super::shared_worker::SharedWorker;
 
@@ -60,6 +60,7 @@ impl ShardHandle {
         &self,
         scenario: &Scenario,
         action: &Action,
+        number: Option<usize>,
         clock: SystemClock,
     ) -> Result<StepResult, WorkerLost> {
         let agents = &self.agents;
@@ -71,7 +72,9 @@ impl ShardHandle {
                     portal,
                     clock,
                 };
-                interpreter.perform(scenario, action, &mut backend).await
+                interpreter
+                    .perform(scenario, action, number, &mut backend)
+                    .await
             }
             Target::External(portal) => {
                 let mut backend = Backend {
@@ -79,7 +82,9 @@ impl ShardHandle {
                     portal,
                     clock,
                 };
-                interpreter.perform(scenario, action, &mut backend).await
+                interpreter
+                    .perform(scenario, action, number, &mut backend)
+                    .await
             }
         }
     }
@@ -196,6 +201,7 @@ impl ShardHandle {
                 stalled_operations: stalled,
                 shared_secrets: std::mem::take(&mut content.shared_secrets),
                 sent: agents.send(CollectSent(at)).await?,
+                reactions: agents.send(CollectReactions { at, is_final: true }).await?,
                 ..agents.send(CollectDetails).await?
             },
         };
@@ -256,6 +262,9 @@ fn named_agents(report: &mut PartReport) -> Vec<AgentName> {
         visit_rankings(fleet, &mut [], &mut |it| {
             ranked.extend(it.names().into_iter().take(2).enumerate());
         });
+    }
+    for reactions in &report.details.reactions {
+        ranked.extend(reactions.failed.names().into_iter().take(2).enumerate());
     }
     ranked.sort_by_key(|(position, _)| *position);
     let mut agents = Vec::new();

@@ -73,6 +73,10 @@ fn expectations(result: &RunResult, titles: &Titles) -> Vec<String> {
             (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
             (verdict, _) => verdict,
         };
+        if let Some(sentence) = result.details.sentence_of(index) {
+            lines.push(format!("{verdict:<7} {sentence}"));
+            continue;
+        }
         if let Some(title) = titles.of(index, evaluation) {
             lines.push(format!("{verdict:<7} {}", titled(evaluation, title)));
             continue;

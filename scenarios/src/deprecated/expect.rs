@@ -127,7 +127,13 @@ macro_rules! conversions {
                 match released {
                     $(Expected::$Variant { $($field),+ } => Self::$Variant { $($field),+ },)+
                     Expected::Latency { of, endpoint, outcome, percentile, at_most, during } => {
-                        Self::Latency { of, endpoint, outcome: Some(outcome), percentile, at_most, during }
+                        Self::Latency { of, endpoint, outcome: Some(outcome.into()), percentile, at_most, during }
+                    }
+                    Expected::Count { endpoint, outcome, limit, during } => {
+                        Self::Count { endpoint, outcome: outcome.into(), limit, during }
+                    }
+                    Expected::Share { endpoint, outcome, limit, during } => {
+                        Self::Share { endpoint, outcome: outcome.into(), limit, during }
                     }
                     Expected::Throughput { endpoint, limit, during } => {
                         Self::Throughput { endpoint, outcomes: internal::Outcomes::Successes, limit, during }
@@ -144,7 +150,13 @@ macro_rules! conversions {
                 Ok(match successor {
                     $(internal::Expected::$Variant { $($field),+ } => Self::$Variant { $($field),+ },)+
                     internal::Expected::Latency { of, endpoint, outcome, percentile, at_most, during } => {
-                        Self::Latency { of, endpoint, outcome: outcome.unwrap_or(Outcome::Ok), percentile, at_most, during }
+                        Self::Latency { of, endpoint, outcome: outcome.map_or(Ok(Outcome::Ok), single)?, percentile, at_most, during }
+                    }
+                    internal::Expected::Count { endpoint, outcome, limit, during } => {
+                        Self::Count { endpoint, outcome: single(outcome)?, limit, during }
+                    }
+                    internal::Expected::Share { endpoint, outcome, limit, during } => {
+                        Self::Share { endpoint, outcome: single(outcome)?, limit, during }
                     }
                     internal::Expected::Throughput { endpoint, outcomes: internal::Outcomes::Successes, limit, during } => {
                         Self::Throughput { endpoint, limit, during }
@@ -156,9 +168,15 @@ macro_rules! conversions {
     };
 }
 
+/// The released types have no classes or statuses.
+pub(super) fn single(outcomes: internal::Outcomes) -> Result<Outcome, Unrepresentable> {
+    match outcomes {
+        internal::Outcomes::Only(outcome) => Ok(outcome),
+        other => Err(Unrepresentable::new("Outcome", &other)),
+    }
+}
+
 conversions! {
-    Count { endpoint, outcome, limit, during },
-    Share { endpoint, outcome, limit, during },
     Enrolled { limit },
     Convergence { share, within },
     Staleness { percentile, at_most, during },

@@ -78,7 +78,8 @@ impl From<TimelineEntry> for internal::TimelineEntry {
     fn from(released: TimelineEntry) -> Self {
         Self {
             at: released.at,
-            once: released.once,
+            name: None,
+            once: released.once.map(Into::into),
             action: released.action.into(),
         }
     }
@@ -91,7 +92,7 @@ impl TryFrom<internal::TimelineEntry> for TimelineEntry {
     fn try_from(successor: internal::TimelineEntry) -> Result<Self, Unrepresentable> {
         Ok(Self {
             at: successor.at,
-            once: successor.once,
+            once: successor.once.map(TryInto::try_into).transpose()?,
             action: successor.action.try_into()?,
         })
     }

@@ -60,9 +60,9 @@ impl Expected {
                 let outcomes = self.outcome_counts(evidence)?;
                 let total = outcomes.total() - outcomes[Outcome::Aborted];
                 match limit {
-                    Limit::AtMost(max) => (outcomes[*outcome], total, max.get()),
+                    Limit::AtMost(max) => (outcome.count_in(&outcomes), total, max.get()),
                     Limit::AtLeast(min) | Limit::Exactly(min) => (
-                        total.saturating_sub(outcomes[*outcome]),
+                        total.saturating_sub(outcome.count_in(&outcomes)),
                         total,
                         1.0 - min.get(),
                     ),

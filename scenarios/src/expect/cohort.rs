@@ -1,20 +1,67 @@
-//! Expectations that need metrics of their own, because they select agents by version or limit each agent.
+//! Expectations that need metrics of their own, because they select agents by version or requests by status, or limit each agent.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use record::fleet::PopulationMetrics;
 use record::micros::{Micros, Window};
+use record::outcome::Outcome;
 use record::series::Gauge;
 
-use super::Evidence;
-use super::expectation::{Expectation, Expected};
+use super::expectation::{Expectation, Expected, Outcomes};
+use super::{Evidence, Limit};
 use crate::scenario::validated::Scenario;
 
 impl Expectation {
     /// Whether the metrics of the fleet or of its population cannot decide it.
     pub fn needs_cohort(&self) -> bool {
-        self.agent_version.is_some() || matches!(self.expected, Expected::CountPerAgent { .. })
+        self.agent_version.is_some()
+            || matches!(self.expected, Expected::CountPerAgent { .. })
+            || self.relabelling().is_some()
+    }
+
+    /// The selection by which its cohort [relabels](Outcomes::relabel) requests, if it does.
+    pub fn relabelling(&self) -> Option<Outcomes> {
+        let outcomes = self.expected.outcomes()?;
+        // Each agent's requests are counted under one outcome.
+        let is_counted = matches!(self.expected, Expected::CountPerAgent { .. })
+            && outcomes == Outcomes::Successes;
+        (outcomes.needs_status() || is_counted).then_some(outcomes)
+    }
+
+    /// The state in which its cohort keeps an agent that has given up. Otherwise, agents could leave an old version by stopping.
+    pub fn state_of_lost_agents(&self) -> Option<Gauge> {
+        match self.expected {
+            Expected::Agents {
+                state,
+                limit: Limit::AtMost(_),
+                ..
+            } if self.agent_version.is_some() && self.expects_absence() => Some(state),
+            _ => None,
+        }
+    }
+
+    /// Explains a value that counts other requests or agents than a reader might think.
+    pub(super) fn explain_selection(&self, evidence: &Evidence<'_>) -> Option<String> {
+        if self.state_of_lost_agents().is_some() {
+            let window = self.expected.window(evidence.window);
+            let mut idle = evidence.series.shares_during(window, Gauge::Idle);
+            return idle
+                .any(|share| share > 0.0)
+                .then(|| "; an agent that gave up without updating still counts".to_owned());
+        }
+        let Expected::Share {
+            outcome: Outcomes::Only(Outcome::Ok),
+            limit: Limit::AtLeast(_),
+            ..
+        } = self.expected
+        else {
+            return None;
+        };
+        let has_304 = self.expected.outcome_counts(evidence)?[Outcome::NotModified] > 0;
+        has_304.then(|| {
+            "; a 304 is `not_modified`, and `outcome = \"success\"` counts both".to_owned()
+        })
     }
 
     fn shares_cohort_with(&self, other: &Self) -> bool {
@@ -25,6 +72,8 @@ impl Expectation {
             _ => true,
         };
         has_same_data
+            && self.relabelling() == other.relabelling()
+            && self.state_of_lost_agents() == other.state_of_lost_agents()
             && self.agent_version == other.agent_version
             && self.population == other.population
     }

@@ -91,25 +91,32 @@ impl Expected {
                 ..
             } => Some(Measure::Slower {
                 limit: at_most.into(),
-                outcome,
+                outcome: match outcome {
+                    None | Some(Outcomes::Successes) => None,
+                    Some(Outcomes::Only(outcome)) => Some(outcome),
+                    Some(_) => return None,
+                },
             }),
+            Self::Share {
+                outcome: Outcomes::Successes,
+                ..
+            } if is_too_low => Some(Measure::Failures),
             Self::Share { outcome, .. } if is_too_low => outcome
                 .is_success()
-                .then_some(Measure::OtherOutcomes(outcome)),
+                .then(|| Measure::OtherOutcomes(outcome.label())),
             Self::Count { outcome, .. } if is_too_low => {
                 outcome.is_success().then_some(absence(1.0 - value / limit))
             }
             Self::Share { outcome, .. }
             | Self::Count { outcome, .. }
-            | Self::CountPerAgent { outcome, .. } => Some(Measure::Outcome(outcome)),
+            | Self::CountPerAgent { outcome, .. } => Some(requests_with(outcome)),
             Self::Throughput {
                 outcomes: Outcomes::Successes | Outcomes::Only(Outcome::Ok),
                 ..
             } => is_too_low.then_some(absence(1.0 - value / limit)),
-            Self::Throughput {
-                outcomes: Outcomes::Only(outcome),
-                ..
-            } => (!is_too_low).then_some(Measure::Outcome(outcome)),
+            Self::Throughput { outcomes, .. } if outcomes != Outcomes::All => {
+                (!is_too_low).then(|| requests_with(outcomes))
+            }
             Self::Retries { .. } => Some(Measure::Failures),
             Self::Agents { state, .. } => {
                 (state == Gauge::BackingOff && !is_too_low).then_some(Measure::Failures)
@@ -131,8 +138,16 @@ impl Expected {
             | Self::Updated { .. }
             | Self::Results { .. }
             | Self::Peak { .. }
-            | Self::DuplicateIdentities { .. } => None,
+            | Self::DuplicateIdentities { .. }
+            | Self::EachAgent(_) => None,
         }
+    }
+}
+
+fn requests_with(outcomes: Outcomes) -> Measure {
+    match outcomes {
+        Outcomes::Only(outcome) => Measure::Outcome(outcome),
+        _ => Measure::AnyOutcomeOf(outcomes.candidates()),
     }
 }
 

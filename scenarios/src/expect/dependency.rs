@@ -4,6 +4,7 @@ use protocol::endpoint::Endpoint;
 use protocol::pbx::operation::OperationKind;
 use record::series::Gauge;
 
+use super::each_agent::EachAgent;
 use super::expectation::{Expectation, Expected};
 use crate::timeline::entry::{Action, TimelineEntry};
 
@@ -11,7 +12,12 @@ impl Expectation {
     /// Whether the expectation measures the effect of `step`.
     pub(crate) fn depends_on(&self, step: &TimelineEntry) -> bool {
         let expected = &self.expected;
+        if self.each_agent().is_some_and(|it| it.is_triggered_by(step)) {
+            return true;
+        }
         let until = match expected {
+            // A reaction may come after the time range.
+            Expected::EachAgent(_) => None,
             Expected::Recovery { after, within, .. } => Some(*after + *within),
             _ => expected.during().to,
         };
@@ -60,7 +66,7 @@ impl Expectation {
                     state: Gauge::Converged,
                     ..
                 }
-        )
+        ) || self.each_agent().is_some_and(EachAgent::measures_documents)
     }
 }
 
@@ -74,11 +80,13 @@ impl Expected {
                     ..
                 }
         ) || self.endpoint() == Some(Endpoint::Manifest)
+            || matches!(self, Expected::EachAgent(rule) if rule.measures_updates())
     }
 
     fn measures_operation(&self, queued: &OperationKind) -> bool {
         match (self, self.endpoint()) {
             (Expected::Operations { kind, .. }, _) => kind == queued,
+            (Expected::EachAgent(rule), _) => rule.measures_operation(queued),
             (
                 Expected::Results { .. }
                 | Expected::Agents {

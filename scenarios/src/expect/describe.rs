@@ -31,7 +31,7 @@ impl Expected {
     pub(super) fn with_default_outcome(&self) -> Self {
         let mut former = self.clone();
         if let Expected::Latency { outcome, .. } = &mut former {
-            outcome.get_or_insert(Outcome::Ok);
+            outcome.get_or_insert(Outcome::Ok.into());
         }
         former
     }
@@ -112,10 +112,8 @@ impl Expected {
                 let requests = requests(Some(*endpoint));
                 match outcomes {
                     Outcomes::Successes => format!("the rate of successful {requests} is {rate}"),
-                    Outcomes::Only(outcome) => {
-                        format!("the rate of {requests} that end as `{outcome}` is {rate}")
-                    }
                     Outcomes::All => format!("the rate of all {requests} is {rate}"),
+                    outcome => format!("the rate of {requests} that end as `{outcome}` is {rate}"),
                 }
             }
             Expected::Enrolled { limit } => {
@@ -332,6 +330,7 @@ impl Expected {
                     )
                 }
             },
+            Expected::EachAgent(rule) => rule.requirement(),
             Expected::DuplicateIdentities { at_most: 0 } => {
                 "no agent has a duplicate identity".to_owned()
             }

@@ -106,6 +106,7 @@ impl Expectation {
             period.extend(self.expected.omission(evidence).map(|it| format!("; {it}")));
         } else if measured.is_some() {
             period.extend(self.expected.explain_value(evidence));
+            period.extend(self.explain_selection(evidence));
         }
         Evaluation {
             text: self.text(),
@@ -261,7 +262,8 @@ impl Expected {
             | Expected::SyncDeficit { .. }
             | Expected::Updated { .. }
             | Expected::Results { .. }
-            | Expected::Retries { .. } => false,
+            | Expected::Retries { .. }
+            | Expected::EachAgent(_) => false,
         }
     }
 
@@ -273,9 +275,10 @@ impl Expected {
             return true;
         }
         match self {
-            Expected::Enrolled { .. } | Expected::Convergence { .. } | Expected::Results { .. } => {
-                true
-            }
+            Expected::Enrolled { .. }
+            | Expected::Convergence { .. }
+            | Expected::Results { .. }
+            | Expected::EachAgent(_) => true,
             Expected::Recovery { after, within, .. } => now < Micros::from(*after + *within),
             Expected::Count { limit, during, .. } => {
                 let is_over = during.to.is_some_and(|to| Micros::from(to) <= now);

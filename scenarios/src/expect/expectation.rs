@@ -6,9 +6,10 @@ use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::pbx::operation::OperationKind;
 use record::fleet::OperationEnd;
-use record::outcome::Outcome;
 use record::series::Gauge;
 
+use super::each_agent::EachAgent;
+pub(crate) use super::outcomes::Outcomes;
 use super::{Headcount, Limit, PeakLimit, TimeRange};
 use crate::share::Share;
 use crate::version::VersionRange;
@@ -58,7 +59,7 @@ pub enum Expected {
         /// For service and response times, the endpoint. `None` means all.
         endpoint: Option<Endpoint>,
         /// For service and response times, the outcome of the measured requests. `None` also counts slow failures.
-        outcome: Option<Outcome>,
+        outcome: Option<Outcomes>,
         /// The percentile, above 1 and at most 100.
         percentile: f64,
         at_most: Duration,
@@ -68,7 +69,7 @@ pub enum Expected {
     Count {
         /// `None` means all endpoints.
         endpoint: Option<Endpoint>,
-        outcome: Outcome,
+        outcome: Outcomes,
         limit: Limit<u64>,
         during: TimeRange,
     },
@@ -76,14 +77,14 @@ pub enum Expected {
     CountPerAgent {
         /// `None` means all endpoints.
         endpoint: Option<Endpoint>,
-        outcome: Outcome,
+        outcome: Outcomes,
         at_most: u64,
         during: TimeRange,
     },
     /// A limit on the share of an endpoint's requests with an outcome.
     Share {
         endpoint: Endpoint,
-        outcome: Outcome,
+        outcome: Outcomes,
         limit: Limit<Share>,
         during: TimeRange,
     },
@@ -148,24 +149,8 @@ pub enum Expected {
     },
     /// An upper limit on the number of identities beyond one per agent.
     DuplicateIdentities { at_most: u64 },
-}
-
-/// The requests that a rate counts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcomes {
-    Successes,
-    Only(Outcome),
-    All,
-}
-
-impl Outcomes {
-    pub(crate) fn contains(self, outcome: Outcome) -> bool {
-        match self {
-            Self::Successes => outcome.is_success(),
-            Self::Only(only) => outcome == only,
-            Self::All => true,
-        }
-    }
+    /// What each agent does after a trigger.
+    EachAgent(Box<EachAgent>),
 }
 
 /// The kind of latency. The four kinds are recorded separately.
@@ -202,7 +187,22 @@ impl Expected {
             | Expected::Recovery { .. }
             | Expected::Agents { .. }
             | Expected::Peak { .. }
-            | Expected::DuplicateIdentities { .. } => None,
+            | Expected::DuplicateIdentities { .. }
+            | Expected::EachAgent(_) => None,
+        }
+    }
+
+    /// The requests that it selects by how they ended, if it does.
+    pub fn outcomes(&self) -> Option<Outcomes> {
+        match *self {
+            Expected::Latency { outcome, .. } => outcome,
+            Expected::Count { outcome, .. }
+            | Expected::CountPerAgent { outcome, .. }
+            | Expected::Share { outcome, .. }
+            | Expected::Throughput {
+                outcomes: outcome, ..
+            } => Some(outcome),
+            _ => None,
         }
     }
 
@@ -219,6 +219,7 @@ impl Expected {
             | Expected::Agents { during, .. }
             | Expected::Retries { during, .. }
             | Expected::Peak { during, .. } => *during,
+            Expected::EachAgent(rule) => rule.during,
             Expected::Enrolled { .. }
             | Expected::Convergence { .. }
             | Expected::Operations { .. }
@@ -249,7 +250,8 @@ impl Expected {
             | Expected::Operations { .. }
             | Expected::Updated { .. }
             | Expected::Results { .. }
-            | Expected::DuplicateIdentities { .. } => false,
+            | Expected::DuplicateIdentities { .. }
+            | Expected::EachAgent(_) => false,
         }
     }
 }

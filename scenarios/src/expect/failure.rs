@@ -149,10 +149,8 @@ impl Expected {
             ),
             Self::Throughput { outcomes, .. } => match outcomes {
                 Outcomes::Successes => format!("the rate of successful {request}s was {amount}"),
-                Outcomes::Only(outcome) => {
-                    format!("the rate of {request}s that ended as `{outcome}` was {amount}")
-                }
                 Outcomes::All => format!("the rate of all {request}s was {amount}"),
+                outcome => format!("the rate of {request}s that ended as `{outcome}` was {amount}"),
             },
             Self::Enrolled { .. } => {
                 format!("{} {} enrolled", value.with_noun("agent"), value.was())
@@ -190,6 +188,11 @@ impl Expected {
                 PeakLimit::Times(..) => format!("the peak rate was {amount} the mean rate"),
                 PeakLimit::OfFleet(_) => format!("{amount} of the agents sent in one second"),
             },
+            Self::EachAgent(rule) => format!(
+                "{} {}",
+                value.with_noun("agent"),
+                rule.result_phrase(value.is_singular)
+            ),
             Self::DuplicateIdentities { .. } => {
                 format!("the fleet had {}", value.with_noun("duplicate ID"))
             }
@@ -198,11 +201,14 @@ impl Expected {
 }
 
 /// A check-in also succeeds with `not_modified`, so there `ok` is only one kind of success.
-fn ended(endpoint: Option<Endpoint>, outcome: Outcome) -> String {
-    if outcome == Outcome::Ok && endpoint.is_some_and(|it| it != Endpoint::CheckIn) {
-        "succeeded".to_owned()
-    } else {
-        format!("ended as `{outcome}`")
+fn ended(endpoint: Option<Endpoint>, outcome: Outcomes) -> String {
+    match outcome {
+        Outcomes::Only(Outcome::Ok) if endpoint.is_some_and(|it| it != Endpoint::CheckIn) => {
+            "succeeded".to_owned()
+        }
+        Outcomes::Successes => "succeeded".to_owned(),
+        Outcomes::Errors => "failed".to_owned(),
+        _ => format!("ended as `{outcome}`"),
     }
 }
 

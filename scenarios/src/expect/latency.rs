@@ -83,7 +83,7 @@ impl Expected {
         let select = |is_selected: &dyn Fn(Outcome) -> bool| {
             Latencies::new(durations(samples, of, endpoint, is_selected), limit)
         };
-        let narrow = select(&|it| it == outcome.unwrap_or(Outcome::Ok));
+        let narrow = select(&|it| outcome.unwrap_or(Outcome::Ok.into()).contains(it));
         if outcome.is_some() {
             return Some(narrow);
         }

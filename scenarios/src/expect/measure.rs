@@ -22,7 +22,7 @@ use record::series::Gauge;
 use record::statistics::Peak;
 use record::worst::WorstAgents;
 
-use super::expectation::Expected;
+use super::expectation::{Expected, Outcomes};
 use super::significance::BusiestSecond;
 use super::slow_agents::SlowRequests;
 use super::{Evidence, Limit, PeakLimit, Time};
@@ -114,6 +114,8 @@ impl Expected {
                 let is_known = fleet.enrolled > 0 || has_enrolled;
                 is_known.then_some(Quantity::Count(fleet.duplicate_identities))
             }
+            // Its data is not part of the evidence; see `Scenario::evaluate_each_agent`.
+            Expected::EachAgent(_) => None,
         }
     }
 
@@ -152,6 +154,7 @@ impl Expected {
             Expected::DuplicateIdentities { at_most } | Expected::CountPerAgent { at_most, .. } => {
                 Bound::AtMost(Quantity::Count(*at_most))
             }
+            Expected::EachAgent(rule) => rule.bound(total),
         }
     }
 
@@ -263,7 +266,7 @@ impl Expected {
             } => {
                 let mut sum = 0;
                 series.steps(window).find(|step| {
-                    sum += series.ended_during(*step, *endpoint)[*outcome];
+                    sum += outcome.count_in(&series.ended_during(*step, *endpoint));
                     sum > *max
                 })
             }
@@ -272,7 +275,7 @@ impl Expected {
             Expected::Latency {
                 outcome: Some(outcome),
                 ..
-            } if *outcome != Outcome::Ok => None,
+            } if outcome.label() != Outcome::Ok => None,
             Expected::Latency { .. } => series.latencies().steps(window).find(violates),
             Expected::Peak { .. } => {
                 let peak = self.peak_limit(evidence)?;
@@ -285,7 +288,7 @@ impl Expected {
             | Expected::Throughput { .. }
             | Expected::Agents { .. }
             | Expected::Retries { .. } => series.steps(window).find(violates),
-            Expected::Count { .. } => None,
+            Expected::Count { .. } | Expected::EachAgent(_) => None,
         };
         // If the count is too low, the agents that contributed to it are not offenders.
         let too_few = shortfall_of(bound, self.measure(evidence)?);
@@ -345,12 +348,14 @@ impl Expected {
                 // Lateness is caused by the generator.
                 Time::Lateness => return None,
                 Time::Connect => ViolationKind::Connect(at_most.into()),
-                Time::Service => {
-                    ViolationKind::Service(outcome.unwrap_or(Outcome::Ok), at_most.into())
-                }
-                Time::Response => {
-                    ViolationKind::Response(outcome.unwrap_or(Outcome::Ok), at_most.into())
-                }
+                Time::Service => ViolationKind::Service(
+                    outcome.map_or(Outcome::Ok, Outcomes::label),
+                    at_most.into(),
+                ),
+                Time::Response => ViolationKind::Response(
+                    outcome.map_or(Outcome::Ok, Outcomes::label),
+                    at_most.into(),
+                ),
             },
             Expected::Count {
                 outcome,
@@ -362,7 +367,10 @@ impl Expected {
                 limit: Limit::AtMost(_),
                 ..
             }
-            | Expected::CountPerAgent { outcome, .. } => ViolationKind::Ended(outcome),
+            | Expected::CountPerAgent { outcome, .. } => match outcome {
+                Outcomes::Errors => ViolationKind::Unsuccessful,
+                _ => ViolationKind::Ended(outcome.label()),
+            },
             Expected::Share { outcome, .. } if outcome.is_success() => ViolationKind::Unsuccessful,
             Expected::Retries { .. } => ViolationKind::Unsuccessful,
             Expected::Agents { state, limit, .. } => match limit {
@@ -462,10 +470,10 @@ impl Expected {
         match self {
             // A count of zero is meaningful only if some requests ended.
             Expected::Count { outcome, .. } => {
-                (outcomes.total() > 0).then(|| Quantity::Count(outcomes[*outcome]))
+                (outcomes.total() > 0).then(|| Quantity::Count(outcome.count_in(outcomes)))
             }
             Expected::Share { outcome, .. } => (completed > 0)
-                .then(|| Quantity::Share(outcomes[*outcome] as f64 / completed as f64)),
+                .then(|| Quantity::Share(outcome.count_in(outcomes) as f64 / completed as f64)),
             // `zero_if_started` handles the case in which no request ended.
             Expected::Throughput {
                 outcomes: selected, ..
@@ -540,6 +548,11 @@ impl Expected {
                 limit: Limit::AtLeast(_),
                 ..
             } => outcome.is_success(),
+            Expected::Share {
+                outcome: Outcomes::Errors,
+                limit: Limit::AtMost(_),
+                ..
+            } => true,
             other => matches!(other, Expected::Retries { .. }),
         }
     }
@@ -587,7 +600,8 @@ impl Expected {
         self.during().resolve(match self {
             Expected::Count { .. }
             | Expected::CountPerAgent { .. }
-            | Expected::Staleness { .. } => Window {
+            | Expected::Staleness { .. }
+            | Expected::EachAgent(_) => Window {
                 from: Micros::ZERO,
                 ..window
             },
@@ -598,8 +612,11 @@ impl Expected {
     /// The period for which the recorder must store separate samples, if any, given the measurement
     /// `window`.
     pub fn excerpt(&self, window: Window) -> Option<Window> {
-        let uses_series = matches!(self, Expected::Agents { .. } | Expected::Peak { .. });
-        (!self.during().is_unbounded() && !uses_series).then(|| self.window(window))
+        let has_other_data = matches!(
+            self,
+            Expected::Agents { .. } | Expected::Peak { .. } | Expected::EachAgent(_)
+        );
+        (!self.during().is_unbounded() && !has_other_data).then(|| self.window(window))
     }
 
     /// The request samples in the expectation's time range. `None` if the range is empty or was not

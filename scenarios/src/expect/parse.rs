@@ -3,17 +3,15 @@
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
-use record::outcome::Outcome;
 use record::series::FULL_RESOLUTION_MAX;
-use serde_json::{Value, json};
 
 use super::expectation::{Expectation, Expected, Outcomes};
 use super::parse_limit::{Bounded, check_can_fail, check_nonzero_share, exactly_one, parse_limit};
 use super::time_range::report_after_end;
 use super::written::WrittenExpectation;
 use super::{PeakLimit, Time, TimeRange};
-use crate::form::leaf::{Count, Percentile, Positive, Span, duration_text, impl_keyword, labels};
-use crate::form::{FromToml as _, Located, Reader, Slot};
+use crate::form::leaf::{Count, Percentile, Positive, Span, duration_text, impl_keyword};
+use crate::form::{Located, Reader, Slot};
 use crate::population::AgentCounts;
 use crate::raw;
 use crate::share::Share;
@@ -49,6 +47,7 @@ impl Expectation {
             Raw::Agents(spec) => (&spec.allow_empty, &spec.population),
             Raw::Retries(spec) => (&spec.allow_empty, &spec.population),
             Raw::Peak(spec) => (&spec.allow_empty, &spec.population),
+            Raw::EachAgent(spec) => (&spec.allow_empty, &spec.population),
             Raw::DuplicateIdentities(spec) => (&spec.allow_empty, &spec.population),
         };
         let allow_empty = allow_empty.clone().or(false);
@@ -189,7 +188,7 @@ impl Expected {
                 );
                 Expected::Throughput {
                     endpoint: spec.endpoint.value()?,
-                    outcomes: spec.outcome.or(Outcomes::Successes)?,
+                    outcomes: spec.outcome.map(|it| it.0).or(Outcomes::Successes)?,
                     limit: limit?.map(|rate| rate.0),
                     during: during?,
                 }
@@ -310,6 +309,9 @@ impl Expected {
                     during: during?,
                 }
             }
+            Raw::EachAgent(spec) => {
+                Expected::EachAgent(Box::new(spec.validate(location, schedule, reader)?))
+            }
             Raw::DuplicateIdentities(spec) => Expected::DuplicateIdentities {
                 at_most: spec.at_most.value()?.get(),
             },
@@ -405,21 +407,3 @@ impl_keyword!(
         ("response", Time::Response),
     ]
 );
-
-impl_keyword!(
-    Outcomes,
-    "outcome",
-    {
-        let single = labels::<Outcome>()
-            .into_iter()
-            .map(|(word, outcome)| (word, Outcomes::Only(outcome)));
-        std::iter::once(("all", Outcomes::All))
-            .chain(single)
-            .collect()
-    },
-    outcomes_schema
-);
-
-fn outcomes_schema() -> Value {
-    json!({ "anyOf": [{ "const": "all" }, Outcome::schema()] })
-}

@@ -134,7 +134,7 @@ fn latency_of(of: Time, percentile: f64, at_most_ms: u64) -> Expected {
     Expected::Latency {
         of,
         endpoint: Some(Endpoint::Sync),
-        outcome: Some(Outcome::Ok),
+        outcome: Some(Outcome::Ok.into()),
         percentile,
         at_most: Duration::from_millis(at_most_ms),
         during: TimeRange::default(),
@@ -153,13 +153,13 @@ fn rows() -> Vec<(Expected, Expected, &'static str)> {
     let during = TimeRange::default();
     let count = |limit| Expected::Count {
         endpoint: Some(Endpoint::Sync),
-        outcome: REPLAYED,
+        outcome: REPLAYED.into(),
         limit,
         during,
     };
     let share_of = |limit| Expected::Share {
         endpoint: Endpoint::Sync,
-        outcome: Outcome::Ok,
+        outcome: Outcome::Ok.into(),
         limit,
         during,
     };
@@ -323,7 +323,7 @@ fn timeouts_count_as_failures_not_as_latency() {
     assert_eq!(run.evaluate(ok).verdict, Verdict::Pass);
     let failed = Expected::Share {
         endpoint: Endpoint::Sync,
-        outcome: Outcome::TimedOutAnswer,
+        outcome: Outcome::TimedOutAnswer.into(),
         limit: Limit::Exactly(share(0.5)),
         during: TimeRange::default(),
     };
@@ -360,13 +360,13 @@ fn failure_names_time_and_agents() {
     let during = TimeRange::default();
     let none = Expected::Count {
         endpoint: Some(Endpoint::Sync),
-        outcome: REPLAYED,
+        outcome: REPLAYED.into(),
         limit: Limit::AtMost(0),
         during,
     };
     let all = Expected::Share {
         endpoint: Endpoint::Sync,
-        outcome: Outcome::Ok,
+        outcome: Outcome::Ok.into(),
         limit: Limit::AtLeast(Share::ALL),
         during,
     };
@@ -376,7 +376,7 @@ fn failure_names_time_and_agents() {
     };
     let none_in_range = Expected::Count {
         endpoint: None,
-        outcome: REPLAYED,
+        outcome: REPLAYED.into(),
         limit: Limit::AtMost(0),
         during: until_90s,
     };
@@ -438,7 +438,7 @@ fn shares_exclude_aborted_requests() {
     run.request(Endpoint::Sync, Outcome::Aborted, 60, 1);
     let all_ok = Expected::Share {
         endpoint: Endpoint::Sync,
-        outcome: Outcome::Ok,
+        outcome: Outcome::Ok.into(),
         limit: Limit::AtLeast(Share::ALL),
         during: TimeRange::default(),
     };
@@ -452,7 +452,7 @@ fn counts_default_to_whole_run_and_all_endpoints() {
     let run = Run::typical();
     let ok = |endpoint, count| Expected::Count {
         endpoint,
-        outcome: Outcome::Ok,
+        outcome: Outcome::Ok.into(),
         limit: Limit::Exactly(count),
         during: TimeRange::default(),
     };

@@ -3,12 +3,19 @@
 use serde_json::{Value, json};
 use toml::de::DeValue;
 
+use crate::form::synonyms::with_synonyms;
 use crate::form::{FromToml, Node, Reader};
 use crate::raw;
 
 const TITLE: &str = "title";
 const ON_FAILURE: &str = "on_failure";
 const CHARS_MAX: usize = 120;
+const SYNONYMS: &[(&str, &[&str])] = &[(
+    "each_agent",
+    &[
+        "after", "each", "react", "reaction", "respond", "response", "when",
+    ],
+)];
 
 #[derive(Debug, Clone)]
 pub(crate) struct WrittenExpectation {
@@ -31,13 +38,11 @@ impl FromToml for WrittenExpectation {
         };
         let title = take(TITLE);
         let on_failure = take(ON_FAILURE);
-        let kind = raw::Expect::read(
-            &Node {
-                value: &rest,
-                ..node.clone()
-            },
-            reader,
-        )?;
+        let kind = Node {
+            value: &rest,
+            ..node.clone()
+        };
+        let kind = with_synonyms(node, SYNONYMS, reader, |it| raw::Expect::read(&kind, it))?;
         Some(Self {
             kind,
             title: title?,
@@ -59,7 +64,7 @@ impl FromToml for WrittenExpectation {
     }
 }
 
-fn read_line(node: &Node<'_>, reader: &mut Reader) -> Option<String> {
+pub(super) fn read_line(node: &Node<'_>, reader: &mut Reader) -> Option<String> {
     let text = String::read(node, reader)?;
     let is_line = protocol::text::escape_controls(&text) == text;
     if text.trim().is_empty() || text.chars().count() > CHARS_MAX || !is_line {

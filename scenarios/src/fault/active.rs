@@ -199,7 +199,7 @@ impl FaultRules {
                 RuleDuration::UntilCleared => None,
                 RuleDuration::For(duration) => Some(after(duration)),
             },
-            seed: XxHash3_64::oneshot_with_seed(self.seed, rule.name.as_bytes()),
+            seed: rule_seed(self.seed, &rule),
             rule: Arc::new(rule),
             written,
             since_ms: at_ms,
@@ -457,6 +457,31 @@ impl ActiveRule {
             fault: triggered,
         })
     }
+}
+
+impl FaultRule {
+    /// Whether the rule's names and its `share` select the node, in a set of rules with this `seed`.
+    pub fn selects_node(&self, seed: u64, cluster: &str, node: &str) -> bool {
+        let site = self.fault.site();
+        let who = AgentIdentifiers {
+            agent: None,
+            node: (site != FaultSite::Api).then_some(node),
+            cluster: Some(cluster),
+        };
+        let context = FaultContext {
+            site,
+            who,
+            endpoint: self.when.endpoint,
+            step: self.when.step,
+            at_ms: 0,
+        };
+        let share_draw = draw(rule_seed(seed, self), DrawPurpose::Share, who.key(), 0);
+        self.when.matches(&context) && self.when.share.is_none_or(|share| share_draw < share.get())
+    }
+}
+
+fn rule_seed(seed: u64, rule: &FaultRule) -> u64 {
+    XxHash3_64::oneshot_with_seed(seed, rule.name.as_bytes())
 }
 
 impl When {

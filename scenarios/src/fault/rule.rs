@@ -255,7 +255,7 @@ impl Fault {
 
     /// Whether the fault can affect requests to `endpoint`. `None` is a request that matches no
     /// endpoint.
-    pub(super) fn applies_to(&self, endpoint: Option<Endpoint>) -> bool {
+    pub(crate) fn applies_to(&self, endpoint: Option<Endpoint>) -> bool {
         match self {
             Self::Document(_) | Self::Operation(_) => endpoint == Some(Endpoint::Sync),
             Self::Manifest(_) => endpoint == Some(Endpoint::Manifest),

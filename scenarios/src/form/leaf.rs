@@ -516,7 +516,6 @@ impl_keyword!(
     "problem code",
     ProblemCode::ALL.iter().map(|c| (c.as_str(), *c)).collect()
 );
-impl_keyword!(Outcome, <Outcome as Label>::WHAT, labels());
 impl_keyword!(OperationEnd, <OperationEnd as Label>::WHAT, labels());
 impl_keyword!(Gauge, "state", labels());
 impl_keyword!(Protocol, <Protocol as Label>::WHAT, labels());

@@ -103,11 +103,16 @@ impl Scenario {
                 }
             }
         }
-        let mut ranges = self
-            .expect
-            .iter_mut()
-            .filter_map(|expectation| expectation.agent_version.as_mut());
-        ranges.try_for_each(adapt)
+        for expectation in &mut self.expect {
+            expectation.agent_version.iter_mut().try_for_each(adapt)?;
+            if let Expected::EachAgent(rule) = &mut expectation.expected {
+                let mut ranges = rule
+                    .patterns_mut()
+                    .filter_map(|it| it.agent_version.as_mut());
+                ranges.try_for_each(adapt)?;
+            }
+        }
+        Ok(())
     }
 
     /// Slows the whole scenario down until its slowest population has a tempo of 1. Network delays and latency limits stay.
@@ -336,6 +341,7 @@ impl Stretch {
                 }
                 self.range(during);
             }
+            Expected::EachAgent(rule) => rule.times_mut().for_each(|it| self.time(it)),
             Expected::Convergence { within, .. } => self.time(within),
             Expected::Recovery { after, within, .. } => {
                 self.time(after);

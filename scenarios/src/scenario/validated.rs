@@ -840,6 +840,10 @@ fn check_measurable(
             Raw::Share(spec) => spec.endpoint.valid(),
             Raw::Throughput(spec) => spec.endpoint.valid(),
             Raw::Retries(spec) => spec.endpoint.valid(),
+            Raw::EachAgent(spec) => {
+                spec.check_protocols(populations, reader);
+                None
+            }
             Raw::Operations(_) | Raw::Results(_) | Raw::Updated(_) => {
                 populations.check_protocol_used(Protocol::Pbx, at, reader);
                 None

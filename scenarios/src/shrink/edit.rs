@@ -190,20 +190,33 @@ pub(super) fn keeps_goal_reachable(before: &Draft, after: &Draft) -> bool {
     let releases = releases_in_use(after);
     let has_426 =
         |draft| values(draft, "/do/inject/fault/problem/code").contains(&json!("protocol_too_old"));
+    let reaction = |key: &str| after.get(&format!("/expect/0/each_agent/then/{key}"));
     // An expected update needs its release as it is, and a step that leads to it.
     let loses_update = values(before, "/do/release").iter().any(|release| {
         let leads_to_it =
             |draft| releases_in_use(draft).contains(&release["version"]) || has_426(draft);
-        after.get("/expect/0/updated/to") == release.get("agent_version")
+        (after.get("/expect/0/updated/to") == release.get("agent_version")
+            || reaction("agent_version").is_some())
             && (is_lost("/do/release", release) || leads_to_it(before) && !leads_to_it(after))
     });
     let loses_operation = after.get("/expect/0/operations/kind").is_some_and(|kind| {
         is_lost("/do/operation/kind", kind) && !values(after, "/do/operation/kind").contains(kind)
     });
+    // Agents cannot report an operation or a document that they never get.
+    let loses_steps = |pointer: &str| values(after, pointer).len() < values(before, pointer).len();
+    let loses_reaction = reaction("operation").is_some() && loses_steps("/do/operation")
+        || reaction("document").is_some()
+            && ["/do/set_document", "/do/set_site"]
+                .into_iter()
+                .any(loses_steps)
+        || reaction("document").is_some()
+            && before.get("/portal/document").is_some()
+            && after.get("/portal/document").is_none();
     let faults = values(after, "/do/inject/name");
     let has_faults = !faults.is_empty() || after.get("/portal/profile").is_some();
     let is_blocked = loses_update
         || loses_operation
+        || loses_reaction
         || faults.iter().any(|name| is_lost("/do/clear", name))
         || has_faults && is_lost("/do", &json!("clear_faults"))
         || releases.iter().any(|it| is_lost("/do/release/version", it))

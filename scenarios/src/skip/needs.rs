@@ -34,7 +34,10 @@ impl Scenario {
     pub fn expected_updates(&self) -> BTreeSet<&AgentVersion> {
         let is_counted = |version: &&AgentVersion| {
             self.expect.iter().any(|it| {
-                matches!(&it.expected, Expected::Updated { to, .. } if to == *version)
+                (matches!(&it.expected, Expected::Updated { to, .. } if to == *version)
+                    || it
+                        .each_agent()
+                        .is_some_and(|rule| rule.requires_version(version)))
                     && !it.allow_empty
                     && self.processes.are_in(it.population.as_ref())
             })

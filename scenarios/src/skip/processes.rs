@@ -190,7 +190,9 @@ impl Processes {
         if has_processes && self.rejects_manifests && expectation.needs_manifests() {
             return Some(NEEDS_KEY);
         }
-        let during = expected.during();
+        let mut during = expected.during();
+        // A reaction may come after the time range.
+        during.to.take_if(|_| expectation.each_agent().is_some());
         let mut earlier = timeline
             .iter()
             .filter(|step| during.to.is_none_or(|to| step.at < to));
@@ -233,24 +235,27 @@ fn is_client_side(expected: &Expected) -> bool {
     match expected {
         Expected::Latency { of, outcome, .. } => {
             matches!(of, Time::Lateness | Time::Connect)
-                || outcome.is_some_and(|it| !it.is_portal_response())
+                || matches!(outcome, Some(Outcomes::Only(it)) if !it.is_portal_response())
         }
-        Expected::Count { outcome, .. }
-        | Expected::CountPerAgent { outcome, .. }
-        | Expected::Throughput {
-            outcomes: Outcomes::Only(outcome),
-            ..
-        }
-        | Expected::Share { outcome, .. } => {
-            outcome.class() != record::outcome::Class::Answered
-                && !matches!(
-                    outcome,
-                    Outcome::Reset | Outcome::ClosedEarly | Outcome::ConnectRefused
-                )
-        }
+        Expected::EachAgent(rule) => rule
+            .patterns()
+            .filter_map(|it| it.outcome)
+            .any(is_invisible),
         Expected::Agents { state, .. } => matches!(state, Gauge::Connected | Gauge::InFlight),
-        _ => false,
+        _ => expected.outcomes().is_some_and(is_invisible),
     }
+}
+
+/// Whether the portal cannot see that a request ended like this.
+fn is_invisible(outcomes: Outcomes) -> bool {
+    let Outcomes::Only(outcome) = outcomes else {
+        return false;
+    };
+    outcome.class() != record::outcome::Class::Answered
+        && !matches!(
+            outcome,
+            Outcome::Reset | Outcome::ClosedEarly | Outcome::ConnectRefused
+        )
 }
 
 /// Whether connections that never reach the portal change the figure.
@@ -268,5 +273,6 @@ fn counts_failures(expected: &Expected) -> bool {
                 state: Gauge::Healthy | Gauge::BackingOff,
                 ..
             }
-    )
+            | Expected::EachAgent(_)
+    ) || expected.outcomes() == Some(Outcomes::Errors)
 }

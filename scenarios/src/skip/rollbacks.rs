@@ -51,6 +51,7 @@ impl Scenario {
             let may_clear = matches!(step.action, Action::Clear(_) | Action::ResetPortal);
             let added = (publishes || (is_published && may_clear)).then(|| TimelineEntry {
                 at: step.at,
+                name: None,
                 once: step.once,
                 action: Action::Inject(Box::new(injection.clone())),
             });

@@ -18,6 +18,7 @@ use record::result::Protocol;
 use record::series::Gauge;
 use record::{Outcome, RequestCounters};
 
+use crate::expect::outcomes::{CountedOutcomes, Outcomes};
 use crate::fault::rule::Injection;
 use crate::form::leaf::{Count, Name, Span, impl_keyword};
 use crate::form::{Located, Reader, Slot, choice, table};
@@ -33,6 +34,8 @@ pub struct TimelineEntry {
     /// The time since the start of the run. With a condition, the time from which it is checked
     /// every second.
     pub at: Duration,
+    /// The name by which an expectation can refer to it.
+    pub name: Option<String>,
     /// A condition to wait for.
     pub once: Option<Condition>,
     pub action: Action,
@@ -71,8 +74,8 @@ table! {
     pub struct RequestsCondition {
         /// The endpoint. Default all.
         endpoint: Option<Endpoint> as Endpoint, maybe;
-        /// The request outcome. Default ok.
-        outcome: Outcome as Outcome, or(Outcome::Ok);
+        /// The request outcome, a class, or the HTTP status of the portal's own error codes. Default ok.
+        outcome: Outcomes as CountedOutcomes, or(Outcome::Ok.into());
         /// The minimum number of requests.
         count: u64 as Count<1, { i64::MAX }>, required;
     }
@@ -94,10 +97,16 @@ impl Condition {
     pub fn progress(&self, gauges: &ByLabel<Gauge, u64>, counters: &RequestCounters) -> u64 {
         match self {
             Self::Agents(it) => gauges[it.state],
-            Self::Requests(it) => match it.endpoint {
-                Some(endpoint) => counters.endpoint(endpoint).ended[it.outcome],
-                None => counters.total().ended[it.outcome],
-            },
+            Self::Requests(it) => {
+                let ended = match it.endpoint {
+                    Some(endpoint) => counters.endpoint(endpoint).ended.clone(),
+                    None => counters.total().ended,
+                };
+                let selected = ended
+                    .iter()
+                    .filter(|(outcome, _)| it.outcome.matches(*outcome, None));
+                selected.map(|(_, count)| count).sum()
+            }
         }
     }
 
@@ -264,6 +273,7 @@ impl TimelineEntry {
             Some(name) => share.value()?.of_population(populations.position(&name.0)?),
         };
         let once = raw.once.optional()?;
+        let name = raw.name.value().map(String::from);
         let action = match raw.action.value()? {
             raw::Action::ResetPortal => Some(Action::ResetPortal),
             raw::Action::SetDocument(scoped) => Some(Action::SetDocument {
@@ -305,7 +315,12 @@ impl TimelineEntry {
             if is_split && let Action::Operation(operation) = &mut action {
                 operation.share = operation.share.with_part(Part { index, count });
             }
-            TimelineEntry { at, once, action }
+            TimelineEntry {
+                at,
+                name: name.clone(),
+                once,
+                action,
+            }
         };
         Some((0..).zip(times).map(step).collect())
     }

@@ -123,6 +123,25 @@ impl<'a> Schedule<'a> {
         self.steps[index].overrun.as_ref()
     }
 
+    /// The names of all steps and faults.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &'a str> {
+        self.names.keys().copied()
+    }
+
+    /// The action of the step or fault with this name. Reports an unknown name.
+    pub(crate) fn action_named<T>(
+        &self,
+        name: &str,
+        at: &Located<T>,
+        reader: &mut Reader,
+    ) -> Option<&'a raw::Action> {
+        let step = self.names.get(name);
+        if step.is_none() && self.has_all_names {
+            reader.report_unknown(at, "step or fault", name, self.names());
+        }
+        action_of(&self.entries[step?.0].value)
+    }
+
     /// Resolves a time outside the timeline.
     pub(crate) fn start_time(&self, time: Slot<StartTime>, reader: &mut Reader) -> Slot<Span> {
         time.and_then(|at| self.resolve(at, reader).map(Span))

@@ -20,6 +20,7 @@ mod operations;
 mod pbx;
 #[cfg(feature = "portal")]
 mod process;
+mod reactions;
 mod requests;
 mod sent;
 mod states;
@@ -56,6 +57,7 @@ pub use self::agent_recorder::AgentRecorder;
 use self::breakdown::BreakdownRecorder;
 use self::cohorts::Cohort;
 use self::effects::EffectsRecorder;
+use self::reactions::ReactionTrackers;
 use self::updates::Updates;
 use crate::content::Checker;
 use crate::evidence::Store;
@@ -94,6 +96,7 @@ pub struct MetricsCollector {
     sent: SentRecorder,
     in_flight: InFlight,
     cohorts: Vec<Cohort>,
+    reactions: ReactionTrackers,
     composition: Composition,
     effects: EffectsRecorder,
     /// The IDs of the requests in flight, by agent.
@@ -172,6 +175,7 @@ impl MetricsCollector {
             sent: SentRecorder::default(),
             in_flight: InFlight::default(),
             cohorts: Vec::new(),
+            reactions: ReactionTrackers::default(),
             composition: Composition::default(),
             effects: EffectsRecorder::default(),
             traces: BTreeMap::new(),
@@ -191,6 +195,7 @@ impl MetricsCollector {
             convergence_from: scenario.convergence_from(scope),
             cohorts: Cohort::all(scenario, scope),
             effects: EffectsRecorder::new(scenario),
+            reactions: ReactionTrackers::new(scenario),
             ..Self::new(
                 scenario.window(),
                 scenario.excerpts(),
@@ -262,6 +267,7 @@ impl MetricsCollector {
             sent: SentRecorder::default(),
             in_flight: InFlight::default(),
             cohorts: Vec::new(),
+            reactions: ReactionTrackers::default(),
             composition: Composition::default(),
             effects: EffectsRecorder::default(),
             traces: BTreeMap::new(),

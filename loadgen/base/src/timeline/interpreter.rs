@@ -13,10 +13,11 @@ use record::Micros;
 use record::result::Protocol;
 use record::timeline::StepOutcome;
 use scenario::OperationSpec;
-use scenario::internal::{Action, Injection, Scenario};
+use scenario::internal::{Action, Expectation, Injection, Scenario, TimelineEntry};
 
 pub use super::ledger::{AgentView, OperationSummary};
 use super::ledger::{Ledger, QueuedOperation, save_for};
+use super::reach::{FaultRemoval, StepNotice, StepPhase};
 use super::selection::Selection;
 use crate::content::Template;
 use crate::plan::names::resolve_names;
@@ -63,6 +64,8 @@ pub trait FleetControl {
     async fn inject_at_nodes(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost>;
     /// Clears the named fault rule, or all rules, and returns how many there were.
     async fn clear_at_nodes(&mut self, name: Option<&str>) -> Result<usize, WorkerLost>;
+    /// Passes a step to the `each_agent` expectations.
+    async fn announce_step(&mut self, notice: StepNotice) -> Result<(), WorkerLost>;
 }
 
 /// Performs steps for one part of a fleet.
@@ -159,15 +162,27 @@ impl Interpreter {
         !self.ledger.queued.is_empty()
     }
 
-    /// Performs an action.
+    /// Performs an action. `number` is its index in the timeline, if it is a step.
     pub async fn perform(
         &mut self,
         scenario: &Scenario,
         action: &Action,
+        number: Option<usize>,
         backend: &mut (impl PortalControl + FleetControl),
     ) -> Result<StepResult, WorkerLost> {
         let populations = &scenario.populations;
         let mut step = StepResult::default();
+        let agents = match action {
+            Action::Revoke { share } | Action::Crash { share, .. } => {
+                self.selection.next_share(populations, *share)
+            }
+            _ => Vec::new(),
+        };
+        let entry = number.map(|number| &scenario.timeline[number]);
+        if let Some(entry) = entry {
+            self.announce(scenario, entry, StepPhase::Beginning, &agents, backend)
+                .await?;
+        }
         let mut count_once = |result: ControlResult| {
             if self.is_first_part || result.is_err() {
                 step.count(result);
@@ -220,14 +235,13 @@ impl Interpreter {
                 }
             }
             Action::Operation(operation) => step = self.queue(scenario, operation, backend).await?,
-            Action::Revoke { share } => {
-                let agents = self.selection.next_share(populations, *share);
+            Action::Revoke { .. } => {
                 let pbx = populations
                     .iter()
                     .zip(&agents)
                     .filter(|(it, _)| it.protocol == Protocol::Pbx);
                 step.targets = pbx.map(|(_, it)| it.len() as u64).sum();
-                let identities = backend.expect_revocation(agents).await?;
+                let identities = backend.expect_revocation(agents.clone()).await?;
                 step.reached(identities.len() as u64, "enrolled");
                 let failures = backend.revoke(identities.clone()).await?;
                 if failures.is_empty() {
@@ -236,12 +250,13 @@ impl Interpreter {
                 step.failures.extend(failures);
             }
             Action::Crash {
-                share,
-                lasts: duration,
+                lasts: duration, ..
             } => {
-                let agents = self.selection.next_share(populations, *share);
                 step.targets = agents.iter().map(|it| it.len() as u64).sum();
-                step.reached(backend.cut_power(agents, *duration).await?, "started");
+                step.reached(
+                    backend.cut_power(agents.clone(), *duration).await?,
+                    "started",
+                );
             }
             Action::ResetPortal => {
                 self.ledger.expect_loss();
@@ -282,7 +297,40 @@ impl Interpreter {
                 count_once(if at_nodes > 0 { Ok(()) } else { at_portal });
             }
         }
+        if let Some(entry) = entry {
+            self.announce(scenario, entry, StepPhase::End, &agents, backend)
+                .await?;
+        }
         Ok(step)
+    }
+
+    /// Announces a step to the expectations whose trigger it is or ends. `share` has the agents of a crash or a revocation.
+    async fn announce(
+        &self,
+        scenario: &Scenario,
+        step: &TimelineEntry,
+        phase: StepPhase,
+        share: &[Vec<u64>],
+        fleet: &mut impl FleetControl,
+    ) -> Result<(), WorkerLost> {
+        let rules = || scenario.expect.iter().filter_map(Expectation::each_agent);
+        if let (StepPhase::End, Some(removal)) = (phase, FaultRemoval::of(&step.action))
+            && rules().any(|it| it.trigger.name().is_some())
+        {
+            fleet.announce_step(StepNotice::Removed(removal)).await?;
+        }
+        if let Some(name) = step.trigger_name()
+            && rules()
+                .any(|it| it.is_triggered_by(step) && StepPhase::of(it, &step.action) == phase)
+        {
+            let notice = StepNotice::Reached {
+                name: name.to_owned(),
+                phase,
+                agents: self.selection.reached_by(scenario, &step.action, share),
+            };
+            fleet.announce_step(notice).await?;
+        }
+        Ok(())
     }
 
     async fn queue(

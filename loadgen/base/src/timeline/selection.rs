@@ -7,12 +7,31 @@ use protocol::id::ClusterId;
 use protocol::pbx::operation::Consent;
 use protocol::time::Timestamp;
 use record::result::{IndexRange, Protocol};
-use scenario::internal::Scenario;
-use scenario::{OperationSpec, Population, Share};
+use scenario::internal::{Action, Scenario};
+use scenario::{OperationSpec, Population, ServerSelector, Share};
 
+use crate::plan::names::{resolve_names, scenario_names};
 use crate::plan::population::site_of;
 use crate::plan::roster::ClusterServers;
 use crate::targets::control::NewOperation;
+
+/// Whether agent `index` of the last of `populations` is the server for which the operation is queued.
+fn runs_operation(populations: &[Population], index: u64, operation: &OperationSpec) -> bool {
+    let Some((population, earlier)) = populations.split_last() else {
+        return false;
+    };
+    let eligible = earlier.iter().filter(|it| operation.is_for(it));
+    let offset: u64 = eligible.map(Population::clusters).sum();
+    let cluster = population.cluster_of(index);
+    let first = cluster * population.servers_per_cluster;
+    let target = match operation.target {
+        None | Some(ServerSelector::First) => first,
+        Some(ServerSelector::Last) => {
+            (first + population.servers_per_cluster).min(population.count) - 1
+        }
+    };
+    operation.is_for(population) && operation.share.selects(offset + cluster) && index == target
+}
 
 /// The agents and clusters that a portal serves.
 #[derive(Default)]
@@ -69,6 +88,56 @@ impl Selection {
                 .collect(),
         };
         self.ranges.iter().enumerate().map(sites).collect()
+    }
+
+    /// The agents that `is_selected` by the index of their population and their own, by population.
+    fn agents_where(&self, is_selected: impl Fn(usize, u64) -> bool) -> Vec<Vec<u64>> {
+        let agents = |(population, range): (usize, &IndexRange)| {
+            let indices = range.first..range.end();
+            indices
+                .filter(|index| is_selected(population, *index))
+                .collect()
+        };
+        self.ranges.iter().enumerate().map(agents).collect()
+    }
+
+    /// The agents that an action reaches, by population. `share` has those of a crash or a revocation.
+    pub(super) fn reached_by(
+        &self,
+        scenario: &Scenario,
+        action: &Action,
+        share: &[Vec<u64>],
+    ) -> Vec<Vec<u64>> {
+        let populations = &scenario.populations;
+        let with_protocol = |protocol, only: Option<usize>| {
+            self.agents_where(|population, _| {
+                populations[population].protocol == protocol
+                    && only.is_none_or(|it| it == population)
+            })
+        };
+        match action {
+            Action::SetDocument { population, .. } => with_protocol(Protocol::Pbx, *population),
+            Action::SetSite { population, .. } => with_protocol(Protocol::CheckIn, *population),
+            Action::Release(_) => with_protocol(Protocol::Pbx, None),
+            Action::Operation(operation) => self.agents_where(|population, index| {
+                runs_operation(&populations[..=population], index, operation)
+            }),
+            Action::Inject(injection) => {
+                let rule = resolve_names(injection, populations).rule;
+                self.agents_where(|population, index| {
+                    let (cluster, node) = scenario_names(&populations[population], index);
+                    rule.selects_node(scenario.seed, &cluster, &node)
+                })
+            }
+            Action::ResetPortal | Action::RestartPortal { .. } | Action::Clear(_) => {
+                self.agents_where(|_, _| true)
+            }
+            Action::Revoke { .. } => self.agents_where(|population, index| {
+                populations[population].protocol == Protocol::Pbx
+                    && share[population].binary_search(&index).is_ok()
+            }),
+            Action::Crash { .. } => share.to_vec(),
+        }
     }
 
     /// Builds an operation for each selected cluster.

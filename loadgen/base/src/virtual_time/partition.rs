@@ -158,7 +158,7 @@ impl<'a> Partition<'a> {
         partition.interpreter =
             Interpreter::new(Selection::new(ranges, partition.clusters.clone()), number);
         for action in initial_actions(scenario) {
-            partition.perform(&action);
+            partition.perform(&action, None);
         }
         Ok(partition)
     }
@@ -319,7 +319,10 @@ impl<'a> Partition<'a> {
     pub(super) fn step(&mut self, number: usize, action: &Action) {
         let observer = self.simulation.observer();
         observer.trace_step(self.simulation.now(), &self.timeline[number].what);
-        let outcome = StepResult::combine(run_time(self.simulation.now()), &[self.perform(action)]);
+        let outcome = StepResult::combine(
+            run_time(self.simulation.now()),
+            &[self.perform(action, Some(number))],
+        );
         self.notes.extend(
             outcome
                 .why
@@ -329,10 +332,10 @@ impl<'a> Partition<'a> {
         self.timeline[number].became = StepStatus::Done(outcome);
     }
 
-    fn perform(&mut self, action: &Action) -> StepResult {
+    fn perform(&mut self, action: &Action, number: Option<usize>) -> StepResult {
         self.stepped_at = self.simulation.now();
         let mut interpreter = std::mem::take(&mut self.interpreter);
-        let result = immediately(interpreter.perform(self.scenario, action, self));
+        let result = immediately(interpreter.perform(self.scenario, action, number, self));
         self.interpreter = interpreter;
         result
     }
@@ -403,6 +406,9 @@ impl<'a> Partition<'a> {
         for collector in &collectors {
             collector.attach_histories_to(&mut operations);
             details.add(collector.version_details());
+            for reactions in collector.reactions(run_time(end_time), true) {
+                reactions.add_to(&mut details.reactions);
+            }
             details
                 .sent
                 .add(collector.sent_requests(run_time(end_time)));

@@ -45,6 +45,8 @@ examples! {
         "share = { endpoint = 'sync', outcome = 'ok', at_least = 0.99 }",
         "share = { endpoint = 'sync', outcome = 'ok', at_least = 0.99, from = '4m', to = '325s' }",
         "share = { endpoint = 'sync', outcome = 'other_5xx', at_most = 0.01 }",
+        "share = { endpoint = 'sync', outcome = 502, at_most = 0.01 }",
+        "share = { endpoint = 'check-in', outcome = 'success', at_least = 0.99 }",
     ],
     Throughput => [
         "throughput = { endpoint = 'sync', at_least = 1, from = '5m' }",
@@ -74,6 +76,11 @@ examples! {
         "retries = { endpoint = 'sync', at_most = 1.01, from = '4m', to = '325s' }",
     ],
     Peak => ["peak = { at_most_of_fleet = 0.2, from = '8m', population = 'nodes' }"],
+    EachAgent => [
+        "each_agent = { after = '12m', then = { endpoint = 'sync', outcome = 'success' }, within = '1m' }",
+        "each_agent = { after = '8m', then.agent_version = '1.5.0', within = '5m', population = 'nodes' }",
+        "each_agent = { after = '4m', never.outcome = 'error' }",
+    ],
     DuplicateIdentities => ["duplicate_identities.at_most = 0"],
 }
 

@@ -2,7 +2,9 @@
 
 use fleet_base::plan::forecast::syncs_per_second;
 use record::internal::Details;
-use record::{Label as _, Micros, invariant};
+use record::{Label as _, Micros, Verdict, invariant};
+use scenario::internal::Expectation;
+use scenario::internal::each_agent::Stage;
 use serde::{Deserialize, Serialize};
 
 use super::Coordinator;
@@ -49,16 +51,22 @@ impl Coordinator {
         let skips = self.scenario.skips(&self.unavailable);
         let has_documents = totals.fleet.responses.agents_with_document > 0;
         let rate = syncs_per_second(&self.scenario.populations);
+        let is_lost = |index, expectation: &Expectation| {
+            if let Some(evaluation) =
+                self.scenario
+                    .evaluate_each_agent(index, details, Stage::Running)
+            {
+                return evaluation.verdict == Verdict::Fail;
+            }
+            let evidence = self
+                .scenario
+                .evidence_for(index, &evidence, &details.cohorts);
+            expectation.is_lost(&evidence, self.window.until, rate)
+        };
         let has_failed = self.scenario.expect.iter().enumerate().any(|(index, it)| {
             skips.expectation(it, has_documents).is_none()
                 && !it.names().iter().any(|name| self.is_expected_to_fail(name))
-                && it.is_lost(
-                    &self
-                        .scenario
-                        .evidence_for(index, &evidence, &details.cohorts),
-                    self.window.until,
-                    rate,
-                )
+                && is_lost(index, it)
         });
         if has_failed
             || self.certain_overload(totals, at).is_some()
@@ -99,8 +107,12 @@ impl Coordinator {
             return;
         }
         let totals = self.totals(at).await;
+        let Details {
+            cohorts, reactions, ..
+        } = self.details(false).await;
         let details = Details {
-            cohorts: self.details(false).await.cohorts,
+            cohorts,
+            reactions,
             ..Details::default()
         };
         if self.lost_shards > 0 {

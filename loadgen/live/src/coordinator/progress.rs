@@ -14,12 +14,13 @@ use record::snapshot::{Arrivals, GeneratorUsage, LastSync, LastSyncs};
 use record::{Fleet, Micros, RequestMetrics, Snapshot};
 use scenario::Evidence;
 use scenario::internal::Expectation;
+use scenario::internal::each_agent::Stage;
 use tokio::sync::{Semaphore, watch};
 
 use super::Coordinator;
 use crate::shard::{
-    CollectDetails, Hold, InterimTotals, Look, Scrape, ShardSample, ShardTotals, Show,
-    ShowWithVersions,
+    CollectDetails, CollectReactions, Hold, InterimTotals, Look, Scrape, ShardSample, ShardTotals,
+    Show, ShowWithVersions,
 };
 use crate::user_requests::DashboardRequest;
 
@@ -286,6 +287,21 @@ impl Coordinator {
             let parts = self.broadcast(async |shard| shard.agents.send(CollectDetails).await);
             parts.await.into_iter().for_each(|part| details.add(part));
         }
+        if self
+            .scenario
+            .expect
+            .iter()
+            .any(|it| it.each_agent().is_some())
+        {
+            let command = CollectReactions {
+                at: self.now(),
+                is_final: false,
+            };
+            let parts = self.broadcast(async |shard| shard.agents.send(command).await);
+            for reactions in parts.await.into_iter().flatten() {
+                reactions.add_to(&mut details.reactions);
+            }
+        }
         details
     }
 
@@ -336,11 +352,15 @@ impl Coordinator {
         let scenario = Arc::clone(&self.scenario);
         let skips = scenario.skips(&self.unavailable);
         let evaluate = |(index, expected): (usize, &Expectation)| {
-            let mut evaluation = expected.evaluate_so_far(&scenario.evidence_for(
-                index,
-                &evidence,
-                &details.cohorts,
-            ));
+            let mut evaluation = scenario
+                .evaluate_each_agent(index, &details, Stage::Running)
+                .unwrap_or_else(|| {
+                    expected.evaluate_so_far(&scenario.evidence_for(
+                        index,
+                        &evidence,
+                        &details.cohorts,
+                    ))
+                });
             if let Some(skip) = skips.expectation(expected, true) {
                 skip.apply(&mut evaluation);
             }

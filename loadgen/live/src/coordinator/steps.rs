@@ -114,7 +114,11 @@ impl Coordinator {
                 steps.running = Some(RunningStep {
                     number,
                     started_at: self.now(),
-                    future: maybe_done(self.step_future(action, steps.cancellation.clone())),
+                    future: maybe_done(self.step_future(
+                        number,
+                        action,
+                        steps.cancellation.clone(),
+                    )),
                 });
             }
             steps.waiting.pop_front();
@@ -124,6 +128,7 @@ impl Coordinator {
     /// Performs an action in every shard. A shard that is lost meanwhile is removed when the coordinator next uses it.
     fn step_future<'a>(
         &self,
+        number: usize,
         action: &'a Action,
         cancellation: Cancellation,
     ) -> LocalBoxFuture<'a, FinishedStep> {
@@ -134,7 +139,8 @@ impl Coordinator {
         let shards: Vec<_> = shards.collect();
         Box::pin(async move {
             let perform = async |shard: &ShardHandle| {
-                let result = AssertUnwindSafe(shard.perform(&scenario, action, clock));
+                let result =
+                    AssertUnwindSafe(shard.perform(&scenario, action, Some(number), clock));
                 let result = result.catch_unwind().await;
                 result
                     .unwrap_or_else(|_| Err(WorkerLost::in_shard(shard.number, "a step panicked")))

@@ -10,7 +10,7 @@ use fleet_base::worker::Command;
 use protocol::id::OperationId;
 use protocol::pbx::operation::OperationKind;
 use record::fleet::OperationEnd;
-use record::internal::{Details, SentRequests};
+use record::internal::{Details, Reactions, SentRequests};
 use record::result::Generator;
 use record::{Fleet, Micros};
 use serde::{Deserialize, Serialize};
@@ -157,6 +157,29 @@ impl Command<Shard> for CollectDetails {
             }
         }
         details
+    }
+}
+
+/// Returns the reactions to the triggers of the `each_agent` expectations.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct CollectReactions {
+    /// The time since the start of the run.
+    pub(crate) at: Micros,
+    /// Whether all agents have stopped.
+    pub(crate) is_final: bool,
+}
+
+impl Command<Shard> for CollectReactions {
+    type Response = Vec<Reactions>;
+
+    async fn run(self, shard: &mut Shard) -> Vec<Reactions> {
+        let mut all = Vec::new();
+        for collector in &shard.collectors {
+            for reactions in lock(collector).reactions(self.at, self.is_final) {
+                reactions.add_to(&mut all);
+            }
+        }
+        all
     }
 }
 

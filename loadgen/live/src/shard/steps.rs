@@ -5,6 +5,7 @@ use std::time::Duration;
 use agent_core::port::Clock as _;
 use fleet_base::metrics::collector::lock;
 use fleet_base::plan::roster::by_agent;
+use fleet_base::timeline::reach::StepNotice;
 use fleet_base::worker::Command;
 use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation};
@@ -73,6 +74,38 @@ impl Command<Shard> for SkipDocument {
     async fn run(self, shard: &mut Shard) {
         for slot in shard.slots_of(&self.0) {
             lock(&shard.collectors[slot.collector]).document_skipped(slot.index);
+        }
+    }
+}
+
+/// Passes a step to the `each_agent` expectations.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AnnounceStep {
+    pub(crate) notice: StepNotice,
+    /// The time since the start of the run.
+    pub(crate) at: Micros,
+}
+
+impl Command<Shard> for AnnounceStep {
+    type Response = ();
+
+    async fn run(self, shard: &mut Shard) {
+        match self.notice {
+            StepNotice::Reached {
+                name,
+                phase,
+                agents,
+            } => {
+                for slot in shard.slots_of(&agents) {
+                    lock(&shard.collectors[slot.collector])
+                        .step_reached(slot.index, &name, phase, self.at);
+                }
+            }
+            StepNotice::Removed(removal) => {
+                for collector in &shard.collectors {
+                    lock(collector).faults_removed(&removal, self.at);
+                }
+            }
         }
     }
 }

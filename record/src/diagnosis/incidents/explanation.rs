@@ -39,6 +39,8 @@ pub enum Measure {
     Failures,
     /// Requests with this outcome.
     Outcome(Outcome),
+    /// Requests with one of these outcomes.
+    AnyOutcomeOf(Vec<Outcome>),
     /// Requests with any other outcome.
     OtherOutcomes(Outcome),
     /// Requests that took longer than `limit`. `None` selects all outcomes.
@@ -57,6 +59,7 @@ impl Measure {
         match *self {
             Self::Failures => !outcome.is_success() && outcome != Outcome::Aborted,
             Self::Outcome(only) => outcome == only,
+            Self::AnyOutcomeOf(ref outcomes) => outcomes.contains(&outcome),
             Self::OtherOutcomes(expected) => outcome != expected && outcome != Outcome::Aborted,
             Self::Slower { outcome: only, .. } => only.is_none_or(|it| it == outcome),
             Self::FailedCheck(_) | Self::Absence { .. } => false,

@@ -170,7 +170,7 @@ impl Watch<internal::checkin::Agent> for AgentRecorder {
     }
 
     fn action(&mut self, now: Now, action: &Action<internal::checkin::Agent>) {
-        if let Action::Store(..) | Action::Note(_) = action {
+        if let Action::Call(..) | Action::Store(..) | Action::Note(_) = action {
             let at = run_time(now.monotonic);
             self.collector().check_in_action(self.index, action, at);
         }

@@ -43,6 +43,10 @@ impl MetricsCollector {
         at: Micros,
     ) {
         match action {
+            Action::Call(_, call) => {
+                let tag = call.request.tag.as_ref().map(EntityTag::as_str);
+                self.watch_check_in(index, tag, call.request.report.services.values());
+            }
             Action::Store(_, durable) => self.snapshot_applied(index, durable.applied.as_ref()),
             Action::Note(LogEvent::CheckIn(event)) => self.handle_check_in_event(index, event, at),
             _ => {}

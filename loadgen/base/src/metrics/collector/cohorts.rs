@@ -1,4 +1,4 @@
-//! Separate metrics for the expectations that select agents by version, or limit each agent.
+//! Separate metrics for the expectations that select agents by version or requests by status, or limit each agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,11 @@ use record::micros::Window;
 use record::offenders::{Offenders, ViolationRule};
 use record::series::Gauge;
 use record::{Label as _, Micros, Recorder, Sample};
-use scenario::internal::{Expectation, Expected, Scenario, VersionRange};
+use scenario::internal::{Expectation, Expected, Outcomes, Scenario, VersionRange};
 
 use super::MetricsCollector;
 use super::agent::AgentViolations;
+use super::requests::awaits_status;
 
 /// The agents whose latest report has a version in a range, for all expectations that select it.
 #[derive(Debug, Clone)]
@@ -25,6 +26,12 @@ pub(super) struct Cohort {
     recorder: Recorder,
     /// Whether the expectations are about states, and not about requests.
     counts_states: bool,
+    /// See [`Expectation::state_of_lost_agents`].
+    state_of_lost_agents: Option<Gauge>,
+    /// See [`Expectation::relabelling`].
+    relabelling: Option<Outcomes>,
+    /// By agent, the failed request that cannot be relabelled until its status is known.
+    awaiting_status: BTreeMap<usize, Sample>,
     criteria: Vec<ViolationRule>,
     /// How often each agent may meet the only criterion, if that is what the expectation limits.
     allowance: Option<u64>,
@@ -68,6 +75,9 @@ impl Cohort {
             members: Vec::new(),
             recorder: Recorder::new(window).with_windows(excerpts),
             counts_states: matches!(first.expected, Expected::Agents { .. }),
+            state_of_lost_agents: first.state_of_lost_agents(),
+            relabelling: first.relabelling(),
+            awaiting_status: BTreeMap::new(),
             criteria,
             allowance: match first.expected {
                 Expected::CountPerAgent { at_most, .. } => Some(at_most),
@@ -80,6 +90,23 @@ impl Cohort {
 
     fn has(&self, index: usize) -> bool {
         self.range.is_none() || self.members.get(index) == Some(&true)
+    }
+
+    fn record(
+        &mut self,
+        index: usize,
+        mut request: Sample,
+        status: Option<u16>,
+        window: Window,
+        record_end: impl Fn(&mut Recorder, &Sample),
+    ) {
+        if let Some(selection) = self.relabelling {
+            request.outcome = selection.relabel(request.outcome, status);
+        }
+        self.recorder.planned(request.endpoint, request.intended);
+        self.recorder.started(request.endpoint, request.started);
+        record_end(&mut self.recorder, &request);
+        self.check_request(index, &request, window);
     }
 
     fn check_request(&mut self, index: usize, request: &Sample, window: Window) {
@@ -123,17 +150,39 @@ impl MetricsCollector {
         &mut self,
         index: usize,
         request: &Sample,
-        record_end: impl Fn(&mut Recorder),
+        record_end: impl Fn(&mut Recorder, &Sample),
     ) {
         for cohort in self
             .cohorts
             .iter_mut()
             .filter(|cohort| cohort.has(index) && !cohort.counts_states)
         {
-            cohort.recorder.planned(request.endpoint, request.intended);
-            cohort.recorder.started(request.endpoint, request.started);
-            record_end(&mut cohort.recorder);
-            cohort.check_request(index, request, self.window);
+            if cohort.relabelling.is_some() && awaits_status(request.outcome) {
+                cohort.awaiting_status.insert(index, *request);
+            } else {
+                cohort.record(index, *request, None, self.window, &record_end);
+            }
+        }
+    }
+
+    /// Records the agent's latest request in the cohorts that have waited for its status.
+    pub(super) fn record_status_in_cohorts(
+        &mut self,
+        index: usize,
+        status: Option<u16>,
+        is_injected: bool,
+    ) {
+        let record_end = |recorder: &mut Recorder, request: &Sample| {
+            if is_injected {
+                recorder.ended_injected(request);
+            } else {
+                recorder.ended(request);
+            }
+        };
+        for cohort in &mut self.cohorts {
+            if let Some(request) = cohort.awaiting_status.remove(&index) {
+                cohort.record(index, request, status, self.window, record_end);
+            }
         }
     }
 
@@ -153,9 +202,11 @@ impl MetricsCollector {
             let mut counts = record::label::ByLabel::<Gauge, u64>::default();
             for (index, agent) in self.agents.iter().enumerate() {
                 let is_member = cohort.has(index);
+                let has_given_up = agent.set_up && agent.is_lost();
+                let kept_state = cohort.state_of_lost_agents.filter(|_| has_given_up);
                 let matches = |gauge| {
                     if is_member {
-                        agent.matches_gauge(gauge)
+                        agent.matches_gauge(gauge) || kept_state == Some(gauge)
                     } else {
                         gauge == Gauge::Waiting
                     }

@@ -103,6 +103,7 @@ impl MetricsCollector {
             }
             _ => {}
         }
+        self.watch_request(index, request);
         let agent = &mut self.agents[index];
         if agent
             .must_wait_until

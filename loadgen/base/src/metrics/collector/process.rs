@@ -99,6 +99,11 @@ impl MetricsCollector {
             );
             self.process_sent_events(index, request, started);
         }
+        if endpoint == Endpoint::CheckIn
+            && let Ok(report) = exchange.check_in()
+        {
+            self.watch_check_in(index, exchange.sent_tag(), report.services.values());
+        }
         if let Some(response) = &exchange.messages.response {
             self.traffic
                 .record(endpoint, exchange.messages.body.len(), response.body.len());

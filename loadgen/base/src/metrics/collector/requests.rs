@@ -56,7 +56,7 @@ impl MetricsCollector {
                 .drops
                 .as_ref()
                 .is_some_and(|drops| drops.contains(call, &agent.name()));
-        let record = |recorder: &mut Recorder| {
+        let record = |recorder: &mut Recorder, call: &Sample| {
             if is_injected {
                 recorder.ended_injected(call);
             } else if is_dropped {
@@ -65,7 +65,7 @@ impl MetricsCollector {
                 recorder.ended(call);
             }
         };
-        record(&mut self.recorder);
+        record(&mut self.recorder, call);
         agent.unlisted_error = !outcome.is_success() && outcome != Outcome::Aborted;
         agent.rejection_expected |=
             (is_injected || !self.is_external) && self.intent.stops(outcome);
@@ -103,6 +103,9 @@ impl MetricsCollector {
         // A failure is added together with the details of its response.
         if !self.agents[index].unlisted_error {
             self.remember_request(index);
+        }
+        if !awaits_status(outcome) {
+            self.watch_ending(index, None);
         }
         self.set_in_flight(index, false);
     }
@@ -222,6 +225,10 @@ impl MetricsCollector {
             return;
         };
         let injected = agent.interference.caused(outcome);
+        if awaits_status(outcome) {
+            self.record_status_in_cohorts(index, status, injected);
+            self.watch_ending(index, status);
+        }
         let code = code.map(|text| self.redact_start(index, text, CODE_BYTES_MAX));
         let agent = &self.agents[index];
         super::sent::record_failure(&mut self.sent, index, agent, status, code.as_deref());
@@ -254,6 +261,11 @@ impl MetricsCollector {
         own.extend(token);
         redact_start(text, bytes_max, &own)
     }
+}
+
+/// Whether a request with this outcome has an error status, which the collector learns only after the request's end.
+pub(super) fn awaits_status(outcome: Outcome) -> bool {
+    outcome.class() == Class::Answered && !outcome.is_success()
 }
 
 /// Agents cut an error's code after 80 characters and its detail after 1,000, possibly inside a secret. These limits stay well below.

@@ -109,6 +109,7 @@ impl MetricsCollector {
     pub fn set_population(&mut self, index: usize, name: &str) {
         self.sent.set_population(index, name);
         self.effects.set_population(index, name);
+        self.reactions.register(index, name);
     }
 
     #[doc(hidden)]

@@ -25,6 +25,7 @@ use crate::targets::embedded::{
     injection_counters,
 };
 use crate::timeline::interpreter::FleetControl;
+use crate::timeline::reach::StepNotice;
 use crate::worker::WorkerLost;
 
 /// Runs an interpreter call on this backend.
@@ -171,6 +172,28 @@ impl FleetControl for Partition<'_> {
 
     async fn clear_at_nodes(&mut self, name: Option<&str>) -> Result<usize, WorkerLost> {
         Ok(self.simulation.settings().node_faults.clear(name))
+    }
+
+    async fn announce_step(&mut self, notice: StepNotice) -> Result<(), WorkerLost> {
+        let (at, _) = self.now();
+        match notice {
+            StepNotice::Reached {
+                name,
+                phase,
+                agents,
+            } => {
+                for number in self.agent_numbers(&agents) {
+                    let (collector, index) = self.simulation.observer_mut().collector(number);
+                    collector.step_reached(index, &name, phase, at);
+                }
+            }
+            StepNotice::Removed(removal) => {
+                for collector in self.collectors_mut() {
+                    collector.faults_removed(&removal, at);
+                }
+            }
+        }
+        Ok(())
     }
 }
 

@@ -1,0 +1,75 @@
+//! How the agents reacted to the trigger of an `each_agent` expectation.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::micros::Micros;
+use crate::worst::WorstAgents;
+
+/// The agents that met the trigger of one `each_agent` expectation. Each has complied, is undecided or has failed.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Reactions {
+    /// The index of the expectation.
+    pub expectation: usize,
+    /// The number of agents that complied after every trigger.
+    pub complied: u64,
+    /// The number of agents whose deadline had not passed yet.
+    pub undecided: u64,
+    /// The latest of those deadlines.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub last_deadline: Option<Micros>,
+    /// The agents that failed. The `since` of each is the time of its trigger.
+    #[schemars(schema_with = "ranking_schema")]
+    pub failed: WorstAgents,
+    /// The time of the first failure.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub first_failure: Option<Micros>,
+    /// How many of the failed agents reacted, but too late.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub late: u64,
+    /// How many of the failed agents had not reacted, and had given up or were down.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub stopped: u64,
+    /// The longest time from a trigger to its reaction.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub slowest: Option<Micros>,
+    /// The result as one sentence, once the run has been evaluated.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub sentence: Option<String>,
+}
+
+/// Refers to the result's own definition, because the schema of the details has none.
+fn ranking_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({ "$ref": "#/$defs/Worst" })
+}
+
+impl Reactions {
+    /// The number of agents that met the trigger.
+    pub fn triggered(&self) -> u64 {
+        self.complied + self.undecided + self.failed.agents()
+    }
+
+    pub fn record_failure_time(&mut self, at: Micros) {
+        self.first_failure = Some(self.first_failure.map_or(at, |first| first.min(at)));
+    }
+
+    /// Adds these agents to those of the same expectation in `all`, which is sorted by expectation.
+    pub fn add_to(self, all: &mut Vec<Self>) {
+        let sum = match all.binary_search_by_key(&self.expectation, |it| it.expectation) {
+            Ok(position) => &mut all[position],
+            Err(position) => return all.insert(position, self),
+        };
+        sum.complied += self.complied;
+        sum.undecided += self.undecided;
+        sum.last_deadline = sum.last_deadline.max(self.last_deadline);
+        sum.failed.add(&self.failed);
+        if let Some(at) = self.first_failure {
+            sum.record_failure_time(at);
+        }
+        sum.late += self.late;
+        sum.stopped += self.stopped;
+        sum.slowest = sum.slowest.max(self.slowest);
+        sum.sentence = None;
+    }
+}

@@ -1,0 +1,120 @@
+//! The `each_agent` expectation: after a trigger, each agent does something within a time, or does not do it for a time.
+//!
+//! - `pattern`: the requests that are a trigger or a reaction.
+//! - `parse`: the form in a scenario file.
+//! - `monitor`: one agent's progress, in constant memory. The metrics collector feeds it.
+//! - `faults`: the agents and the requests that a fault reaches.
+//! - `describe`: the wording.
+//! - `evaluate`: the verdict on the sum of all agents.
+//! - `needs`: what the scenario must provide.
+
+mod describe;
+mod evaluate;
+mod faults;
+mod monitor;
+mod needs;
+pub(crate) mod parse;
+mod pattern;
+
+use std::time::Duration;
+
+pub use self::evaluate::Stage;
+pub use self::monitor::{AgentMonitor, Observation};
+pub use self::pattern::{EndedRequest, RequestContent, RequestPattern};
+use super::TimeRange;
+use crate::share::Share;
+
+/// An expectation about each agent that meets a trigger.
+#[derive(Debug, Clone, PartialEq)]
+pub struct EachAgent {
+    pub trigger: Trigger,
+    /// Only this occurrence of the trigger counts for each agent, starting at 1. `None` means all of them.
+    pub nth: Option<u64>,
+    pub reaction: RequestPattern,
+    /// The number of matching requests that make up the reaction.
+    pub count: u64,
+    pub timing: Timing,
+    /// The share of the triggered agents that must comply.
+    pub share: Share,
+    /// The period in which triggers count. A reaction may come later.
+    pub during: TimeRange,
+}
+
+/// The event from which an agent's time runs.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Trigger {
+    /// One of the agent's requests.
+    Request(RequestPattern),
+    /// The timeline step with this name, for the agents that it selects.
+    Step(String),
+    /// A request that the fault with this name affects.
+    FaultyRequest(String),
+    /// The start of the fault with this name, for the agents that it selects.
+    FaultStart(String),
+    /// This time since the start of the run.
+    Time(Duration),
+}
+
+/// Whether the reaction is required or forbidden, and for how long after the trigger.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Timing {
+    Within(Duration),
+    NotFor(Duration),
+    /// Forbidden for the rest of the run.
+    Never,
+}
+
+impl Trigger {
+    /// The name of its step or fault.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Step(name) | Self::FaultyRequest(name) | Self::FaultStart(name) => Some(name),
+            Self::Request(_) | Self::Time(_) => None,
+        }
+    }
+
+    pub fn pattern(&self) -> Option<&RequestPattern> {
+        match self {
+            Self::Request(pattern) => Some(pattern),
+            Self::Step(_) | Self::FaultyRequest(_) | Self::FaultStart(_) | Self::Time(_) => None,
+        }
+    }
+}
+
+impl EachAgent {
+    /// The reaction, and the trigger if it is a request.
+    pub fn patterns(&self) -> impl Iterator<Item = &RequestPattern> {
+        self.trigger.pattern().into_iter().chain([&self.reaction])
+    }
+
+    pub(crate) fn patterns_mut(&mut self) -> impl Iterator<Item = &mut RequestPattern> {
+        let trigger = match &mut self.trigger {
+            Trigger::Request(pattern) => Some(pattern),
+            _ => None,
+        };
+        trigger.into_iter().chain([&mut self.reaction])
+    }
+
+    /// All of its times and durations, so that they can be scaled.
+    pub(crate) fn times_mut(&mut self) -> impl Iterator<Item = &mut Duration> {
+        let trigger = match &mut self.trigger {
+            Trigger::Time(time) => Some(time),
+            _ => None,
+        };
+        let limit = match &mut self.timing {
+            Timing::Within(limit) | Timing::NotFor(limit) => Some(limit),
+            Timing::Never => None,
+        };
+        let times = [
+            trigger,
+            limit,
+            self.during.from.as_mut(),
+            self.during.to.as_mut(),
+        ];
+        times.into_iter().flatten()
+    }
+
+    fn requires_reaction(&self) -> bool {
+        matches!(self.timing, Timing::Within(_))
+    }
+}
