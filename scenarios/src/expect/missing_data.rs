@@ -99,6 +99,7 @@ impl Expectation {
             Expected::Enrolled { .. } | Expected::Agents { .. } => {
                 "no agent was observed; widen the time range, or run longer"
             }
+            Expected::EachAgent(rule) => return rule.untriggered_text(),
             Expected::DuplicateIdentities { .. } => {
                 "no agent enrolled; start the agents earlier, or fix their enrollment"
             }

@@ -149,7 +149,7 @@ impl EachAgent {
         }
     }
 
-    fn untriggered_text(&self) -> String {
+    pub(crate) fn untriggered_text(&self) -> String {
         let remedy = match self.trigger {
             Trigger::Request(_) => "add a step or a fault that causes it",
             Trigger::FaultyRequest(_) => "check the fault's time and its `when`",
