@@ -19,6 +19,31 @@ const FROZEN: &[Shipped] = &[
         name: "flapping-etag",
         text: include_str!("shipped/flapping-etag.toml"),
     },
+    // From 0.5.0.
+    Shipped {
+        name: "clock-skew",
+        text: include_str!("shipped/clock-skew.toml"),
+    },
+    // From 0.5.0.
+    Shipped {
+        name: "wave-429",
+        text: include_str!("shipped/wave-429.toml"),
+    },
+    // From 0.5.0.
+    Shipped {
+        name: "revocation-wave",
+        text: include_str!("shipped/revocation-wave.toml"),
+    },
+    // From 0.5.0.
+    Shipped {
+        name: "refused-tokens",
+        text: include_str!("shipped/refused-tokens.toml"),
+    },
+    // From 0.5.0.
+    Shipped {
+        name: "muddled-portal",
+        text: include_str!("shipped/muddled-portal.toml"),
+    },
 ];
 
 /// All shipped scenarios.

@@ -1,6 +1,7 @@
 //! Tests of scenario files, from parsing to the verdict.
 
 mod capacity;
+mod each_agent;
 mod evaluation;
 mod invariants_page;
 mod parsing;

@@ -39,12 +39,12 @@ const SYNCS: Check = Expectation("of sync requests end");
 const PEAK: Check = Expectation("the peak rate");
 const RECOVERY: Check = Expectation("agents recover within");
 const RETRIES: Check = Expectation("times as many sync requests as successes");
-const REVOKED: Check = Expectation("sync requests end as `revoked`");
+const SILENT_AFTER_401: Check = Expectation("no agent sends a sync after a 401");
+const REJECTED: Check = Expectation("each agent gets a 401");
 const DEFICIT: Check = Expectation("of the expected syncs are missing");
 const UPDATED: Check = Expectation("have updated themselves to");
 const BURST: Check = Expectation("of the agents send in any second");
-const IDLE: Check = Expectation("`idle` at a");
-const STILL_ENROLLED: Check = Expectation("`enrolled` at a");
+const RETRY_AFTER_PROXY_401: Check = Expectation("does not take a proxy's 401");
 const CONVERGED: Check = Expectation("`converged` at a");
 const UPDATING: Check = Expectation("`updating` at a");
 const FRESH: Check = Expectation("without a successful sync");
@@ -53,9 +53,15 @@ const GAPS: Check = Expectation("gaps between successful syncs");
 const REPLAYED: Check = Expectation("ends as `replayed`");
 const SKEWED: Check = Expectation("requests end as `clock_skew`");
 const MANIFESTS: Check = Expectation("manifest requests end");
-const NO_EARLY_SYNCS: Check = Expectation("no sync requests end as `ok`");
+const NO_EARLY_SYNCS: Check = Expectation("waits until the time in Retry-After");
+const WAIT_AFTER_429: Check = Expectation("of a 429");
 const BACKOFF_AFTER_426: Check = Expectation("backs off while it cannot update");
 const ENROLL_REQUESTS: Check = Expectation("enroll requests end");
+const ONE_WRONG_IMAGE: Check = Expectation("after a 409 `image_mismatch`");
+const FEW_WRONG_TOKENS: Check = Expectation("401 `invalid_token`");
+const CLOCK_CORRECTED: Check = Expectation("of a 409 `clock_skew`");
+const APPLIED: Check = Expectation("the newest document as applied");
+const UPDATE_AFTER_426: Check = Expectation("each agent runs 1.5.0");
 const ONE_IDENTITY: Check = Expectation("no agent has a duplicate identity");
 
 pub(crate) const MUTANTS: &[Mutant] = &[
@@ -63,7 +69,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "ignores-retry-after",
         scenario: "wave-429",
         detected_by: NO_EARLY_SYNCS,
-        also_allowed: &[],
+        also_allowed: &[WAIT_AFTER_429],
         allowed_elsewhere: &[],
     },
     Mutant {
@@ -98,13 +104,13 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "goes-on-when-revoked",
         scenario: "revocation-wave",
         detected_by: Invariant(5),
-        also_allowed: &[STILL_ENROLLED, REVOKED, SYNCS, DEFICIT],
+        also_allowed: &[SILENT_AFTER_401, SYNCS, DEFICIT],
         allowed_elsewhere: &[],
     },
     Mutant {
         name: "believes-a-proxy",
         scenario: "muddled-portal",
-        detected_by: IDLE,
+        detected_by: RETRY_AFTER_PROXY_401,
         also_allowed: &[
             ENROLLED,
             OPERATIONS,
@@ -120,13 +126,13 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "insists-on-a-refused-token",
         scenario: "refused-tokens",
         detected_by: Invariant(5),
-        also_allowed: &[],
+        also_allowed: &[FEW_WRONG_TOKENS],
         allowed_elsewhere: &[],
     },
     Mutant {
         name: "insists-on-a-wrong-image",
         scenario: "refused-tokens",
-        detected_by: ENROLL_REQUESTS,
+        detected_by: ONE_WRONG_IMAGE,
         also_allowed: &[],
         allowed_elsewhere: &[],
     },
@@ -148,14 +154,14 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "keeps-its-wrong-clock",
         scenario: "clock-skew",
         detected_by: SYNCS,
-        also_allowed: &[DEFICIT],
+        also_allowed: &[CLOCK_CORRECTED, DEFICIT],
         allowed_elsewhere: &[OPERATIONS],
     },
     Mutant {
         name: "corrects-a-corrected-clock",
         scenario: "clock-skew",
         detected_by: SYNCS,
-        also_allowed: &[DEFICIT],
+        also_allowed: &[CLOCK_CORRECTED, DEFICIT],
         allowed_elsewhere: &[],
     },
     Mutant {
@@ -430,7 +436,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "lets-revoked-agents-in",
         scenario: "revocation-wave",
         detected_by: Invariant(20),
-        also_allowed: &[STILL_ENROLLED, SYNCS],
+        also_allowed: &[REJECTED, SYNCS],
         allowed_elsewhere: &[],
     },
     Mutant {
@@ -451,7 +457,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "keeps-its-time-to-itself",
         scenario: "clock-skew",
         detected_by: SYNCS,
-        also_allowed: &[DEFICIT],
+        also_allowed: &[CLOCK_CORRECTED, DEFICIT],
         allowed_elsewhere: &[OPERATIONS],
     },
     Mutant {
