@@ -20,6 +20,8 @@
 //! | [`screen`] | the live screen: terminal restoration, the report and hang-ups |
 //! | [`sim`] | virtual time, with one seed and with many |
 //! | [`versions`] | faults, expectations and charts by agent version |
+//! | [`each_agent`], [`agent_duties`] | the expectation about each agent, and the protocol's tables written with it |
+//! | [`outcome_classes`] | classes and statuses as an `outcome` |
 //! | [`obstacles`] | runs that cannot pass, or that did not test what they say |
 //! | [`dropped_events`] | operations that end although the portal rejected some events |
 //! | [`explore`] | searching for failures, and shrinking them |
@@ -43,12 +45,14 @@
 )]
 
 mod abort;
+mod agent_duties;
 mod bad_input;
 mod capacity;
 mod check_in;
 mod commands;
 mod conformance;
 mod dropped_events;
+mod each_agent;
 mod exit_codes;
 mod explore;
 mod external;
@@ -61,6 +65,7 @@ mod load;
 mod merge;
 mod observe;
 mod obstacles;
+mod outcome_classes;
 mod output;
 mod overload;
 mod pauses;

@@ -34,7 +34,7 @@ pub(super) struct ReactionTrackers {
     has_processes: bool,
 }
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
 struct Attempts {
     request_hash: u64,
     count: u64,
@@ -103,8 +103,10 @@ impl ReactionTrackers {
                 })
             })
             .collect();
-        let mut patterns = trackers.iter().flat_map(|it| it.rule.patterns());
-        let counts_attempts = patterns.any(|it| it.attempt.is_some());
+        let counts_attempts = trackers
+            .iter()
+            .flat_map(|it| it.rule.patterns())
+            .any(|it| it.attempt.is_some());
         Self {
             trackers,
             started_at: Vec::new(),
