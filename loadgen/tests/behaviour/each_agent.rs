@@ -255,9 +255,11 @@ fn shrinking_keeps_the_steps_that_make_the_reaction_possible() {
         "at = '0s', do.inject = { name = 'bad', fault.manifest = 'tampered', lasts = '15m' }";
     let other = "at = '9m', do.crash.share = 0.5";
     let dir = mixed_fleet(&[blocked, RELEASE, TOO_OLD, other], &[UPDATES]);
-    let output = dir.call(&["shrink", "s.toml", "--out", "small.toml"]);
+    let output = dir.call(&["shrink", "s.toml", "--out", "small"]);
+    let mut files = dir.entries().into_iter();
+    let file = files.find(|it| it.starts_with("small/") && it.ends_with(".toml"));
     let small =
-        fs::read_to_string(dir.path("small.toml")).unwrap_or_else(|_| panic!("{output:#?}"));
+        fs::read_to_string(dir.path(&file.unwrap_or_else(|| panic!("{output:#?}")))).unwrap();
     for kept in ["tampered", "2026.12.1", "protocol_too_old"] {
         assert!(small.contains(kept), "{small}");
     }
