@@ -8,7 +8,7 @@ use console::Usage;
 use console::options::yes_or_no;
 use console::output::{one_line, print_diagnostic, print_line};
 use record::{Decision, Exit};
-use report::compare::{BaselineComparison, Limits, Statistic};
+use report::compare::{BaselineComparison, ComparedRun, Limits, Statistic};
 use scenario::read_duration;
 use serde_json::json;
 
@@ -22,7 +22,7 @@ Examples:
 
 Exit codes:
   0    no regression, or no --threshold
-  1    a regression beyond noise and --threshold
+  1    a regression beyond noise and --threshold, or steps that no longer finish
   2    a result is unreadable
   5    with --threshold: the runs are not comparable, or have too few samples";
 
@@ -67,12 +67,18 @@ fn statistic(text: &str) -> Result<Statistic, &'static str> {
 
 pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
     let mut baselines = Vec::new();
-    let mut latest = read(&options.baseline)?.released;
+    let mut latest = (read(&options.baseline)?, options.baseline.to_string_lossy());
     for path in &options.others {
         baselines.push(latest);
-        latest = read(path)?.released;
+        latest = (read(path)?, path.to_string_lossy());
     }
-    let compared = BaselineComparison::new(&Vec::from_iter(&baselines), &latest, &options.fail_on);
+    let baselines: Vec<_> = baselines
+        .iter()
+        .map(|(result, file)| ComparedRun::new(result, file))
+        .collect();
+    let (result, file) = &latest;
+    let candidate = ComparedRun::new(result, file);
+    let compared = BaselineComparison::of_runs(&baselines, candidate, &options.fail_on);
     let decision = options.threshold.map(|percent| {
         let mut limits = Limits::new(percent, options.error_threshold);
         limits.min_change = options.min_change.unwrap_or_default().into();

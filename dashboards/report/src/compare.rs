@@ -5,14 +5,21 @@
 
 mod baselines;
 mod limits;
+mod outliers;
+mod run;
+mod selection;
+mod steps;
 
+use record::timeline::StepStatus;
 use record::{Decision, Endpoint, Histogram, Micros, Quantity, RunResult, Verdict, requests};
 use serde::Serialize;
 
+use self::steps::Steps;
 #[doc(hidden)]
 pub use self::{
     baselines::BaselineComparison,
     limits::{Limits, Statistic},
+    run::ComparedRun,
 };
 use crate::tables::is_virtual;
 
@@ -42,7 +49,7 @@ pub struct Comparison {
 impl Comparison {
     /// The verdict for the thresholds of [`Difference::is_regression`].
     pub fn decide(&self, percent: f64, error_points: f64) -> Decision {
-        Limits::new(percent, error_points).decide(self, 1)
+        Limits::new(percent, error_points).decide(self, 1, Steps::Completed)
     }
 }
 
@@ -78,6 +85,7 @@ impl Difference {
 }
 
 /// A value with its confidence interval.
+#[derive(Clone, Copy)]
 struct Estimate {
     quantity: Quantity,
     value: f64,
@@ -87,7 +95,11 @@ struct Estimate {
 
 /// Compares the measurement windows of two runs.
 pub fn compare(baseline: &RunResult, candidate: &RunResult) -> Comparison {
-    BaselineComparison::new(&[baseline], candidate, &[]).comparison
+    let compared = BaselineComparison::new(&[baseline], candidate, &[]);
+    let mut comparison = compared.comparison;
+    // A `Comparison` has no other way to keep such a candidate from passing.
+    comparison.incomparable.extend(compared.steps.describe());
+    comparison
 }
 
 fn unreliability(name: &str, run: &RunResult) -> Option<String> {
@@ -96,7 +108,13 @@ fn unreliability(name: &str, run: &RunResult) -> Option<String> {
 }
 
 /// Whether `baseline` suits `candidate`, as a comparison without rows.
-fn setup_differences(baseline: &RunResult, candidate: &RunResult) -> Comparison {
+fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> Comparison {
+    // The expectations about an incomplete step are skipped too, but that is a result and not part of the setup.
+    let completed_all_steps = [baseline, candidate]
+        .iter()
+        .all(|run| run.incomplete_steps().is_empty());
+    let baseline = baseline.result;
+    let candidate = candidate.result;
     let differs = |property: &str, get: fn(&RunResult) -> String| {
         let (a, b) = (get(baseline), get(candidate));
         (a != b).then(|| format!("{property}: {a} in the baseline, {b} in the candidate"))
@@ -119,6 +137,10 @@ fn setup_differences(baseline: &RunResult, candidate: &RunResult) -> Comparison 
             )
         }),
         differs("agents", |it| it.fleet.agents.to_string()),
+        differs("--real-pace", |it| {
+            let is_given = it.run.overrides.contains_key("--real-pace");
+            if is_given { "given" } else { "not given" }.to_owned()
+        }),
         differs("duration", |it| it.run.window.until.to_string()),
         differs("--tempo", |it| {
             let tempo = it.run.overrides.get("--tempo");
@@ -133,7 +155,16 @@ fn setup_differences(baseline: &RunResult, candidate: &RunResult) -> Comparison 
                 .filter(|it| it.verdict == Verdict::Skipped)
                 .count()
                 .to_string()
-        }),
+        })
+        .filter(|_| completed_all_steps),
+        differs("skipped steps", |it| {
+            let skipped = it
+                .timeline
+                .iter()
+                .filter(|step| step.became == StepStatus::LeftOut);
+            skipped.count().to_string()
+        })
+        .filter(|_| !completed_all_steps),
         unreliability("baseline", baseline),
     ];
     let warnings = [

@@ -29,6 +29,7 @@
 //! | [`check_in`] | check-in hosts in virtual time, compared with live runs |
 //! | [`shards`] | a fleet in several processes, and the loss of one |
 //! | [`merge`] | shards on several machines, and their merged result |
+//! | [`compare`] | failed and outlying baselines |
 //! | [`capacity`] | the search for the largest fleet |
 //! | [`abort`] | `--abort-on-failure` |
 //! | [`statistics`] | percentiles and verdict lines that must not mislead |
@@ -50,6 +51,7 @@ mod bad_input;
 mod capacity;
 mod check_in;
 mod commands;
+mod compare;
 mod conformance;
 mod dropped_events;
 mod each_agent;

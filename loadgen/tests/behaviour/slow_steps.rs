@@ -141,3 +141,29 @@ fn abort_on_failure_cancels_a_slow_step_1() {
     assert_eq!(run.held_calls.try_iter().count() as u64, CONCURRENCY);
     assert_eq!(read_result(&run.dir).details.cancelled_steps, [0, 1].into());
 }
+
+#[test]
+fn candidate_whose_steps_never_finish_is_a_regression_1() {
+    let saved = r#"operations = { kind = "snapshot.save", state = "succeeded", at_least = 1 }"#;
+    let healthy = SlowRun::start("6s", saved, &[]);
+    healthy.released.set(()).unwrap();
+    healthy.process.wait().assert_verdict(0, "PASS");
+    let slow = SlowRun::start("6s", saved, &[]);
+    slow.process.wait().assert_verdict(5, "NO_DATA");
+    let slow_result = slow.dir.path("out");
+    let slow_result = slow_result.to_str().unwrap();
+
+    // No response time exceeds this threshold.
+    let compare = |files: &[&str]| {
+        healthy
+            .dir
+            .call(&[&["compare", "--threshold=1000000"], files].concat())
+    };
+    let output = compare(&["out", slow_result]);
+    let last = output.assert_verdict(1, "FAIL");
+    assert!(
+        last.contains("2 timeline steps finished in the baseline, but not in the candidate"),
+        "{last}"
+    );
+    compare(&[slow_result, "out"]).assert_verdict(0, "PASS");
+}

@@ -1,41 +1,75 @@
 //! Compares a candidate with one or more baselines. Their range shows how much the machine varies between runs.
 
+use std::collections::BTreeMap;
+
 use record::{Decision, Endpoint, Quantity, RunResult};
 
+use super::outliers::{Outlier, remove_outliers};
+use super::run::ComparedRun;
+use super::selection::{Baseline, select};
+use super::steps::Steps;
 use super::{
     Comparison, Estimate, Limits, Statistic, WHOLE_RUN, difference, enrollment_percentile,
-    enrolls_in_warm_up, estimate, setup_differences, unreliability,
+    enrolls_in_warm_up, estimate,
 };
-use crate::tables::is_virtual;
 
 /// A [`Comparison`] with the median of the baselines.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct BaselineComparison {
     pub comparison: Comparison,
-    /// For each row, the lowest and the highest value of a baseline.
+    /// For each row, the lowest and the highest value of a baseline that is not an outlier.
     pub ranges: Vec<[Quantity; 2]>,
     /// The number of baselines that were used.
     pub baselines: usize,
+    pub(super) steps: Steps,
 }
 
 impl BaselineComparison {
-    /// Compares the default statistics and those in `also`.
+    /// Like [`Self::of_runs`], for results without their details.
     pub fn new(baselines: &[&RunResult], candidate: &RunResult, also: &[Statistic]) -> Self {
-        let (comparison, used) = select(baselines, candidate);
-        let mut this = Self {
-            comparison,
-            ranges: Vec::new(),
-            baselines: used.len(),
+        let baselines: Vec<_> = baselines
+            .iter()
+            .map(|result| ComparedRun::without_details(result))
+            .collect();
+        Self::of_runs(&baselines, ComparedRun::without_details(candidate), also)
+    }
+
+    /// Compares the default statistics and those in `also`.
+    pub fn of_runs(
+        baselines: &[ComparedRun<'_>],
+        candidate: ComparedRun<'_>,
+        also: &[Statistic],
+    ) -> Self {
+        let (mut comparison, used) = select(baselines, candidate);
+        let mut ranges = Vec::new();
+        let mut outliers = BTreeMap::<usize, Vec<String>>::new();
+        let runs = || {
+            let baselines = used.iter().map(|baseline| baseline.run.result);
+            baselines.chain([candidate.result])
         };
-        let runs = || used.iter().copied().chain([candidate]);
         let mut add_row = |endpoint, statistic, of: &dyn Fn(&RunResult) -> Option<Estimate>| {
-            let estimates = used.iter().filter_map(|it| of(it)).collect();
-            if let Some(((baseline, range), candidate)) = combine(estimates).zip(of(candidate)) {
-                this.comparison
-                    .rows
-                    .push(difference(endpoint, statistic, &baseline, &candidate));
-                this.ranges.push(range);
+            let Some(candidate) = of(candidate.result) else {
+                return;
+            };
+            let mut estimates = used
+                .iter()
+                .filter_map(|baseline| Some((baseline.number, of(baseline.run.result)?)))
+                .collect();
+            for outlier in remove_outliers(&mut estimates) {
+                let Outlier {
+                    baseline,
+                    value,
+                    median,
+                } = outlier;
+                let row = format!("{endpoint} {statistic} ({value}, median {median})");
+                outliers.entry(baseline).or_default().push(row);
+            }
+            let remaining = estimates.into_iter().map(|(_, estimate)| estimate);
+            if let Some((baseline, range)) = combine(remaining.collect()) {
+                let row = difference(endpoint, statistic, &baseline, &candidate);
+                comparison.rows.push(row);
+                ranges.push(range);
             }
         };
         if runs().any(enrolls_in_warm_up) {
@@ -56,64 +90,26 @@ impl BaselineComparison {
                 }
             }
         }
-        this
+        let describe_outlier = |baseline: &Baseline<'_>| {
+            let rows = outliers.get(&baseline.number)?.join(", ");
+            Some(baseline.warning(&format!("is an outlier, and is left out of {rows}")))
+        };
+        comparison
+            .warnings
+            .extend(used.iter().filter_map(describe_outlier));
+        let steps = Steps::compare(&used, candidate);
+        comparison.warnings.extend(steps.describe());
+        Self {
+            comparison,
+            ranges,
+            baselines: used.len(),
+            steps,
+        }
     }
 
     pub fn decide(&self, limits: &Limits) -> Decision {
-        limits.decide(&self.comparison, self.baselines)
+        limits.decide(&self.comparison, self.baselines, self.steps)
     }
-}
-
-/// The baselines to use, and a comparison without rows. Unsuitable baselines are left out as long as one remains, so that an
-/// overloaded run or an edited scenario does not block a job until it has left the history.
-fn select<'a>(
-    baselines: &[&'a RunResult],
-    candidate: &RunResult,
-) -> (Comparison, Vec<&'a RunResult>) {
-    let mut comparison = Comparison {
-        incomparable: Vec::new(),
-        warnings: Vec::new(),
-        rows: Vec::new(),
-    };
-    let mut used: Vec<&RunResult> = Vec::new();
-    let mut omissions = Vec::new();
-    for (number, &baseline) in (1..).zip(baselines) {
-        let mut setup = setup_differences(baseline, candidate);
-        // In virtual time, different runs have the same start.
-        let is_same = |other: &RunResult| {
-            baseline.run == other.run && (!is_virtual(other) || baseline == other)
-        };
-        // A candidate among its baselines would always be within their range.
-        if baselines.len() > 1 && is_same(candidate) {
-            setup
-                .incomparable
-                .push("the baseline is the candidate's own run".to_owned());
-        }
-        if used.iter().any(|it| is_same(it)) {
-            setup.incomparable.push("it repeats another one".to_owned());
-        }
-        match setup.incomparable.first() {
-            Some(reason) => omissions.push(format!("baseline {number} is left out: {reason}")),
-            None => used.push(baseline),
-        }
-        add_new(&mut comparison.incomparable, setup.incomparable);
-        add_new(&mut comparison.warnings, setup.warnings);
-    }
-    if used.is_empty() {
-        used = baselines.to_vec();
-    } else {
-        comparison.incomparable.clear();
-        comparison.warnings.extend(omissions);
-    }
-    comparison
-        .incomparable
-        .extend(unreliability("candidate", candidate));
-    (comparison, used)
-}
-
-fn add_new(messages: &mut Vec<String>, mut more: Vec<String>) {
-    more.retain(|it| !messages.contains(it));
-    messages.append(&mut more);
 }
 
 /// The median, with its interval widened to the range of all values, and that range.

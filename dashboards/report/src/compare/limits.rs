@@ -2,6 +2,7 @@
 
 use record::{Decision, Exit, Micros, Quantity};
 
+use super::steps::Steps;
 use super::{Comparison, Difference, TOO_FEW_SAMPLES};
 
 /// A statistic of an endpoint that can be a regression.
@@ -61,11 +62,20 @@ impl Limits {
         }
     }
 
-    pub(super) fn decide(&self, comparison: &Comparison, baselines: usize) -> Decision {
+    pub(super) fn decide(
+        &self,
+        comparison: &Comparison,
+        baselines: usize,
+        steps: Steps,
+    ) -> Decision {
+        // Agents send fewer requests without the work of a step.
+        let is_due_to_steps = |row: &Difference| {
+            steps != Steps::Completed && row.statistic == Statistic::Throughput.name()
+        };
         let regressions: Vec<_> = comparison
             .rows
             .iter()
-            .filter(|it| self.is_regression(it))
+            .filter(|it| self.is_regression(it) && !is_due_to_steps(it))
             .map(|it| format!("{} {}", it.endpoint, it.statistic))
             .collect();
         let has_samples = |statistic: &Statistic| {
@@ -78,10 +88,17 @@ impl Limits {
                 format!("the runs are not comparable: {reason}"),
             )
         } else if !regressions.is_empty() {
-            (
-                Exit::NotHeld,
-                format!("regression in {}", regressions.join(", ")),
-            )
+            let mut clauses = vec![format!("regression in {}", regressions.join(", "))];
+            clauses.extend(steps.describe());
+            (Exit::NotHeld, clauses.join("; "))
+        } else if let Some(difference) = steps.describe() {
+            match steps {
+                Steps::Unfinished(_) => (Exit::NotHeld, format!("regression: {difference}")),
+                Steps::Completed | Steps::Failed(_) => (
+                    Exit::NothingToJudge,
+                    format!("the runs are not comparable: {difference}"),
+                ),
+            }
         } else if has_samples(&Statistic::P50) && self.fail_on.iter().all(has_samples) {
             (Exit::Held, self.describe_pass(baselines))
         } else {

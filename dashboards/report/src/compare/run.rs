@@ -1,0 +1,59 @@
+//! A baseline or a candidate.
+
+use std::collections::BTreeSet;
+
+use record::RunResult;
+use record::timeline::StepStatus;
+
+static NO_STEPS: BTreeSet<usize> = BTreeSet::new();
+
+/// The parts of a result that a comparison uses.
+#[derive(Debug, Clone, Copy)]
+pub struct ComparedRun<'a> {
+    pub(super) result: &'a RunResult,
+    /// The name by which warnings refer to it.
+    pub(super) file: Option<&'a str>,
+    cancelled_steps: &'a BTreeSet<usize>,
+}
+
+impl<'a> ComparedRun<'a> {
+    pub fn new(result: &'a record::internal::RunResult, file: &'a str) -> Self {
+        Self {
+            result: &result.released,
+            file: Some(file),
+            cancelled_steps: &result.details.cancelled_steps,
+        }
+    }
+
+    pub(super) fn without_details(result: &'a RunResult) -> Self {
+        Self {
+            result,
+            file: None,
+            cancelled_steps: &NO_STEPS,
+        }
+    }
+
+    /// The steps that were due, and had not finished when the run reached its planned end.
+    pub(super) fn unfinished_steps(self) -> &'a BTreeSet<usize> {
+        if self.result.interrupted || self.result.stopped.is_some() {
+            &NO_STEPS
+        } else {
+            self.cancelled_steps
+        }
+    }
+
+    /// The unfinished steps, and those with a failed control call to an external target. The run skipped the expectations about both.
+    pub(super) fn incomplete_steps(self) -> BTreeSet<usize> {
+        let is_external = self.result.run.portal.is_some();
+        let mut steps = self.unfinished_steps().clone();
+        for (number, step) in self.result.timeline.iter().enumerate() {
+            if is_external
+                && let StepStatus::Done(outcome) = &step.became
+                && outcome.refused > 0
+            {
+                steps.insert(number);
+            }
+        }
+        steps
+    }
+}
