@@ -144,6 +144,14 @@ pub fn rss_bytes() -> u64 {
     )
 }
 
+/// The resident memory of this process that files back, mostly its code. All processes of a run share it, and the kernel can
+/// reclaim it.
+#[doc(hidden)]
+pub fn file_backed_bytes() -> u64 {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    kilobytes(&status, "RssFile:") * 1024
+}
+
 /// The second field of `statm`.
 fn resident_pages(statm: &str) -> u64 {
     let second = statm.split_whitespace().nth(1);
@@ -169,6 +177,20 @@ pub fn memory_bytes_available() -> Option<u64> {
         .into_iter()
         .chain(cgroup::memory_bytes_available(own_bytes, &read))
         .min()
+}
+
+/// The machine's memory, or the limit of this process's cgroups if that is lower.
+#[doc(hidden)]
+pub fn memory_limit() -> u64 {
+    let on_machine = host_info().memory_bytes;
+    cgroup::memory_limit(&|path: &str| fs::read_to_string(path).ok())
+        .map_or(on_machine, |limit| limit.min(on_machine))
+}
+
+/// Whether the kernel gives transparent huge pages to an allocator that asks for them.
+pub(crate) fn has_huge_pages() -> bool {
+    fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled")
+        .is_ok_and(|setting| !setting.contains("[never]"))
 }
 
 /// The cores that this process can use. Unlike the number of CPUs, this does not round the quota of a cgroup.

@@ -215,6 +215,15 @@ enum InputLine<C> {
     },
 }
 
+/// The usage of this worker process. Its code is the coordinator's, so that the sum of their memory counts it once.
+fn worker_usage(count_files: bool) -> ProcessUsage {
+    let process = usage::process(count_files);
+    ProcessUsage {
+        rss_bytes: process.rss_bytes.saturating_sub(usage::file_backed_bytes()),
+        ..process
+    }
+}
+
 /// Environment variables of a worker process that is one of `shards` on a machine with `cores`.
 fn environment(shards: usize, cores: usize) -> Vec<(&'static str, String)> {
     if shards <= 1 {
@@ -420,7 +429,7 @@ fn serve_lines<W: Service>(runtime: &Runtime) -> io::Result<()> {
     for line in lines {
         let response = match parse_line(&line?)? {
             InputLine::Order(command) => runtime.block_on(worker.execute(command)),
-            InputLine::Usage { count_files } => serde_json::to_string(&usage::process(count_files)),
+            InputLine::Usage { count_files } => serde_json::to_string(&worker_usage(count_files)),
         };
         write_line(&response?)?;
     }

@@ -354,7 +354,7 @@ fn headroom(scenario: &Scenario) -> Headroom {
     let mut headroom = Headroom::default();
     headroom.cores.limit = host.cpus.into();
     headroom.files.limit = usage::files_limit();
-    headroom.memory_bytes.limit = host.memory_bytes;
+    headroom.memory_bytes.limit = usage::memory_limit();
     headroom.lateness.limit = Some(scenario.generator.lateness_p99_at_most.into());
     headroom
 }

@@ -5,10 +5,13 @@
 //! cannot hold all connections, the fleet is split into shards. Each shard is a process, and has
 //! its own portal process if the portal is embedded.
 
+mod memory;
+
 use record::result::IndexRange;
 use scenario::Population;
 use scenario::internal::{Action, Scenario};
 
+use self::memory::MemoryCheck;
 use crate::plan::forecast::sync_rate;
 use crate::usage;
 
@@ -16,14 +19,8 @@ pub use crate::deprecated::in_preflight::*;
 
 /// Open files reserved for uses other than agent connections.
 const FILES_SPARE: u64 = 200;
-/// Memory of a connected agent: engine, node model, HTTP and TLS (measured, docs/benchmarks.md).
-const AGENT_BYTES: u64 = 45 * 1024;
-/// Memory of a connection at the embedded portal, its agent's records included.
-const PORTAL_BYTES: u64 = 45 * 1024;
 /// Memory of a timeline step with a small document.
 const STEP_BYTES: u64 = 8 * 1024;
-/// Base memory of a process: histograms, series, code.
-const PROCESS_BYTES: u64 = 96 * 1024 * 1024;
 /// The minimum CPU time of a sync on an otherwise idle generator, and below on the portal
 /// (measured, docs/benchmarks.md).
 const SYNC_US: u64 = 60;
@@ -105,7 +102,7 @@ pub fn available_resources() -> HostResources {
 pub fn fit(requirements: Requirements, available: HostResources) -> ResourcePlan {
     fit_with(
         requirements,
-        0,
+        MemoryCheck::default(),
         available,
         available.cpus as f64,
         Vec::new(),
@@ -155,12 +152,17 @@ pub fn fit_with_cpu(
     });
     let bytes = copies * (per_agent_times + windows.sum::<u64>())
         + scenario.timeline.len() as u64 * STEP_BYTES;
-    fit_with(requirements, bytes, available, cores, cpu_lines)
+    let memory = MemoryCheck {
+        scenario_bytes: bytes,
+        has_huge_pages: usage::has_huge_pages(),
+        is_skipped: scenario.skips_memory_check,
+    };
+    fit_with(requirements, memory, available, cores, cpu_lines)
 }
 
 fn fit_with(
     requirements: Requirements,
-    scenario_bytes: u64,
+    memory: MemoryCheck,
     available: HostResources,
     cores: f64,
     cpu_lines: Vec<String>,
@@ -168,7 +170,7 @@ fn fit_with(
     let mut plan = ResourcePlan::default();
     plan.choose_shards(requirements, available);
     plan.check_ports(requirements);
-    plan.check_memory(requirements, scenario_bytes, available);
+    plan.check_memory(requirements, memory, available);
     if cpu_lines.is_empty() {
         plan.check_cpu(requirements, cores);
     }
@@ -191,14 +193,6 @@ impl Requirements {
             loopback: false,
             split: Split::Never,
         }
-    }
-
-    /// The memory of a run with this number of worker processes.
-    #[doc(hidden)]
-    pub fn memory_bytes(self, shards: u64) -> u64 {
-        let per_agent = AGENT_BYTES + if self.embedded { PORTAL_BYTES } else { 0 };
-        let processes_per_shard = if self.embedded { 2 } else { 1 };
-        PROCESS_BYTES * (1 + shards * processes_per_shard) + self.agents * per_agent
     }
 
     /// The open files of a process with this number of agents. An in-process portal doubles the
@@ -290,34 +284,6 @@ impl ResourcePlan {
         }
     }
 
-    fn check_memory(
-        &mut self,
-        requirements: Requirements,
-        scenario_bytes: u64,
-        available: HostResources,
-    ) {
-        let bytes = requirements.memory_bytes(self.shards) + scenario_bytes * (1 + self.shards);
-        let mib = |bytes: u64| bytes.div_ceil(1 << 20);
-        let Some(free) = available.memory_bytes else {
-            self.told
-                .push(format!("memory: about {} MiB needed", mib(bytes)));
-            return;
-        };
-        self.told.push(format!(
-            "memory: about {} MiB needed, {} MiB free",
-            mib(bytes),
-            mib(free)
-        ));
-        if bytes > free {
-            self.missing.push(format!(
-                "{} agents need about {} MiB of memory and {} MiB are free: run fewer (`--agents N`), or give the machine or container more",
-                requirements.agents,
-                mib(bytes),
-                mib(free)
-            ));
-        }
-    }
-
     fn check_cpu(&mut self, requirements: Requirements, available: f64) {
         let sync_us = SYNC_US
             + if requirements.embedded {
@@ -387,7 +353,7 @@ mod tests {
                 plan.told,
                 [
                     "open files: 2200 needed, 20000 allowed",
-                    "memory: about 184 MiB needed, 8192 MiB free",
+                    "memory: about 127 MiB needed, 8192 MiB free",
                     "CPU: under 1 % of a core for 33 syncs per second, 2 cores",
                 ]
             );

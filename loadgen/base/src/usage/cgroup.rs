@@ -37,6 +37,30 @@ pub(super) fn directories(controller: &str, read: &impl Fn(&str) -> Option<Strin
     directories
 }
 
+/// The lowest memory limit of this process's cgroups.
+pub(super) fn memory_limit(read: &impl Fn(&str) -> Option<String>) -> Option<u64> {
+    directories("memory", read)
+        .iter()
+        .filter_map(|directory| memory_limit_in(directory, read))
+        .min()
+}
+
+fn memory_limit_in(directory: &str, read: &impl Fn(&str) -> Option<String>) -> Option<u64> {
+    let content = |file| read(&format!("{directory}/{file}"));
+    let number = |text: &str| text.trim().parse::<u64>().ok();
+    content("memory.max")
+        .and_then(|text| number(&text))
+        // This includes the ancestors that a container cannot see.
+        .or_else(|| {
+            number(field(
+                &content("memory.stat")?,
+                "hierarchical_memory_limit ",
+            )?)
+        })
+        .or_else(|| number(&content("memory.limit_in_bytes")?))
+        .filter(|limit| *limit < UNLIMITED)
+}
+
 /// The memory that the tightest limit leaves for this process, including the `own_bytes` that it uses already. The page cache counts as
 /// free, because the kernel reclaims it.
 pub(super) fn memory_bytes_available(
@@ -44,19 +68,9 @@ pub(super) fn memory_bytes_available(
     read: &impl Fn(&str) -> Option<String>,
 ) -> Option<u64> {
     let available = |directory: String| {
-        let limit_in = |file| {
-            read(&format!("{directory}/{file}"))?
-                .trim()
-                .parse::<u64>()
-                .ok()
-        };
+        let limit = memory_limit_in(&directory, read)?;
         let stat = read(&format!("{directory}/memory.stat")).unwrap_or_default();
         let counter = |name| field(&stat, name)?.parse::<u64>().ok();
-        let limit = limit_in("memory.max")
-            // This includes the ancestors that a container cannot see.
-            .or_else(|| counter("hierarchical_memory_limit "))
-            .or_else(|| limit_in("memory.limit_in_bytes"))
-            .filter(|limit| *limit < UNLIMITED)?;
         let used: u64 = [["total_rss ", "anon "], ["total_shmem ", "shmem "]]
             .into_iter()
             .filter_map(|[v1, v2]| counter(v1).or_else(|| counter(v2)))
@@ -97,6 +111,8 @@ mod tests {
         assert_eq!(available(&files[..2]), None);
         assert_eq!(available(&files[..3]), Some(800));
         assert_eq!(available(&files), Some(600));
+        let read = |path: &str| Some(files.iter().find(|it| it.0 == path)?.1.to_owned());
+        assert_eq!(super::memory_limit(&read), Some(800));
     }
 
     #[test]

@@ -248,7 +248,8 @@ impl Coordinator {
         };
         self.headroom.cores.observe(now.cpu_share);
         self.headroom.files.observe(now.files);
-        self.headroom.memory_bytes.observe(now.rss_bytes);
+        let allocated = now.rss_bytes.saturating_sub(usage::file_backed_bytes());
+        self.headroom.memory_bytes.observe(allocated);
         now
     }
 
