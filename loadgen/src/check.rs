@@ -29,8 +29,10 @@ pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
                 {
                     print_line(&format!("{file}: will end in NO_DATA: {reason}"));
                 }
-                for warning in [scenario.fault_warnings(), scenario.unpublished_releases()].concat()
-                {
+                let mut warnings = scenario.fault_warnings();
+                warnings.extend(scenario.unpublished_releases());
+                warnings.extend(scenario.tempo_warning());
+                for warning in warnings {
                     print_line(&format!("{file}: warning: {warning}"));
                 }
             }

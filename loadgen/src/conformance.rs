@@ -96,6 +96,7 @@ enum Subject {
     /// Check a portal by its responses.
     #[command(after_help = format!("{PORTAL_EXAMPLES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("portal", |option| option.required_unless_present("list")))]
+    #[command(mut_arg("skip_memory_check", |option| option.hide(true)))]
     Portal(Box<PortalOptions>),
     /// Check an agent by its requests to a mock portal or Manager.
     #[command(after_help = format!("{}\n\n{EXIT_CODES}", agent::EXAMPLES))]

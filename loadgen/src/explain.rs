@@ -5,7 +5,7 @@
 //! reported but are not an error here.
 
 use console::Usage;
-use console::output::print_line;
+use console::output::{print_diagnostic, print_line};
 use console::read::load_paced_scenario;
 use fleet::forecast::Forecast;
 use fleet::internal::measure_resources;
@@ -30,6 +30,9 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
         }
         Err(error) => return Err(error.into()),
     };
+    if let Some(warning) = scenario.tempo_warning() {
+        print_diagnostic(&format!("warning: {warning}"));
+    }
     let forecast = Forecast::for_scenario(&scenario);
     let need = Requirements {
         agents: forecast.agents,

@@ -40,6 +40,7 @@ const NOT_COVERED: &str =
 #[command(
     mut_arg("portal", |it| it.required(true)),
     mut_arg("declarations", |it| it.hide(true)),
+    mut_arg("skip_memory_check", |it| it.hide(true)),
     mut_arg("tokens", |it| it.help("An unused enrollment token, in the formats of `run` [default: create it with --control]"))
 )]
 pub(crate) struct Options {

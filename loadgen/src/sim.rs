@@ -72,6 +72,9 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
     {
         print_diagnostic(&line);
     }
+    if let Some(warning) = scenario.tempo_warning() {
+        print_diagnostic(&format!("warning: {warning}"));
+    }
     match options.seeds {
         None => run_single(scenario, &options, interrupts, &runtime),
         Some(seeds) => Ok(run_sweep(scenario, &options, seeds, interrupts, runtime)),
@@ -230,6 +233,9 @@ fn repeat_command(options: &SimOptions, seed: u64) -> String {
     }
     if let Some(ramp) = options.pace.ramp() {
         command.push_str(&format!(" --ramp {ramp}"));
+    }
+    if options.pace.real_pace() {
+        command.push_str(" --real-pace");
     }
     if let Some(tempo) = options.pace.get() {
         command.push_str(&format!(" --tempo {tempo}"));

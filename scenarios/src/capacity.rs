@@ -95,6 +95,8 @@ impl Scenario {
             );
         }
         self.referees = InvariantSet::Named([].into());
+        // A search derives its times from the tempo.
+        self.slowed_from = None;
         Ok((self, ignored))
     }
 

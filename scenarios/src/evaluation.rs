@@ -64,6 +64,7 @@ impl Scenario {
         let skips = self.skips(&unavailable);
         let mut coarse_peaks = Vec::new();
         let mut omissions = Vec::new();
+        let mut short_of_time = Vec::new();
         let mut evaluations: Vec<_> = {
             let evidence = Evidence::from(&*result);
             let is_cut_short =
@@ -100,6 +101,9 @@ impl Scenario {
                         is_cut_short,
                         &mut evaluation,
                     );
+                }
+                if self.excuse_slow_tempo(expectation, &evidence, &mut evaluation) {
+                    short_of_time.push(index);
                 }
                 omissions.extend(
                     expectation
@@ -165,7 +169,9 @@ impl Scenario {
                 }
                 continue;
             }
-            if !outcomes.record_expectation(expectation, evaluation, index) {
+            if short_of_time.contains(&index) {
+                findings.no_data.push(evaluation.message());
+            } else if !outcomes.record_expectation(expectation, evaluation, index) {
                 // Only an external target can supply a version that the scenario lacks.
                 let can_match =
                     result.run.portal.is_some() || self.unmatched_selector(expectation).is_none();
@@ -181,6 +187,9 @@ impl Scenario {
         }
         evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));
         findings.no_data.extend(outcomes.untested_fleet(result));
+        short_of_time.retain(|index| evaluations[*index].verdict != Verdict::Skipped);
+        let too_short = self.describe_excused(short_of_time.len());
+        findings.no_data.splice(..0, too_short.clone());
         omissions.retain(|(index, _)| evaluations[*index].verdict == Verdict::Pass);
         let mut decision = decide(&findings);
         let mut clauses = Vec::new();
@@ -212,6 +221,9 @@ impl Scenario {
                 more => format!(" (and {more} more)"),
             };
             clauses.push(format!("also, {first}{more}"));
+        }
+        if decision.exit == Exit::NotHeld {
+            clauses.extend(too_short.map(|it| format!("also, {it}")));
         }
         // A panic may have caused a violation.
         if decision.exit == Exit::Broken {

@@ -17,6 +17,7 @@
 //! - `cohort`: the expectations that need metrics of their own.
 //! - `significance`: whether a failure is significant in a small fleet.
 //! - `slow_agents`: whether a latency failure is about particular agents.
+//! - `slow_tempo`: whether `--tempo` leaves the agents too little time to meet it.
 //!
 //! Evaluation is a pure function of the recorded metrics, and works on finished and running tests.
 //! An expectation without data is `no_data`, which prevents a pass unless it sets `allow_empty`.
@@ -44,6 +45,7 @@ mod parse_limit;
 mod repeated;
 mod significance;
 mod slow_agents;
+mod slow_tempo;
 #[cfg(test)]
 mod tests;
 mod time_range;

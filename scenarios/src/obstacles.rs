@@ -69,7 +69,7 @@ impl Scenario {
     }
 
     /// Whether the declarations expect it to fail.
-    fn is_declared(&self, expectation: &Expectation) -> bool {
+    pub(crate) fn is_declared(&self, expectation: &Expectation) -> bool {
         let names = expectation.names();
         self.declarations
             .checks

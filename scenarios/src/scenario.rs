@@ -2,6 +2,7 @@
 
 mod adaptation;
 pub(crate) mod ramp;
+mod real_pace;
 pub(crate) mod tempo;
 pub(crate) mod validated;
 

@@ -29,6 +29,7 @@ pub struct LoadTest {
     overrides: Overrides,
     ramp: Option<Duration>,
     tempo: Option<f64>,
+    real_pace: bool,
     declarations: Option<PathBuf>,
     aborts_on_failure: bool,
 }
@@ -91,6 +92,7 @@ impl LoadTest {
             overrides: Overrides::default(),
             ramp: None,
             tempo: None,
+            real_pace: false,
             declarations: None,
             aborts_on_failure: false,
         }
@@ -150,6 +152,17 @@ impl LoadTest {
     /// ```
     pub fn tempo(mut self, factor: f64) -> Self {
         self.tempo = Some(factor);
+        self
+    }
+
+    /// Runs the agents at tempo 1, and stretches the scenario's times to match, as `loadgen run --real-pace` does.
+    ///
+    /// ```
+    /// let test = load_test::LoadTest::shipped("steady")?.real_pace();
+    /// # Ok::<(), load_test::Error>(())
+    /// ```
+    pub fn real_pace(mut self) -> Self {
+        self.real_pace = true;
         self
     }
 
@@ -249,7 +262,13 @@ impl LoadTest {
         let ramp = ramp.map_err(|error| Error::input(format!("ramp: {error}")))?;
         let tempo = self.tempo.map(Tempo::try_from).transpose();
         let tempo = tempo.map_err(|error| Error::input(format!("tempo: {error}")))?;
-        let adjustments = Adjustments::new(self.overrides.clone(), ramp);
+        if let Some(tempo) = tempo.filter(|_| self.real_pace) {
+            tempo
+                .check_real_pace(&self.source, "`tempo`")
+                .map_err(Error::input)?;
+        }
+        let adjustments =
+            Adjustments::new(self.overrides.clone(), ramp).with_real_pace(self.real_pace);
         let mut scenario = parser(&self.source, &self.text, adjustments).map_err(Error::input)?;
         if let Some(file) = &self.declarations {
             scenario.declarations =

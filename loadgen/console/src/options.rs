@@ -89,6 +89,10 @@ pub struct PaceOptions {
         value_parser = TempoParser
     )]
     tempo: Option<(Tempo, ValueSource)>,
+    /// Run the agents at tempo 1, and stretch the scenario's times and deadlines to match. Latency limits, --duration and --ramp
+    /// are not stretched.
+    #[arg(long, env = "LOADGEN_REAL_PACE", value_parser = yes_or_no())]
+    real_pace: bool,
     /// Time in which all agents start, such as 10m. The warm-up, the timeline and the end of the run move with it.
     #[arg(
         long,
@@ -102,6 +106,10 @@ pub struct PaceOptions {
 impl PaceOptions {
     pub fn ramp(self) -> Option<Ramp> {
         self.ramp
+    }
+
+    pub fn real_pace(self) -> bool {
+        self.real_pace
     }
 
     /// The value of `--tempo`.
@@ -318,6 +326,9 @@ pub struct ExternalArgs {
     /// TOML file with expected failures and shared secrets, each with a reason (docs/declarations.md).
     #[arg(long, value_name = "FILE", env = "LOADGEN_DECLARATIONS", help_heading = EXTERNAL)]
     declarations: Option<PathBuf>,
+    /// Start even if preflight estimates that the run does not fit into memory.
+    #[arg(long, env = "LOADGEN_SKIP_MEMORY_CHECK", value_parser = yes_or_no())]
+    pub(crate) skip_memory_check: bool,
 }
 
 impl ExternalArgs {

@@ -78,7 +78,7 @@ pub fn load_scenario_with_source(
     load(options, PaceOptions::default(), Scenario::parse_with)
 }
 
-/// Like [`load_scenario`], with `--tempo` and `--ramp`.
+/// Like [`load_scenario`], with `--tempo`, `--real-pace` and `--ramp`.
 #[doc(hidden)]
 pub fn load_paced_scenario(
     options: &ScenarioOptions,
@@ -108,6 +108,7 @@ pub fn load_live_scenario(
         load(&options.scenario, pace, Scenario::parse_with)?
     };
     scenario.declarations = options.external.declarations()?;
+    scenario.skips_memory_check = options.external.skip_memory_check;
     Ok((scenario, source))
 }
 
@@ -134,12 +135,23 @@ pub(crate) fn load_from(
         seed: options.seed,
     };
     let text = read_source(&options.scenario, find).map_err(LoadError::Unreadable)?;
-    let scenario = parse(
-        &options.scenario,
-        &text,
-        Adjustments::new(overrides, pace.ramp()),
-    )
-    .map_err(LoadError::Mistakes)?;
+    let adjustments = Adjustments::new(overrides, pace.ramp()).with_real_pace(pace.real_pace());
+    let scenario = parse(&options.scenario, &text, adjustments).map_err(LoadError::Mistakes)?;
+    if pace.real_pace()
+        && let Some(tempo) = pace.get()
+    {
+        let option = if pace.tempo_from_environment().is_some() {
+            "LOADGEN_TEMPO"
+        } else {
+            "--tempo"
+        };
+        tempo
+            .check_real_pace(&options.scenario, option)
+            .map_err(LoadError::Mistakes)?;
+    }
+    if let Some(note) = scenario.real_pace_note() {
+        print_diagnostic(&note);
+    }
     if let Some(note) = pace
         .tempo_from_environment()
         .and_then(|tempo| tempo_note(&scenario, tempo))

@@ -10,7 +10,7 @@ use record::Micros;
 use record::evaluation::grouped;
 use record::result::Protocol;
 use scenario::fault::FaultSite;
-use scenario::internal::{Action, Adjustments, Fault, Ramp, Scenario};
+use scenario::internal::{Action, Fault, Ramp, Scenario};
 use scenario::population::{AGENTS_MAX, Arrival, Stage};
 use scenario::{Population, Share};
 
@@ -186,7 +186,8 @@ impl<'a> Demand<'a> {
             .into_iter()
             .filter(|length| *length > arrival_duration(scenario));
         longer.flat_map(Ramp::try_from).find(|ramp| {
-            let adjustments = Adjustments::new(scenario.overrides.clone(), Some(*ramp));
+            let mut adjustments = scenario.adjustments();
+            adjustments.ramp = Some(*ramp);
             // A ramp that does not fit into `--duration` is no remedy.
             Scenario::parse_redacted(&scenario.name, &scenario.text, adjustments).is_ok_and(
                 |changed| {
@@ -428,7 +429,12 @@ mod tests {
             ..Overrides::default()
         };
         let text = shipped::find("large-fleet").unwrap().text;
-        Scenario::parse_with("large-fleet", text, Adjustments::new(overrides, ramp)).unwrap()
+        Scenario::parse_with(
+            "large-fleet",
+            text,
+            scenario::internal::Adjustments::new(overrides, ramp),
+        )
+        .unwrap()
     }
 
     /// 3,000 agents with one sync each in 30 s, and a warm-up of a minute.

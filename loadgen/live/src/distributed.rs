@@ -60,6 +60,8 @@ pub struct Assignment {
     goal: Goal,
     #[serde(default)]
     declarations: record::internal::Declarations,
+    #[serde(default)]
+    skips_memory_check: bool,
 }
 
 /// What the shards of a run do together.
@@ -126,6 +128,7 @@ pub fn assign_shards(
             target: target.as_ref().map(|it| it.pack(tokens)),
             goal: Goal::Run,
             declarations: scenario.declarations.clone(),
+            skips_memory_check: scenario.skips_memory_check,
         }
     });
     Ok(assignments.collect())
@@ -153,6 +156,7 @@ impl Assignment {
         let mut scenario =
             Scenario::parse_for_target(&self.name, &self.source, self.overrides.clone())?;
         scenario.declarations = self.declarations.clone();
+        scenario.skips_memory_check = self.skips_memory_check;
         Ok(scenario.with_tempo(self.tempo))
     }
 

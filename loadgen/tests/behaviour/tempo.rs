@@ -1,4 +1,4 @@
-//! Tests of `--tempo`, and of a `--duration` that is too short for skipped steps.
+//! Tests of `--tempo` and `--real-pace`, and of a `--duration` that is too short for skipped steps.
 
 use protocol::endpoint::Endpoint;
 use record::Verdict;
@@ -113,4 +113,77 @@ fn run_reports_only_a_tempo_that_the_variable_changed() {
             "{arguments:?}: {stderr}"
         );
     }
+}
+
+#[test]
+fn real_pace_reaches_the_workers_and_the_result() {
+    // At the file's tempo, each host would check in six times in the run's 4 s.
+    let text = r#"
+        name = "s"
+        duration = "80ms"
+        generator.lateness_p99_at_most = "10s"
+        population = [{ name = "hosts", protocol = "check-in", count = 200, tempo = 0.02, node.boot_time = "0s" }]
+        expect = [{ count = { outcome = "not_modified", at_most_per_agent = 2 } }]
+    "#;
+    let dir = TestDir::with_scenario(text);
+    let output = dir.call(&["run", "s.toml", "--real-pace", "--shards=2", "--out=out"]);
+    output.assert_verdict(0, "PASS");
+    let note = "note: at the real pace, the scenario takes 4 s";
+    assert_eq!(output.stderr.matches(note).count(), 1, "{output:#?}");
+    let stored = Scenario::of_run(&dir.result().run).unwrap();
+    assert_eq!(stored.duration.as_secs(), 4);
+    assert_eq!(stored.populations[0].tempo, 1.0);
+}
+
+#[test]
+fn real_pace_is_repeated_and_is_not_compared_with_another_pace() {
+    let dir = TestDir::new();
+    let sim = |options: &[&str]| {
+        dir.call(
+            &[
+                &["sim", "check-in-fleet", "--agents=20", "--duration=450s"],
+                options,
+            ]
+            .concat(),
+        )
+    };
+    let output = sim(&["--real-pace", "--out=real", "--json"]);
+    assert_eq!(output.status.code(), Some(0), "{output:#?}");
+    assert!(
+        output.stdout.contains("--duration 450s --real-pace"),
+        "{output:#?}"
+    );
+    sim(&["--out=fast"]).assert_verdict(0, "PASS");
+    let output = dir.call(&["compare", "fast", "real", "--threshold=10"]);
+    let last = output.assert_verdict(5, "NO_DATA");
+    assert!(
+        last.contains("--real-pace: not given in the baseline"),
+        "{last}"
+    );
+    sim(&["--real-pace", "--tempo=0.5"])
+        .assert_usage_error(&["the real pace is tempo 1, but --tempo is 0.5"]);
+}
+
+#[test]
+fn tempo_that_leaves_too_little_time_is_announced_5() {
+    let dir = TestDir::new();
+    let call = |command| dir.call(&[command, "check-in-fleet", "--agents=50", "--tempo=1"]);
+    let warning = "warning: the scenario's times are written for tempo 0.2";
+    for command in ["sim", "check", "explain"] {
+        let output = call(command);
+        assert!(
+            output.stderr.contains(warning) || output.stdout.contains(warning),
+            "{output:#?}"
+        );
+    }
+    let output = call("sim");
+    let last = output.assert_verdict(5, "NO_DATA");
+    assert!(
+        last.contains("too short at --tempo 1; use --real-pace"),
+        "{last}"
+    );
+
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let output = dir.run(&["--tempo=0.1"]);
+    assert!(output.stderr.contains("may be too short"), "{output:#?}");
 }

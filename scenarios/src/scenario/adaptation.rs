@@ -7,13 +7,14 @@ use protocol::id::AgentVersion;
 use serde_json::{Value, json};
 
 use super::ramp::RAMP;
+use super::real_pace::REAL_PACE;
 use super::validated::Scenario;
 use crate::expect::expectation::Expected;
 use crate::expect::{PeakLimit, TimeRange};
 use crate::fault::RuleDuration;
 use crate::fault::catalog::{Fault, RetryAfter};
 use crate::fault::rule::Injection;
-use crate::form::leaf::{DURATION_MAX, duration_text};
+use crate::form::leaf::{DURATION_MAX, duration_text, read_duration};
 use crate::population::{Arrival, Population};
 use crate::share::Share;
 use crate::timeline::entry::Action;
@@ -125,6 +126,13 @@ impl Scenario {
             .iter()
             .map(|it| it.tempo)
             .fold(0.0, f64::max);
+        self.stretch_from(tempo)?;
+        self.processes.written_tempo = Some(tempo);
+        Ok(())
+    }
+
+    /// Divides the scenario's times, and each population's tempo, by `tempo`.
+    pub(super) fn stretch_from(&mut self, tempo: f64) -> Result<(), String> {
         if self.duration.as_secs_f64() / tempo > DURATION_MAX.as_secs_f64() {
             return Err(format!(
                 "in real time, the scenario would take longer than {}; shorten it, or raise its `tempo`",
@@ -147,19 +155,29 @@ impl Scenario {
                 }
             }
         }
+        let mut previous = Duration::ZERO;
         for step in &mut self.timeline {
             stretch.time(&mut step.at);
+            // Rounding to a whole second must not change the order.
+            step.at = step.at.max(previous);
+            previous = step.at;
             match &mut step.action {
                 Action::Crash { lasts, .. } => stretch.time(lasts),
                 Action::Inject(injection) => stretch.injection(injection)?,
-                _ => {}
+                Action::SetDocument { .. }
+                | Action::SetSite { .. }
+                | Action::Operation(_)
+                | Action::Revoke { .. }
+                | Action::ResetPortal
+                | Action::RestartPortal { .. }
+                | Action::Release(_)
+                | Action::Clear(_) => {}
             }
         }
         for expectation in &mut self.expect {
             expectation.each.iter_mut().for_each(|it| stretch.time(it));
             stretch.expected(&mut expectation.expected);
         }
-        self.processes.written_tempo = Some(tempo);
         Ok(())
     }
 
@@ -199,6 +217,9 @@ impl Scenario {
             self.tempo_override
                 .map(|it| (TEMPO.to_owned(), it.to_string())),
         );
+        if self.real_pace {
+            map.insert(REAL_PACE.to_owned(), true.to_string());
+        }
         let processes = &self.processes;
         map.extend(
             processes
@@ -262,6 +283,20 @@ impl Stretch {
         duration_text(time).into()
     }
 
+    /// Stretches every duration within a value of the file.
+    fn texts(&self, value: &mut Value) {
+        match value {
+            Value::String(text) => {
+                if let Ok(time) = read_duration(text) {
+                    *value = self.text(time);
+                }
+            }
+            Value::Array(items) => items.iter_mut().for_each(|it| self.texts(it)),
+            Value::Object(fields) => fields.values_mut().for_each(|it| self.texts(it)),
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+
     fn range(&self, range: &mut TimeRange) {
         range
             .from
@@ -305,7 +340,36 @@ impl Stretch {
                     fields["drifts_for"] = self.text(period);
                 }
             }
-            _ => return Ok(()),
+            Fault::BootDelay(_) => self.texts(fields),
+            // These are latencies, which do not depend on the agents' pace.
+            Fault::Delay(_) | Fault::Slow(_) => return Ok(()),
+            Fault::Refuse
+            | Fault::Revoke
+            | Fault::Pause
+            | Fault::Partition
+            | Fault::ApiDown
+            | Fault::Unhealthy
+            | Fault::Reset(_)
+            | Fault::Close(_)
+            | Fault::Hang(_)
+            | Fault::FlipBit(_)
+            | Fault::Framing(_)
+            | Fault::Http(_)
+            | Fault::Tls(_)
+            | Fault::Page(_)
+            | Fault::Redirect(_)
+            | Fault::ContentType(_)
+            | Fault::Json(_)
+            | Fault::DateOffsetMs(_)
+            | Fault::Document(_)
+            | Fault::Operation(_)
+            | Fault::Manifest(_)
+            | Fault::Snapshot(_)
+            | Fault::Task(_)
+            | Fault::Crash(_)
+            | Fault::Fetch(_)
+            | Fault::Disk(_)
+            | Fault::K3s(_) => return Ok(()),
         }
         let stretched =
             Injection::from_json(&json!({"name": rule.name, "fault": written["fault"]}));
@@ -375,6 +439,7 @@ mod tests {
             timeline = [
                 {{ at = "{t1}s", do.inject = {{ name = "a", fault.problem = {{ code = "too_many_requests", retry_after = ["{t1}"] }}, when.after = "{n}s", lasts = "{t1}s" }} }},
                 {{ at = "{t2}s", do.inject = {{ name = "b", fault.node_clock = {{ drift_ppm = {drift} }}, lasts = "{t1}s" }} }},
+                {{ at = "{t2}s", do.inject = {{ name = "c", fault.boot_delay.uniform = ["{n}s", "{t1}s"], lasts = "{t1}s" }} }},
                 {{ at = "{t2}s", do.crash = {{ share = 1, lasts = "{n}s" }} }},
                 {{ at = "{t3}s", do.release = {{ version = "2026.12.1", agent_version = "1.5.0" }} }},
                 {{ at = "{t3}s", do.set_document = {{ release = "2026.11.1", agent_version = "{version}" }} }},

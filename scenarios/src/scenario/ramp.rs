@@ -27,6 +27,12 @@ pub enum InvalidRamp {
     OutOfRange,
 }
 
+impl Ramp {
+    pub(super) fn length(self) -> Duration {
+        Duration::from_secs(self.0)
+    }
+}
+
 impl TryFrom<Duration> for Ramp {
     type Error = InvalidRamp;
 
@@ -50,7 +56,7 @@ impl FromStr for Ramp {
 
 impl fmt::Display for Ramp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&duration_text(Duration::from_secs(self.0)))
+        f.write_str(&duration_text(self.length()))
     }
 }
 
@@ -63,7 +69,7 @@ pub(crate) struct RampChange {
 
 impl RampChange {
     /// Changes the arrivals and the duration. The caller passes the other times through [`Self::time`].
-    pub(super) fn apply(ramp: Ramp, scenario: &mut raw::Scenario) -> Self {
+    pub(super) fn apply(wanted: Duration, scenario: &mut raw::Scenario) -> Self {
         let mut arrivals = match &mut scenario.population {
             Slot::Valid(populations) => {
                 Vec::from_iter(populations.value.iter_mut().map(|at| &mut at.value.arrival))
@@ -75,7 +81,7 @@ impl RampChange {
             .map(|arrival| periods(arrival).into_iter().map(|period| *period).sum());
         let change = Self {
             written: lengths.max().unwrap_or_default(),
-            wanted: Duration::from_secs(ramp.0),
+            wanted,
         };
         for arrival in arrivals {
             change.stretch(arrival);

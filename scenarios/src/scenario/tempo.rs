@@ -9,6 +9,7 @@ use record::{Decision, Exit};
 use serde::{Deserialize, Serialize};
 
 use super::validated::Scenario;
+use crate::validation::ValidationErrors;
 
 /// The smallest `tempo` of a population.
 const TEMPO_MIN: f64 = 0.001;
@@ -28,6 +29,22 @@ pub enum InvalidTempo {
         faster = (1e4 / .0).round() / 1e4
     )]
     Slower(f64),
+}
+
+impl Tempo {
+    /// Checks that this tempo, which `option` has set for the scenario `file`, agrees with `--real-pace`.
+    ///
+    /// # Errors
+    /// If it is not 1.
+    pub fn check_real_pace(self, file: &str, option: &str) -> Result<(), ValidationErrors> {
+        if self.0 == 1.0 {
+            return Ok(());
+        }
+        let message = format!(
+            "the real pace is tempo 1, but {option} is {self}; remove one of the two options"
+        );
+        Err(ValidationErrors::of_file(file, message))
+    }
 }
 
 impl TryFrom<f64> for Tempo {
@@ -70,6 +87,8 @@ impl Scenario {
     }
 
     pub(super) fn set_tempo(&mut self, tempo: Tempo) {
+        let written = self.populations.iter().map(|it| it.tempo).reduce(f64::min);
+        self.slowed_from = written.filter(|written| *written < tempo.0);
         for population in &mut self.populations {
             population.tempo = tempo.0;
         }

@@ -14,6 +14,7 @@ use record::result::{Protocol, RunInfo};
 use record::timeline::Capability;
 
 use super::ramp::{InvalidRamp, RAMP, Ramp, RampChange};
+use super::real_pace::{REAL_PACE, RealPace};
 use super::tempo::Tempo;
 use crate::expect::expectation::{Expectation, Expected};
 use crate::expect::written::WrittenExpectation;
@@ -78,7 +79,13 @@ pub struct Scenario {
     pub overrides: Overrides,
     /// `--tempo`, for which the released [`Overrides`] has no field.
     pub(crate) tempo_override: Option<Tempo>,
-    /// `--ramp`, which has no field there either.
+    /// The smallest `tempo` in the file, if `--tempo` is larger.
+    pub(crate) slowed_from: Option<f64>,
+    /// Whether `--real-pace` has changed the scenario.
+    pub(crate) real_pace: bool,
+    /// Whether the run starts although it seems not to fit into memory. Set from the command line, never from the file.
+    pub skips_memory_check: bool,
+    /// `--ramp`, which has no field in [`Overrides`] either.
     pub(crate) ramp: Option<Ramp>,
     /// The parts that do not fit into `--duration`; see [`Self::parse_for_target`].
     pub(crate) overruns: Vec<Overrun>,
@@ -120,11 +127,23 @@ pub struct Adjustments {
     pub overrides: Overrides,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ramp: Option<Ramp>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub real_pace: bool,
 }
 
 impl Adjustments {
     pub fn new(overrides: Overrides, ramp: Option<Ramp>) -> Self {
-        Self { overrides, ramp }
+        Self {
+            overrides,
+            ramp,
+            real_pace: false,
+        }
+    }
+
+    /// Sets `--real-pace`.
+    #[must_use]
+    pub fn with_real_pace(self, real_pace: bool) -> Self {
+        Self { real_pace, ..self }
     }
 }
 
@@ -160,7 +179,7 @@ impl Overrides {
 impl Scenario {
     /// The options with which the scenario's text was read.
     pub fn adjustments(&self) -> Adjustments {
-        Adjustments::new(self.overrides.clone(), self.ramp)
+        Adjustments::new(self.overrides.clone(), self.ramp).with_real_pace(self.real_pace)
     }
 
     /// The scenario that produced a result, with its secrets redacted.
@@ -181,7 +200,7 @@ impl Scenario {
         let mut scenario = Self::parse_redacted(
             &run.scenario,
             &run.scenario_toml,
-            Adjustments::new(overrides, ramp),
+            Adjustments::new(overrides, ramp).with_real_pace(run.overrides.contains_key(REAL_PACE)),
         )?;
         let adapted = scenario.adapt_as_stored(&run.overrides);
         adapted.map_err(|error| ValidationErrors::of_file(&run.scenario, error))?;
@@ -190,7 +209,7 @@ impl Scenario {
 }
 
 const AGENTS: &str = "--agents";
-const DURATION: &str = "--duration";
+pub(super) const DURATION: &str = "--duration";
 const SEED: &str = "--seed";
 
 /// The JSON Schema of a scenario file, for editors.
@@ -266,15 +285,28 @@ impl Scenario {
         adjustments: impl Into<Adjustments>,
         mut reader: Reader,
     ) -> Result<Self, ValidationErrors> {
-        let Adjustments { overrides, ramp } = adjustments.into();
+        let Adjustments {
+            overrides,
+            ramp,
+            real_pace,
+        } = adjustments.into();
         let scenario = syntax::with_tree(text, bytes_max, &mut reader, |node, reader| {
             let mut raw = raw::Scenario::read(node, reader)?;
             let counts = counts_of(&raw);
-            reader.ramp_change = ramp.map(|ramp| RampChange::apply(ramp, &mut raw));
-            apply_overrides(&mut raw, &overrides, reader);
+            let pace = real_pace.then(|| RealPace::of(&raw)).flatten();
+            let as_written = |time| pace.map_or(time, |pace| pace.as_written(time));
+            reader.ramp_change =
+                ramp.map(|ramp| RampChange::apply(as_written(ramp.length()), &mut raw));
+            apply_overrides(&mut raw, &overrides, as_written, reader);
             let expectations = raw.expect.valid().into_iter().flat_map(|list| &list.value);
             let locations = Vec::from_iter(expectations.map(Located::location));
-            let scenario = Scenario::from_raw(raw, &counts, reader)?;
+            let earlier_errors = reader.errors.len();
+            let mut scenario = Scenario::from_raw(raw, &counts, reader);
+            if let Some(pace) = pace {
+                pace.explain_times(&mut reader.errors[earlier_errors..]);
+                pace.apply(scenario.as_mut()?, reader);
+            }
+            let scenario = scenario?;
             if reader.rejects_impossible {
                 for (expectation, location) in scenario.expect.iter().zip(&locations) {
                     if let Some(reason) = scenario.impossibility(expectation) {
@@ -513,6 +545,9 @@ impl Scenario {
             text: String::new(),
             overrides: Overrides::default(),
             tempo_override: None,
+            slowed_from: None,
+            real_pace: false,
+            skips_memory_check: false,
             ramp: None,
             overruns: std::mem::take(&mut reader.overruns),
         })
@@ -561,8 +596,13 @@ fn counts_of(raw: &raw::Scenario) -> AgentCounts {
     }
 }
 
-/// Applies the overrides, and reports their errors under the option's name.
-fn apply_overrides(raw: &mut raw::Scenario, overrides: &Overrides, reader: &mut Reader) {
+/// Applies the overrides, and reports their errors under the option's name. `as_written` converts a time of the run to one of the file.
+fn apply_overrides(
+    raw: &mut raw::Scenario,
+    overrides: &Overrides,
+    as_written: impl Fn(Duration) -> Duration,
+    reader: &mut Reader,
+) {
     if let Some(seed) = overrides.seed {
         match i64::try_from(seed) {
             Ok(seed) => raw.seed = from_option(SEED, Count(seed)),
@@ -577,7 +617,7 @@ fn apply_overrides(raw: &mut raw::Scenario, overrides: &Overrides, reader: &mut 
             Ok(duration) if duration > DURATION_MAX => {
                 report_option(reader, DURATION, "is longer than 31 days".to_owned());
             }
-            Ok(duration) => raw.duration = from_option(DURATION, Positive(duration)),
+            Ok(duration) => raw.duration = from_option(DURATION, Positive(as_written(duration))),
             Err(reason) => {
                 let reason = match describe_invisible(text) {
                     Some(character) => format!("it contains the invisible character {character}"),
@@ -646,7 +686,7 @@ fn from_option<T>(option: &'static str, value: T) -> Slot<T> {
     })
 }
 
-fn report_option(reader: &mut Reader, option: &'static str, message: String) {
+pub(super) fn report_option(reader: &mut Reader, option: &'static str, message: String) {
     reader.errors.push(PendingError {
         origin: Origin::Option(option),
         key: String::new(),

@@ -255,6 +255,11 @@ impl<'a> Skips<'_, 'a> {
     /// Describes the omissions and substitutions with which the run can still pass.
     pub fn notices(self) -> Vec<String> {
         let mut lines = Vec::new();
+        lines.extend(
+            self.scenario
+                .tempo_warning()
+                .map(|it| format!("warning: {it}")),
+        );
         if let (Some(_), Some(skip)) = (
             &self.scenario.portal.document,
             self.lacks(Capability::Document),

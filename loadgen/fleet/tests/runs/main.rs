@@ -5,5 +5,6 @@ mod faults;
 mod herds;
 mod incidents;
 mod node_faults;
+mod pace;
 mod unused_settings;
 mod worse_faults;

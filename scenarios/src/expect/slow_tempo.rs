@@ -1,0 +1,298 @@
+//! Finds the expectations for which `--tempo` may leave too little time. It slows the agents down and keeps the scenario's times, so a
+//! healthy target can miss them.
+//!
+//! The fleet is busy for a while after its start and after each step. An expectation is at risk if it measures during such a period,
+//! and that activity can change its value. The periods are generous, because a failure must not be blamed on the target in error.
+
+use std::time::Duration;
+
+use protocol::endpoint::Endpoint;
+use record::internal::pluralize;
+use record::{Evaluation, Micros, Outcome, Verdict};
+
+use super::expectation::{Expectation, Expected};
+use super::{Evidence, Limit, PeakLimit};
+use crate::fault::RuleDuration;
+use crate::scenario::validated::Scenario;
+use crate::share::Share;
+use crate::timeline::entry::{Action, TimelineEntry};
+
+// These are times at the real pace.
+/// From an agent's boot until it has enrolled.
+const START_TIME: Duration = Duration::from_secs(60);
+/// From a new document until an agent has applied and reported it.
+const DOCUMENT_TIME: Duration = Duration::from_secs(120);
+/// The longest regular gap between two syncs.
+const SYNC_GAP: Duration = Duration::from_secs(45);
+/// From the end of a fault until an agent works again: the longest backoff, and a restart.
+const RECOVERY_TIME: Duration = Duration::from_mins(7);
+/// The longest operation or update, with its reboots.
+const OPERATION_TIME: Duration = Duration::from_mins(30);
+
+/// What keeps agents from syncing steadily.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Activity {
+    Start,
+    Document,
+    Operation,
+    Fault,
+}
+
+const ANY: &[Activity] = &[
+    Activity::Start,
+    Activity::Document,
+    Activity::Operation,
+    Activity::Fault,
+];
+
+struct BusyPeriod {
+    activity: Activity,
+    from: Micros,
+    until: Micros,
+}
+
+/// The busy periods of a run at the tempo of `--tempo`.
+struct Outlook<'a> {
+    scenario: &'a Scenario,
+    tempo: f64,
+    periods: Vec<BusyPeriod>,
+}
+
+impl<'a> Outlook<'a> {
+    /// `None` unless `--tempo` slows agents down.
+    fn of(scenario: &'a Scenario) -> Option<Self> {
+        scenario.slowed_from?;
+        let mut outlook = Self {
+            scenario,
+            tempo: scenario.populations.first()?.tempo,
+            periods: Vec::new(),
+        };
+        for population in &scenario.populations {
+            let arrival = population.arrival.length();
+            let start = population.node.boot_time.at(1.0) + START_TIME;
+            outlook.add(Activity::Start, Duration::ZERO, arrival, start);
+            outlook.add(
+                Activity::Document,
+                Duration::ZERO,
+                arrival,
+                start + DOCUMENT_TIME,
+            );
+            if population.node.crash_share != Share::NONE {
+                outlook.add_fault(Duration::ZERO, scenario.duration);
+            }
+        }
+        if !scenario
+            .portal
+            .profile
+            .initial_rules(scenario.portal.chance)
+            .is_empty()
+        {
+            outlook.add_fault(Duration::ZERO, scenario.duration);
+        }
+        for step in &scenario.timeline {
+            outlook.add_step(step);
+        }
+        Some(outlook)
+    }
+
+    fn add_step(&mut self, step: &TimelineEntry) {
+        let whole_run = self.scenario.duration;
+        // A step with a condition can happen at any later time.
+        let wait = step.once.map_or(Duration::ZERO, |_| whole_run);
+        match &step.action {
+            Action::SetDocument { document, .. }
+                if document.agent_version != self.scenario.first_agent_version() =>
+            {
+                self.add(Activity::Operation, step.at, wait, OPERATION_TIME);
+            }
+            Action::SetDocument { .. } | Action::SetSite { .. } => {
+                self.add(Activity::Document, step.at, wait, DOCUMENT_TIME);
+            }
+            Action::Operation(_) | Action::Release(_) => {
+                self.add(Activity::Operation, step.at, wait, OPERATION_TIME);
+            }
+            Action::Inject(injection) => {
+                let lasts = match injection.rule.lasts {
+                    RuleDuration::For(lasts) => lasts,
+                    RuleDuration::UntilCleared => whole_run,
+                };
+                self.add_fault(step.at, wait + lasts);
+            }
+            Action::Crash { lasts, .. } => self.add_fault(step.at, wait + *lasts),
+            Action::Revoke { .. } | Action::ResetPortal | Action::RestartPortal { .. } => {
+                self.add_fault(step.at, wait);
+            }
+            Action::Clear(_) => {}
+        }
+    }
+
+    fn add_fault(&mut self, from: Duration, lasts: Duration) {
+        self.add(Activity::Fault, from, lasts, RECOVERY_TIME);
+    }
+
+    /// Adds a period that `lasts` a time of the scenario, and then the `reaction` of an agent.
+    fn add(&mut self, activity: Activity, from: Duration, lasts: Duration, reaction: Duration) {
+        self.periods.push(BusyPeriod {
+            activity,
+            from: from.into(),
+            until: (from + lasts + reaction.mul_f64(self.tempo)).into(),
+        });
+    }
+
+    fn is_busy(&self, activities: &[Activity], from: Micros, until: Micros) -> bool {
+        self.periods.iter().any(|period| {
+            activities.contains(&period.activity) && period.from < until && period.until > from
+        })
+    }
+
+    /// Whether a deadline may be too short for a reaction that takes the `usual` time, unless an operation or a fault delays it.
+    fn is_tight(&self, deadline: Duration, usual: Duration) -> bool {
+        let end = self.scenario.window().until;
+        let needed = if self.is_busy(&[Activity::Operation], Micros::ZERO, end) {
+            OPERATION_TIME
+        } else if self.is_busy(&[Activity::Fault], Micros::ZERO, end) {
+            RECOVERY_TIME
+        } else {
+            usual
+        };
+        deadline < needed.mul_f64(self.tempo)
+    }
+
+    fn is_at_risk(&self, expectation: &Expectation) -> bool {
+        let expected = &expectation.expected;
+        let end = self.scenario.window().until;
+        let window = expected.window(self.scenario.window());
+        let measures =
+            |activities: &[Activity]| self.is_busy(activities, window.from, window.until);
+        let ends_during = |activities: &[Activity]| self.is_busy(activities, end, end);
+        let has_faults = self.is_busy(&[Activity::Fault], Micros::ZERO, end);
+        let is_at_risk = match expected {
+            Expected::Latency { .. } | Expected::DuplicateIdentities { .. } => false,
+            Expected::Enrolled { .. } => ends_during(&[Activity::Start, Activity::Fault]),
+            // A fault that lasts as long as before meets another phase of the work.
+            Expected::Operations { .. } | Expected::Updated { .. } | Expected::Results { .. } => {
+                has_faults || ends_during(ANY)
+            }
+            Expected::Convergence { within, .. } => {
+                self.is_tight(*within, START_TIME + DOCUMENT_TIME) || ends_during(ANY)
+            }
+            Expected::Recovery { after, within, .. } => {
+                self.is_tight(*within, SYNC_GAP)
+                    || self.is_busy(&[Activity::Start], (*after).into(), end)
+            }
+            Expected::Staleness { at_most, .. } => self.is_tight(*at_most, SYNC_GAP),
+            // A host's first check-in ends as `ok`, and its later ones as `not_modified`.
+            Expected::Share {
+                endpoint: Endpoint::CheckIn,
+                outcome,
+                ..
+            } if outcome.is_success() => measures(ANY),
+            Expected::Share { .. } | Expected::Retries { .. } => measures(&[Activity::Fault]),
+            Expected::Count {
+                outcome,
+                limit: Limit::AtMost(_) | Limit::Exactly(0),
+                ..
+            }
+            | Expected::CountPerAgent { outcome, .. } => {
+                measures(&[Activity::Fault]) || (outcome.is_success() && measures(ANY))
+            }
+            Expected::Throughput {
+                limit: Limit::AtMost(_),
+                ..
+            } => measures(ANY),
+            // Slower agents send fewer requests.
+            Expected::Count { .. } | Expected::Throughput { .. } => true,
+            Expected::Peak {
+                at_most: PeakLimit::Times(_, steady),
+                ..
+            } => {
+                let steady = steady.resolve(self.scenario.window());
+                measures(ANY) || self.is_busy(ANY, steady.from, steady.until)
+            }
+            Expected::Peak { .. } | Expected::SyncDeficit { .. } | Expected::Agents { .. } => {
+                measures(ANY)
+            }
+        };
+        is_at_risk && !self.scenario.is_declared(expectation)
+    }
+
+    /// Whether failed requests alone violate a minimum share of successes, although no fault can have caused them.
+    fn fails_by_errors(&self, expectation: &Expectation, evidence: &Evidence<'_>) -> bool {
+        let expected = &expectation.expected;
+        let Expected::Share {
+            outcome,
+            limit: Limit::AtLeast(minimum) | Limit::Exactly(minimum),
+            ..
+        } = expected
+        else {
+            return false;
+        };
+        let window = expected.window(self.scenario.window());
+        if !outcome.is_success() || self.is_busy(&[Activity::Fault], window.from, window.until) {
+            return false;
+        }
+        let counts = expectation.within_population(evidence, |it| expected.outcome_counts(it));
+        counts.is_some_and(|counts| {
+            let successes = counts[Outcome::Ok] + counts[Outcome::NotModified];
+            let total = counts.total() - counts[Outcome::Aborted];
+            (successes as f64) < minimum.get() * total as f64
+        })
+    }
+}
+
+impl Scenario {
+    /// Warns before a run that `--tempo` may leave too little time for some expectations.
+    pub fn tempo_warning(&self) -> Option<String> {
+        let outlook = Outlook::of(self)?;
+        let at_risk = self.expect.iter().filter(|it| outlook.is_at_risk(it));
+        let count = at_risk.count() as u64;
+        let written = self.slowed_from?;
+        (count > 0).then(|| {
+            format!(
+                "the scenario's times are written for tempo {written}, and at --tempo {} they may be too short for {}; missing such \
+                 an expectation gives NO_DATA instead of FAIL. Use --real-pace instead of --tempo to stretch the times",
+                outlook.tempo,
+                pluralize(count, "expectation")
+            )
+        })
+    }
+
+    /// Withdraws a failure that `--tempo` may have caused. Returns whether the expectation is undecided for that reason.
+    pub(crate) fn excuse_slow_tempo(
+        &self,
+        expectation: &Expectation,
+        evidence: &Evidence<'_>,
+        evaluation: &mut Evaluation,
+    ) -> bool {
+        let is_undecided = evaluation.verdict == Verdict::NoData && !expectation.allow_empty;
+        if evaluation.verdict != Verdict::Fail && !is_undecided {
+            return false;
+        }
+        let Some(outlook) = Outlook::of(self) else {
+            return false;
+        };
+        if !outlook.is_at_risk(expectation) || outlook.fails_by_errors(expectation, evidence) {
+            return false;
+        }
+        let measured = evaluation.formatted_value();
+        let measured = measured.map_or_else(String::new, |value| format!("measured {value}, "));
+        evaluation.place = format!(
+            "{measured}{}; the scenario may be too short at this tempo",
+            evaluation.place
+        );
+        evaluation.verdict = Verdict::NoData;
+        evaluation.figure = None;
+        evaluation.of = None;
+        evaluation.broke = None;
+        true
+    }
+
+    /// The reason for the verdict, if [`Self::excuse_slow_tempo`] has left `count` expectations undecided.
+    pub(crate) fn describe_excused(&self, count: usize) -> Option<String> {
+        let tempo = self.tempo_override.filter(|_| count > 0)?;
+        Some(format!(
+            "{} could not be decided, because the scenario may be too short at --tempo {tempo}; use --real-pace instead",
+            pluralize(count as u64, "expectation")
+        ))
+    }
+}
