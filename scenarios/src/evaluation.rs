@@ -79,7 +79,10 @@ impl Scenario {
                 Stage::Finished
             };
             let evaluate = |(index, expectation): (usize, &Expectation)| {
-                if let Some(evaluation) = self.evaluate_each_agent(index, details, stage) {
+                if let Some(mut evaluation) = self.evaluate_each_agent(index, details, stage) {
+                    if self.excuse_slow_tempo(expectation, &evidence, &mut evaluation) {
+                        short_of_time.push(index);
+                    }
                     return evaluation;
                 }
                 let evidence = self.evidence_for(index, &evidence, &details.cohorts);

@@ -10,6 +10,7 @@ use protocol::endpoint::Endpoint;
 use record::internal::pluralize;
 use record::{Evaluation, Micros, Outcome, Verdict};
 
+use super::each_agent::{Timing, Trigger};
 use super::expectation::{Expectation, Expected};
 use super::{Evidence, Limit, PeakLimit};
 use crate::fault::RuleDuration;
@@ -155,7 +156,7 @@ impl<'a> Outlook<'a> {
         } else {
             usual
         };
-        deadline < needed.mul_f64(self.tempo)
+        deadline.as_secs_f64() < needed.max(usual).as_secs_f64() * self.tempo
     }
 
     fn is_at_risk(&self, expectation: &Expectation) -> bool {
@@ -180,6 +181,18 @@ impl<'a> Outlook<'a> {
                 self.is_tight(*within, SYNC_GAP)
                     || self.is_busy(&[Activity::Start], (*after).into(), end)
             }
+            Expected::EachAgent(rule) => match (rule.timing, &rule.trigger) {
+                (Timing::Within(deadline), _) => {
+                    let usual = (START_TIME + DOCUMENT_TIME)
+                        .saturating_mul(u32::try_from(rule.count).unwrap_or(u32::MAX));
+                    self.is_tight(deadline, usual)
+                }
+                // A slower agent only waits longer after its own request.
+                (_, Trigger::Request(_) | Trigger::FaultyRequest(_)) => false,
+                (_, Trigger::Step(_) | Trigger::FaultStart(_) | Trigger::Time(_)) => {
+                    self.is_busy(ANY, Micros::ZERO, end)
+                }
+            },
             Expected::Staleness { at_most, .. } => self.is_tight(*at_most, SYNC_GAP),
             // A host's first check-in ends as `ok`, and its later ones as `not_modified`.
             Expected::Share {
