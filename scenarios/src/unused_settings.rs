@@ -306,25 +306,13 @@ impl Scenario {
         unused
     }
 
-    /// Whether the action's share rounds to no agent or cluster.
+    /// Whether the action is an operation whose share rounds to no cluster. The parser rejects other steps without targets.
     fn selects_nothing(&self, action: &Action) -> bool {
-        match action {
-            Action::Crash { share, .. } | Action::Revoke { share } => {
-                let population = share.population().and_then(|it| self.populations.get(it));
-                share.of(population.map_or_else(|| self.agents(), |it| it.count)) == 0
-            }
-            Action::Operation(operation) => {
-                let eligible = self.populations.iter().filter(|it| operation.is_for(it));
-                operation.share.of(eligible.map(Population::clusters).sum()) == 0
-            }
-            Action::SetDocument { .. }
-            | Action::SetSite { .. }
-            | Action::ResetPortal
-            | Action::RestartPortal { .. }
-            | Action::Release(_)
-            | Action::Inject(_)
-            | Action::Clear(_) => false,
-        }
+        let Action::Operation(operation) = action else {
+            return false;
+        };
+        let eligible = self.populations.iter().filter(|it| operation.is_for(it));
+        operation.share.of(eligible.map(Population::clusters).sum()) == 0
     }
 }
 

@@ -121,10 +121,9 @@ impl Expectation {
             Some(Endpoint::Events) => "add an `operation` step in that time",
             Some(Endpoint::RotateKey) => "queue `agent.rotate_key` in that time",
             Some(Endpoint::Manifest) => "set a document with a new release in that time",
-            Some(Endpoint::Sync | Endpoint::CheckIn) => {
-                "widen the time range, or check that the agents use this endpoint"
+            Some(Endpoint::Sync | Endpoint::CheckIn) | None => {
+                "widen the time range, or start the agents earlier"
             }
-            None => "widen the time range, or start the agents earlier",
         };
         format!("no {} {verb}; {remedy}", self.request_noun())
     }

@@ -193,8 +193,8 @@ fn the_last_line_without_data_says_what_to_change() {
             "add an `operation` step",
         ),
         (
-            "throughput = { endpoint = 'check-in', at_most = 1 }",
-            "the agents use this endpoint",
+            "throughput = { endpoint = 'manifest', at_most = 1, from = '5m' }",
+            "a new release in that time",
         ),
         (
             "operations = { population = 'b', kind = 'snapshot.save', state = 'succeeded', exactly = 'all' }",

@@ -121,6 +121,8 @@ fn a_setting_changes_the_run_or_prevents_a_pass() {
         assert_eq!(plain.decision.exit, Exit::Held, "{}", plain.decision.reason);
         let with_population = in_population
             .iter()
+            // A ramp starts its first agent at once.
+            .filter(|setting| population != "count = 1" || !setting.starts_with("arrival"))
             .map(|setting| text(&format!("{population}, {setting}"), steps, ""));
         let with_portal = examples(PORTAL)
             .into_iter()
@@ -194,7 +196,7 @@ fn an_unused_setting_is_named_with_its_remedy() {
         ("tempo = 1", &never_installed, false, "no agent installed"),
         (
             "tempo = 1",
-            "{ at = '2m', do.crash.share = 0.1 },",
+            "{ at = '2m', do.operation = { kind = 'agent.rotate_key', share = 0.1 } },",
             true,
             "raise its `share`",
         ),

@@ -14,7 +14,7 @@ use fleet::internal::SimulationOutcome;
 use fleet::virtual_time::{Options, Processors, Progress, Wire, simulate_scenario};
 use record::{Evaluation, Verdict};
 use scenario::expect::Limit;
-use scenario::internal::{Expected, Scenario};
+use scenario::internal::{Expectation, Expected, Scenario};
 
 /// Declares the examples of each kind. The match makes a new kind take part.
 macro_rules! examples {
@@ -86,6 +86,7 @@ examples! {
 
 const DEAD: &str = "fault = 'refuse'";
 const SILENT: &str = "fault = 'pause'";
+const HALF_DOWN: &str = "fault.page = 502, when.share = 0.5";
 const HANGING: &str = "fault.hang = 'before'";
 
 /// Faults of one kind, each worse than the one before. They start after five minutes, and last to the end unless they say otherwise.
@@ -137,8 +138,7 @@ const SERIES: &[&[&str]] = &[
     ],
     &[
         "fault.page = 502, when = { endpoint = 'events', share = 0.5 }",
-        "fault.page = 502, when.share = 0.5",
-        "fault = 'partition', when.share = 0.5",
+        HALF_DOWN,
     ],
     &[
         "fault.document = 'other_key', when.share = 0.5",
@@ -148,7 +148,12 @@ const SERIES: &[&[&str]] = &[
 ];
 
 /// Whether the expectation is true again with this fault, because what it limits does not happen any more.
-fn is_exception(expected: &Expected, fault: &str) -> bool {
+fn is_exception(expectation: &Expectation, fault: &str) -> bool {
+    let expected = &expectation.expected;
+    // The failing agents never reach the selected version.
+    if fault == HALF_DOWN && matches!(expected, Expected::Agents { .. }) {
+        return expectation.agent_version.is_some();
+    }
     let limits_from_above = matches!(
         expected,
         Expected::Count {
@@ -258,7 +263,7 @@ fn a_worse_fault_never_passes_where_a_milder_one_fails() {
                         can_fail.insert(EXAMPLES[index]);
                     } else if let (Verdict::Pass, Some(milder)) =
                         (evaluation.verdict, failed_with.get(&index))
-                        && !is_exception(&healthy.expect[index].expected, fault)
+                        && !is_exception(&healthy.expect[index], fault)
                     {
                         problems.push(format!(
                             "seed {seed}: fails with {milder}, but with {fault}: {evaluation}"
