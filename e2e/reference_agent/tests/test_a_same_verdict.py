@@ -33,6 +33,8 @@ expect = [
     { recovery = { after = "35s", within = "24s" } },
     { agents = { state = "converged", at_least = 1, from = "55s" } },
     { retries = { endpoint = "sync", at_most = 1.05, from = "30s" } },
+    { each_agent = { after = "35s", then = { endpoint = "sync", outcome = "success" }, within = "24s" } },
+    { each_agent = { after = "18s", never.outcome = "5xx" } },
     { peak = { at_most = 100 } },
     { duplicate_identities = { at_most = 0 } },
 ]
@@ -70,7 +72,7 @@ TIMELINES = {
 }
 KINDS = [next(iter(expectation)) for expectation in tomllib.loads(EXPECTATIONS)["expect"]]
 # A stand-in script sends nothing, whereas the requests of an engine with this defect fail.
-REQUEST_KINDS = {"latency", "count", "share", "throughput", "retries"}
+REQUEST_KINDS = {"share", "retries"}
 
 
 def test_every_kind_is_compared():
