@@ -119,7 +119,7 @@ impl Scenario {
                 .missing_update(to, needs_update)
                 .filter(|_| needs_update || !expectation.allow_empty);
         }
-        if let Some(reason) = self.untestable_reaction(expectation) {
+        if let Some(reason) = self.missing_reaction_version(expectation) {
             return Some(reason);
         }
         if let Some(reason) = self.unmatched_selector(expectation) {

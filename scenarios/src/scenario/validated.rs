@@ -307,11 +307,13 @@ impl Scenario {
                 pace.apply(scenario.as_mut()?, reader);
             }
             let scenario = scenario?;
-            if reader.rejects_impossible {
-                for (expectation, location) in scenario.expect.iter().zip(&locations) {
-                    if let Some(reason) = scenario.impossibility(expectation) {
-                        reader.report_at(location, format!("cannot pass: {reason}"), None);
-                    }
+            for (expectation, location) in scenario.expect.iter().zip(&locations) {
+                if let Some(error) = scenario.reaction_error(expectation) {
+                    reader.report_at(location, error, None);
+                } else if reader.rejects_impossible
+                    && let Some(reason) = scenario.impossibility(expectation)
+                {
+                    reader.report_at(location, format!("cannot pass: {reason}"), None);
                 }
             }
             Some(scenario)

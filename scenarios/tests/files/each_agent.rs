@@ -6,10 +6,11 @@ fn parse(expectation: &str) -> Result<Scenario, String> {
     let text = format!(
         "name = 'a'
         duration = '10m'
-        population = [{{ name = 'nodes', count = 4 }}, {{ name = 'hosts', count = 4, protocol = 'check-in' }}]
+        population = [{{ name = 'nodes', count = 4, servers_per_cluster = 2 }}, {{ name = 'hosts', count = 4, protocol = 'check-in' }}]
         timeline = [
             {{ at = '1m', do.inject = {{ name = 'outage', fault = 'refuse', lasts = '1m' }} }},
             {{ at = '1m', do.inject = {{ name = 'dark', fault = 'api_down' }} }},
+            {{ name = 'save', at = '2m', do.operation = {{ kind = 'snapshot.save', params.name = 'a' }} }},
             {{ name = 'cut', at = '3m', do.crash.share = 1.0 }},
         ]
         [[expect]]
@@ -140,6 +141,11 @@ fn near_misses_get_the_right_spelling() {
             "no request has all of this",
         ),
         ("after = 'check-in', never = 'sync'", "but the trigger to"),
+        (
+            "after = 401, never = 'sync', population = 'hosts'",
+            "cannot send such requests",
+        ),
+        ("after = 'save', never = 'sync'", "give it a `target`"),
     ];
     for (keys, expected) in rows {
         let error = parse(&format!("each_agent = {{ {keys} }}")).unwrap_err();

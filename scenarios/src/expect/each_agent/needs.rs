@@ -81,22 +81,28 @@ impl TimelineEntry {
 }
 
 impl Scenario {
-    /// Why the steps of the scenario cannot test an `each_agent` expectation, with the remedy.
-    pub(crate) fn untestable_reaction(&self, expectation: &Expectation) -> Option<String> {
+    /// Why an `each_agent` expectation does not fit the populations or its step, with the remedy.
+    pub(crate) fn reaction_error(&self, expectation: &Expectation) -> Option<String> {
         let rule = expectation.each_agent()?;
-        if !self.populations.iter().any(|it| expectation.covers(it)) {
-            return Some(
-                "its population has another protocol than its requests; name another `population`"
-                    .to_owned(),
-            );
-        }
-        let mut ranges = rule.patterns().filter_map(|it| it.agent_version.as_ref());
-        if let Some(range) = ranges.find(|it| !self.has_version_in(it)) {
+        let exists = |name: &String| self.populations.iter().any(|it| it.name == *name);
+        if let Some(name) = expectation.population.as_ref().filter(|it| exists(it))
+            && !self.populations.iter().any(|it| expectation.covers(it))
+        {
             return Some(format!(
-                "there are never any {range}; publish such a version with a `release` step"
+                "the agents of `{name}` cannot send such requests; name a population of the other protocol"
             ));
         }
         self.ambiguous_operation(rule)
+    }
+
+    /// Why no step can give an agent a version that an `each_agent` expectation names, with the remedy.
+    pub(crate) fn missing_reaction_version(&self, expectation: &Expectation) -> Option<String> {
+        let patterns = expectation.each_agent()?.patterns();
+        let mut ranges = patterns.filter_map(|it| it.agent_version.as_ref());
+        let range = ranges.find(|it| !self.has_version_in(it))?;
+        Some(format!(
+            "there are never any {range}; publish such a version with a `release` step"
+        ))
     }
 
     fn has_version_in(&self, range: &VersionRange) -> bool {
@@ -115,7 +121,7 @@ impl Scenario {
             return None;
         };
         let mut populations = self.populations.iter();
-        let has_peers = populations.any(|it| operation.is_for(it) && it.clusters() < it.count);
+        let has_peers = populations.any(|it| operation.is_for(it) && it.servers_per_cluster > 1);
         (has_peers && operation.target.is_none()).then(|| {
             format!(
                 "any server of a cluster may get the operation of step `{name}`; give it a `target`"
