@@ -245,7 +245,7 @@ mod tests {
             expect = [{ enrolled = { exactly = "all" } }]
         "#;
         let scenario = Scenario::parse("s.toml", text).unwrap();
-        let scenario::internal::Action::Crash { share, .. } = scenario.timeline[0].action else {
+        let Action::Crash { share, .. } = scenario.timeline[0].action else {
             panic!("not a crash");
         };
         let ranges = [7, 4, 3].map(|count| IndexRange { first: 0, count });
