@@ -17,6 +17,8 @@ ATTEMPTS_MAX = 3
 
 
 class Agent(pbx.Agent):
+    release = ""
+
     def __init__(self) -> None:
         super().__init__()
         self.state = json.loads(json.dumps(INITIAL)) | self.state
@@ -53,6 +55,17 @@ class Agent(pbx.Agent):
                 self.seen, self.result = document["generation"], "stale_document"
             self.state["accepted"] = max(self.state["accepted"], document["generation"])
         return response
+
+    def follow(self, release: str) -> str:
+        """A new version does not verify the release that installed it again."""
+        if self.state.get("followed") == [release, self.state["version"]]:
+            return "applied"
+        self.release = release
+        return super().follow(release)
+
+    def install(self, agent: Json) -> str:
+        self.state["followed"] = [self.release, agent["version"]]
+        return super().install(agent)
 
     def request_identity(self, request: Json) -> Response:
         while self.state["attempts"] < ATTEMPTS_MAX:

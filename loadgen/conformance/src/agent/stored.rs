@@ -135,8 +135,19 @@ async fn generation(bench: &mut Bench, interruption: Interruption) -> Check {
     // The fault needs an earlier document.
     bench.with_document().await?;
     bench.with_document().await?;
-    bench.interrupt(&planned).await?;
-    bench.inject(Sync, json!({"document": "stale"}))?;
+    // The new process must not see the newest document first, or it could learn its generation again.
+    let stale = json!({"document": "stale"});
+    match &planned {
+        Planned::Restart => {
+            bench.restart().await?;
+            bench.inject(Sync, stale)?;
+        }
+        Planned::UpdateTo(target) => {
+            let when = json!({"endpoint": Sync, "agent_version": target});
+            bench.add_rule(json!({"fault": stale, "when": when}))?;
+            bench.roll_out(&bench.new_release(target)?)?;
+        }
+    }
     bench
         .reported("the result `stale_document`", |it| {
             it.document.result == StaleDocument
