@@ -156,7 +156,12 @@ fn load_replay(style: Theme, result: &RunResult) -> (Screen, Replay) {
         screen.set_faults(faults::of_result(scenario, result));
     }
     screen.set_findings(&result.details.findings);
-    screen.set_details(Dashboard::of_result(result));
+    let mut details = Dashboard::of_result(result);
+    let reactions = result.details.reactions.iter();
+    details.sentences = reactions
+        .filter_map(|it| Some((it.expectation, it.sentence.clone()?)))
+        .collect();
+    screen.set_details(details);
     (screen, Replay::new(replay::snapshots(result)))
 }
 

@@ -535,13 +535,15 @@ fn proxy_errors_and_titles_are_shown_live_and_in_replay() {
     let scenario = "\
         [[timeline]]\nat = '1s'\ndo.inject = { name = 'a', fault.page = 502, when.node = 'nodes-1', lasts = '5m' }\n\
         [[timeline]]\nat = '1s'\ndo.inject = { name = 'b', fault.page = 504, when.node = 'nodes-4', lasts = '5m' }\n\
-        [[expect]]\ntitle = 'no twins'\nduplicate_identities.at_most = 0\n";
+        [[expect]]\ntitle = 'no twins'\nduplicate_identities.at_most = 0\n\
+        [[expect]]\neach_agent = { after.outcome = 502, never.agent_version = '1.5.0', for = '1s' }\n";
     // Only the legend has a marker before the status.
     let parts = [
         "•HTTP 502 ",
         "•HTTP 504 ",
         " HTTP 502 from a proxy",
         " no twins: 0",
+        " 0 of 1 agent ran 1.5.0 ",
     ];
     assert_shown_live_and_in_replay(scenario, &parts);
 }

@@ -339,16 +339,7 @@ impl Coordinator {
             return None;
         }
         let has_dashboard = self.dashboard.receiver_count() > 0;
-        let details = self.details(has_dashboard).await;
-        if has_dashboard {
-            let latest = Dashboard::new(&totals.recorded.samples, &details);
-            // The other fields are set every second.
-            self.dashboard.send_modify(|dashboard| {
-                dashboard.responses = latest.responses;
-                dashboard.traffic = latest.traffic;
-                dashboard.composition = latest.composition;
-            });
-        }
+        let mut details = self.details(has_dashboard).await;
         let evidence = self.evidence(&totals, at, self.scenario.agents());
         let scenario = Arc::clone(&self.scenario);
         let skips = scenario.skips(&self.unavailable);
@@ -367,7 +358,21 @@ impl Coordinator {
             }
             evaluation
         };
-        let evaluations = scenario.expect.iter().enumerate().map(evaluate).collect();
+        let evaluations: Vec<_> = scenario.expect.iter().enumerate().map(evaluate).collect();
+        if has_dashboard {
+            scenario.word_reactions(&mut details, &evaluations);
+            let latest = Dashboard::new(&totals.recorded.samples, &details);
+            // The other fields are set every second.
+            self.dashboard.send_modify(|dashboard| {
+                dashboard.responses = latest.responses;
+                dashboard.traffic = latest.traffic;
+                dashboard.composition = latest.composition;
+                let reactions = details.reactions.iter();
+                dashboard.sentences = reactions
+                    .filter_map(|it| Some((it.expectation, it.sentence.clone()?)))
+                    .collect();
+            });
+        }
         if self.generator.overload.is_none() {
             self.generator.overload = self.certain_overload(&totals, at);
         }

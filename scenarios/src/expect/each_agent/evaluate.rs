@@ -112,8 +112,8 @@ impl Scenario {
         }
     }
 
-    /// Stores the sentence of each final evaluation that has agents to count.
-    pub(crate) fn word_reactions(&self, details: &mut Details, evaluations: &[Evaluation]) {
+    /// Stores the sentence of each evaluation that has agents to count.
+    pub fn word_reactions(&self, details: &mut Details, evaluations: &[Evaluation]) {
         for reactions in &mut details.reactions {
             let index = reactions.expectation;
             let evaluated = self.expect.get(index).zip(evaluations.get(index));

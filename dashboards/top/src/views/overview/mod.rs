@@ -119,7 +119,7 @@ fn draw_chart(
     note: &str,
 ) {
     let theme = scene.theme;
-    let heading = rule_with_note(theme, area.width - 1, &chart.heading(), note);
+    let heading = rule_with_note(theme, area.width, &chart.heading(), note);
     draw_lines(theme, buffer, area, &[heading]);
     let rows = below(area, 1);
     let legend = chart.legend(theme).into_iter();
