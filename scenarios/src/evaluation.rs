@@ -172,9 +172,11 @@ impl Scenario {
                 }
                 continue;
             }
+            // One reason below covers all of these.
             if short_of_time.contains(&index) {
-                findings.no_data.push(evaluation.message());
-            } else if !outcomes.record_expectation(expectation, evaluation, index) {
+                continue;
+            }
+            if !outcomes.record_expectation(expectation, evaluation, index) {
                 // Only an external target can supply a version that the scenario lacks.
                 let can_match =
                     result.run.portal.is_some() || self.unmatched_selector(expectation).is_none();

@@ -109,6 +109,10 @@ impl<'a> Outlook<'a> {
             Action::SetDocument { .. } | Action::SetSite { .. } => {
                 self.add(Activity::Document, step.at, wait, DOCUMENT_TIME);
             }
+            // Agents fail from their update until their rollback.
+            Action::Release(release) if release.defect.is_some() => {
+                self.add_fault(step.at, whole_run);
+            }
             Action::Operation(_) | Action::Release(_) => {
                 self.add(Activity::Operation, step.at, wait, OPERATION_TIME);
             }
@@ -187,8 +191,9 @@ impl<'a> Outlook<'a> {
                         .saturating_mul(u32::try_from(rule.count).unwrap_or(u32::MAX));
                     self.is_tight(deadline, usual)
                 }
-                // A slower agent only waits longer after its own request.
-                (_, Trigger::Request(_) | Trigger::FaultyRequest(_)) => false,
+                // A slower agent meets a fault later, and so may be asked to wait less.
+                (Timing::NotFor(_), Trigger::Request(_) | Trigger::FaultyRequest(_)) => has_faults,
+                (Timing::Never, Trigger::Request(_) | Trigger::FaultyRequest(_)) => false,
                 (_, Trigger::Step(_) | Trigger::FaultStart(_) | Trigger::Time(_)) => {
                     self.is_busy(ANY, Micros::ZERO, end)
                 }
@@ -260,11 +265,11 @@ impl Scenario {
         let at_risk = self.expect.iter().filter(|it| outlook.is_at_risk(it));
         let count = at_risk.count() as u64;
         let written = self.slowed_from?;
+        let tempo = self.tempo_override?;
         (count > 0).then(|| {
             format!(
-                "the scenario's times are written for tempo {written}, and at --tempo {} they may be too short for {}; missing such \
+                "the scenario's times are written for tempo {written}, and at --tempo {tempo} they may be too short for {}; missing such \
                  an expectation gives NO_DATA instead of FAIL. Use --real-pace instead of --tempo to stretch the times",
-                outlook.tempo,
                 pluralize(count, "expectation")
             )
         })

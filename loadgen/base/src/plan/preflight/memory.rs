@@ -187,6 +187,17 @@ mod tests {
     }
 
     #[test]
+    fn external_portal_needs_no_memory_here() {
+        let external = Requirements {
+            embedded: false,
+            ..fleet(1_000)
+        };
+        // The measured peak is 80 MiB.
+        let estimate = MemoryCheck::default().estimate(external, 0, 2) / MIB;
+        assert!((62..=104).contains(&estimate), "{estimate}");
+    }
+
+    #[test]
     fn only_a_run_that_clearly_cannot_fit_is_refused() {
         // The estimate is 127 MiB.
         for (free, is_skipped, warns, refuses) in [
